@@ -11,7 +11,7 @@ use spanmq_state::NodeId;
 use crate::certificate::ServerCertificate;
 use crate::config::{BrokerConfig, ListenerConfig, Transport};
 use crate::full::FullQueues;
-use crate::instance::{Instance, Listening, Role, Site};
+use crate::instance::{Instance, Listening, Role, Site, Starting};
 use crate::interest::InterestStream;
 use crate::listener::{Gate, ListenerState};
 use crate::mail::Mail;
@@ -19,6 +19,7 @@ use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, Ports};
 use crate::shared::{NodeWide, Shared};
+use crate::standby::Standby;
 use crate::store::StoreError;
 use crate::tls::{Acceptor, TlsError};
 use crate::worker::{self, Worker, ask};
@@ -93,7 +94,7 @@ impl Broker {
         let certificates = acceptors.map(|tls| tls.certificate().clone()).collect();
         let gate = Arc::new(Gate::new(config.connections.accept_per_second));
         let site = Site { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
-        let instances = RwLock::new(vec![Instance::start(&site, ports, role)?]);
+        let instances = RwLock::new(vec![Starting::new(&site, ports, role)?.run()?]);
         Ok(BrokerHandle {
             host: Arc::new(Host { site, bound, certificates, instances }),
             only: None,
@@ -186,13 +187,9 @@ impl BrokerHandle {
             .unwrap_or_else(|| self.shared())
     }
 
-    /// [`BrokerHandle::take_late`] of whichever instance on this node serves `home`.
-    pub async fn take_late_in(&self, home: NodeId, batch: &[u8]) -> bool {
+    pub(crate) fn serving(&self, home: NodeId) -> Option<Self> {
         let serves = |it: &&Arc<Instance>| it.shared.ports.identity.node == home;
-        let Some(instance) = self.host.instances.read().iter().find(serves).cloned() else {
-            return false;
-        };
-        self.of(instance).take_late(batch).await
+        self.host.instances.read().iter().find(serves).map(|it| self.of(it.clone()))
     }
 
     /// The instance that has the listeners now.
@@ -201,21 +198,27 @@ impl BrokerHandle {
         self.of(self.host.instances.read()[0].clone())
     }
 
-    /// Starts one more instance; blocks while it reads its journal. Unless it is a guest, it takes the place
-    /// of [`BrokerHandle::front`], which the caller then stops.
+    /// Starts the threads of one more instance.
     ///
     /// # Errors
     /// [`StartError`]; nothing has changed.
-    pub fn add(&self, ports: Ports, role: Role) -> Result<Self, StartError> {
+    pub fn prepare(&self, ports: Ports, role: Role) -> Result<Standby, StartError> {
         let is_guest = matches!(role, Role::Guest(_));
-        let instance = Instance::start(&self.host.site, ports, role)?;
+        Ok(Standby {
+            all: self.clone(),
+            is_guest,
+            starting: Starting::new(&self.host.site, ports, role)?,
+        })
+    }
+
+    pub(crate) fn add(&self, instance: Arc<Instance>, is_guest: bool) -> Self {
         let mut instances = self.host.instances.write();
         if is_guest {
             instances.push(instance.clone());
         } else {
             instances[0] = instance.clone();
         }
-        Ok(self.of(instance))
+        self.of(instance)
     }
 
     /// The quick first half of [`BrokerHandle::stop`]: clients are told to go, and the journal's files are

@@ -1,4 +1,4 @@
-//! The session directory, as CONNECT uses it: claim, and install what was fetched.
+//! The session directory, from which CONNECT claims a session, and which tells when one has ended.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,15 +6,17 @@ use std::sync::atomic::Ordering;
 use spanmq_session::codec::encode_message;
 use spanmq_session::{ConnectTerms, MessageId, Publisher, SessionExpiry, Will};
 use spanmq_state::command::{
-    Handover, Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
+    Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
 };
 use spanmq_state::{Command, Epoch, Opaque, Reply};
 
+use crate::broker::BrokerHandle;
 use crate::codec::Connect;
 use crate::ports::{Client, ProposeError};
 use crate::roll::tell_again;
 use crate::shared::{Shared, wall_ms};
-use crate::worker::{Presence, WorkerCell};
+use crate::worker::handover::forget;
+use crate::worker::{Presence, WorkerCell, ask};
 
 const NOT_AUTHORIZED: u8 = 0x87;
 pub(crate) const SERVER_UNAVAILABLE: u8 = 0x88;
@@ -112,12 +114,15 @@ fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, u8> {
     }
 }
 
-async fn propose_one(shared: &Shared, command: SessionCommand) -> Result<Reply, ProposeError> {
+pub(crate) async fn propose_one(
+    shared: &Shared,
+    command: SessionCommand,
+) -> Result<Reply, ProposeError> {
     let replies = shared.ports.propose.propose(vec![Command::Session(command)]).await;
     replies.and_then(|mut replies| replies.pop().ok_or(ProposeError::Open))
 }
 
-fn session_reply(reply: Result<Reply, ProposeError>) -> Result<SessionReply, u8> {
+pub(crate) fn session_reply(reply: Result<Reply, ProposeError>) -> Result<SessionReply, u8> {
     match reply {
         Ok(Reply::Session(reply)) => Ok(reply),
         Ok(other) => {
@@ -150,35 +155,46 @@ fn stored_will(will: &Will, client: &Client) -> StoredWill {
     }
 }
 
-/// What came of [`install`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Install {
-    Done,
-    /// Somebody claimed the session later.
-    Stale,
-    /// No answer: it may be committed or not.
-    Unknown,
-}
-
-/// Tells the directory that this node holds the state.
-pub(crate) async fn install(
-    shared: &Shared,
-    client_id: &Arc<str>,
-    claimed: &Claimed,
-    handover: Handover,
-) -> Install {
-    let (client_id, epoch) = (client_id.clone(), claimed.epoch);
-    let command = SessionCommand::Installed { client_id, epoch, handover };
-    match session_reply(propose_one(shared, command).await) {
-        Ok(SessionReply::Done) => Install::Done,
-        Ok(_) => Install::Stale,
-        Err(_) => Install::Unknown,
-    }
-}
-
 /// Gives a claim up: the last owner goes on.
 pub(crate) async fn abandon(shared: &Shared, client_id: &Arc<str>, epoch: Epoch) {
     let command = SessionCommand::Abandon { client_id: client_id.clone(), epoch };
     // Without a quorum the claim stays until the next one.
     let _ = propose_one(shared, command).await;
+}
+
+impl BrokerHandle {
+    /// The session is installed elsewhere (`goes_on`) or has ended: what this node has of it, if
+    /// it is older than `epoch`, goes, in memory and in the store.
+    pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch, goes_on: bool) {
+        let shared = &self.shared();
+        if shared.clients.place(&client_id).is_none() {
+            return;
+        }
+        let _turn = shared.clients.claim(client_id.clone()).await;
+        forget(shared, &client_id, epoch, goes_on, false).await;
+    }
+
+    /// The session of `epoch` has ended, and what this node has of it goes. Not a connection that has
+    /// come since: a node without others keeps it to itself, so it has no epoch to compare.
+    pub async fn session_ended(&self, client_id: Arc<str>, epoch: Epoch) {
+        let shared = &self.shared();
+        let _turn = shared.clients.claim(client_id.clone()).await;
+        let Some(place) = shared.clients.place(&client_id) else { return };
+        let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
+        let new = ask(mailbox, move |worker| worker.presence(&name, UNCLAIMED).is_some()).await;
+        if new != Some(true) {
+            forget(shared, &client_id, epoch.saturating_add(1), false, false).await;
+        }
+    }
+
+    /// The sessions here with their epochs, to be compared with the directory.
+    pub async fn held_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
+        self.ask_all(|worker| worker.held()).await
+    }
+
+    /// Sessions of an earlier run whose clients have not come back yet, with their epochs. Those that
+    /// the directory does not know have ended meanwhile, and are to be forgotten.
+    pub async fn recovered_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
+        self.ask_all(|worker| worker.recovered()).await
+    }
 }

@@ -10,11 +10,10 @@ use tokio::sync::oneshot;
 use crate::clients::Claim;
 use crate::directory::Claimed;
 use crate::directory::SERVER_UNAVAILABLE;
-use crate::handover::take_from_node;
 use crate::mail::{Mail, SlotKey};
-use crate::owners::forget;
 use crate::ports::Client;
 use crate::shared::Shared;
+use crate::worker::handover::take_from_node;
 use crate::worker::moving::Barrier;
 use crate::worker::{WorkerCell, ask};
 
@@ -88,7 +87,6 @@ async fn fetch(
     let (client_id, keep) = (&client.client_id, claimed.session_present);
     let elsewhere = claimed.previous.filter(|of| of.node != shared.ports.identity.node);
     if let Some(previous) = elsewhere.filter(|_| keep) {
-        leave_here(shared, client_id).await;
         take_from_node(worker, shared, client, terms, claimed, previous).await?;
         return Ok(Fetched::Here);
     }
@@ -107,13 +105,6 @@ async fn fetch(
     // Only its end is waited for.
     let _ = session.await;
     Ok(Fetched::Nothing)
-}
-
-/// Ends a copy that lost its ownership while this node could not hear of it. What only this node has
-/// follows the session, which is on its way to this node again.
-async fn leave_here(shared: &Shared, client_id: &Arc<str>) {
-    let whole = shared.ports.peers.owes(client_id);
-    forget(shared, client_id, Epoch::MAX, true, whole).await;
 }
 
 /// Moves a session from another worker of this node; the steps are those of `worker::moving`.

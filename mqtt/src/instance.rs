@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use spanmq_segment::Vital;
 use spanmq_session::Limits;
 use spanmq_state::NodeId;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::broker::{BoundListener, StartError};
 use crate::config::{BrokerConfig, Durability};
@@ -20,11 +20,13 @@ use crate::mail::Mail;
 use crate::mailbox::Mailbox;
 use crate::ports::Ports;
 use crate::shared::{NodeWide, Shared};
-use crate::store::{self, HomeJournal, Recovered};
-use crate::worker::{self, Worker, ask};
+use crate::store::{self, HomeJournal, StoreHandle, Updates};
+use crate::worker::{self, Worker, WorkerCell, ask};
 
 /// How long a node that stops waits until the wills of its clients are out.
 const WILLS_LIMIT: Duration = Duration::from_secs(1);
+/// Freeing the memory of a large journal waits until the clients are back.
+const FREE_AFTER: Duration = Duration::from_secs(2);
 /// Worker sets are 64 bits wide.
 const WORKERS_MAX: usize = 64;
 
@@ -102,8 +104,33 @@ pub(crate) struct Instance {
     stop: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
-impl Instance {
-    pub(crate) fn start(site: &Site, ports: Ports, role: Role) -> Result<Arc<Self>, StartError> {
+/// An instance whose workers hold sessions but do not run yet. Its threads end when it is dropped.
+pub(crate) struct Starting {
+    shared: Arc<Shared>,
+    journal: Following,
+    steps: mpsc::UnboundedSender<(Step, Finished)>,
+    thread: JoinHandle<()>,
+}
+
+/// A journal that keeps track of changed sessions for one instance.
+struct Following(Arc<HomeJournal>);
+
+impl Drop for Following {
+    fn drop(&mut self) {
+        self.0.forget_updates();
+    }
+}
+
+/// What the threads are told. Whoever tells them waits for each step, so at most one is queued.
+enum Step {
+    Recover(Updates),
+    Run(store::Opened, oneshot::Receiver<()>),
+}
+
+type Finished = std::sync::mpsc::Sender<()>;
+
+impl Starting {
+    pub(crate) fn new(site: &Site, ports: Ports, role: Role) -> Result<Self, StartError> {
         let mut config = site.config.clone();
         let (journal, gateway_to, listeners) = match role {
             Role::Own(journal) => (journal, None, site.accepting(Duration::ZERO)?),
@@ -113,7 +140,7 @@ impl Instance {
                 (Arc::default(), Some(home), site.accepting(accepts_after)?)
             }
         };
-        if journal.is_replicated() && config.store.durability == Durability::Memory {
+        if journal.reader().is_some() && config.store.durability == Durability::Memory {
             tracing::warn!(
                 "durability is `memory`, but a home that has had copies keeps its journal"
             );
@@ -122,27 +149,48 @@ impl Instance {
         let workers = config.workers.clamp(1, WORKERS_MAX);
         let mailboxes: Vec<Mailbox<Mail>> = (0..workers).map(|_| Mailbox::new()).collect();
         let limits = limits(&config);
-        let known = ports.propose.sessions_here();
-        let opened = store::open(&config.store, &limits, known, &mailboxes, journal)?;
-        let (store, node) = (opened.handle(), site.node.clone());
+        let store = (config.store.durability != Durability::Memory)
+            .then(|| StoreHandle::new(journal.clone()));
+        let node = site.node.clone();
         let shared =
             Arc::new(Shared::new(config, limits, ports, mailboxes, store, node, gateway_to));
-        let (started, has_started) = std::sync::mpsc::channel();
-        let (stop, stopped) = oneshot::channel();
+        let (steps, told) = mpsc::unbounded_channel();
         let thread = std::thread::Builder::new().name("mqtt-sys".into()).spawn({
             let shared = shared.clone();
             move || {
                 let _vital = Vital("the main thread of MQTT");
-                run_system(shared, listeners, opened, started, stopped);
+                run_system(shared, listeners, told);
             }
         });
         let thread = thread.map_err(StartError::Threads)?;
-        has_started.recv().map_err(|_| {
-            StartError::Threads(std::io::Error::other("the MQTT thread ended while starting"))
-        })?;
-        Ok(Arc::new(Self { shared, stop: Mutex::new(Some((stop, thread))) }))
+        Ok(Self { shared, journal: Following(journal), steps, thread })
     }
 
+    /// Gives the workers what the journal has gained since the last call.
+    pub(crate) fn catch_up(&self) -> Result<(), StartError> {
+        let updates = self.journal.0.updates(&self.shared.limits, &*self.shared.ports.propose)?;
+        self.step(Step::Recover(updates))
+    }
+
+    /// Reads the rest of the journal, and serves its sessions.
+    pub(crate) fn run(self) -> Result<Arc<Instance>, StartError> {
+        let Shared { config, limits, ports, workers, store, .. } = &*self.shared;
+        let opened = store::open(&config.store, limits, &*ports.propose, workers, store.as_ref())?;
+        let (stop, stopped) = oneshot::channel();
+        self.step(Step::Run(opened, stopped))?;
+        Ok(Arc::new(Instance { shared: self.shared, stop: Mutex::new(Some((stop, self.thread))) }))
+    }
+
+    fn step(&self, step: Step) -> Result<(), StartError> {
+        let (finished, has_finished) = std::sync::mpsc::channel();
+        let _ = self.steps.send((step, finished));
+        has_finished.recv().map_err(|_| {
+            StartError::Threads(std::io::Error::other("the MQTT thread ended while starting"))
+        })
+    }
+}
+
+impl Instance {
     /// Takes no more clients, and tells those that are here to go.
     pub(crate) async fn disconnect(&self) {
         self.shared.begin_stop();
@@ -198,24 +246,26 @@ fn limits(config: &BrokerConfig) -> Arc<Limits> {
 fn run_system(
     shared: Arc<Shared>,
     listeners: Vec<Accepting>,
-    mut store: store::Opened,
-    started: std::sync::mpsc::Sender<()>,
-    stopped: oneshot::Receiver<()>,
+    mut steps: mpsc::UnboundedReceiver<(Step, Finished)>,
 ) {
     // Pings between its threads would only wake idle workers.
     let system = System::build().name("mqtt").ping_interval(0).build(DefaultRuntime);
     system.block_on(async move {
-        let mut routes = LocalRoutes::new(&shared);
-        let workers = shared.workers.len();
-        crate::left_behind::recover(&shared, store.take_left_behind()).await;
-        let (recovered, store, over) = store.into_parts(workers);
-        let mut recovered = recovered.into_iter();
-        let (adopting, mut adopted) = tokio::sync::mpsc::channel::<()>(1);
-        let mut arbiters = start_workers(&shared, &mut recovered, &adopting);
-        // The last worker that has adopted its sessions closes the channel.
-        drop(adopting);
-        let _ = adopted.recv().await;
-        if let Some(over) = over {
+        let (mut routes, workers) = (LocalRoutes::new(&shared), WorkerThreads::start(&shared));
+        let (mut store, stopped, started) = loop {
+            match steps.recv().await {
+                Some((Step::Recover(updates), finished)) => {
+                    workers.recover(&shared, updates, false).await;
+                    routes.recover();
+                    let _ = finished.send(());
+                }
+                Some((Step::Run(store, stopped), started)) => break (store, stopped, started),
+                None => return workers.stop(),
+            }
+        };
+        crate::worker::handover::recover(&shared, &mut store.sessions).await;
+        workers.recover(&shared, store.sessions, true).await;
+        if let Some(over) = store.over {
             over.close_off();
         }
         if shared.gateway_to.is_none() {
@@ -233,35 +283,77 @@ fn run_system(
         }
         // The starter waits for this; if it has gone, so has its interest.
         let _ = started.send(());
+        tokio::task::spawn_local(async move {
+            tokio::time::sleep(FREE_AFTER).await;
+            drop(store.spent);
+        });
         let _ = stopped.await;
-        for arbiter in &mut arbiters {
+        workers.stop();
+        // After the workers: everything they sent is written.
+        drop(store.thread);
+    });
+}
+
+/// One worker's share of the recovered sessions.
+struct Share {
+    updates: Updates,
+    /// The worker runs after it.
+    is_last: bool,
+    /// Dropped when the sessions are in its tables.
+    _taking: mpsc::Sender<()>,
+}
+
+struct WorkerThreads(Vec<(Arbiter, mpsc::Sender<Share>)>);
+
+impl WorkerThreads {
+    fn start(shared: &Arc<Shared>) -> Self {
+        let start = |id: usize| {
+            let arbiter = Arbiter::with_name(format!("mqtt:worker:{id}"));
+            let (shared, reader) = (shared.clone(), shared.routes.reader());
+            let (give, shares) = mpsc::channel(1);
+            arbiter.handle().spawn(async move {
+                let worker = Worker::new(id as u16, shared, reader);
+                tokio::task::spawn_local(Vital::of("a worker", recover_and_run(worker, shares)));
+            });
+            (arbiter, give)
+        };
+        Self((0..shared.workers.len()).map(start).collect())
+    }
+
+    /// Gives each session to the worker that has it, and shares out the new ones.
+    async fn recover(&self, shared: &Shared, updates: Updates, is_last: bool) {
+        let mut shares: Vec<Updates> = self.0.iter().map(|_| Vec::new()).collect();
+        for (index, (client_id, update)) in updates.into_iter().enumerate() {
+            let worker =
+                shared.clients.place(&client_id).map_or(index, |place| place.worker.into());
+            shares[worker % self.0.len()].push((client_id, update));
+        }
+        let (taking, mut taken) = mpsc::channel(1);
+        for ((_, worker), updates) in self.0.iter().zip(shares) {
+            // A worker that has panicked ends the node.
+            let _ = worker.send(Share { updates, is_last, _taking: taking.clone() }).await;
+        }
+        drop(taking);
+        taken.recv().await;
+    }
+
+    fn stop(self) {
+        for (mut arbiter, _shares) in self.0 {
             arbiter.stop();
             // A worker that panicked was reported when it did.
             let _ = arbiter.join();
         }
-        // After the workers: everything they sent is written.
-        drop(store);
-    });
+    }
 }
 
-/// The worker threads, each with its share of the recovered sessions; they give up `adopting` when
-/// these are in their tables.
-fn start_workers(
-    shared: &Arc<Shared>,
-    recovered: &mut impl Iterator<Item = Vec<Recovered>>,
-    adopting: &tokio::sync::mpsc::Sender<()>,
-) -> Vec<Arbiter> {
-    let start = |id: usize| {
-        let arbiter = Arbiter::with_name(format!("mqtt:worker:{id}"));
-        let (shared, reader) = (shared.clone(), shared.routes.reader());
-        let (sessions, adopting) = (recovered.next().unwrap_or_default(), adopting.clone());
-        arbiter.handle().spawn(async move {
-            let worker = Worker::new(id as u16, shared, reader);
-            worker.borrow_mut().adopt_recovered(sessions);
-            drop(adopting);
-            tokio::task::spawn_local(Vital::of("a worker", worker::run(worker)));
-        });
-        arbiter
-    };
-    (0..shared.workers.len()).map(start).collect()
+async fn recover_and_run(worker: WorkerCell, mut shares: mpsc::Receiver<Share>) {
+    loop {
+        let Some(share) = shares.recv().await else { return };
+        worker.borrow_mut().recover(share.updates);
+        if share.is_last {
+            worker.borrow_mut().end_recovery();
+            break;
+        }
+    }
+    worker::run(worker).await;
 }

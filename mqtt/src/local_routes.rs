@@ -249,7 +249,7 @@ impl LocalRoutes {
     pub(crate) fn recover(&mut self) {
         let mut recovered = Vec::new();
         self.routes.applied.take(&mut recovered);
-        self.recovered = Applied::sum(&mut recovered).waiting;
+        self.recovered.extend(recovered.into_iter().flat_map(|applied| applied.waiting));
     }
 
     /// Runs until the runtime stops.

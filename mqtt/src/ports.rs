@@ -24,7 +24,7 @@ pub use crate::access::{
 };
 pub use crate::done::Done;
 pub use crate::outcome::{AWAY, BUSY, NOT_RETAINED, Outcome, Outcomes, REJECTED};
-pub use crate::store::KnownSession;
+pub use crate::store::{Directory, KnownSession};
 pub use crate::wills::LeftWill;
 
 /// A boxed future that may be awaited on any thread.
@@ -54,7 +54,7 @@ pub enum ProposeError {
 }
 
 /// Changes of the replicated state.
-pub trait Propose: Send + Sync + 'static {
+pub trait Propose: Directory + Send + Sync + 'static {
     /// Commits the commands, in order, and gives their replies once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
@@ -67,9 +67,6 @@ pub trait Propose: Send + Sync + 'static {
 
     /// Whether the session directory has this client, as far as this node has applied it.
     fn has_session(&self, client_id: &str) -> bool;
-
-    /// The persistent sessions that the directory gives to this node, as far as it has applied it.
-    fn sessions_here(&self) -> Vec<KnownSession>;
 }
 
 /// The node's view of routes (ARCHITECTURE §2).

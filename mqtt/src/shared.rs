@@ -17,7 +17,6 @@ use crate::config::BrokerConfig;
 use crate::drain::Drain;
 use crate::full::FullOfWorkers;
 use crate::interest::InterestHub;
-use crate::left_behind::LeftBehind;
 use crate::local_routes::NodeRoutes;
 use crate::mail::{Mail, TicketAddress};
 use crate::mailbox::Mailbox;
@@ -28,6 +27,7 @@ use crate::sys::SysTopics;
 use crate::turns::Turns;
 use crate::wills::WillsUnderWay;
 use crate::worker::close::Close;
+use crate::worker::handover::LeftBehind;
 
 /// What all instances of the broker on one node have in common.
 #[derive(Clone)]

@@ -32,7 +32,7 @@ use crate::wiring::durable::DurableHub;
 use crate::wiring::links::{LinkPort, LinkingPorts};
 use crate::wiring::peers::{self, PeerPort};
 use crate::wiring::ways::Ways;
-use crate::wiring::{Slot, countdown, https, links, sessions, settings};
+use crate::wiring::{Slot, countdown, handover, https, links, settings};
 use crate::{alarms, away, forming, link_topics, service, upkeep, watch};
 
 /// How long clients may take to be told good-bye.
@@ -139,7 +139,7 @@ impl Node {
         let raft = disk::start_raft(&config, &wards).await?;
         let broker_slot: Slot<BrokerHandle> = Slot::default();
         let linking_slot: Slot<Arc<Linking>> = Slot::default();
-        sessions::serve(&raft, &broker_slot);
+        handover::serve(&raft, &broker_slot);
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
         let api = forming::until_member(&raft, &config, https.clone()).await?;

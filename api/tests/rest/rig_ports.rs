@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use spanmq_linking::ports as linking;
 use spanmq_mqtt::ports::{
     Action, Authenticate, Authenticated, Authorize, BoxFuture, Client, ControlPublish, Credentials,
-    Done, Forward, KnownSession, LeftWill, LinkClient, LinkForward, LinkIn, LinkOut, Outcome,
-    Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage, RetainedSource, Routes,
-    RoutesReader, Verdict,
+    Directory, Done, Forward, KnownSession, LeftWill, LinkClient, LinkForward, LinkIn, LinkOut,
+    Outcome, Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage, RetainedSource,
+    Routes, RoutesReader, Verdict,
 };
 use spanmq_state::command::Holder;
 use spanmq_state::view::{ViewReaderFactory, ViewWriter};
@@ -57,6 +57,16 @@ impl Replicated {
 /// One port for everything the broker asks.
 pub struct BrokerPort(pub Arc<Replicated>);
 
+impl Directory for BrokerPort {
+    fn sessions_here(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
+    fn session_here(&self, _: &Arc<str>) -> Option<KnownSession> {
+        None
+    }
+}
+
 impl Propose for BrokerPort {
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         let applied = self.0.apply(commands).map(|(_, replies)| replies);
@@ -73,10 +83,6 @@ impl Propose for BrokerPort {
 
     fn has_session(&self, _: &str) -> bool {
         true
-    }
-
-    fn sessions_here(&self) -> Vec<KnownSession> {
-        Vec::new()
     }
 }
 

@@ -1,4 +1,4 @@
-//! xlost, xdrain, xcopy, xmove: what copies of sessions bring, and what they cost.
+//! xlost, xdrain, xcopy, xmove, xplan: what copies of sessions bring, and what they cost.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -76,10 +76,24 @@ pub(super) fn cost(binary: &str, version: Version, length: Duration) -> anyhow::
     ])
 }
 
-pub(super) fn large(binary: &str, version: Version) -> anyhow::Result<Numbers> {
-    let mut fleet = Fleet::start(binary, "bench", 3)?;
-    let (victim, sessions) = (fleet.leader(0)?, names("s", SESSIONS));
-    let (home, other) = ([fleet.mqtt()[victim]], [fleet.mqtt()[(victim + 1) % 3]]);
+pub(super) fn large_killed(binary: &str, version: Version) -> anyhow::Result<Numbers> {
+    let (mut fleet, victim) = large(binary, version)?;
+    let (other, killed) = ([fleet.mqtt()[(victim + 1) % 3]], Instant::now());
+    fleet.kill(victim);
+    eventually(SETTLE, || Net::new()?.connect(&other, version, &names("absent", 1), 1, true))?;
+    Ok(vec![("first CONNACK s", killed.elapsed().as_secs_f64())])
+}
+
+pub(super) fn large_drained(binary: &str, version: Version) -> anyhow::Result<Numbers> {
+    let (fleet, node) = large(binary, version)?;
+    kill::during(fleet.mqtt(), version, || fleet.drain_and_return(node))
+}
+
+/// Three nodes, and their leader, whose home has [`SESSIONS`] with full queues.
+fn large(binary: &str, version: Version) -> anyhow::Result<(Fleet, usize)> {
+    let fleet = Fleet::start(binary, "bench", 3)?;
+    let (leader, sessions) = (fleet.leader(0)?, names("absent", SESSIONS));
+    let home = [fleet.mqtt()[leader]];
     for some in sessions.chunks(2_000) {
         let mut net = Net::new()?;
         net.connect(&home, version, some, 90, true)?;
@@ -97,10 +111,7 @@ pub(super) fn large(binary: &str, version: Version) -> anyhow::Result<Numbers> {
     net.connect(&home, version, &names("p", 20), 90, false)?;
     net.run(&mut Filling { version, topics: &sessions, open: vec![0; 20], sent: 0 }, SETTLE * 5)?;
     fleet.has_copies()?;
-    let killed = Instant::now();
-    fleet.kill(victim);
-    eventually(SETTLE, || Net::new()?.connect(&other, version, &sessions[..1], 1, true))?;
-    Ok(vec![("first CONNACK s", killed.elapsed().as_secs_f64())])
+    Ok((fleet, leader))
 }
 
 /// Publishes [`WAITING`] messages to each topic.

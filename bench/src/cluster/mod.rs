@@ -32,6 +32,7 @@ pub(crate) const WORKLOADS: &[(&str, &str)] = &[
     ("xdrain", "the same load while a node is drained, and while it takes its sessions back"),
     ("xcopy", "x1 to persistent sessions with three copies, and with one"),
     ("xmove", "the leader is killed with 100,000 sessions for which 1 GB waits"),
+    ("xplan", "xdrain of such a leader"),
 ];
 
 /// Names of clients, each with its number.
@@ -61,7 +62,8 @@ pub(crate) fn run(
         "xlost" => homes::lost(binary),
         "xdrain" => homes::drained(binary, version),
         "xcopy" => homes::cost(binary, version, length).map(one),
-        "xmove" => homes::large(binary, version).map(one),
+        "xmove" => homes::large_killed(binary, version).map(one),
+        "xplan" => homes::large_drained(binary, version).map(one),
         "xstorm" => storm::run(binary, version).map(one),
         "xkill" => [("xkill leader", true), ("xkill follower", false)]
             .into_iter()

@@ -3,6 +3,8 @@
 mod failures;
 mod links;
 mod operations;
+mod standby;
+mod state;
 
 use std::ops::Range;
 

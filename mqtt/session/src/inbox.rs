@@ -176,7 +176,16 @@ impl Inbox {
         queue.push_back(queued);
     }
 
-    fn put_spilled(&mut self, entry: Entry) {
+    /// Removes an entry, wherever it waits. Not while the store is loading.
+    pub(crate) fn remove(&mut self, seq: u64) {
+        let found = self.spilled.binary_search_by_key(&seq, |entry| entry.seq);
+        match found.ok().and_then(|index| self.spilled.remove(index)) {
+            Some(entry) => self.spilled_bytes -= u64::from(entry.size),
+            None => self.retain(|queued| queued.entry.seq != seq),
+        }
+    }
+
+    pub(crate) fn put_spilled(&mut self, entry: Entry) {
         self.spilled_bytes += u64::from(entry.size);
         self.spilled.push_back(entry);
     }

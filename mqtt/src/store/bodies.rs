@@ -23,52 +23,68 @@ struct Body {
     needed_by: u32,
 }
 
+impl Body {
+    fn needed_bytes(&self) -> u64 {
+        self.place.filter(|_| self.needed_by > 0).map_or(0, |(_, bytes)| bytes.into())
+    }
+}
+
 impl Bodies {
     /// One more delivery needs it.
     pub(super) fn need(&mut self, id: MessageId) {
-        self.known.entry(id).or_default().needed_by += 1;
+        let body = self.known.entry(id).or_default();
+        self.bytes -= body.needed_bytes();
+        body.needed_by += 1;
+        self.bytes += body.needed_bytes();
     }
 
     /// One delivery less needs it.
     pub(super) fn release(&mut self, id: MessageId) {
         let Some(body) = self.known.get_mut(&id) else { return };
+        self.bytes -= body.needed_bytes();
         body.needed_by = body.needed_by.saturating_sub(1);
-        if body.needed_by == 0
-            && !self.reading
-            && let Some(Body { place: Some((_, bytes)), .. }) = self.known.remove(&id)
-        {
-            self.bytes -= u64::from(bytes);
+        self.bytes += body.needed_bytes();
+        if body.needed_by == 0 && !(self.reading && body.place.is_some()) {
+            self.known.remove(&id);
         }
     }
 
     /// It is in this record now, if anybody needs it.
     pub(super) fn place(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         if let Some(body) = self.known.get_mut(&id) {
-            let before = body.place.replace((sequence, bytes));
-            self.bytes += u64::from(bytes);
-            self.bytes -= before.map_or(0, |(_, bytes)| u64::from(bytes));
+            self.bytes -= body.needed_bytes();
+            body.place = Some((sequence, bytes));
+            self.bytes += body.needed_bytes();
             self.places.push_back((sequence, id));
         }
     }
 
-    /// As [`Self::place`], while the journal is read. Bodies stay then, until
-    /// [`Self::drop_unneeded`].
+    /// As [`Self::place`], while the journal is read. It stays known until cleaning passes it.
     pub(super) fn found(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         self.reading = true;
         self.known.entry(id).or_default();
         self.place(id, sequence, bytes);
     }
 
-    /// Everything was read: what nobody needs goes.
-    pub(super) fn drop_unneeded(&mut self) {
+    pub(super) fn end_reading(&mut self) {
         self.reading = false;
-        let bytes = &mut self.bytes;
-        self.known.retain(|_, body| {
-            if body.needed_by == 0 {
-                *bytes -= body.place.map_or(0, |(_, bytes)| u64::from(bytes));
+    }
+
+    /// The records before `first` are gone.
+    pub(super) fn purged(&mut self, first: u64) {
+        while let Some((sequence, id)) = self.places.pop_front_if(|(sequence, _)| *sequence < first)
+        {
+            if self.sequence_of(id) == Some(sequence) {
+                self.unplace(id);
             }
-            body.needed_by > 0
-        });
+        }
+    }
+
+    fn unplace(&mut self, id: MessageId) {
+        if let Some(body) = self.known.remove(&id).filter(|body| body.needed_by > 0) {
+            self.bytes -= body.needed_bytes();
+            self.known.insert(id, Body { place: None, ..body });
+        }
     }
 
     pub(super) fn sequence_of(&self, id: MessageId) -> Option<u64> {
@@ -79,7 +95,10 @@ impl Bodies {
     pub(super) fn first(&mut self) -> Option<(u64, MessageId)> {
         while let Some((sequence, id)) = self.places.front().copied() {
             if self.sequence_of(id) == Some(sequence) {
-                return Some((sequence, id));
+                if self.known.get(&id).is_some_and(|body| body.needed_by > 0) {
+                    return Some((sequence, id));
+                }
+                self.unplace(id);
             }
             self.places.pop_front();
         }
@@ -117,8 +136,16 @@ mod tests {
         bodies.found(ID, 5, 10);
         bodies.release(ID);
         bodies.need(ID);
-        bodies.drop_unneeded();
+        bodies.end_reading();
         assert_eq!(bodies.sequence_of(ID), Some(5));
+    }
+
+    #[test]
+    fn a_reader_that_follows_for_ever_forgets_what_is_purged() {
+        let mut bodies = Bodies::default();
+        bodies.found(ID, 5, 10);
+        bodies.purged(6);
+        assert!(bodies.known.is_empty() && bodies.places.is_empty());
     }
 
     #[test]
@@ -135,7 +162,7 @@ mod tests {
         let mut bodies = Bodies::default();
         bodies.place(ID, 5, 10);
         bodies.found(MessageId([2; 16]), 6, 10);
-        bodies.drop_unneeded();
+        bodies.end_reading();
         assert_eq!((bodies.first(), bodies.bytes()), (None, 0));
     }
 }

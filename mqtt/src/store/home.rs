@@ -7,14 +7,21 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use spanmq_segment::{SegmentError, SegmentLog, SegmentOptions, SegmentReader};
+use spanmq_session::Limits;
 
+use super::journal::StoreError;
+use super::known::Directory;
 use super::links::LinkBatches;
+use super::rebuild::{Rebuild, Updates};
 use super::received::Received;
+use super::recovery::Recovery;
 use crate::mail::Mail;
 use crate::mailbox::Mailbox;
 
 /// Small segments, so that cleaning frees space soon.
 pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
+/// Records that are read ahead in one step.
+const READ_AHEAD: usize = 16_384;
 
 /// The copies of a journal on other nodes. Called on the store's thread, which must not wait.
 pub trait Mirrors: Send + Sync {
@@ -31,6 +38,7 @@ pub struct HomeJournal {
     /// While the store's thread does not have them.
     pub(super) files: Mutex<Option<SegmentLog>>,
     pub(super) reader: OnceLock<SegmentReader>,
+    recovery: Mutex<Recovery>,
     mirrors: OnceLock<Weak<dyn Mirrors>>,
     answers: Mutex<Answers>,
     pub(super) received: Mutex<Received>,
@@ -58,10 +66,50 @@ impl HomeJournal {
         Ok(log)
     }
 
-    /// A journal whose files are open already.
+    /// A copy that a mirror still writes.
     #[must_use]
-    pub fn of(log: SegmentLog) -> Self {
-        Self { reader: log.reader().into(), files: Mutex::new(Some(log)), ..Self::default() }
+    pub fn of(reader: SegmentReader) -> Self {
+        Self { reader: reader.into(), ..Self::default() }
+    }
+
+    /// The mirror has stopped: a broker may have the files.
+    pub fn give_files(&self, log: SegmentLog) {
+        *self.files.lock() = Some(log);
+    }
+
+    /// Reads some more records, so that a broker need not when it starts. True: there are no more for now.
+    ///
+    /// # Errors
+    /// [`StoreError`]: a record cannot be read.
+    pub fn read_ahead(&self) -> Result<bool, StoreError> {
+        self.reader.get().map_or(Ok(true), |log| self.recovery.lock().read(log, self, READ_AHEAD))
+    }
+
+    /// The sessions that have changed since the last call; all of them at first.
+    pub(crate) fn updates(
+        &self,
+        limits: &Arc<Limits>,
+        directory: &dyn Directory,
+    ) -> Result<Updates, StoreError> {
+        let Some(log) = self.reader.get() else { return Ok(Vec::new()) };
+        let mut recovery = self.recovery.lock();
+        recovery.read(log, self, usize::MAX)?;
+        Ok(Rebuild::new(log, limits, directory).run(&mut recovery))
+    }
+
+    /// Whoever had the updates so far has gone.
+    pub(crate) fn forget_updates(&self) {
+        self.recovery.lock().changed = None;
+    }
+
+    /// Takes the files, and reads them to their end.
+    pub(super) fn read_all(&self, dir: &Path) -> Result<(SegmentLog, Recovery), StoreError> {
+        let log = self.take_files().map_or_else(|| Self::open_files(dir), Ok)?;
+        let mut shared = self.recovery.lock();
+        let mut recovery = std::mem::take(&mut *shared);
+        shared.is_over = true;
+        recovery.read(self.reader.get_or_init(|| log.reader()), self, usize::MAX)?;
+        Ok((log, recovery))
     }
 
     /// Reads its records; none with `durability = memory`.
@@ -98,11 +146,17 @@ impl HomeJournal {
     }
 
     pub(super) fn is_confirmed(&self, end: u64) -> bool {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::purged-early", |_| true);
         self.answers.lock().confirmed >= end
     }
 
     /// Answers a worker when the records before `end` are confirmed.
     pub(super) fn answer(&self, end: u64, worker: &Mailbox<Mail>, mail: Mail) {
+        #[cfg(feature = "mutants")]
+        if fail::eval("mutant::ack-before-copies", |_| ()).is_some() {
+            return worker.send(mail);
+        }
         let mut answers = self.answers.lock();
         if self.is_replicated() && answers.confirmed < end {
             answers.waiting.push_back((end, worker.clone(), mail));

@@ -17,7 +17,7 @@ const SLACK_RECORDS: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct Index {
     pub(super) bodies: Bodies,
-    sessions: HashMap<Arc<str>, Journal>,
+    sessions: hashbrown::HashMap<Arc<str>, Journal>,
     /// [`Journal::first`] of each session.
     firsts: BTreeMap<u64, Arc<str>>,
     open: Open,
@@ -282,7 +282,7 @@ impl Index {
     pub(super) fn settle_remembered(&mut self) {
         let before = std::mem::take(&mut self.remembered);
         self.settle(before);
-        self.bodies.drop_unneeded();
+        self.bodies.end_reading();
     }
 
     /// The records that a session needs, in order.

@@ -1,20 +1,16 @@
 //! Writing, reading and cleaning the journal's files.
 
-use std::collections::HashMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use spanmq_clock::Instant;
-use spanmq_segment::{SegmentError, SegmentLog};
-use spanmq_session::{JournalOp, Limits, Message, MessageId, Session, in_flight_messages};
+use spanmq_segment::{SegmentError, SegmentLog, SegmentReader};
+use spanmq_session::{Message, MessageId};
 
 use super::home::HomeJournal;
 use super::index::{Before, Index};
-use super::known::{KnownSession, Recovered};
 use super::links::LinkBatch;
 use super::record::{self, Read, RecordError};
 use super::records::Change;
-use super::recovery::{FoundSession, Recovery};
 use super::reduce::{reduce, took};
 use super::round::{Entry, Round};
 use super::{Loaded, StoreBatch};
@@ -81,94 +77,15 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the files; yields what they tell of sessions, for [`Journal::rebuild`].
-    pub(super) fn open(
-        dir: &Path,
-        sync: bool,
-        home: Arc<HomeJournal>,
-    ) -> Result<(Self, HashMap<Arc<str>, FoundSession>), StoreError> {
-        let log = home.take_files().map_or_else(|| HomeJournal::open_files(dir), Ok)?;
-        home.reader.get_or_init(|| log.reader());
-        let mut index = Index::default();
-        let found = Recovery::read(&log, &mut index, &home)?;
+    /// Goes on with files that were read into `index`.
+    pub(super) fn new(log: SegmentLog, index: Index, sync: bool, home: Arc<HomeJournal>) -> Self {
         let (new_bodies, slack) = (Vec::new(), Vec::new());
-        Ok((
-            Self { log, sync, home, purging: None, index, failing: false, new_bodies, slack },
-            found,
-        ))
+        Self { log, sync, home, purging: None, index, failing: false, new_bodies, slack }
     }
 
     /// Number behind the last record.
     pub(super) fn end(&self) -> u64 {
         self.log.next()
-    }
-
-    /// Bytes of the messages that wait.
-    pub(super) fn held_bytes(&self) -> u64 {
-        self.index.bodies.bytes()
-    }
-
-    /// The sessions of an earlier run, and those that `known` has besides.
-    pub(super) fn rebuild(
-        &mut self,
-        found: HashMap<Arc<str>, FoundSession>,
-        known: Vec<KnownSession>,
-        limits: &Arc<Limits>,
-    ) -> Vec<Recovered> {
-        let mut known: HashMap<_, _> =
-            known.into_iter().map(|session| (session.client_id.clone(), session)).collect();
-        let mut sessions = Vec::new();
-        let mut at_hand = HashMap::new();
-        for (client_id, FoundSession { ops, next, .. }) in found {
-            let mut ops = reduce(ops, self.index.taken_by(&client_id));
-            let newer = known.remove(&client_id).filter(|known| known.is_newer(&ops));
-            let is_written = newer.is_none();
-            if let Some(known) = newer {
-                ops = known.ops(ops);
-            }
-            if limits.spill_messages_max == 0 {
-                self.take_out(&mut ops, &mut at_hand);
-            } else {
-                at_hand = self.load(&in_flight_messages(&ops)).into_iter().collect();
-            }
-            let find = |id| at_hand.get(&id).cloned().flatten();
-            match Session::replay(client_id.clone(), limits.clone(), ops, find) {
-                // When a persistent one ends is for the directory to say: a clock may have been set
-                // between two runs.
-                Ok(session) if !session.is_persistent() => self.index.forget(&client_id),
-                Ok(mut session) => {
-                    // The ops that are left out stay in the file.
-                    session.number_from(next);
-                    sessions.push(Recovered { session, is_written });
-                }
-                Err(error) => {
-                    tracing::error!(%error, %client_id, "a session could not be rebuilt");
-                    self.index.forget(&client_id);
-                }
-            }
-        }
-        sessions.extend(known.into_values().filter_map(|known| known.recover(limits)));
-        sessions
-    }
-
-    /// Brings all that waits for a session into memory, once for all sessions. What cannot be read is
-    /// given up, so that the rest does not wait for it.
-    fn take_out(
-        &self,
-        ops: &mut Vec<JournalOp>,
-        at_hand: &mut HashMap<MessageId, Option<Arc<Message>>>,
-    ) {
-        let mut lost = Vec::new();
-        for op in &*ops {
-            if let JournalOp::Enqueued(entry) = op {
-                let id = entry.message;
-                let found = at_hand
-                    .entry(id)
-                    .or_insert_with(|| self.load(&[id]).pop().and_then(|(_, message)| message));
-                lost.extend(found.is_none().then_some(JournalOp::Dropped { seq: entry.seq }));
-            }
-        }
-        ops.append(&mut lost);
     }
 
     /// Appends a round. False: a part of it was not written.
@@ -312,28 +229,19 @@ impl Journal {
         }
     }
 
-    /// Leaves the files to whoever goes on with them as a copy.
-    pub(super) fn finish(mut self) {
+    /// Leaves the files to whoever goes on with them as a copy. They need not wait while the index is freed.
+    pub(super) fn finish(mut self, waiting: impl Sized) {
         if !self.home.is_replicated() {
             self.close();
         }
         *self.home.files.lock() = Some(self.log);
+        drop(waiting);
     }
 
     /// Reads messages back.
     pub(super) fn load(&self, ids: &[MessageId]) -> Loaded {
-        let (now, wall_ms) = (Instant::now(), wall_ms());
-        let read = |id: &MessageId| -> Option<Arc<Message>> {
-            let bytes = self.log.read(self.index.bodies.sequence_of(*id)?);
-            let bytes = bytes
-                .inspect_err(|error| tracing::error!(%error, "a stored message cannot be read"))
-                .ok()??;
-            match record::decode(&bytes, now, wall_ms) {
-                Ok(Read::Body(message)) => Some(Arc::from(message)),
-                _ => None,
-            }
-        };
-        ids.iter().map(|id| (*id, read(id))).collect()
+        let reader = self.log.reader();
+        ids.iter().map(|id| (*id, load_body(&reader, &self.index, *id))).collect()
     }
 
     /// Reads the next batches of a link buffer back, about a megabyte of them.
@@ -424,7 +332,9 @@ impl Journal {
     fn rewrite_session(&mut self, client_id: &Arc<str>) -> bool {
         let (now, wall_ms) = (Instant::now(), wall_ms());
         let mut ops = Vec::new();
-        for sequence in self.index.records_of(client_id) {
+        // A copy that was read ahead may hold on to a record that its server had no use for.
+        let first = self.log.first();
+        for sequence in self.index.records_of(client_id).into_iter().filter(|it| *it >= first) {
             let Some(bytes) = self.log.read(sequence).ok().flatten() else { return false };
             if let Ok(Read::Ops { ops: mut read, .. } | Read::Whole { ops: mut read, .. }) =
                 record::decode(&bytes, now, wall_ms)
@@ -436,6 +346,18 @@ impl Journal {
         let mut round = Round::new();
         round.replace(client_id, reduce(ops, self.index.taken_by(client_id)));
         self.append(&mut round)
+    }
+}
+
+/// Reads a message back.
+pub(super) fn load_body(log: &SegmentReader, index: &Index, id: MessageId) -> Option<Arc<Message>> {
+    let bytes = log.read(index.bodies.sequence_of(id)?);
+    let bytes = bytes
+        .inspect_err(|error| tracing::error!(%error, "a stored message cannot be read"))
+        .ok()??;
+    match record::decode(&bytes, Instant::now(), wall_ms()) {
+        Ok(Read::Body(message)) => Some(Arc::from(message)),
+        _ => None,
     }
 }
 

@@ -3,7 +3,10 @@ use spanmq_session::{
     SessionExpiry, SessionMeta,
 };
 
-use super::super::Records;
+use spanmq_session::{Limits, Session};
+use std::path::Path;
+
+use super::super::{Directory, KnownSession, Rebuild, Records, Update};
 use super::*;
 use crate::store::home::SEGMENT_BYTES;
 
@@ -28,10 +31,43 @@ pub(super) fn limits() -> Arc<Limits> {
     Arc::new(Limits::default())
 }
 
+pub(super) struct EmptyDirectory;
+
+impl Directory for EmptyDirectory {
+    fn sessions_here(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
+    fn session_here(&self, _: &Arc<str>) -> Option<KnownSession> {
+        None
+    }
+}
+
 pub(super) fn open(dir: &Path) -> (Journal, Vec<Session>) {
-    let (mut journal, found) = Journal::open(dir, false, Arc::default()).unwrap();
-    let sessions = journal.rebuild(found, Vec::new(), &limits());
-    (journal, sessions.into_iter().map(|of| of.session).collect())
+    let mut sessions = Vec::new();
+    (open_as(dir, Arc::default(), &mut sessions), sessions)
+}
+
+pub(super) fn open_as(dir: &Path, home: Arc<HomeJournal>, sessions: &mut Vec<Session>) -> Journal {
+    let (log, mut found) = home.read_all(dir).unwrap();
+    apply(Rebuild::new(&log.reader(), &limits(), &EmptyDirectory).finish(&mut found), sessions);
+    Journal::new(log, found.index, false, home)
+}
+
+/// As a worker does.
+pub(super) fn apply(updates: Vec<(Arc<str>, Update)>, sessions: &mut Vec<Session>) {
+    for (client_id, update) in updates {
+        let before = sessions.extract_if(.., |it| *it.client_id() == client_id).next();
+        match update {
+            Update::Whole(recovered) => sessions.push(recovered.session),
+            Update::Queue(ops) => {
+                let mut session = before.unwrap();
+                session.replay_queue(ops);
+                sessions.push(session);
+            }
+            Update::Ended => {}
+        }
+    }
 }
 
 /// A session that writes its ops as the broker does.

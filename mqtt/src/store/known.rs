@@ -8,6 +8,15 @@ use spanmq_state::command::Subscription;
 
 use crate::worker::from_stored;
 
+/// The session directory, as far as this node has applied it.
+pub trait Directory {
+    /// The persistent sessions that it gives to this home.
+    fn sessions_here(&self) -> Vec<Arc<str>>;
+
+    /// One of them.
+    fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession>;
+}
+
 /// A persistent session that the directory gives to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownSession {

@@ -10,6 +10,7 @@ mod index;
 mod journal;
 mod known;
 mod links;
+mod rebuild;
 mod received;
 mod record;
 mod records;
@@ -25,19 +26,19 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use spanmq_segment::Vital;
-use spanmq_session::{Limits, Message, MessageId, Session};
+use spanmq_session::{Limits, Message, MessageId};
 use tokio::sync::oneshot;
 
 use crate::config::{Durability, StoreConfig};
-use crate::left_behind::is_left_behind;
 use crate::mail::Mail;
 use crate::mailbox::Mailbox;
 pub use home::{HomeJournal, Mirrors};
 use journal::Journal;
 pub use journal::StoreError;
-pub use known::KnownSession;
-pub(crate) use known::Recovered;
+pub use known::{Directory, KnownSession};
 pub use links::{BufferId, LinkBatch};
+use rebuild::Rebuild;
+pub(crate) use rebuild::{Update, Updates};
 pub(crate) use records::{Records, Unwritten};
 
 /// How often a journal that could not be written is tried again, when nobody else does.
@@ -97,6 +98,11 @@ impl Queue {
 }
 
 impl StoreHandle {
+    /// Requests wait until the store is [`open`].
+    pub(crate) fn new(home: Arc<HomeJournal>) -> Self {
+        Self(Arc::new(Queue { home, ..Queue::default() }))
+    }
+
     /// Writes what no worker waits for.
     pub(crate) fn note(&self, records: Records) {
         if !records.is_empty() {
@@ -164,11 +170,13 @@ impl StoreHandle {
 /// The sessions of an earlier run, and the store that is open for them.
 #[derive(Default)]
 pub(crate) struct Opened {
-    sessions: Vec<Recovered>,
+    pub(crate) sessions: Updates,
     /// None with `durability = memory`.
-    thread: Option<StoreThread>,
+    pub(crate) thread: Option<StoreThread>,
     /// Files that are over once the workers have their sessions.
-    over: Option<Over>,
+    pub(crate) over: Option<Over>,
+    /// The ops of a standby. Freeing them takes a while, so it is left until clients are served.
+    pub(crate) spent: Option<Box<dyn Send>>,
 }
 
 /// The journal of an earlier run, which is not written any more: it must not tell a later one how
@@ -207,58 +215,26 @@ impl Drop for StoreThread {
     }
 }
 
-impl Opened {
-    pub(crate) fn handle(&self) -> Option<StoreHandle> {
-        self.thread.as_ref().map(|thread| thread.handle.clone())
-    }
-
-    /// What waits for sessions that have left, out of the sessions of an earlier run.
-    pub(crate) fn take_left_behind(&mut self) -> Vec<Session> {
-        let left = self.sessions.extract_if(.., |of| is_left_behind(&of.session));
-        left.map(|of| of.session).collect()
-    }
-
-    /// The sessions of an earlier run, shared out among the workers, the thread, and files that are
-    /// over then.
-    pub(crate) fn into_parts(
-        self,
-        workers: usize,
-    ) -> (Vec<Vec<Recovered>>, Option<StoreThread>, Option<Over>) {
-        let mut shares: Vec<Vec<Recovered>> = (0..workers).map(|_| Vec::new()).collect();
-        for (index, session) in self.sessions.into_iter().enumerate() {
-            if let Some(share) = shares.get_mut(index % workers) {
-                share.push(session);
-            }
-        }
-        (shares, self.thread, self.over)
-    }
-}
-
-/// Opens the store that the settings ask for, and reads the sessions of an earlier run; `known` are
-/// those that this node should have.
+/// Opens the store behind `handle`, if there is one, and reads the sessions of an earlier run.
 ///
 /// # Errors
 /// [`StoreError`]: no folder, or files that cannot be trusted.
 pub(crate) fn open(
     config: &StoreConfig,
     limits: &Arc<Limits>,
-    known: Vec<KnownSession>,
+    directory: &dyn Directory,
     workers: &[Mailbox<Mail>],
-    home: Arc<HomeJournal>,
+    handle: Option<&StoreHandle>,
 ) -> Result<Opened, StoreError> {
     if let Some(dir) = &config.dir {
         // A run that died while it removed them; most often there are none.
         let _ = std::fs::remove_dir_all(aside(dir));
     }
-    let sync = match config.durability {
-        Durability::Memory => return take_out(config, limits, known),
-        Durability::Local => false,
-        Durability::LocalFsync => true,
-    };
-    let dir: PathBuf = config.dir.clone().ok_or(StoreError::NoFolder)?;
-    let (mut journal, found) = Journal::open(&dir, sync, home.clone())?;
-    let sessions = journal.rebuild(found, known, limits);
-    let handle = StoreHandle(Arc::new(Queue { home, ..Queue::default() }));
+    let Some(handle) = handle else { return take_out(config, limits, directory) };
+    let home = handle.0.home.clone();
+    let (log, mut found) = home.read_all(config.dir.as_ref().ok_or(StoreError::NoFolder)?)?;
+    let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
+    let journal = Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
     let thread = std::thread::Builder::new().name("store".into()).spawn({
         let (queue, workers) = (handle.0.clone(), workers.to_vec());
         move || {
@@ -268,31 +244,36 @@ pub(crate) fn open(
     });
     let thread = thread.map_err(StoreError::Thread)?;
     let thread = StoreThread { handle: handle.clone(), thread: Some(thread) };
-    Ok(Opened { sessions, thread: Some(thread), over: None })
+    Ok(Opened { sessions, thread: Some(thread), over: None, spent: Some(Box::new(found.sessions)) })
 }
 
 /// The sessions for a run that keeps nothing on disk, with what the run before kept there.
 fn take_out(
     config: &StoreConfig,
     limits: &Arc<Limits>,
-    known: Vec<KnownSession>,
+    directory: &dyn Directory,
 ) -> Result<Opened, StoreError> {
     let Some(dir) = config.dir.clone().filter(|dir| dir.exists()) else {
-        let sessions = known.into_iter().filter_map(|known| known.recover(limits)).collect();
+        let recover = |client_id| {
+            let session = directory.session_here(&client_id)?.recover(limits)?;
+            Some((client_id, Update::Whole(Box::new(session))))
+        };
+        let sessions = directory.sessions_here().into_iter().filter_map(recover).collect();
         return Ok(Opened { sessions, ..Opened::default() });
     };
-    let (mut journal, found) = Journal::open(&dir, false, Arc::default())?;
-    let bytes = journal.held_bytes();
+    let (log, mut found) = HomeJournal::default().read_all(&dir)?;
+    found.index.settle_remembered();
+    let bytes = found.index.bodies.bytes();
     if let Some(max) = config.taken_out_max.filter(|max| bytes > *max) {
         return Err(StoreError::TooMuch { bytes, max });
     }
     tracing::warn!(
-        sessions = found.len(),
+        sessions = found.sessions.len(),
         bytes,
         "durability is `memory` now: what the session journal held is in memory alone from here on"
     );
-    let sessions = journal.rebuild(found, known, limits);
-    Ok(Opened { sessions, thread: None, over: Some(Over(dir)) })
+    let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
+    Ok(Opened { sessions, over: Some(Over(dir)), ..Opened::default() })
 }
 
 /// The body of the thread.
@@ -329,7 +310,7 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Mailbox<Mail>]) {
         }
         journal.clean();
         if stop.is_some() {
-            return journal.finish();
+            return journal.finish(stop);
         }
     }
 }

@@ -3,12 +3,12 @@
 
 use proptest::prelude::*;
 use spanmq_session::{
-    ConnectTerms, JournalOp, MatchedOptions, Outgoing, ProtocolVersion, QoS, SessionExpiry,
-    SessionMeta,
+    ConnectTerms, JournalOp, MatchedOptions, Outgoing, ProtocolVersion, QoS, Session,
+    SessionExpiry, SessionMeta,
 };
 
 use super::super::Records;
-use super::tests::{limits, message, open};
+use super::tests::{EmptyDirectory, apply, limits, message, open, open_as};
 use super::*;
 
 const SESSIONS: usize = 3;
@@ -34,6 +34,13 @@ enum Act {
     MoveBody,
     Purge,
     Crash,
+    /// A mirror reads what is new.
+    ReadAhead,
+    /// So does its standby.
+    CatchUp,
+    EndStandby,
+    /// The mirror serves, with whatever it has prepared.
+    Move,
 }
 
 fn act() -> impl Strategy<Value = Act> {
@@ -50,6 +57,9 @@ fn act() -> impl Strategy<Value = Act> {
         2 => Just(Act::MoveBody),
         1 => Just(Act::Purge),
         1 => Just(Act::Crash),
+        2 => Just(Act::ReadAhead),
+        4 => Just(Act::CatchUp),
+        1 => prop_oneof![Just(Act::EndStandby), Just(Act::Move)],
     ]
 }
 
@@ -66,6 +76,8 @@ struct World {
     clients: Vec<Client>,
     records: Records,
     messages: u8,
+    mirror: Option<Arc<HomeJournal>>,
+    standby: Vec<Session>,
 }
 
 impl World {
@@ -75,11 +87,26 @@ impl World {
         let clients = (0..SESSIONS).map(|number| {
             let expiry = SessionExpiry::Never;
             let meta = SessionMeta { epoch: 1, owner: None, expiry, offline_since_ms: Some(1) };
-            let session = Session::new(number.to_string().into(), meta, limits());
+            // The first one soon drops its oldest messages.
+            let small = spanmq_session::Limits {
+                inbox_messages_max: 2,
+                spill_messages_max: 2,
+                ..Default::default()
+            };
+            let limits = if number == 0 { Arc::new(small) } else { limits() };
+            let session = Session::new(number.to_string().into(), meta, limits);
             Client { session, flying: Vec::new(), written: Vec::new() }
         });
         let clients = clients.collect();
-        let mut world = Self { dir, journal, clients, records: Records::default(), messages: 0 };
+        let mut world = Self {
+            dir,
+            journal,
+            clients,
+            records: Records::default(),
+            messages: 0,
+            mirror: None,
+            standby: Vec::new(),
+        };
         (0..SESSIONS).for_each(|number| world.act(&Act::Replace(number)));
         world.act(&Act::Write);
         world
@@ -125,8 +152,28 @@ impl World {
                 journal.index.oldest_session();
                 journal.purge(0);
             }
-            Act::Crash => self.crash(),
+            Act::Crash => {
+                (self.journal, self.mirror, self.standby) = Default::default();
+                self.restart();
+            }
+            Act::ReadAhead => assert!(self.mirror().read_ahead().unwrap()),
+            Act::CatchUp => {
+                apply(self.mirror().updates(&limits(), &EmptyDirectory).unwrap(), &mut self.standby)
+            }
+            Act::EndStandby => {
+                self.mirror().forget_updates();
+                self.standby.clear();
+            }
+            Act::Move => {
+                self.mirror().give_files(self.journal.take().unwrap().log);
+                self.restart();
+            }
         }
+    }
+
+    fn mirror(&mut self) -> Arc<HomeJournal> {
+        let reader = self.journal.as_ref().unwrap().log.reader();
+        self.mirror.get_or_insert_with(|| Arc::new(HomeJournal::of(reader))).clone()
     }
 
     fn deliver(&mut self, to: u8, qos: QoS) {
@@ -149,10 +196,11 @@ impl World {
         }
     }
 
-    fn crash(&mut self) {
+    fn restart(&mut self) {
         self.records = Records::default();
-        self.journal = None;
-        let (journal, mut sessions) = open(self.dir.path());
+        let mut sessions = std::mem::take(&mut self.standby);
+        let journal =
+            open_as(self.dir.path(), self.mirror.take().unwrap_or_default(), &mut sessions);
         for client in &mut self.clients {
             let found = sessions.iter().position(|of| of.client_id() == client.session.client_id());
             client.session = sessions.swap_remove(found.unwrap());
@@ -197,13 +245,14 @@ fn answer(client: &mut Client, ops: &mut Vec<JournalOp>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
     #[test]
     fn after_any_crash_sessions_are_as_they_were_written(acts in prop::collection::vec(act(), 1..150)) {
         let mut world = World::new();
         acts.iter().for_each(|act| world.act(act));
         world.act(&Act::Write);
+        world.act(&Act::Move);
         world.act(&Act::Crash);
     }
 }

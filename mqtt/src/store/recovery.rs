@@ -1,10 +1,10 @@
-//! Reading the journal of an earlier run.
+//! Reading a journal: that of an earlier run, or a copy that another node still appends to.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use spanmq_clock::Instant;
-use spanmq_segment::SegmentLog;
+use spanmq_segment::SegmentReader;
 use spanmq_session::JournalOp;
 
 use super::home::HomeJournal;
@@ -16,10 +16,10 @@ use super::reduce::reduce;
 use crate::shared::wall_ms;
 
 /// Ops of a session are shortened when they are so many, and again when they have doubled.
-const OPS_MAX: usize = 4_096;
+const OPS_MAX: usize = 32;
 
 /// A session as its ops tell it.
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct FoundSession {
     pub(super) ops: Vec<JournalOp>,
     /// Number behind the last entry, also of those that are over.
@@ -51,58 +51,109 @@ struct Unfinished {
     parts: Vec<(u64, Vec<JournalOp>)>,
 }
 
-pub(super) struct Recovery<'a> {
-    index: &'a mut Index,
-    home: &'a HomeJournal,
-    /// Number of the oldest record.
+/// How a session has changed since it was last rebuilt.
+pub(super) enum Changed {
+    /// Only its queue has, by these ops.
+    Queue(Vec<JournalOp>),
+    Whole,
+}
+
+/// What the records say, as far as they were read.
+#[derive(Default)]
+pub(super) struct Recovery {
+    pub(super) index: Index,
+    pub(super) sessions: HashMap<Arc<str>, FoundSession>,
+    /// Kept from the first time that sessions are rebuilt.
+    pub(super) changed: Option<HashMap<Arc<str>, Changed>>,
+    /// A store writes the journal by now, so there is nothing to read.
+    pub(super) is_over: bool,
+    /// The records that were read.
     first: u64,
-    sessions: HashMap<Arc<str>, FoundSession>,
+    next: u64,
     unfinished: Option<Unfinished>,
 }
 
-impl<'a> Recovery<'a> {
-    /// Reads all records into the index; yields the ops of each session.
+impl Recovery {
+    /// Reads up to `limit` more records. True: there are no more for now.
     pub(super) fn read(
-        log: &SegmentLog,
-        index: &'a mut Index,
-        home: &'a HomeJournal,
-    ) -> Result<HashMap<Arc<str>, FoundSession>, StoreError> {
-        let (now, wall_ms) = (Instant::now(), wall_ms());
-        let mut recovery =
-            Self { index, home, first: log.first(), sessions: HashMap::new(), unfinished: None };
-        for item in log.iter_from(log.first()) {
-            let (sequence, bytes) = item?;
-            if bytes.is_empty() {
-                // A record that was lost to damage; `spanmq repair` left its place.
-                continue;
-            }
-            let read = record::decode(&bytes, now, wall_ms)
-                .map_err(|source| StoreError::Record { sequence, source })?;
-            recovery.take(sequence, bytes.len(), read);
+        &mut self,
+        log: &SegmentReader,
+        home: &HomeJournal,
+        limit: usize,
+    ) -> Result<bool, StoreError> {
+        if self.is_over {
+            return Ok(true);
         }
-        recovery.index.settle_remembered();
-        Ok(recovery.sessions)
+        let (now, wall_ms, first, end) = (Instant::now(), wall_ms(), log.first(), log.next());
+        self.skip_to(first, home);
+        for item in log.iter_from(self.next).take(limit) {
+            let (sequence, bytes) = item?;
+            self.skip_to(sequence, home);
+            // An empty record was lost to damage; `spanmq repair` left its place.
+            if !bytes.is_empty() {
+                let read = record::decode(&bytes, now, wall_ms)
+                    .map_err(|source| StoreError::Record { sequence, source })?;
+                self.take(home, sequence, bytes.len(), read);
+            }
+            self.next = sequence + 1;
+            if self.next >= end {
+                break;
+            }
+        }
+        self.index.bodies.purged(first);
+        Ok(self.next >= end)
     }
 
-    fn take(&mut self, sequence: u64, bytes: usize, read: Read) {
+    /// Starts over if records were purged before they were read: they may have undone anything.
+    fn skip_to(&mut self, first: u64, home: &HomeJournal) {
+        if first <= self.next {
+            return;
+        }
+        let mut changed = self.changed.take();
+        if let Some(changed) = &mut changed {
+            changed.extend(self.sessions.drain().map(|(client_id, _)| (client_id, Changed::Whole)));
+        }
+        *self = Self { first, next: first, changed, ..Self::default() };
+        (*home.received.lock(), *home.links.lock()) = Default::default();
+    }
+
+    fn note_ops(&mut self, client_id: &Arc<str>, ops: &[JournalOp]) {
+        let Some(changed) = &mut self.changed else { return };
+        let is_queue = |op| matches!(op, &JournalOp::Enqueued(_) | &JournalOp::Dropped { .. });
+        let is_queue = self.sessions.contains_key(client_id) && ops.iter().all(is_queue);
+        match changed.entry(client_id.clone()).or_insert(Changed::Queue(Vec::new())) {
+            Changed::Queue(all) if is_queue => all.extend_from_slice(ops),
+            other => *other = Changed::Whole,
+        }
+    }
+
+    fn remove(&mut self, client_id: &Arc<str>) {
+        self.sessions.remove(client_id);
+        if let Some(changed) = &mut self.changed {
+            changed.insert(client_id.clone(), Changed::Whole);
+        }
+    }
+
+    fn take(&mut self, home: &HomeJournal, sequence: u64, bytes: usize, read: Read) {
         match read {
             Read::Body(message) => self.index.bodies.found(message.id, sequence, bytes as u32),
-            Read::Received(keys) => *self.home.received.lock() = Received::read(sequence, keys),
+            Read::Received(keys) => *home.received.lock() = Received::read(sequence, keys),
             Read::Ops { client_id, ops } => {
-                self.home.received.lock().note(sequence, &client_id, &ops);
+                home.received.lock().note(sequence, &client_id, &ops);
                 self.index.ops(&client_id, &ops, sequence);
+                self.note_ops(&client_id, &ops);
                 self.sessions.entry(client_id).or_default().extend(ops);
             }
             Read::LinkBatch(batch) => {
-                let id = self.home.links.lock().keep(&batch, &mut self.index.bodies);
+                let id = home.links.lock().keep(&batch, &mut self.index.bodies);
                 self.index.bodies.found(id, sequence, bytes as u32);
             }
             Read::LinkDone { run, ends } => {
-                self.home.links.lock().release(run, ends, &mut self.index.bodies)
+                home.links.lock().release(run, ends, &mut self.index.bodies)
             }
             Read::Forget { client_id } => {
                 self.index.forget(&client_id);
-                self.sessions.remove(&client_id);
+                self.remove(&client_id);
             }
             Read::Reset { client_id } => self.reset(&client_id, sequence),
             Read::Whole { client_id, part, ops } => self.part(sequence, client_id, part, ops),
@@ -113,7 +164,7 @@ impl<'a> Recovery<'a> {
         // Released at the end: the ops behind it may need the same bodies.
         let before = self.index.reset(client_id, sequence);
         self.index.remember(before);
-        self.sessions.remove(client_id);
+        self.remove(client_id);
     }
 
     fn part(&mut self, sequence: u64, client_id: Arc<str>, part: Part, ops: Vec<JournalOp>) {
@@ -132,12 +183,15 @@ impl<'a> Recovery<'a> {
             self.unfinished = Some(Unfinished { client_id, next: sequence + 1, parts });
             return;
         }
-        self.reset(&client_id, parts.first().map_or(sequence, |(sequence, _)| *sequence));
+        let before =
+            self.index.reset(&client_id, parts.first().map_or(sequence, |(sequence, _)| *sequence));
+        self.remove(&client_id);
         let session = self.sessions.entry(client_id.clone()).or_default();
         for (sequence, ops) in parts {
             self.index.ops(&client_id, &ops, sequence);
             session.extend(ops);
         }
+        self.index.settle(before);
     }
 }
 
@@ -153,16 +207,9 @@ mod tests {
 
     /// The ops of the only session.
     fn read(records: impl IntoIterator<Item = Read>) -> Vec<JournalOp> {
-        let mut index = Index::default();
-        let mut recovery = Recovery {
-            index: &mut index,
-            home: &HomeJournal::default(),
-            first: 0,
-            sessions: HashMap::new(),
-            unfinished: None,
-        };
+        let (mut recovery, home) = (Recovery::default(), HomeJournal::default());
         for (sequence, record) in (0..).zip(records) {
-            recovery.take(sequence, 0, record);
+            recovery.take(&home, sequence, 0, record);
         }
         recovery.sessions.remove("a").unwrap_or_default().ops
     }

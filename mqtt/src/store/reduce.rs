@@ -17,7 +17,7 @@ pub(super) fn reduce(ops: Vec<JournalOp>, taken: HashSet<MessageId>) -> Vec<Jour
     };
     let over = finished(&ops);
     let mut reduced = vec![meta];
-    let mut waiting = HashSet::new();
+    let mut waiting = hashbrown::HashSet::with_capacity(ops.len());
     let mut packet_ids = HashSet::new();
     for op in ops {
         let keep = match &op {
@@ -55,8 +55,8 @@ pub(super) fn took(taken: HashSet<MessageId>) -> impl Iterator<Item = JournalOp>
 /// What the ops come to in the end.
 #[derive(Default)]
 struct Finished {
-    ended: HashSet<u64>,
-    released: HashSet<u64>,
+    ended: hashbrown::HashSet<u64>,
+    released: hashbrown::HashSet<u64>,
     subscriptions: Vec<JournalOp>,
     received: Vec<JournalOp>,
     begun: Vec<JournalOp>,
@@ -70,12 +70,25 @@ impl Finished {
     }
 }
 
-fn finished(ops: &[JournalOp]) -> Finished {
-    let mut found = Finished::default();
-    let same = |kept: &JournalOp, of: &spanmq_topic::Subscription| match kept {
-        JournalOp::Subscribed { filter, .. } => filter == of,
+/// The last op of each filter, unless that ends the subscription.
+fn subscriptions(ops: &[JournalOp]) -> Vec<JournalOp> {
+    let mut seen = hashbrown::HashSet::new();
+    let last = ops.iter().rev().filter(|op| match op {
+        JournalOp::Subscribed { filter, .. } => seen.insert(filter),
+        JournalOp::Unsubscribed(filter) => {
+            seen.insert(filter);
+            false
+        }
         _ => false,
-    };
+    });
+    let mut last: Vec<_> = last.cloned().collect();
+    last.reverse();
+    last
+}
+
+fn finished(ops: &[JournalOp]) -> Finished {
+    let mut found = Finished { subscriptions: subscriptions(ops), ..Finished::default() };
+
     for op in ops {
         match op {
             JournalOp::Acked { seq, .. } | JournalOp::Dropped { seq } => {
@@ -83,13 +96,6 @@ fn finished(ops: &[JournalOp]) -> Finished {
             }
             JournalOp::Released { seq, .. } => {
                 found.released.insert(*seq);
-            }
-            JournalOp::Subscribed { filter, .. } => {
-                found.subscriptions.retain(|kept| !same(kept, filter));
-                found.subscriptions.push(op.clone());
-            }
-            JournalOp::Unsubscribed(filter) => {
-                found.subscriptions.retain(|kept| !same(kept, filter));
             }
             JournalOp::Qos2Begun { packet_id, .. } => {
                 found.end_routing(*packet_id);
@@ -106,6 +112,8 @@ fn finished(ops: &[JournalOp]) -> Finished {
                 });
             }
             JournalOp::Meta(_)
+            | JournalOp::Subscribed { .. }
+            | JournalOp::Unsubscribed(_)
             | JournalOp::Enqueued(_)
             | JournalOp::InFlight { .. }
             | JournalOp::Took { .. } => {}

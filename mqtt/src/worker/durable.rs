@@ -2,20 +2,16 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
-use spanmq_session::{JournalOp, Message, ProtocolVersion, SessionMeta};
+use spanmq_session::{JournalOp, Message};
 use tokio::sync::oneshot;
 
 use super::Worker;
 use super::slot::Slot;
-use super::timers::Due;
-use crate::clients::Place;
-use crate::clock::went_on;
 use crate::mail::SlotKey;
-use crate::ports::{BUSY, Client, Outcome};
-use crate::shared::{Shared, wall_ms};
-use crate::store::{Records, Recovered, StoreBatch, StoreHandle, Unwritten};
+use crate::ports::{BUSY, Outcome};
+use crate::shared::Shared;
+use crate::store::{Records, StoreBatch, StoreHandle, Unwritten};
 
 /// Ops for which nobody waits go to the store with the next ones that somebody waits for, with the
 /// next tick of the clock, or once they are so many.
@@ -265,57 +261,6 @@ impl Worker {
         }
         stored
     }
-}
-
-impl Worker {
-    /// Takes the sessions of an earlier run, not connected, and reports what they want. They end when
-    /// the directory says so ([`BrokerHandle::recovered_sessions`]); by the clock of this run only if it
-    /// is that of the run before.
-    ///
-    /// [`BrokerHandle::recovered_sessions`]: crate::BrokerHandle::recovered_sessions
-    pub(crate) fn adopt_recovered(&mut self, sessions: Vec<Recovered>) {
-        self.begin();
-        for Recovered { session, is_written } in sessions {
-            let meta = session.meta().clone();
-            let away_ms = match meta.offline_since_ms {
-                // Its connection ended with the last run, which could not say so.
-                None => Some(0),
-                Some(since) => went_on().then(|| wall_ms().saturating_sub(since)),
-            };
-            let ends_at = away_ms.and_then(|away_ms| {
-                let ends_at = meta.expiry.ends_at(self.now)?;
-                Some(ends_at.checked_sub(Duration::from_millis(away_ms)).unwrap_or(self.now))
-            });
-            let client_id = session.client_id().clone();
-            let owner = meta.owner.clone().unwrap_or_else(|| "".into());
-            let username = self.shared.ports.authenticate.username(&owner);
-            let client = Arc::new(unknown_client(&client_id, owner, username));
-            let mut slot = Slot::new(session, client);
-            (slot.ends_at, slot.journaled, slot.recovered) = (ends_at, true, true);
-            tracing::debug!(
-                ?client_id,
-                worker = self.id,
-                epoch = meta.epoch,
-                in_flight = slot.session.in_flight(),
-                waiting = slot.session.inbox_messages() + slot.session.spilled_messages(),
-                "a session was recovered"
-            );
-            let (key, _) = self.adopt(slot);
-            self.shared.clients.put(client_id, Place { worker: self.id, key });
-            if let Some(at) = ends_at {
-                self.timers.add(at, key, Due::SessionEnd);
-            }
-            if !is_written {
-                self.journal_whole(key, &[]);
-            }
-            if meta.offline_since_ms.is_none() {
-                let meta = SessionMeta { offline_since_ms: Some(wall_ms()), ..meta };
-                self.scratch.ops.push(JournalOp::Meta(meta));
-                self.journal(key);
-            }
-        }
-        self.send_routes();
-    }
 
     /// Writes a session that came from elsewhere, or is new, into the journal.
     pub(super) fn journal_whole(&mut self, key: SlotKey, messages: &[Arc<Message>]) {
@@ -333,23 +278,5 @@ impl Worker {
         self.store.records.replace(slot.client.client_id.clone(), slot.session.snapshot());
         self.store.awaited = true;
         self.flusher.arm();
-    }
-}
-
-/// What is known of a client before it comes back: enough to own its session.
-fn unknown_client(client_id: &Arc<str>, principal: Arc<str>, username: Option<Arc<str>>) -> Client {
-    Client {
-        client_id: client_id.clone(),
-        username,
-        cert_cn: None,
-        peer: None,
-        listener: "".into(),
-        zone: "default".into(),
-        version: ProtocolVersion::V5,
-        principal,
-        is_superuser: false,
-        cert_subject: None,
-        listener_port: 0,
-        grant: None,
     }
 }

@@ -9,7 +9,6 @@ use ntex_bytes::BytePages;
 use ntex_io::IoRef;
 use spanmq_clock::Instant;
 use spanmq_session::{FlowId, MatchedOptions, MessageId, Publisher, Session, Will};
-use spanmq_state::{Epoch, NodeId};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::lookups::Lookups;
@@ -19,6 +18,7 @@ use crate::codec::{Encoder, Version};
 use crate::listener::{ListenerState, Permit};
 use crate::mail::SlotKey;
 use crate::ports::{Action, Client, ControlPublish, LinkClient, Retained, UserProperty};
+use crate::worker::handover::Handed;
 
 /// A session with what the shell knows about it.
 pub(crate) struct Slot {
@@ -59,14 +59,6 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// A copy was given away. One for a claimant that somebody has outdone meanwhile is nobody's: what
-    /// came before it is still owed to the newer one.
-    pub(crate) fn note_handed(&mut self, copy: Handed) {
-        if self.handed.as_ref().is_none_or(|newest| newest.epoch <= copy.epoch) {
-            self.handed = Some(copy);
-        }
-    }
-
     /// A session without a connection.
     pub(crate) fn new(session: Session, client: Arc<Client>) -> Self {
         Self {
@@ -320,14 +312,4 @@ impl Slots {
             Some((SlotKey { index, generation: entry.generation }, slot))
         })
     }
-}
-
-/// What the copy of a session for its newest claimant lacks.
-pub(crate) struct Handed {
-    /// The claim that it was given to.
-    pub(crate) epoch: Epoch,
-    /// Nodes that may hold something for the session still.
-    pub(crate) owing: Vec<NodeId>,
-    /// Number of the first entry that came after the copy.
-    pub(crate) from: u64,
 }

@@ -17,10 +17,10 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use spanmq_mqtt::config::{BrokerConfig, ListenerConfig, StoreConfig, Transport};
 use spanmq_mqtt::ports::{
-    Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Done, Forward, Identity,
-    KnownSession, LeftWill, LinkClient, LinkForward, LinkIn, LinkOut, Outcome, Outcomes, Peers,
-    Ports, Propose, ProposeError, Retained, RetainedPage, RetainedSource, Routes, RoutesReader,
-    Targets, Verdict,
+    Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Directory, Done, Forward,
+    Identity, KnownSession, LeftWill, LinkClient, LinkForward, LinkIn, LinkOut, Outcome, Outcomes,
+    Peers, Ports, Propose, ProposeError, Retained, RetainedPage, RetainedSource, Routes,
+    RoutesReader, Targets, Verdict,
 };
 use spanmq_mqtt::{Broker, BrokerHandle, StartError};
 use spanmq_session::Message;
@@ -182,6 +182,20 @@ impl OneNode {
 
 struct ProposeHere(Arc<OneNode>);
 
+impl Directory for ProposeHere {
+    fn sessions_here(&self) -> Vec<Arc<str>> {
+        self.0.inner.lock().0.sessions().persistent_of(1)
+    }
+
+    fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession> {
+        let state = &self.0.inner.lock().0;
+        KnownSession::of(
+            client_id,
+            state.sessions().get(client_id).filter(|it| it.owner.node == 1)?,
+        )
+    }
+}
+
 impl Propose for ProposeHere {
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         let replies = self.0.apply(commands);
@@ -202,12 +216,6 @@ impl Propose for ProposeHere {
 
     fn has_session(&self, client_id: &str) -> bool {
         self.0.has_session(client_id)
-    }
-
-    fn sessions_here(&self) -> Vec<KnownSession> {
-        let state = &self.0.inner.lock().0;
-        let here = state.sessions().of_node(1, None, usize::MAX);
-        here.into_iter().filter_map(|(client_id, of)| KnownSession::of(client_id, of)).collect()
     }
 }
 

@@ -13,6 +13,7 @@ use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_state::{NodeId, Replica};
 
 use super::feed::Feeds;
+use super::standby::Preparation;
 use super::wire::{Answer, Hello, json};
 
 /// File beside the segments that holds the [`History`].
@@ -35,12 +36,15 @@ pub(super) struct JournalCopy {
     failed_at: Mutex<Option<Instant>>,
     /// While this node serves.
     pub(super) feeds: Mutex<Weak<Feeds>>,
+    pub(super) preparation: Preparation,
 }
 
 #[derive(Default)]
 struct Files {
     /// None until they are opened, and while a broker has them.
     log: Option<SegmentLog>,
+    /// What was read of them ahead of time. It goes when records that it may have read do.
+    journal: Option<Arc<HomeJournal>>,
     /// Somebody else writes them, or the node stops.
     is_lent: bool,
     history: History,
@@ -53,6 +57,9 @@ struct Files {
 impl JournalCopy {
     pub(super) fn new(node: NodeId, dir: PathBuf) -> Self {
         let copy = Replica { node, run: rand::random() };
+        #[cfg(feature = "mutants")]
+        let copy =
+            fail::eval("mutant::lost-tail-counts", |_| Replica { node, run: 0 }).unwrap_or(copy);
         let standing = Mutex::new(Standing { copy, position: Position::default(), active_in: 0 });
         Self {
             dir,
@@ -62,6 +69,7 @@ impl JournalCopy {
             is_read: AtomicBool::new(false),
             failed_at: Mutex::default(),
             feeds: Mutex::default(),
+            preparation: Preparation::default(),
         }
     }
 
@@ -119,7 +127,7 @@ impl JournalCopy {
 
     /// After a failed write nobody knows what the files hold: they are read again, as another run.
     fn distrust(&self, files: &mut Files) {
-        files.log = None;
+        (files.log, files.journal) = (None, None);
         self.standing.lock().copy.run = rand::random();
     }
 
@@ -158,7 +166,26 @@ impl JournalCopy {
         let log = files.log.take().context("the copy is not open")?;
         (files.is_lent, files.stream) = (true, files.stream + 1);
         self.set_active_in(epoch);
-        Ok((Arc::new(HomeJournal::of(log)), history))
+        let journal =
+            files.journal.take().unwrap_or_else(|| Arc::new(HomeJournal::of(log.reader())));
+        journal.give_files(log);
+        Ok((journal, history))
+    }
+
+    /// The journal that [`Self::begin`] will lend, unless the copy is cut or closed before.
+    pub(super) fn journal(&self) -> Option<Arc<HomeJournal>> {
+        let mut files = self.files.lock();
+        let reader = files.log.as_ref()?.reader();
+        Some(files.journal.get_or_insert_with(|| Arc::new(HomeJournal::of(reader))).clone())
+    }
+
+    /// Frees what was read ahead.
+    pub(super) fn forget_journal(&self) {
+        let _freed_without_the_lock = self.files.lock().journal.take();
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.files.lock().log.as_ref().map_or(0, SegmentLog::bytes_on_disk)
     }
 
     /// Takes the files back from a broker.
@@ -184,7 +211,11 @@ impl JournalCopy {
             std::fs::remove_dir_all(&self.dir)?;
         }
         let own = self.opened(&mut files).map(|log| log.first()..log.next())?;
-        let resumed = match files.history.resume(own, &hello.history, hello.records.clone()) {
+        let resume = files.history.resume(own.clone(), &hello.history, hello.records.clone());
+        if resume != Resume::Refuse && resume != Resume::Truncate(own.end) {
+            files.journal = None;
+        }
+        let resumed = match resume {
             Resume::Refuse => bail!("it follows a later server, or a later connection"),
             Resume::Truncate(next) => self.opened(&mut files)?.truncate_from(next).map(|()| next),
             Resume::Reset(next) => {

@@ -52,6 +52,7 @@ impl Duty {
         if let Err(error) = blocking(move || copy.open()).await {
             tracing::error!(%error, home = self.id, "the copy of a session journal cannot be read");
         }
+        self.homes.spawn(self.homes.clone().read_ahead(self.id, self.copy.clone()));
         while let Some(home) = self.homes.ways.register(self.id) {
             if self.homes.is_stopping() {
                 return;

@@ -1,12 +1,11 @@
 //! Starts and retires instances of the broker, each connected to the rest of the node.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_config::Config;
 use spanmq_mqtt::ports::{Identity, Ports};
-use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Role};
+use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Role, Standby};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Home, NodeId};
 use tokio::runtime::Handle;
@@ -18,7 +17,7 @@ use crate::wiring::access::AccessPort;
 use crate::wiring::broker::RaftPort;
 use crate::wiring::directory::Keeper;
 use crate::wiring::links::LinkPort;
-use crate::wiring::peers::{InstancePeers, PeerPort};
+use crate::wiring::peers::{Inherited, InstancePeers, PeerPort};
 use crate::wiring::ways::{Served, Ways};
 use crate::wiring::{Fence, settings};
 
@@ -48,6 +47,21 @@ pub(crate) struct Launcher {
 struct Planned {
     home: NodeId,
     fence: Fence,
+    inherited: Inherited,
+}
+
+/// An instance that is ready to serve one epoch of a home from one journal.
+pub(super) struct Prepared {
+    pub(super) standby: Standby,
+    planned: Planned,
+    epoch: u64,
+    journal: Arc<HomeJournal>,
+}
+
+impl Prepared {
+    pub(super) fn is_for(&self, epoch: u64, journal: &Arc<HomeJournal>) -> bool {
+        self.epoch == epoch && Arc::ptr_eq(&self.journal, journal)
+    }
 }
 
 /// A node's own home before it has a register.
@@ -72,24 +86,49 @@ impl Launcher {
         let (journal, (ports, planned)) =
             (Arc::<HomeJournal>::default(), self.plan(me, self.raft.incarnation()));
         let broker = Broker::start_as(settings, ports, Role::Own(journal.clone()))?;
-        let served = self.open(planned, broker.front()).await;
+        let served = self.open(planned, broker.front(), false).await;
         Ok((broker, Some(Unregistered { served, journal })))
     }
 
-    /// Reads the journal of a home, and serves it.
+    /// Starts the threads of an instance for a home.
+    pub(super) fn prepare(
+        &self,
+        all: &BrokerHandle,
+        home: NodeId,
+        epoch: u64,
+        journal: Arc<HomeJournal>,
+    ) -> anyhow::Result<Prepared> {
+        let (ports, planned) = self.plan(home, EPOCH_INCARNATIONS + epoch);
+        let role = if home == self.raft.id() { Role::Own } else { Role::Guest };
+        Ok(Prepared {
+            standby: all.prepare(ports, role(journal.clone()))?,
+            planned,
+            epoch,
+            journal,
+        })
+    }
+
+    /// Reads what is left of a home's journal, and serves it.
     pub(super) async fn serve(
         &self,
         all: &BrokerHandle,
         home: &Home,
         journal: Arc<HomeJournal>,
+        prepared: Option<Prepared>,
     ) -> anyhow::Result<Served> {
-        let (ports, planned) = self.plan(home.id, EPOCH_INCARNATIONS + home.epoch);
+        let prepared = prepared.filter(|it| it.is_for(home.epoch, &journal));
+        let is_in_step = prepared.is_some();
+        all.metrics().home_standbys_used.add(is_in_step.into());
+        let Prepared { standby, planned, .. } =
+            prepared.map_or_else(|| self.prepare(all, home.id, home.epoch, journal), Ok)?;
         let gateway = (home.id == self.raft.id()).then(|| all.front());
-        let role = if gateway.is_some() { Role::Own(journal) } else { Role::Guest(journal) };
-        let all = all.clone();
-        let broker = blocking(move || all.add(ports, role)).await?;
+        if gateway.is_none() {
+            let attached = self.raft.state().sessions().attached_to(home.id).into_iter();
+            planned.inherited.get_or_init(|| attached.map(|(id, epoch, _)| (id, epoch)).collect());
+        }
+        let broker = blocking(move || standby.serve()).await?;
         gateway.into_iter().for_each(|gateway| self.retire(gateway));
-        Ok(self.open(planned, broker).await)
+        Ok(self.open(planned, broker, is_in_step).await)
     }
 
     /// Puts a gateway behind the listeners, in the place of the node's own home.
@@ -100,7 +139,7 @@ impl Launcher {
     ) -> anyhow::Result<()> {
         let (all, ports) = (all.clone(), self.plan(NO_HOME, 0).0);
         let role = Role::Gateway { home: self.raft.id(), accepts_after };
-        Ok(blocking(move || all.add(ports, role)).await.map(drop)?)
+        Ok(blocking(move || all.prepare(ports, role)?.serve()).await.map(drop)?)
     }
 
     /// Lets an instance end in the background.
@@ -117,16 +156,10 @@ impl Launcher {
     }
 
     fn plan(&self, home: NodeId, incarnation: u64) -> (Ports, Planned) {
-        let planned = Planned { home, fence: Fence::default() };
+        let planned = Planned { home, fence: Fence::default(), inherited: Arc::default() };
         let raft =
             Arc::new(RaftPort { raft: self.raft.clone(), home, fence: planned.fence.clone() });
-        let mut inherited = HashMap::new();
-        if home != self.raft.id() && home != NO_HOME {
-            // A copy of some pointers: the pass over them keeps nobody waiting.
-            let sessions = self.raft.state().sessions().clone();
-            inherited
-                .extend(sessions.attached_to(home).into_iter().map(|(id, epoch, _)| (id, epoch)));
-        }
+        let inherited = planned.inherited.clone();
         let peers = InstancePeers { port: self.peers.clone(), home, inherited };
         let ports = Ports {
             identity: Identity { node: home, name: self.name.clone(), incarnation },
@@ -143,12 +176,14 @@ impl Launcher {
     }
 
     /// Lets messages and carried clients come to an instance that runs.
-    async fn open(&self, planned: Planned, broker: BrokerHandle) -> Served {
-        let Planned { home, fence } = planned;
+    async fn open(&self, planned: Planned, broker: BrokerHandle, is_in_step: bool) -> Served {
+        let Planned { home, fence, .. } = planned;
         let served =
             Served { broker: broker.clone(), fence: fence.clone(), inboxes: Arc::default() };
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
-        Keeper { raft, home, broker, fence, runtime }.follow(self.lost_after, &self.wards).await;
+        Keeper { raft, home, broker, fence, runtime }
+            .follow(self.lost_after, is_in_step, &self.wards)
+            .await;
         self.ways.served.send_modify(|all| drop(all.insert(home, served.clone())));
         served
     }

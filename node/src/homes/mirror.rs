@@ -67,7 +67,7 @@ impl Stream<'_> {
             ensure!(self.pieces.len() <= APPEND_BYTES_MAX, "an append has no end");
             if let Some(append) = merge(&whole)? {
                 #[cfg(feature = "testing")]
-                fail::fail_point!("homes::mirror");
+                fail::fail_point!("homes::mirror", |_| anyhow::bail!("a fail point is on"));
                 let next = self.copy.append(self.number, &append, self.fsync)?;
                 runtime.block_on(wire.acker().ack(next, Bytes::new()))?;
             }

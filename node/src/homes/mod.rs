@@ -2,7 +2,7 @@
 //! sessions when the node fails (`docs/session-homes.md`). `spanmq-replica` decides; this performs.
 //!
 //! Each node runs one task for each home (`duty`). It either serves the home (`serving`, `feed`), or keeps
-//! a copy (`copy`, `mirror`) and stands by to take over.
+//! a copy (`copy`, `mirror`) and gets ready to take over (`standby`).
 
 mod copy;
 mod duty;
@@ -12,6 +12,7 @@ mod links;
 mod mirror;
 mod report;
 mod serving;
+mod standby;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -91,6 +92,7 @@ impl Homes {
         });
         homes.raft.peers().on_wire(Wires(homes.clone()));
         report::serve(&homes);
+        standby::serve(&homes);
         homes.spawn(homes.ways.clone().follow());
         homes.spawn(homes.clone().tell_zone(config.node.zone.clone()));
         homes.spawn(Duty::new(homes.clone(), me, own).run(first));

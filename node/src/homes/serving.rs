@@ -98,7 +98,11 @@ impl Duty {
         serving.look(&home, None).await;
         let served = match running {
             Some(served) => Ok(served),
-            None => homes.launcher.serve(&homes.broker, &home, journal.clone()).await,
+            None => {
+                let copy = self.copy.clone();
+                let prepared = blocking(move || copy.preparation.take()).await;
+                homes.launcher.serve(&homes.broker, &home, journal.clone(), prepared).await
+            }
         };
         let mut heir = None;
         match served {
@@ -128,6 +132,11 @@ impl Duty {
         loop {
             let home = self.homes.ways.register(self.id).filter(|home| home.epoch == begun.epoch);
             let Some(home) = home.filter(|home| self.copy.greeted_in() <= home.epoch) else {
+                #[cfg(feature = "mutants")]
+                if fail::eval("mutant::old-server-answers", |_| ()).is_some() {
+                    serving.feeds.journal.confirm(u64::MAX);
+                    tokio::time::sleep(TICK).await;
+                }
                 return End::Deposed;
             };
             let goes_on = serving.look(&home, Some(served)).await;
@@ -272,12 +281,13 @@ impl Serving {
         if heirs.is_empty() || !self.searching.is_empty() || !homes.raft.lease_held() {
             return;
         }
+        let home = home.clone();
         self.searching.spawn(async move {
             // Clients would wait for as long as an election takes.
             homes.raft.read_barrier().await.ok()?;
             for node in heirs {
                 if homes.ask(node, id).await.is_ok_and(|report| report.is_willing) {
-                    return Some(node);
+                    return homes.prepare_on(node, &home).await.then_some(node);
                 }
             }
             None

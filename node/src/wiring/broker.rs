@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use spanmq_mqtt::ports::{
-    BoxFuture, KnownSession, Propose, ProposeError, Retained, RetainedPage, RetainedSource, Routes,
-    RoutesReader,
+    BoxFuture, Directory, KnownSession, Propose, ProposeError, Retained, RetainedPage,
+    RetainedSource, Routes, RoutesReader,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
 use spanmq_state::view::{Targets, ViewReader};
@@ -31,6 +31,20 @@ fn refusal(error: &spanmq_raft::ProposeError) -> ProposeError {
     }
 }
 
+impl Directory for RaftPort {
+    fn sessions_here(&self) -> Vec<Arc<str>> {
+        self.raft.state().sessions().persistent_of(self.home)
+    }
+
+    fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession> {
+        let state = self.raft.state();
+        KnownSession::of(
+            client_id,
+            state.sessions().get(client_id).filter(|it| it.owner.node == self.home)?,
+        )
+    }
+}
+
 impl Propose for RaftPort {
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         if self.fence.is_raised() {
@@ -54,14 +68,6 @@ impl Propose for RaftPort {
 
     fn has_session(&self, client_id: &str) -> bool {
         self.raft.state().sessions().get(client_id).is_some()
-    }
-
-    fn sessions_here(&self) -> Vec<KnownSession> {
-        let state = self.raft.state();
-        let here = state.sessions().of_node(self.home, None, usize::MAX);
-        here.into_iter()
-            .filter_map(|(client_id, entry)| KnownSession::of(client_id, entry))
-            .collect()
     }
 }
 

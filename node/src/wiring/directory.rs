@@ -6,19 +6,17 @@ use std::time::Duration;
 
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{AppliedEvents, RaftNode};
-use spanmq_state::command::{Holder, SessionCommand};
-use spanmq_state::{Command, Event, NodeId};
+use spanmq_state::command::Holder;
+use spanmq_state::{Event, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast::{self, error::RecvError};
 
-use super::sessions::{give_late, orphan, others};
-use super::{Fence, left, roll, wills};
+use super::handover::{self, orphan};
+use super::{Fence, roll, wills};
 use crate::wards::Wards;
 
 /// Pause before a cluster without a quorum is asked again which sessions have ended.
 const BARRIER_RETRY: Duration = Duration::from_secs(2);
-/// Pause before a late batch is offered again.
-const LATE_RETRY: Duration = Duration::from_secs(2);
 
 /// One instance of the broker with the home that it serves.
 #[derive(Clone)]
@@ -32,14 +30,17 @@ pub(crate) struct Keeper {
 
 impl Keeper {
     /// Keeps the instance in step with the directory until it is fenced. The first round is done when this
-    /// returns, so that no client finds a session that belongs to another home.
-    pub(crate) async fn follow(self, lost_after: Duration, wards: &Wards) {
+    /// returns, so that no client finds a session that belongs to another home; unless it `is_in_step`
+    /// already, because it has followed a server that was.
+    pub(crate) async fn follow(self, lost_after: Duration, is_in_step: bool, wards: &Wards) {
         // Events since then are for the first run of the task; a later one compares anew.
-        let mut first = Some(self.raft.events());
-        self.compare().await;
+        let mut first = (!is_in_step).then(|| self.raft.events());
+        if first.is_some() {
+            self.compare().await;
+        }
         self.keep(wards, "session directory", move |it| it.run(first.take()));
-        self.keep(wards, "sessions that left", |it| left::settle(it.raft, it.home, it.broker));
-        self.keep(wards, "late messages", |it| left::give_on(it.raft, it.broker));
+        self.keep(wards, "sessions that left", |it| handover::settle(it.raft, it.home, it.broker));
+        self.keep(wards, "late messages", |it| handover::give_on(it.raft, it.broker));
         self.keep(wards, "roll call", move |it| {
             roll::follow(it.raft, it.home, it.broker, lost_after)
         });
@@ -55,7 +56,7 @@ impl Keeper {
         wards.keep(name, move || keeper.fence.clone().guard(make(keeper.clone())));
     }
 
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(self.fence.clone().guard(work));
     }
 
@@ -107,7 +108,9 @@ impl Keeper {
                     }
                     let end = broker.forget_session(client_id.clone(), epoch, false);
                     match previous {
-                        Some(of) => wills::end_former(&raft, &broker, &client_id, of, end).await,
+                        Some(of) => {
+                            wills::end_former(&raft, me, &broker, &client_id, of, end).await
+                        }
                         None => end.await,
                     }
                 });
@@ -122,7 +125,7 @@ impl Keeper {
                     let raft = self.raft.clone();
                     self.spawn(async move {
                         let end = broker.forget_session(client_id.clone(), epoch, true);
-                        wills::end_former(&raft, &broker, &client_id, previous, end).await;
+                        wills::end_former(&raft, me, &broker, &client_id, previous, end).await;
                     });
                 }
             }
@@ -205,50 +208,5 @@ impl Keeper {
         for (client_id, epoch) in ended {
             self.broker.forget_session(client_id, epoch.saturating_add(1), false).await;
         }
-    }
-
-    /// Sends the late batch of a session that was taken over while this node was away, to whoever
-    /// owns it now; then nothing of it is left here.
-    fn drain(&self, client_id: Arc<str>, orphan: Holder) {
-        let keeper = self.clone();
-        self.spawn(async move {
-            while !keeper.drained(&client_id, orphan).await {
-                tokio::time::sleep(LATE_RETRY).await;
-            }
-        });
-    }
-
-    async fn drained(&self, client_id: &Arc<str>, orphan: Holder) -> bool {
-        let owner = {
-            let state = self.raft.state();
-            let session = state.sessions().get(client_id);
-            session.filter(|session| session.orphans.contains(&orphan)).map(|session| session.owner)
-        };
-        let Some(owner) = owner else { return true };
-        if owner.node == self.home {
-            // The client has come back: what was here follows its session on this node.
-            return self.nothing_owed(client_id, orphan).await;
-        }
-        // Its connection, if it still has one, ends first.
-        let end = self.broker.claimed_elsewhere(client_id.clone(), owner.epoch);
-        wills::end_former(&self.raft, &self.broker, client_id, orphan, end).await;
-        // Any of them may have messages for it in the spool of this node, from before the owner.
-        let owing = others(&self.raft);
-        let (name, epoch) = (client_id.clone(), owner.epoch);
-        for batch in self.broker.late_batches(name, epoch, owing).await {
-            if !give_late(&self.raft, &self.broker, owner.node, batch).await {
-                return false;
-            }
-        }
-        self.broker.forget_session(client_id.clone(), owner.epoch, true).await;
-        self.nothing_owed(client_id, orphan).await
-    }
-
-    async fn nothing_owed(&self, client_id: &Arc<str>, orphan: Holder) -> bool {
-        #[cfg(feature = "testing")]
-        fail::fail_point!("sessions::drained", |_| false);
-        let (client_id, epoch) = (client_id.clone(), orphan.epoch);
-        let command = SessionCommand::OrphanDrained { client_id, epoch };
-        self.raft.propose(vec![Command::Session(command)]).await.is_ok()
     }
 }

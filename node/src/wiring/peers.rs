@@ -3,7 +3,7 @@
 mod port;
 mod room;
 
-pub(crate) use port::InstancePeers;
+pub(crate) use port::{Inherited, InstancePeers};
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};

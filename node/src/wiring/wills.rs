@@ -111,6 +111,7 @@ async fn take(
 /// is on its way then, the directory has one that its client has taken back, or that is out already.
 pub(super) async fn end_former(
     raft: &RaftNode,
+    home: NodeId,
     broker: &BrokerHandle,
     client_id: &Arc<str>,
     previous: Holder,
@@ -119,7 +120,7 @@ pub(super) async fn end_former(
     // Without a lease this node leaves wills to others.
     let had_lease = raft.lease_held();
     end.await;
-    let is_ours = previous.node == raft.id() && had_lease && raft.lease_held();
+    let is_ours = previous.node == home && had_lease && raft.lease_held();
     if !is_ours || broker.publishes_will(client_id, previous.epoch) {
         return;
     }

@@ -65,6 +65,22 @@ impl Session {
         Ok(replay.finish(find))
     }
 
+    /// Continues a [`Self::replay`] with later ops that only change the queue: [`JournalOp::Enqueued`],
+    /// [`JournalOp::Dropped`] and [`JournalOp::Took`]. The new messages stay in the store.
+    pub fn replay_queue(&mut self, ops: Vec<JournalOp>) {
+        for op in ops {
+            match op {
+                JournalOp::Enqueued(entry) => {
+                    self.number_from(entry.seq.saturating_add(1));
+                    self.inbox.put_spilled(entry);
+                }
+                JournalOp::Dropped { seq } => self.inbox.remove(seq),
+                JournalOp::Took { message } => drop(self.taken.insert(message)),
+                _ => debug_assert!(false, "{op:?} changes more than the queue"),
+            }
+        }
+    }
+
     /// Numbers the next entries from at least `seq` on. After a replay of a shortened journal whose
     /// long form stays in the store: what ended there must not be taken for what comes now.
     pub fn number_from(&mut self, seq: u64) {
@@ -113,6 +129,9 @@ impl Session {
 /// The messages that a replay of these ops must have at hand: those in flight at their end.
 #[must_use]
 pub fn in_flight_messages(ops: &[JournalOp]) -> Vec<MessageId> {
+    if !ops.iter().any(|op| matches!(op, JournalOp::InFlight { .. })) {
+        return Vec::new();
+    }
     let mut entries = HashMap::new();
     let mut flying = BTreeMap::new();
     for op in ops {

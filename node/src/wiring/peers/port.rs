@@ -1,7 +1,7 @@
 //! What the broker asks of the other nodes.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use spanmq_mqtt::ports::{
@@ -11,14 +11,16 @@ use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
 
 use super::{Batch, PeerPort};
-use crate::wiring::{carry, sessions, wills};
+use crate::wiring::{carry, handover, wills};
+
+/// Connections that ended with the last server of a home: their wills are for the next one to publish.
+pub(crate) type Inherited = Arc<OnceLock<HashMap<Arc<str>, Epoch>>>;
 
 /// The other homes as one instance of the broker sees them. All instances share the node's queues.
 pub(crate) struct InstancePeers {
     pub(crate) port: Arc<PeerPort>,
     pub(crate) home: NodeId,
-    /// Connections that ended with the last server of the home: their wills are for this one to publish.
-    pub(crate) inherited: HashMap<Arc<str>, Epoch>,
+    pub(crate) inherited: Inherited,
 }
 
 impl Peers for InstancePeers {
@@ -44,13 +46,13 @@ impl Peers for InstancePeers {
     }
 
     fn freeze(&self, from: Holder, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Option<Bytes>> {
-        Box::pin(sessions::freeze(self.port.common.raft.clone(), from, client_id, epoch))
+        Box::pin(handover::freeze(self.port.common.raft.clone(), from, client_id, epoch))
     }
 
     fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>> {
         let (raft, runtime) = (self.port.common.raft.clone(), self.port.runtime.clone());
         // Asked at once, on our runtime, whoever waits for it.
-        let asked = runtime.spawn(sessions::fence(raft, to));
+        let asked = runtime.spawn(handover::fence(raft, to));
         // It does not end early but with the whole runtime.
         Box::pin(async move { asked.await.unwrap_or_default() })
     }
@@ -62,15 +64,15 @@ impl Peers for InstancePeers {
         epoch: Epoch,
         owing: Vec<NodeId>,
     ) -> BoxFuture<Option<Bytes>> {
-        Box::pin(sessions::take_over(self.port.common.raft.clone(), from, client_id, epoch, owing))
+        Box::pin(handover::take_over(self.port.common.raft.clone(), from, client_id, epoch, owing))
     }
 
     fn others(&self) -> Vec<NodeId> {
-        sessions::others(&self.port.common.raft)
+        handover::others(&self.port.common.raft)
     }
 
     fn owes(&self, client_id: &str) -> bool {
-        sessions::orphan(&self.port.common.raft, self.home, client_id).is_some()
+        handover::orphan(&self.port.common.raft, self.home, client_id).is_some()
     }
 
     fn is_member(&self, node: NodeId) -> bool {
@@ -85,7 +87,7 @@ impl Peers for InstancePeers {
         let own = wills::Own {
             home: self.home,
             broker,
-            inherited: self.inherited.get(&client_id).copied(),
+            inherited: self.inherited.get().and_then(|all| all.get(&client_id)).copied(),
         };
         let asked = self.port.runtime.spawn(wills::former(raft, own, client_id, epoch));
         Box::pin(async move { asked.await.unwrap_or_default() })

@@ -13,6 +13,15 @@ use crate::sessions::session::Session;
 use crate::types::{Epoch, NodeId};
 
 impl Sessions {
+    /// The persistent sessions of a home. Cost: one pass over the directory, if it has any.
+    #[must_use]
+    pub fn persistent_of(&self, home: NodeId) -> Vec<Arc<str>> {
+        let shards = self.shards.iter().filter(|shard| shard.persistent.contains_key(&home));
+        let sessions = shards.flat_map(|shard| &shard.sessions);
+        let here = sessions.filter(|(_, session)| session.persistent && session.owner.node == home);
+        here.map(|(client_id, _)| client_id.clone()).collect()
+    }
+
     /// Connections that `node` has and nobody is taking over: client id, epoch and session expiry.
     /// Cost: one pass over the directory.
     #[must_use]

@@ -24,7 +24,7 @@ use spanmq_topic::Subscription;
 use self::journal::{Journal, entry};
 pub(crate) use self::journal::{is_left_behind, recover};
 use crate::store::StoreHandle;
-use crate::worker::far::is_acknowledged;
+use crate::worker::handover::steps::is_acknowledged;
 use crate::worker::moving::Subscriptions;
 use crate::worker::table::Table;
 

@@ -27,13 +27,14 @@ use spanmq_session::{
     ConnectTerms, JournalOp, Message, MessageId, Origin, ProtocolVersion, Publisher, QoS,
     SessionExport,
 };
-use spanmq_state::command::{Handover, Holder};
+use spanmq_state::command::{Handover, Holder, SessionCommand, SessionReply};
 use spanmq_state::{Epoch, NodeId};
 use spanmq_topic::TopicName;
 use tokio::sync::oneshot;
 
+use super::owner::forget;
 use crate::config::Orphans;
-use crate::directory::{Claimed, Install, abandon, install};
+use crate::directory::{Claimed, abandon, propose_one, session_reply};
 use crate::mail::{Mail, SlotKey};
 use crate::ports::{Client, Done, Forward, Outcome, Outcomes};
 use crate::shared::{Shared, random_u64, wall_ms};
@@ -57,6 +58,7 @@ pub(crate) async fn take_from_node(
     claimed: &Claimed,
     previous: Holder,
 ) -> Result<(), u8> {
+    leave_here(shared, &client.client_id).await;
     let here = worker.borrow().id;
     let (client_id, epoch) = (&client.client_id, claimed.epoch);
     let (me, peers) = (shared.ports.identity.node, &shared.ports.peers);
@@ -114,6 +116,39 @@ pub(crate) async fn take_from_node(
             worker.borrow_mut().drop_copy(key);
             Err(SERVER_UNAVAILABLE)
         }
+    }
+}
+
+/// Ends a copy that lost its ownership while this node could not hear of it. What only this node has
+/// follows the session, which is on its way to this node again.
+async fn leave_here(shared: &Shared, client_id: &Arc<str>) {
+    let whole = shared.ports.peers.owes(client_id);
+    forget(shared, client_id, Epoch::MAX, true, whole).await;
+}
+
+/// What came of [`install`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Install {
+    Done,
+    /// Somebody claimed the session later.
+    Stale,
+    /// No answer: it may be committed or not.
+    Unknown,
+}
+
+/// Tells the directory that this node holds the state.
+async fn install(
+    shared: &Shared,
+    client_id: &Arc<str>,
+    claimed: &Claimed,
+    handover: Handover,
+) -> Install {
+    let (client_id, epoch) = (client_id.clone(), claimed.epoch);
+    let command = SessionCommand::Installed { client_id, epoch, handover };
+    match session_reply(propose_one(shared, command).await) {
+        Ok(SessionReply::Done) => Install::Done,
+        Ok(_) => Install::Stale,
+        Err(_) => Install::Unknown,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The worker's part in moving a session between nodes; the order of the steps is in `handover`.
+//! The worker's part in moving a session between nodes; the order of the steps is in `claimant`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,17 +9,17 @@ use spanmq_session::{
 };
 use spanmq_state::{Epoch, NodeId};
 
-use super::Worker;
-use super::connect::rebuild;
-use super::moving::{Left, Subscriptions};
-use super::slot::{Handed, Slot};
-use super::timers::Due;
 use crate::clients::Place;
-use crate::handover::subscriptions_of;
 use crate::mail::{SlotKey, TicketAddress};
-use crate::owners::answer_all;
 use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes};
 use crate::shared::Shared;
+use crate::worker::Worker;
+use crate::worker::connect::rebuild;
+use crate::worker::handover::claimant::subscriptions_of;
+use crate::worker::handover::owner::answer_all;
+use crate::worker::moving::{Left, Subscriptions};
+use crate::worker::slot::Slot;
+use crate::worker::timers::Due;
 
 impl Worker {
     /// The session's place, if it is here and older than `epoch`.
@@ -234,7 +234,7 @@ impl Worker {
     }
 
     /// A message of another node, for sessions that have left this one. True: there is one.
-    pub(super) fn take_left_behind(
+    pub(crate) fn take_left_behind(
         &mut self,
         from: NodeId,
         message: &Arc<Message>,
@@ -327,4 +327,24 @@ pub(crate) fn queued(export: &SessionExport, from: u64) -> Vec<(Arc<Message>, Ma
         Some((messages.get(&entry.message)?.clone(), options))
     });
     queued.collect()
+}
+
+/// What the copy of a session for its newest claimant lacks.
+pub(crate) struct Handed {
+    /// The claim that it was given to.
+    pub(crate) epoch: Epoch,
+    /// Nodes that may hold something for the session still.
+    pub(crate) owing: Vec<NodeId>,
+    /// Number of the first entry that came after the copy.
+    pub(crate) from: u64,
+}
+
+impl Slot {
+    /// A copy was given away. One for a claimant that somebody has outdone meanwhile is nobody's: what
+    /// came before it is still owed to the newer one.
+    pub(crate) fn note_handed(&mut self, copy: Handed) {
+        if self.handed.as_ref().is_none_or(|newest| newest.epoch <= copy.epoch) {
+            self.handed = Some(copy);
+        }
+    }
 }

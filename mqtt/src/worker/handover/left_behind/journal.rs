@@ -6,18 +6,16 @@
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use spanmq_session::{
-    Entry, JournalOp, MatchedOptions, Message, Session, SessionExpiry, SessionMeta,
-};
+use spanmq_session::{Entry, JournalOp, MatchedOptions, Message, SessionExpiry, SessionMeta};
 use spanmq_state::NodeId;
 use spanmq_topic::Subscription;
 
 use super::Waiting;
-use crate::handover::subscriptions_of;
-use crate::owners::complete;
 use crate::shared::Shared;
-use crate::store::{Records, StoreHandle};
-use crate::worker::far::queued;
+use crate::store::{Records, StoreHandle, Update, Updates};
+use crate::worker::handover::claimant::subscriptions_of;
+use crate::worker::handover::owner::complete;
+use crate::worker::handover::steps::queued;
 use crate::worker::moving::Subscriptions;
 
 /// No client id has it [MQTT-1.5.4-2].
@@ -85,13 +83,16 @@ pub(super) fn entry(message: &Message, options: &MatchedOptions, seq: u64) -> En
 }
 
 /// Whether a recovered session is none, but what waits for one that left.
-pub(crate) fn is_left_behind(session: &Session) -> bool {
-    session.client_id().starts_with(MARK)
+pub(crate) fn is_left_behind(client_id: &str) -> bool {
+    client_id.starts_with(MARK)
 }
 
 /// Takes up what an earlier run had kept, before anything comes from other nodes.
-pub(crate) async fn recover(shared: &Shared, kept: Vec<Session>) {
-    for mut session in kept {
+pub(crate) async fn recover(shared: &Shared, found: &mut Updates) {
+    let kept: Updates = found.extract_if(.., |(client_id, _)| is_left_behind(client_id)).collect();
+    for (_, update) in kept {
+        let Update::Whole(recovered) = update else { continue };
+        let mut session = recovered.session;
         let Some(client_id) = session.client_id().strip_prefix(MARK).map(Arc::<str>::from) else {
             continue;
         };

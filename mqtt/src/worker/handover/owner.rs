@@ -1,4 +1,4 @@
-//! What other nodes ask of this node's sessions, and what the directory tells it about them.
+//! The former owner's side: what the claimant asks of it, and what follows the session later.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,14 +9,13 @@ use spanmq_state::{Epoch, NodeId};
 use tokio::sync::oneshot;
 
 use crate::broker::BrokerHandle;
-use crate::directory::UNCLAIMED;
-use crate::handover::{encode_frozen, encode_left, fence};
-use crate::left_behind::portion;
 use crate::mail::{Mail, TicketAddress};
 use crate::ports::Outcome;
 use crate::shared::Shared;
 use crate::worker::ask;
-use crate::worker::far::{Parting, is_acknowledged, keep_for, queued};
+use crate::worker::handover::claimant::{encode_frozen, encode_left, fence};
+use crate::worker::handover::left_behind::portion;
+use crate::worker::handover::steps::{Parting, is_acknowledged, keep_for, queued};
 use crate::worker::moving::{Barrier, Left};
 
 impl BrokerHandle {
@@ -75,41 +74,6 @@ impl BrokerHandle {
         }
     }
 
-    /// The session is installed elsewhere (`goes_on`) or has ended: what this node has of it, if
-    /// it is older than `epoch`, goes, in memory and in the store.
-    pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch, goes_on: bool) {
-        let shared = &self.shared();
-        if shared.clients.place(&client_id).is_none() {
-            return;
-        }
-        let _turn = shared.clients.claim(client_id.clone()).await;
-        forget(shared, &client_id, epoch, goes_on, false).await;
-    }
-
-    /// The session of `epoch` has ended, and what this node has of it goes. Not a connection that has
-    /// come since: a node without others keeps it to itself, so it has no epoch to compare.
-    pub async fn session_ended(&self, client_id: Arc<str>, epoch: Epoch) {
-        let shared = &self.shared();
-        let _turn = shared.clients.claim(client_id.clone()).await;
-        let Some(place) = shared.clients.place(&client_id) else { return };
-        let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
-        let new = ask(mailbox, move |worker| worker.presence(&name, UNCLAIMED).is_some()).await;
-        if new != Some(true) {
-            forget(shared, &client_id, epoch.saturating_add(1), false, false).await;
-        }
-    }
-
-    /// The sessions here with their epochs, to be compared with the directory.
-    pub async fn held_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
-        self.ask_all(|worker| worker.held()).await
-    }
-
-    /// Sessions of an earlier run whose clients have not come back yet, with their epochs. Those that
-    /// the directory does not know have ended meanwhile, and are to be forgotten.
-    pub async fn recovered_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
-        self.ask_all(|worker| worker.recovered()).await
-    }
-
     /// What lies here for a session that another node took over while this one was away, in batches
     /// for [`BrokerHandle::take_late`] there. What the nodes `owing` bring for it later follows it.
     pub async fn late_batches(
@@ -132,6 +96,14 @@ impl BrokerHandle {
             }
         }
         batches
+    }
+
+    /// [`BrokerHandle::take_late`] of whichever instance on this node serves `home`.
+    pub async fn take_late_in(&self, home: NodeId, batch: &[u8]) -> bool {
+        match self.serving(home) {
+            Some(broker) => broker.take_late(batch).await,
+            None => false,
+        }
     }
 
     /// Takes another node's [`BrokerHandle::late_batches`]. False: the session is not here.

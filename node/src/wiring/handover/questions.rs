@@ -11,7 +11,7 @@ use spanmq_raft::RaftNode;
 use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
 
-use super::Slot;
+use crate::wiring::Slot;
 
 /// Kinds of questions on the query stream.
 const TAKE_OVER: u16 = spanmq_raft::APPLICATION_KINDS + 1;
@@ -72,7 +72,7 @@ impl Question {
 }
 
 /// First half of a take-over, on the claimant's side.
-pub(super) async fn freeze(
+pub(crate) async fn freeze(
     raft: RaftNode,
     from: Holder,
     client_id: Arc<str>,
@@ -84,7 +84,7 @@ pub(super) async fn freeze(
 }
 
 /// Second half: a copy, in as many parts as it needs. Each part follows the total length.
-pub(super) async fn take_over(
+pub(crate) async fn take_over(
     raft: RaftNode,
     from: Holder,
     client_id: Arc<str>,
@@ -108,7 +108,7 @@ pub(super) async fn take_over(
 }
 
 /// Asks all other nodes at once; yields those that have let no fence pass.
-pub(super) async fn fence(raft: RaftNode, to: NodeId) -> Vec<NodeId> {
+pub(crate) async fn fence(raft: RaftNode, to: NodeId) -> Vec<NodeId> {
     let mut asked = tokio::task::JoinSet::new();
     for node in raft.peers().nodes() {
         let raft = raft.clone();
@@ -119,7 +119,7 @@ pub(super) async fn fence(raft: RaftNode, to: NodeId) -> Vec<NodeId> {
 
 /// Asks one node to let a fence pass to another, once it has applied what is applied here. True:
 /// what it had routed to that one before is there.
-pub(super) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool {
+pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool {
     let mut question = vec![VERSION];
     question.extend(to.to_be_bytes());
     question.extend(raft.applied().borrow().to_be_bytes());
@@ -147,14 +147,14 @@ async fn let_pass(raft: &RaftNode, broker: &BrokerHandle, question: &[u8]) -> bo
 }
 
 /// The other members, also those that this run has not heard of yet.
-pub(super) fn others(raft: &RaftNode) -> Vec<NodeId> {
+pub(crate) fn others(raft: &RaftNode) -> Vec<NodeId> {
     let state = raft.state();
     let members = state.cluster().members().map(|member| member.id);
     members.filter(|id| *id != raft.id()).collect()
 }
 
 /// Gives late messages to the home that has their session now. False: it did not take them.
-pub(super) async fn give_late(
+pub(crate) async fn give_late(
     raft: &RaftNode,
     broker: &BrokerHandle,
     home: NodeId,
@@ -169,7 +169,7 @@ pub(super) async fn give_late(
 }
 
 /// Under what this node still owes a late batch of the session.
-pub(super) fn orphan(raft: &RaftNode, home: NodeId, client_id: &str) -> Option<Holder> {
+pub(crate) fn orphan(raft: &RaftNode, home: NodeId, client_id: &str) -> Option<Holder> {
     let state = raft.state();
     let orphans = &state.sessions().get(client_id)?.orphans;
     orphans.iter().rev().find(|orphan| orphan.node == home).copied()

@@ -1,0 +1,125 @@
+//! Planned moves, for which the next server prepares while the last one goes on.
+
+use anyhow::ensure;
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
+use serde_json::json;
+
+use crate::{absent, collect, destroy, fail_point, is_elsewhere, publish, until};
+
+fn total(node: &Node, path: &str, name: &str, expected: i64) -> anyhow::Result<()> {
+    eventually(PATIENCE, || {
+        let sum = node.rest().get(&format!("/{path}?aggregate=true"))?.expect(200)?;
+        ensure!(sum[0][name] == expected, "{name}: {}", sum[0][name]);
+        Ok(())
+    })
+}
+
+fn drain_path(node: &Node) -> String {
+    format!("/nodes/{}/drain", node.options.name)
+}
+
+/// Drains the first node, whose heir builds so many sessions but does not say that it is ready.
+fn held_before_the_move(cluster: &Cluster, sessions: i64) -> anyhow::Result<()> {
+    hold(cluster, "return")?;
+    cluster.nodes[0].rest().post(&drain_path(&cluster.nodes[0]), &json!({}))?.expect(200)?;
+    total(&cluster.nodes[1], "stats", "sessions", 2 * sessions)
+}
+
+fn hold(cluster: &Cluster, actions: &str) -> anyhow::Result<()> {
+    cluster.nodes[1..].iter().try_for_each(|node| fail_point(node, "homes::standby", actions))
+}
+
+#[test]
+fn all_that_changes_while_the_next_server_prepares_moves_too() -> anyhow::Result<()> {
+    let cluster = Cluster::start("prepares", 3)?;
+    let (server, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    for name in ["grows", "reads", "switches", "ends"] {
+        absent(server, name)?;
+        publish(other, name, 0..3)?;
+    }
+    held_before_the_move(&cluster, 4)?;
+    publish(other, "grows", 3..6)?;
+    ["reads", "switches"].iter().try_for_each(|name| collect(other, name, 0..3))?;
+    let (mut client, _) =
+        Client::connect(other.mqtt_port(), &Connect::new("switches").persistent())?;
+    client.unsubscribe("switches")?;
+    client.subscribe("grows", 2)?;
+    client.disconnect()?;
+    Client::simple(other.mqtt_port(), "ends")?.disconnect()?;
+    hold(&cluster, "off")?;
+    until(other, "n1", is_elsewhere)?;
+    total(other, "metrics", "home_standbys_used", 1)?;
+    publish(other, "grows", 6..8)?;
+    for topic in ["switches", "ends"] {
+        assert_eq!(
+            Client::simple(other.mqtt_port(), "")?.publish(topic, b"x", 1)?,
+            0x10,
+            "{topic}"
+        );
+    }
+    collect(other, "grows", 0..8)?;
+    collect(other, "switches", 6..8)?;
+    collect(other, "reads", 0..0)?;
+    total(other, "stats", "sessions", 3)
+}
+
+#[test]
+fn a_drain_that_is_cancelled_leaves_no_standby_and_the_next_one_works() -> anyhow::Result<()> {
+    let cluster = Cluster::start("cancels", 3)?;
+    let (server, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    absent(server, "s")?;
+    publish(other, "s", 0..3)?;
+    held_before_the_move(&cluster, 1)?;
+    server.rest().delete(&drain_path(server))?.expect(200)?;
+    total(other, "stats", "sessions", 1)?;
+    held_before_the_move(&cluster, 1)?;
+    hold(&cluster, "off")?;
+    until(other, "n1", is_elsewhere)?;
+    collect(other, "s", 0..3)
+}
+
+#[test]
+fn either_end_of_a_move_may_die_while_it_is_prepared() -> anyhow::Result<()> {
+    for victim in 0..3 {
+        let mut cluster = Cluster::start("dies", 3)?;
+        absent(&cluster.nodes[0], "s")?;
+        held_before_the_move(&cluster, 1)?;
+        publish(&cluster.nodes[1], "s", 0..3)?;
+        destroy(&mut cluster.nodes[victim])?;
+        let survivor = &cluster.nodes[if victim == 1 { 2 } else { 1 }];
+        fail_point(survivor, "homes::standby", "off")?;
+        until(survivor, "n1", is_elsewhere)?;
+        collect(survivor, "s", 0..3)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_large_copy_that_was_read_ahead_serves_whole_after_cleaning() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("ahead", 3)?;
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
+    let mut fill = |name: &str| -> anyhow::Result<()> {
+        absent(&cluster.nodes[0], name)?;
+        for number in 0..40 {
+            ensure!(publisher.publish(name, &vec![number; 900_000], 1)? == 0);
+        }
+        Ok(())
+    };
+    fill("kept")?;
+    for _ in 0..3 {
+        fill("garbage")?;
+        Client::simple(cluster.nodes[0].mqtt_port(), "garbage")?.disconnect()?;
+    }
+    fill("last")?;
+    destroy(&mut cluster.nodes[0])?;
+    for name in ["kept", "last"] {
+        let connect = Connect::new(name).persistent();
+        let (mut client, _) =
+            eventually(PATIENCE, || Client::connect(cluster.nodes[1].mqtt_port(), &connect))?;
+        for number in 0..40 {
+            ensure!(client.payload()? == vec![number; 900_000], "{name} #{number}");
+        }
+    }
+    Ok(())
+}

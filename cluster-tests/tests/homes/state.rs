@@ -1,0 +1,195 @@
+//! A session is more than its queue. Other brokers have lost each of these parts in a failover or restart.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use cluster_tests::client::{Client, Connect, Property};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, on_node};
+
+use crate::{absent, collect, destroy, is_elsewhere, publish, until};
+
+const PUBACK: u8 = 4;
+const PUBREC: u8 = 5;
+const PUBREL: u8 = 6;
+const PUBCOMP: u8 = 7;
+const MESSAGE_EXPIRY: u8 = 0x02;
+const SUBSCRIPTION_ID: u8 = 0x0b;
+const SESSION_EXPIRY: u8 = 0x11;
+const WILL_DELAY: u8 = 0x18;
+const RECEIVE_MAXIMUM: u8 = 0x21;
+const NO_LOCAL: u8 = 4;
+
+/// What must hold after the move, through a node that stays.
+type Check = anyhow::Result<Box<dyn FnOnce(&Node) -> anyhow::Result<()>>>;
+
+fn connect(node: &Node, name: &str) -> anyhow::Result<Client> {
+    let connect = Connect::new(name).persistent().property(Property::Two(RECEIVE_MAXIMUM, 2));
+    Ok(eventually(PATIENCE, || Client::connect(node.mqtt_port(), &connect))?.0)
+}
+
+fn a_full_window_comes_again_with_its_ids_and_then_the_rest(server: &Node, other: &Node) -> Check {
+    let mut before = connect(server, "window")?;
+    before.subscribe("window", 2)?;
+    publish(other, "window", 0..5)?;
+    let sent = [before.received()?, before.received()?];
+    Ok(Box::new(move |node| {
+        drop(before);
+        let mut client = connect(node, "window")?;
+        for first in sent {
+            let again = client.received()?;
+            assert_eq!((again.id, again.dup, again.payload), (first.id, true, first.payload));
+        }
+        collect(node, "window", 0..5)
+    }))
+}
+
+fn a_later_acknowledgement_does_not_stand_for_an_earlier_one(server: &Node, other: &Node) -> Check {
+    let mut client = connect(server, "gap")?;
+    client.subscribe("gap", 1)?;
+    publish(other, "gap", 0..2)?;
+    let [_, second] = [client.received()?, client.received()?];
+    client.ack(PUBACK, second.id)?;
+    // A SUBACK waits for the copies of all before it.
+    client.subscribe("gap/written", 0)?;
+    Ok(Box::new(|node| collect(node, "gap", 0..1)))
+}
+
+fn a_release_is_repeated_without_its_message(server: &Node, other: &Node) -> Check {
+    let mut client = connect(server, "release")?;
+    client.subscribe("release", 2)?;
+    publish(other, "release", 0..1)?;
+    let id = client.received()?.id;
+    client.ack(PUBREC, id)?;
+    client.ack_code(PUBREL, id)?;
+    Ok(Box::new(move |node| {
+        let mut client = connect(node, "release")?;
+        client.ack_code(PUBREL, id)?;
+        client.ack(PUBCOMP, id)?;
+        client.expect_silence()
+    }))
+}
+
+fn a_publisher_repeats_an_unreleased_message_without_effect(server: &Node, other: &Node) -> Check {
+    absent(other, "once")?;
+    let mut client = connect(server, "repeater")?;
+    let id = client.send_publish("once", &[0], 2, false, &[])?;
+    client.ack_code(PUBREC, id)?;
+    Ok(Box::new(move |node| {
+        let mut client = connect(node, "repeater")?;
+        assert_eq!(client.send_publish("once", &[0], 2, false, &[])?, id);
+        client.finish_publish(id, 2)?;
+        collect(node, "once", 0..1)
+    }))
+}
+
+fn a_subscription_routes_with_its_options_before_its_client_is_back(
+    server: &Node,
+    _: &Node,
+) -> Check {
+    let id = Property::Variable(SUBSCRIPTION_ID, 77);
+    connect(server, "options")?
+        .subscribe_with(&[("options", 1 | NO_LOCAL)], std::slice::from_ref(&id))?;
+    Ok(Box::new(move |node| {
+        publish(node, "options", 0..1)?;
+        let mut client = connect(node, "options")?;
+        let got = client.received()?;
+        assert_eq!((got.qos, got.property(SUBSCRIPTION_ID)), (1, Some(&id)));
+        client.publish("options", b"its own", 1)?;
+        client.expect_silence()
+    }))
+}
+
+fn a_message_that_has_expired_does_not_hold_up_the_next(server: &Node, other: &Node) -> Check {
+    absent(server, "expiry")?;
+    let mut publisher = Client::simple(other.mqtt_port(), "")?;
+    let id =
+        publisher.send_publish("expiry", b"old", 1, false, &[Property::Four(MESSAGE_EXPIRY, 1)])?;
+    publisher.finish_publish(id, 1)?;
+    publish(other, "expiry", 0..1)?;
+    std::thread::sleep(Duration::from_secs(2));
+    Ok(Box::new(|node| collect(node, "expiry", 0..1)))
+}
+
+fn a_queue_that_was_cleared_stays_empty(server: &Node, other: &Node) -> Check {
+    absent(server, "cleared")?;
+    publish(other, "cleared", 0..3)?;
+    Client::simple(server.mqtt_port(), "cleared")?.disconnect()?;
+    absent(server, "cleared")?;
+    Ok(Box::new(|node| collect(node, "cleared", 0..0)))
+}
+
+fn what_another_member_has_taken_does_not_return(server: &Node, other: &Node) -> Check {
+    let (mut first, mut second) = (connect(server, "member")?, connect(other, "colleague")?);
+    first.subscribe("$share/g/jobs", 1)?;
+    publish(other, "jobs", 0..1)?;
+    first.received()?;
+    second.subscribe("$share/g/jobs", 1)?;
+    drop(first);
+    assert_eq!(second.payload()?, [0]);
+    Ok(Box::new(move |node| {
+        publish(node, "jobs", 1..7)?;
+        let mut got = second.payloads_until_silence()?;
+        let mut first = connect(node, "member")?;
+        while got.len() < 6 {
+            got.push(first.payload()?);
+        }
+        got.sort();
+        assert_eq!(got.concat(), [1, 2, 3, 4, 5, 6]);
+        first.expect_silence()
+    }))
+}
+
+fn a_session_still_expires(server: &Node, _: &Node) -> Check {
+    let connect = Connect::new("brief").property(Property::Four(SESSION_EXPIRY, 4));
+    Client::connect(server.mqtt_port(), &connect)?.0.subscribe("brief", 1)?;
+    Ok(Box::new(|node| {
+        eventually(PATIENCE, || node.rest().get("/clients/brief")?.expect(404).map(drop))
+    }))
+}
+
+fn a_delayed_will_comes_once(server: &Node, other: &Node) -> Check {
+    let mut heir = connect(other, "heir")?;
+    heir.subscribe("will", 1)?;
+    let mut connect = Connect::new("testator").persistent().will("will", b"gone", 1, false);
+    connect.will.as_mut().context("no will")?.properties.push(Property::Four(WILL_DELAY, 3));
+    let connected = Client::connect(server.mqtt_port(), &connect)?;
+    Ok(Box::new(move |_| {
+        drop(connected);
+        ensure!(heir.payload()? == b"gone");
+        heir.expect_silence()
+    }))
+}
+
+fn survives(moved_by: fn(&mut Node) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let options =
+        NodeOptions { config: Some("cluster.lost_after = 5s".into()), ..NodeOptions::default() };
+    let mut cluster = Cluster::start_with("state", 3, &options)?;
+    let cases = [
+        what_another_member_has_taken_does_not_return,
+        a_full_window_comes_again_with_its_ids_and_then_the_rest,
+        a_later_acknowledgement_does_not_stand_for_an_earlier_one,
+        a_release_is_repeated_without_its_message,
+        a_publisher_repeats_an_unreleased_message_without_effect,
+        a_subscription_routes_with_its_options_before_its_client_is_back,
+        a_message_that_has_expired_does_not_hold_up_the_next,
+        a_queue_that_was_cleared_stays_empty,
+        a_session_still_expires,
+        a_delayed_will_comes_once,
+    ];
+    let checks = cases.map(|case| case(&cluster.nodes[0], &cluster.nodes[1]));
+    moved_by(&mut cluster.nodes[0])?;
+    until(&cluster.nodes[1], "n1", is_elsewhere)?;
+    checks.into_iter().enumerate().try_for_each(|(number, check)| {
+        check.and_then(|check| check(&cluster.nodes[2])).with_context(|| format!("case {number}"))
+    })
+}
+
+#[test]
+fn all_of_a_session_survives_the_loss_of_its_node() -> anyhow::Result<()> {
+    survives(destroy)
+}
+
+#[test]
+fn all_of_a_session_survives_a_drain() -> anyhow::Result<()> {
+    survives(|node| on_node(node, &["cluster", "drain", "--timeout", "120s"], 0).map(drop))
+}

@@ -1,0 +1,115 @@
+//! Sessions that come from the journal, before the worker runs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_session::{JournalOp, ProtocolVersion, Session, SessionMeta};
+
+use super::Worker;
+use super::slot::Slot;
+use super::timers::Due;
+use crate::clients::Place;
+use crate::clock::went_on;
+use crate::mail::SlotKey;
+use crate::ports::Client;
+use crate::shared::wall_ms;
+use crate::store::{Update, Updates};
+
+impl Worker {
+    /// Brings its sessions into line with the journal, and the node's view with them.
+    pub(crate) fn recover(&mut self, updates: Updates) {
+        for (client_id, update) in updates {
+            let before = self.shared.clients.place(&client_id).map(|place| place.key);
+            match update {
+                Update::Queue(ops) => {
+                    if let Some(slot) = before.and_then(|key| self.slots.get_mut(key)) {
+                        slot.session.replay_queue(ops);
+                    }
+                    continue;
+                }
+                Update::Whole(recovered) => {
+                    let key = self.adopt_recovered(recovered.session);
+                    if !recovered.is_written {
+                        self.journal_whole(key, &[]);
+                    }
+                }
+                Update::Ended => {}
+            }
+            // Last, so that routes which both forms need stay as they are.
+            before.and_then(|key| self.remove(key));
+        }
+        self.send_routes();
+    }
+
+    fn adopt_recovered(&mut self, session: Session) -> SlotKey {
+        let client_id = session.client_id().clone();
+        tracing::debug!(
+            ?client_id,
+            worker = self.id,
+            epoch = session.meta().epoch,
+            in_flight = session.in_flight(),
+            waiting = session.inbox_messages() + session.spilled_messages(),
+            "a session was recovered"
+        );
+        let owner = session.meta().owner.clone().unwrap_or_else(|| "".into());
+        let username = self.shared.ports.authenticate.username(&owner);
+        let mut slot = Slot::new(session, Arc::new(unknown_client(&client_id, owner, username)));
+        (slot.journaled, slot.recovered) = (true, true);
+        let (key, _) = self.adopt(slot);
+        self.shared.clients.put(client_id, Place { worker: self.id, key });
+        key
+    }
+
+    /// Starts the clocks of the recovered sessions. They end when the directory says so
+    /// ([`BrokerHandle::recovered_sessions`]); by the clock of this run only if it is that of the run before.
+    ///
+    /// [`BrokerHandle::recovered_sessions`]: crate::BrokerHandle::recovered_sessions
+    pub(crate) fn end_recovery(&mut self) {
+        self.begin();
+        let (now, now_ms, went_on) = (self.now, wall_ms(), went_on());
+        let keys: Vec<_> = self.slots.iter().map(|(key, _)| key).collect();
+        for key in keys {
+            let Some(slot) = self.slots.get_mut(key) else { continue };
+            let meta = slot.session.meta();
+            let away_ms = match meta.offline_since_ms {
+                Some(since) => went_on.then(|| now_ms.saturating_sub(since)),
+                // Its connection ended with the last run, which could not say so.
+                None => {
+                    let meta = SessionMeta { offline_since_ms: Some(now_ms), ..meta.clone() };
+                    self.scratch.ops.push(JournalOp::Meta(meta));
+                    Some(0)
+                }
+            };
+            slot.ends_at = away_ms.and_then(|away_ms| {
+                Some(
+                    meta.expiry
+                        .ends_at(now)?
+                        .checked_sub(Duration::from_millis(away_ms))
+                        .unwrap_or(now),
+                )
+            });
+            if let Some(at) = slot.ends_at {
+                self.timers.add(at, key, Due::SessionEnd);
+            }
+            self.journal(key);
+        }
+    }
+}
+
+/// What is known of a client before it comes back: enough to own its session.
+fn unknown_client(client_id: &Arc<str>, principal: Arc<str>, username: Option<Arc<str>>) -> Client {
+    Client {
+        client_id: client_id.clone(),
+        username,
+        cert_cn: None,
+        peer: None,
+        listener: "".into(),
+        zone: "default".into(),
+        version: ProtocolVersion::V5,
+        principal,
+        is_superuser: false,
+        cert_subject: None,
+        listener_port: 0,
+        grant: None,
+    }
+}

@@ -1,0 +1,147 @@
+//! What a mirror does ahead of time, so that a move does not wait for the journal to be read.
+//!
+//! It always keeps an index of a large copy. Before a planned move it also starts a *standby*: an instance of
+//! the broker that has all sessions, and follows the copy until the server lets go.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use spanmq_port::RequestError;
+use spanmq_state::{Home, NodeId};
+use tokio::sync::{Notify, watch};
+
+use super::copy::JournalCopy;
+use super::launcher::Prepared;
+use super::wire::json;
+use super::{Homes, blocking};
+
+/// Kind of the question on the query stream: a home and the epoch to prepare for, as JSON. The answer says
+/// whether the standby is ready.
+const PREPARE: u16 = spanmq_raft::APPLICATION_KINDS + 19;
+/// How long the answer waits for that.
+const READY_LIMIT: Duration = Duration::from_millis(500);
+/// A standby ends when its server has not asked for it for so long.
+const WANTED_FOR: Duration = Duration::from_secs(5);
+/// Pause between the rounds of a standby. It is ready when a round takes no longer.
+const ROUND: Duration = Duration::from_millis(5);
+/// After so many rounds it is as close as it will get.
+const ROUNDS_MAX: u32 = 10;
+/// A smaller copy is read in a moment. A busy home with short queues stays below this, so its mirrors only write.
+const READ_AHEAD_FROM: u64 = 64 << 20;
+/// Pause between two reads of a larger one.
+const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
+
+/// The standby of one copy.
+#[derive(Default)]
+pub(super) struct Preparation {
+    /// For which epoch it was last asked for, and when.
+    wanted: Mutex<Option<(u64, Instant)>>,
+    asked: Notify,
+    /// With its rounds so far. Locked during each of them.
+    standby: Mutex<Option<(Prepared, u32)>>,
+    /// The epoch that it is ready for.
+    ready: watch::Sender<Option<u64>>,
+}
+
+impl Preparation {
+    /// Waits for the round that is under way. Call it once the copy is lent, so that no other begins.
+    pub(super) fn take(&self) -> Option<Prepared> {
+        *self.wanted.lock() = None;
+        let standby = self.standby.lock().take();
+        self.ready.send_replace(None);
+        standby.map(|(prepared, _)| prepared)
+    }
+
+    fn wanted(&self) -> Option<u64> {
+        self.wanted.lock().filter(|(_, at)| at.elapsed() < WANTED_FOR).map(|(epoch, _)| epoch)
+    }
+
+    async fn request(&self, epoch: u64) -> bool {
+        *self.wanted.lock() = Some((epoch, Instant::now()));
+        self.asked.notify_one();
+        let mut ready = self.ready.subscribe();
+        tokio::time::timeout(READY_LIMIT, ready.wait_for(|it| *it == Some(epoch))).await.is_ok()
+    }
+}
+
+pub(super) fn serve(homes: &Arc<Homes>) {
+    let asked = homes.clone();
+    homes.raft.peers().on_query(PREPARE, move |_, body| {
+        let (home, epoch): (NodeId, u64) = serde_json::from_slice(&body).unwrap_or_default();
+        let copy = asked.copies.lock().get(&home).cloned();
+        async move {
+            let Some(copy) = copy else { return Ok(json(&false)) };
+            Ok(json(&copy.preparation.request(epoch).await))
+        }
+    });
+}
+
+impl Homes {
+    /// Asks `heir` to start a standby. False: it is not ready yet.
+    pub(super) async fn prepare_on(&self, heir: NodeId, home: &Home) -> bool {
+        let question = json(&(home.id, home.epoch + 1));
+        match self.raft.peers().query(heir, PREPARE, question, READY_LIMIT * 2).await {
+            Ok(answer) => serde_json::from_slice(&answer).unwrap_or(false),
+            // An older build reads the journal when it gets the home.
+            Err(error) => matches!(error, RequestError::UnknownKind { .. }),
+        }
+    }
+
+    /// Runs for as long as this node has the copy.
+    pub(super) async fn read_ahead(self: Arc<Self>, home: NodeId, copy: Arc<JournalCopy>) {
+        let mut pause = READ_AHEAD_EVERY;
+        while self.copies.lock().contains_key(&home) && !self.is_stopping() {
+            let _ = tokio::time::timeout(pause, copy.preparation.asked.notified()).await;
+            let (homes, copy) = (self.clone(), copy.clone());
+            pause = blocking(move || {
+                homes.read_on(home, &copy).unwrap_or_else(|error| {
+                    tracing::error!(
+                        home,
+                        "the copy of a session journal cannot be read: {error:#}"
+                    );
+                    copy.note_failure();
+                    copy.preparation.take();
+                    WANTED_FOR
+                })
+            })
+            .await;
+        }
+        blocking(move || drop(copy.preparation.take())).await;
+    }
+
+    /// One round; yields the pause before the next.
+    fn read_on(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Duration> {
+        let (preparation, began) = (&copy.preparation, Instant::now());
+        let mut standby = preparation.standby.lock();
+        let Some(journal) = copy.journal() else { return Ok(READ_AHEAD_EVERY) };
+        let wanted = preparation.wanted();
+
+        if standby
+            .take_if(|(it, _)| wanted.is_none_or(|epoch| !it.is_for(epoch, &journal)))
+            .is_some()
+        {
+            preparation.ready.send_replace(None);
+        }
+        let Some(epoch) = wanted else {
+            if copy.bytes() < READ_AHEAD_FROM {
+                copy.forget_journal();
+            } else if !journal.read_ahead()? {
+                return Ok(Duration::ZERO);
+            }
+            return Ok(READ_AHEAD_EVERY);
+        };
+        let (prepared, rounds) = match &mut *standby {
+            Some(standby) => standby,
+            None => standby.insert((self.launcher.prepare(&self.broker, home, epoch, journal)?, 0)),
+        };
+        prepared.standby.catch_up()?;
+        *rounds += 1;
+        #[cfg(feature = "testing")]
+        fail::fail_point!("homes::standby", |_| Ok(ROUND));
+        if began.elapsed() <= ROUND || *rounds >= ROUNDS_MAX {
+            preparation.ready.send_replace(Some(epoch));
+        }
+        Ok(ROUND)
+    }
+}

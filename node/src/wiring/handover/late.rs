@@ -1,0 +1,126 @@
+//! Messages that come here for sessions that other nodes have taken over follow them
+//! (`mqtt/src/worker/handover/left_behind.rs` decides which).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_mqtt::BrokerHandle;
+use spanmq_raft::RaftNode;
+use spanmq_state::command::{Holder, SessionCommand};
+use spanmq_state::{Command, NodeId};
+
+use super::questions::{fence_of, give_late, others};
+use crate::wiring::directory::Keeper;
+use crate::wiring::wills;
+
+/// Pause before a late batch is offered again.
+const LATE_RETRY: Duration = Duration::from_secs(2);
+/// How often the nodes that may hold something are asked.
+const ASK: Duration = Duration::from_secs(1);
+/// How often what has come is given on.
+const GIVE: Duration = Duration::from_millis(100);
+
+/// Asks the nodes that may hold something for sessions that left, until each has let a fence pass
+/// or is no member any more.
+pub(crate) async fn settle(raft: RaftNode, me: NodeId, broker: BrokerHandle) {
+    loop {
+        tokio::time::sleep(ASK).await;
+        // Whoever asks must know where the sessions are now, so that the others know it, too.
+        if !raft.lease_held() {
+            continue;
+        }
+        let (owing, mark) = broker.owing();
+        let mut asked = tokio::task::JoinSet::new();
+        for node in owing {
+            let (raft, broker) = (raft.clone(), broker.clone());
+            asked.spawn(async move {
+                let gone = raft.state().cluster().member(node).is_none();
+                let passed = if node == raft.id() {
+                    node == me || broker.front().fence(me).await
+                } else {
+                    gone || fence_of(&raft, node, me).await
+                };
+                (node, passed)
+            });
+        }
+        for (node, _) in asked.join_all().await.into_iter().filter(|(_, passed)| *passed) {
+            broker.settled(node, mark).await;
+        }
+    }
+}
+
+/// Gives on what has come for sessions that left, to whoever owns them now.
+pub(crate) async fn give_on(raft: RaftNode, broker: BrokerHandle) {
+    loop {
+        tokio::time::sleep(GIVE).await;
+        let mut given = tokio::task::JoinSet::new();
+        for (client_id, count, batch) in broker.following() {
+            let (raft, broker) = (raft.clone(), broker.clone());
+            given.spawn(async move {
+                if give(&raft, &broker, &client_id, batch).await {
+                    broker.followed(&client_id, count);
+                }
+            });
+        }
+        given.join_all().await;
+    }
+}
+
+/// Gives one batch on; false: it is tried again.
+async fn give(raft: &RaftNode, broker: &BrokerHandle, client_id: &str, batch: Vec<u8>) -> bool {
+    let owner = raft.state().sessions().get(client_id).map(|session| session.owner);
+    match owner {
+        None => {
+            broker.stop_following(client_id);
+            false
+        }
+        Some(owner) => give_late(raft, broker, owner.node, batch).await,
+    }
+}
+
+impl Keeper {
+    /// Sends the late batch of a session that was taken over while this node was away, to whoever
+    /// owns it now; then nothing of it is left here.
+    pub(crate) fn drain(&self, client_id: Arc<str>, orphan: Holder) {
+        let keeper = self.clone();
+        self.spawn(async move {
+            while !keeper.drained(&client_id, orphan).await {
+                tokio::time::sleep(LATE_RETRY).await;
+            }
+        });
+    }
+
+    async fn drained(&self, client_id: &Arc<str>, orphan: Holder) -> bool {
+        let owner = {
+            let state = self.raft.state();
+            let session = state.sessions().get(client_id);
+            session.filter(|session| session.orphans.contains(&orphan)).map(|session| session.owner)
+        };
+        let Some(owner) = owner else { return true };
+        if owner.node == self.home {
+            // The client has come back: what was here follows its session on this node.
+            return self.nothing_owed(client_id, orphan).await;
+        }
+        // Its connection, if it still has one, ends first.
+        let end = self.broker.claimed_elsewhere(client_id.clone(), owner.epoch);
+        wills::end_former(&self.raft, self.home, &self.broker, client_id, orphan, end).await;
+        // Any of them may have messages for it in the spool of this node, from before the owner.
+        let owing = others(&self.raft);
+        let (name, epoch) = (client_id.clone(), owner.epoch);
+        for batch in self.broker.late_batches(name, epoch, owing).await {
+            if !give_late(&self.raft, &self.broker, owner.node, batch).await {
+                return false;
+            }
+        }
+        self.broker.forget_session(client_id.clone(), owner.epoch, true).await;
+        self.nothing_owed(client_id, orphan).await
+    }
+
+    async fn nothing_owed(&self, client_id: &Arc<str>, orphan: Holder) -> bool {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("sessions::drained", |_| false);
+        let (client_id, epoch) = (client_id.clone(), orphan.epoch);
+        let command = SessionCommand::OrphanDrained { client_id, epoch };
+        self.raft.propose(vec![Command::Session(command)]).await.is_ok()
+    }
+}
