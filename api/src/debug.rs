@@ -23,7 +23,12 @@ pub(crate) fn install(config: &mut ServiceConfig) {
 
 /// Raft as this node sees it, with the digest of its state at the applied index.
 async fn state(shared: web::Data<Shared>) -> impl Responder {
-    HttpResponse::Ok().json(shared.node.debug_state())
+    let mut answer = shared.node.debug_state();
+    shared.node.read(&mut |state| {
+        let moves = state.cluster().homes().map(|home| home.epoch.saturating_sub(1));
+        answer["home_moves"] = json!(moves.sum::<u64>());
+    });
+    HttpResponse::Ok().json(answer)
 }
 
 /// The whole route table of this node: filter, or `$share/group/filter`, to nodes.

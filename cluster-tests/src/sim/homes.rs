@@ -2,7 +2,9 @@
 //!
 //! Raft is a register whose proposals take effect at any later time or never, and that each node reads
 //! late. Nodes suspect their server at any moment. No subscriber ever comes, so every acknowledged message
-//! must be in the journal of whoever serves, through all cleaning.
+//! must be in the journal of whoever serves, through all cleaning: once, and in its publisher's order.
+
+mod publishers;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -13,6 +15,7 @@ use rand::{Rng, SeedableRng};
 use spanmq_replica::{History, Resume, Server, Standing, hand_over, take_over};
 use spanmq_state::{Home, NodeId, Replica};
 
+use self::publishers::{Inbox, Publisher, Record};
 use super::Trace;
 
 const STEPS: usize = 1_500;
@@ -24,18 +27,24 @@ enum Bug {
     OldServerAnswers,
     PurgedEarly,
     LostTailVotes,
+    RepeatAnsweredAtOnce,
+    RepeatTakenAgain,
 }
 
 #[derive(Clone, Default)]
 struct Disk {
     history: History,
     first: u64,
-    messages: VecDeque<u64>,
+    messages: VecDeque<Record>,
 }
 
 impl Disk {
     fn range(&self) -> Range<u64> {
         self.first..self.first + self.messages.len() as u64
+    }
+
+    fn has(&self, message: u64) -> bool {
+        self.messages.iter().any(|record| record.message == message)
     }
 
     fn purge(&mut self, keep: u64) {
@@ -47,8 +56,7 @@ impl Disk {
 
 struct Serving {
     server: Server,
-    /// Messages, with the end of the journal behind each.
-    unanswered: VecDeque<(u64, u64)>,
+    inbox: Inbox,
     /// The oldest record was written again, and the journal then ended here.
     purging: Option<u64>,
 }
@@ -64,11 +72,12 @@ struct Node {
     /// The stream that may append.
     follows: Option<u64>,
     paused_until: usize,
+    publisher: Publisher,
 }
 
 enum Frame {
     Hello(History, Range<u64>),
-    Append { message: u64, keep: u64 },
+    Append { message: Record, keep: u64 },
 }
 
 struct Stream {
@@ -115,6 +124,7 @@ fn play(seed: u64, bug: Option<Bug>) -> Result<Trace, String> {
                 world.fault(at, step);
             }
         } else if world.acknowledged.len() > before && world.register.in_sync.len() >= 3 {
+            world.check_order()?;
             return world.check(world.acknowledged.iter()).map(|()| trace);
         }
         if world.nodes[at].paused_until <= step {
@@ -144,6 +154,7 @@ impl World {
             poll: None,
             follows: None,
             paused_until: 0,
+            publisher: Publisher::new(0),
         };
         Self {
             random: SmallRng::seed_from_u64(seed),
@@ -169,16 +180,14 @@ impl World {
     /// Every copy that could take over without asking has these messages.
     fn check<'a>(&self, mut messages: impl Iterator<Item = &'a u64>) -> Result<(), String> {
         let trusted = self.nodes.iter().filter(|node| self.register.in_sync.contains(&node.copy));
-        match messages
-            .find(|message| trusted.clone().any(|node| !node.disk.messages.contains(message)))
-        {
+        match messages.find(|message| trusted.clone().any(|node| !node.disk.has(**message))) {
             Some(message) => Err(format!("message {message} is lost under {:?}", self.register)),
             None => Ok(()),
         }
     }
 
     fn fault(&mut self, at: usize, step: usize) {
-        match self.random.random_range(0..12) {
+        match self.random.random_range(0..13) {
             0 | 1 => self.crash(at),
             2 => self.nodes[at].paused_until = step + self.random.random_range(0..300),
             3 => self.nodes[at].backup = self.nodes[at].disk.clone(),
@@ -192,6 +201,7 @@ impl World {
                     .push(hand_over(known, known.in_sync[step % known.in_sync.len()].node));
             }
             8 => self.close(at, step % self.nodes.len()),
+            9 => self.nodes[at].publisher.hang_up(self.now),
             _ => self.suspect(at),
         }
     }
@@ -205,6 +215,7 @@ impl World {
             .for_each(|stream| stream.frames.clear());
         let (run, node) = (self.number(), &mut self.nodes[at]);
         (node.poll, node.follows, node.known) = (None, None, self.register.clone());
+        node.publisher = Publisher::new(run);
         if self.bug != Some(Bug::LostTailVotes) {
             node.copy.run = run;
         }
@@ -234,11 +245,13 @@ impl World {
     }
 
     fn step(&mut self, at: usize) -> Result<(), String> {
-        match self.random.random_range(0..10) {
+        match self.random.random_range(0..12) {
             0 => self.commit()?,
             1 => self.read_register(at),
             2 => self.poll(at),
-            3 => self.write(at),
+            3 => self.clean(at),
+            5 => self.publish(at)?,
+            6 => self.take_messages(at),
             4 => self.plan(at),
             _ => {
                 for index in 0..self.streams.len() {
@@ -250,7 +263,8 @@ impl World {
             }
         }
         self.streams.retain(|stream| stream.is_open || !stream.frames.is_empty());
-        self.answer(at)
+        self.answer(at);
+        Ok(())
     }
 
     fn commit(&mut self) -> Result<(), String> {
@@ -281,7 +295,7 @@ impl World {
             && let Some(history) = node.disk.history.begin(node.known.epoch, end)
         {
             let server = Server::new(self.now, node.known.clone(), end);
-            node.serving = Some(Serving { server, unanswered: VecDeque::new(), purging: None });
+            node.serving = Some(Serving { server, inbox: Inbox::default(), purging: None });
             (node.disk.history, node.follows) = (history, None);
         } else if self.nodes[self.register.server as usize].serving.is_none()
             && self.random.random()
@@ -319,36 +333,25 @@ impl World {
         }
     }
 
-    /// Appends a new message, or the oldest one again.
-    fn write(&mut self, at: usize) {
-        let message = self.number();
+    /// Appends the oldest record again.
+    fn clean(&mut self, at: usize) {
         let Node { serving: Some(serving), disk, .. } = &mut self.nodes[at] else { return };
-        let oldest = disk
-            .messages
-            .front()
-            .copied()
-            .filter(|_| serving.purging.is_none() && self.random.random_ratio(1, 3));
-        disk.messages.push_back(oldest.unwrap_or(message));
-        let end = disk.range().end;
-        serving.server.appended(end);
-        match oldest {
-            Some(_) => serving.purging = Some(end),
-            None => serving.unanswered.push_back((end, message)),
+        if let Some(oldest) = disk.messages.front().copied().filter(|_| serving.purging.is_none()) {
+            disk.messages.push_back(oldest);
+            serving.server.appended(disk.range().end);
+            serving.purging = Some(disk.range().end);
         }
     }
 
-    fn answer(&mut self, at: usize) -> Result<(), String> {
-        let Node { serving: Some(serving), disk, .. } = &mut self.nodes[at] else { return Ok(()) };
-        let confirmed = serving.server.confirmed();
-        let is_due = |end: u64, bug| end <= confirmed || self.bug == Some(bug);
-        if serving.purging.take_if(|end| is_due(*end, Bug::PurgedEarly)).is_some() {
+    fn answer(&mut self, at: usize) {
+        let Node { serving: Some(serving), disk, .. } = &mut self.nodes[at] else { return };
+        let confirmed =
+            |bug| if self.bug == Some(bug) { u64::MAX } else { serving.server.confirmed() };
+        let (purged, answered) = (confirmed(Bug::PurgedEarly), confirmed(Bug::AcknowledgedEarly));
+        if serving.purging.take_if(|end| *end <= purged).is_some() {
             disk.purge(disk.first + 1);
         }
-        let due =
-            || serving.unanswered.pop_front_if(|(end, _)| is_due(*end, Bug::AcknowledgedEarly));
-        let answered: Vec<_> = std::iter::from_fn(due).map(|(_, message)| message).collect();
-        self.acknowledged.extend(&answered);
-        self.check(answered.iter())
+        self.answer_publishers(at, answered);
     }
 
     fn plan(&mut self, at: usize) {
@@ -442,12 +445,23 @@ mod tests {
 
     #[test]
     fn each_rule_that_is_left_out_loses_a_message() {
-        for bug in
-            [Bug::AcknowledgedEarly, Bug::OldServerAnswers, Bug::PurgedEarly, Bug::LostTailVotes]
-        {
+        for bug in [
+            Bug::AcknowledgedEarly,
+            Bug::OldServerAnswers,
+            Bug::PurgedEarly,
+            Bug::LostTailVotes,
+            Bug::RepeatAnsweredAtOnce,
+        ] {
             let loses = |seed| play(seed, Some(bug)).is_err_and(|why| why.contains("is lost"));
             assert!((0..2_000).any(loses), "{bug:?}");
         }
+    }
+
+    #[test]
+    fn a_server_that_does_not_recognise_repeats_is_noticed() {
+        assert!((0..200).any(|seed| {
+            play(seed, Some(Bug::RepeatTakenAgain)).is_err_and(|why| why.contains("twice"))
+        }));
     }
 
     #[test]

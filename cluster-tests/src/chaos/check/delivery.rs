@@ -15,6 +15,8 @@ const AROUND_RESTART_US: u64 = 2_000_000;
 const IN_FLIGHT_US: u64 = 4_000_000;
 /// How long both the old and the new owner of a session may be given messages for it (P5's bound).
 const TAKE_OVER_US: u64 = 15_000_000;
+/// What a node says of itself may be so old when it is written down.
+const OBSERVED_US: u64 = 200_000;
 /// MQTT 5.0 §3.4.2.1.
 const NO_MATCHING_SUBSCRIBERS: u64 = 0x10;
 /// At most so many examples per session are told; all are counted.
@@ -174,8 +176,11 @@ fn circumstance(
     let died = |(from, until): &(u64, u64)| {
         *from <= again && first.saturating_sub(AROUND_RESTART_US) <= *until
     };
-    let was_open = |(from, until): &(u64, u64)| {
-        *from <= message.operation.end_us() && begun <= until.saturating_add(AROUND_RESTART_US)
+    // The new server's answer comes after the move, though perhaps before the observer has heard of it.
+    let was_open = |(cluster, from, until): &(&str, u64, u64)| {
+        *cluster == session.cluster
+            && begun <= *until
+            && from.saturating_sub(OBSERVED_US) <= message.operation.end_us()
     };
     if session.takeovers.iter().any(taken) {
         ", after a take-over from an owner out of reach"
@@ -183,8 +188,8 @@ fn circumstance(
         ", across the restart of a node"
     } else if lost.any(|at| (begun..=again).contains(at)) && session.came_back(begun, again) {
         ", repeated by its publisher to a session that had come back"
-    } else if overview.faults.iter().any(was_open) {
-        ", published during a fault"
+    } else if overview.moves.iter().any(was_open) {
+        ", unanswered while a home moved"
     } else {
         ""
     }

@@ -80,6 +80,8 @@ pub(crate) struct Overview<'a> {
     pub(crate) disks: Vec<(u64, u64)>,
     /// Those in which there was no link between the clusters.
     pub(crate) unlinked: Vec<(u64, u64)>,
+    /// A home of this cluster got a new server between these two times.
+    pub(crate) moves: Vec<(&'a str, u64, u64)>,
 }
 
 impl<'a> Overview<'a> {
@@ -117,8 +119,24 @@ impl<'a> Overview<'a> {
             stops,
             disks,
             unlinked,
+            moves: moves(history),
         }
     }
+}
+
+/// By the first node that reported each move, with the time of its report before.
+fn moves(history: &[Event]) -> Vec<(&str, u64, u64)> {
+    let (mut highest, mut asked_at, mut moves) = (HashMap::new(), HashMap::new(), Vec::new());
+    for event in history.iter().filter(|event| event.op == Op::Raft) {
+        let (count, before) =
+            (event.number("home_moves"), asked_at.insert(&event.node, event.t_us));
+        let highest = highest.entry(event.cluster()).or_insert(count);
+        if count > *highest {
+            *highest = count;
+            moves.push((event.cluster(), before.unwrap_or(0), event.t_us));
+        }
+    }
+    moves
 }
 
 impl<'a> Session<'a> {

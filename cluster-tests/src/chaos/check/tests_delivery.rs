@@ -127,6 +127,27 @@ fn qos_1_twice_needs_a_disconnect_that_explains_it() {
 }
 
 #[test]
+fn only_a_move_while_a_message_is_unanswered_is_named_as_the_cause_of_its_repeat() {
+    let is_named = |published_at: u64, moves: u64| {
+        let seen = |at, moves| {
+            event(at, Kind::State, "observer", Op::Raft, "", json!({"home_moves": moves}))
+        };
+        let mut history = subscribed();
+        history.extend([
+            event(3, Kind::Nemesis, "nemesis", Op::Fault, "1", json!({})),
+            seen(2_000, 0),
+            seen(2_200, moves),
+        ]);
+        history.extend(published(published_at, 1, 1, 0));
+        history.extend([received(4_000, 1, 1), received(4_001, 1, 1)]);
+        history.sort_by_key(|event| event.t_us);
+        delivery::check(&history).0[0].text.contains("while a home moved")
+    };
+    assert!(is_named(2_100, 1));
+    assert!(!is_named(2_100, 0) && !is_named(1_000, 1) && !is_named(2_300, 1));
+}
+
+#[test]
 fn qos_0_that_comes_twice_took_two_ways() {
     let mut history = subscribed();
     history.extend(published(3, 1, 0, 0));

@@ -263,7 +263,7 @@ impl Plan {
             plan.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
             plan.not_claimed.push(Excuse {
                 promise: Promise::P1,
-                contains: "published during a fault".into(),
+                contains: "unanswered while a home moved".into(),
                 reason: "the next server of a home is sent again what the last one left unanswered"
                     .into(),
             });

@@ -1,6 +1,7 @@
 //! Fixed scenarios of CHAOS §8 that need no luck: each is a story with one end, run in order on
 //! clusters that they share. docs/chaos.md tells which others are ordinary tests.
 
+mod homes;
 mod members;
 mod queues;
 mod restarts;
@@ -48,7 +49,7 @@ impl Scenario {
 }
 
 /// All scenarios, in the order in which they run.
-pub static SCENARIOS: [Scenario; 17] = [
+pub static SCENARIOS: [Scenario; 20] = [
     Scenario {
         name: "R5",
         what: "a link to a silent address is deleted within 5 s",
@@ -126,6 +127,24 @@ pub static SCENARIOS: [Scenario; 17] = [
         what: "a session that never returns fills its queue, and nobody else notices",
         stage: Stage::Small,
         play: queues::a_queue_fills_up,
+    },
+    Scenario {
+        name: "H1",
+        what: "a server is deposed with a message that only it has, and never acknowledges it",
+        stage: Stage::Small,
+        play: homes::a_server_is_deposed,
+    },
+    Scenario {
+        name: "H2",
+        what: "a journal is not purged while its mirrors lack what replaces the old records",
+        stage: Stage::Small,
+        play: homes::cleaning_waits_for_the_mirrors,
+    },
+    Scenario {
+        name: "H3",
+        what: "a server restarts without its records, and gives way to its mirrors",
+        stage: Stage::Small,
+        play: homes::a_server_has_lost_records,
     },
     Scenario {
         name: "R21",

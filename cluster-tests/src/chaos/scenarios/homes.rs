@@ -1,0 +1,107 @@
+//! The rules that keep the copies of a home safe, each at the moment when it matters.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use super::{REST_LIMIT, SETTLE};
+use crate::chaos::grid::Grid;
+use crate::client::{Client, Connect};
+use crate::harness::within;
+
+const SERVER: usize = 0;
+const MIRRORS: [usize; 2] = [1, 2];
+/// Long enough for what must not happen.
+const MOMENT: Duration = Duration::from_secs(1);
+
+fn all_in_sync(grid: &Grid) -> anyhow::Result<()> {
+    within(SETTLE, || {
+        let all = grid.direct(SERVER, REST_LIMIT).get("/cluster/homes")?.expect(200)?;
+        let mut homes = all["homes"].as_array().context("no homes")?.iter();
+        ensure!(homes.all(|it| it["state"] == "ok" && it["server"] == it["home"]), "{all}");
+        Ok(())
+    })
+}
+
+/// A session that wants the topic of its own name.
+fn subscriber(grid: &Grid, name: &str) -> anyhow::Result<Client> {
+    all_in_sync(grid)?;
+    let (mut client, _) =
+        Client::connect(grid.mqtt_port(SERVER), &Connect::new(name).persistent())?;
+    client.subscribe(name, 1)?;
+    Ok(client)
+}
+
+fn resume(grid: &Grid, place: usize, name: &str) -> anyhow::Result<Client> {
+    let connect = Connect::new(name).persistent();
+    Ok(within(SETTLE, || Client::connect(grid.mqtt_port(place), &connect))?.0)
+}
+
+fn mirrors_write(grid: &Grid, write: bool) -> anyhow::Result<()> {
+    let body = json!({ "actions": if write { "off" } else { "return" } });
+    for place in MIRRORS {
+        grid.direct(place, REST_LIMIT)
+            .put("/debug/fail-points/homes::mirror", &body)?
+            .expect(204)?;
+    }
+    Ok(())
+}
+
+pub(super) fn a_server_is_deposed(grid: &Grid) -> anyhow::Result<()> {
+    subscriber(grid, "h1")?.disconnect()?;
+    let mut publisher = Client::simple(grid.mqtt_port(SERVER), "")?;
+    mirrors_write(grid, false)?;
+    let id = publisher.send_publish("h1", b"only here", 1, false, &[])?;
+    std::thread::sleep(MOMENT);
+    grid.node(SERVER).signal(Signal::SIGSTOP)?;
+    std::thread::sleep(MOMENT);
+    mirrors_write(grid, true)?;
+    let resumed = resume(grid, MIRRORS[0], "h1").and_then(|mut it| it.payloads_until_silence());
+    grid.node(SERVER).signal(Signal::SIGCONT)?;
+    let is_acknowledged = publisher.finish_publish(id, 1).is_ok_and(|code| code < 0x80);
+    ensure!(!(resumed?.is_empty() && is_acknowledged), "an acknowledged message is lost");
+    all_in_sync(grid)
+}
+
+fn oldest_segment(grid: &Grid) -> anyhow::Result<PathBuf> {
+    let files = std::fs::read_dir(grid.data_dir(SERVER).join("sessions"))?;
+    files.flatten().map(|file| file.path()).min().context("there is no journal")
+}
+
+pub(super) fn cleaning_waits_for_the_mirrors(grid: &Grid) -> anyhow::Result<()> {
+    let (mut reader, oldest) = (subscriber(grid, "h2")?, oldest_segment(grid)?);
+    mirrors_write(grid, false)?;
+    // Delivered messages are garbage, and 54 MB of it is more than a journal keeps.
+    let (mut publishers, payload) = (Vec::new(), vec![0; 900_000]);
+    for _ in 0..60 {
+        let mut publisher = Client::simple(grid.mqtt_port(SERVER), "")?;
+        publisher.send_publish("h2", &payload, 1, false, &[])?;
+        reader.payload()?;
+        publishers.push(publisher);
+    }
+    std::thread::sleep(MOMENT);
+    ensure!(oldest.exists(), "confirmed records were purged for some that only the server has");
+    mirrors_write(grid, true)?;
+    within(SETTLE, || {
+        Client::simple(grid.mqtt_port(SERVER), "")?.publish("h2", b"more", 1)?;
+        ensure!(!oldest.exists(), "the journal is not cleaned");
+        Ok(())
+    })
+}
+
+pub(super) fn a_server_has_lost_records(grid: &Grid) -> anyhow::Result<()> {
+    subscriber(grid, "h3")?.disconnect()?;
+    ensure!(Client::simple(grid.mqtt_port(SERVER), "")?.publish("h3", b"kept", 1)? == 0, "refused");
+    (0..3).for_each(|place| grid.node(place).kill());
+    std::fs::remove_dir_all(grid.data_dir(SERVER).join("sessions"))?;
+    std::thread::scope(|scope| {
+        let starts = [0, 1, 2].map(|place| scope.spawn(move || grid.node(place).start()));
+        starts.into_iter().try_for_each(|start| crate::streams::joined(start.join()))
+    })?;
+    all_in_sync(grid)?;
+    ensure!(resume(grid, SERVER, "h3")?.payload()? == b"kept", "an acknowledged message is lost");
+    Ok(())
+}
