@@ -121,11 +121,9 @@ async fn move_here(
     // What was sent to both before the old worker began to note has come to this one after this.
     let here = worker.borrow().id;
     Barrier::raise(&shared.workers, here).await.ok()?;
-    let (buffer, visible) = {
-        let mut worker = worker.borrow_mut();
-        let (buffer, batch) = worker.expect_session(client, subscriptions);
-        (buffer, worker.when_visible(batch))
-    };
+    let (buffer, _) = worker.borrow_mut().expect_session(client, subscriptions);
+    // Only the node's own view changes, so the cluster is not waited for.
+    worker.borrow_mut().send_routes();
     let mut arrival = Arrival {
         worker: worker.clone(),
         client: client.clone(),
@@ -134,9 +132,7 @@ async fn move_here(
         export: None,
         got: HashSet::new(),
     };
-    // Both end only with the worker.
-    // A change that failed is announced again; within the node the worker is known already.
-    let _ = visible.await.ok()?;
+    // Ends only with the worker.
     Barrier::raise(&shared.workers, old).await.ok()?;
     let client_id = client.client_id.clone();
     let left = ask(mailbox, move |worker| worker.leave(&client_id)).await.flatten()?;

@@ -27,6 +27,8 @@ use crate::view::{Members, View, ViewOp, ViewReader, ViewWriter, WorkerSet, view
 
 /// Changes in one log entry at most (ARCHITECTURE §5).
 const CHANGES_PER_COMMAND: usize = 4_096;
+/// Routes in one part of the full set: about a millisecond of work for each member.
+const ROUTES_PER_PART: usize = 1_024;
 /// Pause before the full set is announced again after a failure.
 const ANNOUNCE_RETRY: Duration = Duration::from_secs(1);
 
@@ -353,24 +355,30 @@ impl LocalRoutes {
         self.propose.propose(commands.collect())
     }
 
-    /// Announces this run of the node with all its routes of now.
+    /// Announces this run of the node with all its routes of now. The parts go one at a time, so that claims
+    /// and heartbeats need not wait for all of them.
     fn announce(&self) -> Announcing {
-        let replies = self.propose.propose(self.replacement());
+        let (propose, parts) = (self.propose.clone(), self.replacement());
         Announcing::Waiting(Box::pin(async move {
-            match replies.await {
-                Ok(replies) if replies.iter().all(is_done) => return Announced::Yes,
-                Ok(replies) => tracing::warn!(?replies, "the routes of this node were refused"),
-                Err(error) => tracing::debug!(%error, "the routes of this node wait for a quorum"),
+            for part in parts {
+                match propose.propose(vec![part]).await {
+                    Ok(replies) if replies.iter().all(is_done) => continue,
+                    Ok(replies) => tracing::warn!(?replies, "the routes of this node were refused"),
+                    Err(error) => {
+                        tracing::debug!(%error, "the routes of this node wait for a quorum")
+                    }
+                }
+                return Announced::No;
             }
-            Announced::No
+            Announced::Yes
         }))
     }
 
     /// All routes of this node, in parts small enough for a log entry.
     fn replacement(&self) -> Vec<Command> {
         let all = self.routes.all();
-        let parts = all.chunks(CHANGES_PER_COMMAND).count().max(1);
-        let mut chunks = all.chunks(CHANGES_PER_COMMAND);
+        let parts = all.chunks(ROUTES_PER_PART).count().max(1);
+        let mut chunks = all.chunks(ROUTES_PER_PART);
         let part = |part: usize| {
             let routes = chunks.next().unwrap_or_default().to_vec();
             Command::Route(RouteCommand::ReplaceNode {

@@ -211,10 +211,15 @@ pub(super) fn during(
     fault: impl FnOnce() -> anyhow::Result<()> + Send,
 ) -> anyhow::Result<Numbers> {
     let (mut net, mut killing) = begin(servers, version)?;
-    (killing.end, killing.settles, killing.longest_wait) =
-        (Instant::now() + AFTER, true, Duration::ZERO);
+    let least = Instant::now() + AFTER;
+    killing.longest_wait = Duration::ZERO;
     std::thread::scope(|scope| {
         let fault = scope.spawn(fault);
+        while !fault.is_finished() {
+            killing.end = Instant::now() + Duration::from_secs(1);
+            net.run(&mut killing, LIMIT)?;
+        }
+        (killing.end, killing.settles) = (least.max(Instant::now() + BEFORE), true);
         net.run(&mut killing, LIMIT)?;
         fault.join().map_err(|_| anyhow::anyhow!("the fault panicked"))?
     })?;

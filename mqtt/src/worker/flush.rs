@@ -209,7 +209,7 @@ impl Worker {
         }
     }
 
-    pub(super) fn send_routes(&mut self) {
+    pub(crate) fn send_routes(&mut self) {
         if !self.turn.interest.is_empty() {
             self.shared.interest.apply(std::mem::take(&mut self.turn.interest));
         }

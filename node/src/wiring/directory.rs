@@ -1,6 +1,6 @@
 //! What the events of the session directory mean for the sessions of one home.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use spanmq_state::command::Holder;
 use spanmq_state::{Event, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::task::coop::consume_budget;
 
 use super::handover::{self, orphan};
 use super::{Fence, roll, wills};
@@ -158,13 +159,12 @@ impl Keeper {
     async fn compare(&self) {
         let me = self.home;
         let held = self.broker.held_sessions().await;
-        let is_held: HashSet<Arc<str>> =
-            held.iter().map(|(client_id, _)| client_id.clone()).collect();
-        // All of it was given on by an earlier run, which died before it could say so.
-        let mut owed = self.raft.state().sessions().owed_by(me);
-        owed.retain(|(client_id, _)| !is_held.contains(client_id));
-        owed.into_iter().for_each(|(client_id, orphan)| self.drain(client_id, orphan));
+
+        let mut owed: HashMap<_, _> =
+            self.raft.state().sessions().owed_by(me).into_iter().collect();
         for (client_id, epoch) in held {
+            consume_budget().await;
+            owed.remove(&client_id);
             let found = {
                 let state = self.raft.state();
                 state.sessions().get(&client_id).map(|session| {
@@ -183,6 +183,8 @@ impl Keeper {
                 self.broker.claimed_elsewhere(client_id, claim.epoch).await;
             }
         }
+        // All of it was given on by an earlier run, which died before it could say so.
+        owed.into_iter().for_each(|(client_id, orphan)| self.drain(client_id, orphan));
     }
 
     fn forget_ended_later(&self) {
@@ -200,8 +202,13 @@ impl Keeper {
         while self.raft.read_barrier().await.is_err() {
             tokio::time::sleep(BARRIER_RETRY).await;
         }
-        let mut ended = waiting;
-        ended.retain(|(client_id, _)| self.raft.state().sessions().get(client_id).is_none());
+        let mut ended = Vec::new();
+        for (client_id, epoch) in waiting {
+            consume_budget().await;
+            if self.raft.state().sessions().get(&client_id).is_none() {
+                ended.push((client_id, epoch));
+            }
+        }
         if !ended.is_empty() {
             tracing::info!(count = ended.len(), "sessions have ended while this node was away");
         }

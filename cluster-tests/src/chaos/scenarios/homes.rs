@@ -72,21 +72,22 @@ fn oldest_segment(grid: &Grid) -> anyhow::Result<PathBuf> {
 }
 
 pub(super) fn cleaning_waits_for_the_mirrors(grid: &Grid) -> anyhow::Result<()> {
-    let (mut reader, oldest) = (subscriber(grid, "h2")?, oldest_segment(grid)?);
-    mirrors_write(grid, false)?;
-    // Delivered messages are garbage, and 54 MB of it is more than a journal keeps.
-    let (mut publishers, payload) = (Vec::new(), vec![0; 900_000]);
-    for _ in 0..60 {
-        let mut publisher = Client::simple(grid.mqtt_port(SERVER), "")?;
-        publisher.send_publish("h2", &payload, 1, false, &[])?;
-        reader.payload()?;
-        publishers.push(publisher);
+    subscriber(grid, "h2")?.disconnect()?;
+    subscriber(grid, "h2-garbage")?.disconnect()?;
+    let oldest = oldest_segment(grid)?;
+    let (mut publisher, payload) = (Client::simple(grid.mqtt_port(SERVER), "")?, vec![0; 900_000]);
+    for _ in 0..45 {
+        publisher.publish("h2-garbage", &payload, 1)?;
     }
+    ensure!(oldest.exists(), "the journal was cleaned before it had garbage");
+    mirrors_write(grid, false)?;
+    // A clean start leaves 40 MB of garbage, which is more than a journal keeps.
+    Client::simple(grid.mqtt_port(SERVER), "h2-garbage")?.disconnect()?;
     std::thread::sleep(MOMENT);
     ensure!(oldest.exists(), "confirmed records were purged for some that only the server has");
     mirrors_write(grid, true)?;
     within(SETTLE, || {
-        Client::simple(grid.mqtt_port(SERVER), "")?.publish("h2", b"more", 1)?;
+        publisher.publish("h2", b"more", 1)?;
         ensure!(!oldest.exists(), "the journal is not cleaned");
         Ok(())
     })

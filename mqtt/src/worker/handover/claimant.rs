@@ -92,8 +92,8 @@ pub(crate) async fn take_from_node(
         let bytes = peers.take_over(previous, client_id.clone(), epoch, owing).await;
         left = bytes.and_then(|bytes| decode_left(&bytes));
     }
-    let refuses = shared.config.orphans == Orphans::Refuse;
-    if left.is_none() && refuses && peers.is_member(previous.node) {
+    if left.is_none() && shared.config.orphans == Orphans::Refuse && peers.is_member(previous.node)
+    {
         return Err(give_up(worker, shared, buffer, (client_id, epoch)).await);
     }
     let handover = if left.is_some() { Handover::Complete } else { Handover::WithoutOwner };
