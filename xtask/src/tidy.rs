@@ -1,11 +1,16 @@
-//! What a reviewer should not have to look for: crate edges, sizes, forbidden words.
+//! What a reviewer should not have to look for: crate edges, module cycles, undefined rule ids,
+//! sizes, forbidden words.
 //!
 //! Files and functions that are too long today stand in `xtask/ratchet.txt` with their size; they
 //! may shrink but not grow, and nothing new may join them.
 
+mod cycles;
+mod imports;
+mod rules;
+
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use syn::visit::Visit;
@@ -18,22 +23,21 @@ const RATCHET: &str = "xtask/ratchet.txt";
 
 /// Findings that have a size, by name: `path` or `path::function`.
 type Sizes = BTreeMap<String, usize>;
+/// The text of source files, by their path in the repository.
+type Sources = BTreeMap<String, String>;
 
 pub(crate) fn run(root: &Path, update: bool) -> anyhow::Result<()> {
     edges::check(root)?;
-    let files = rust_files(root)?;
-    let names: Vec<_> = files
-        .iter()
-        .filter_map(|path| Some(path.strip_prefix(root).ok()?.display().to_string()))
-        .collect();
-    settings::check(root, &names)?;
+    let rust = sources(root, &["*.rs"])?;
+    settings::check(root, &rust.keys().cloned().collect::<Vec<_>>())?;
+    cycles::check(root, &imports::graph(&rust)?, update)?;
+    rules::check(root, &rust)?;
+    rules::check(root, &sources(root, &["*.ts", "*.tsx", "*.mjs"])?)?;
     let mut sizes = Sizes::new();
     let mut words = Vec::new();
-    for path in files {
-        let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let name = path.strip_prefix(root)?.display().to_string();
-        words.extend(forbidden_words(&name, &text));
-        measure(&name, &text, &mut sizes).with_context(|| name.clone())?;
+    for (name, text) in &rust {
+        words.extend(forbidden_words(name, text));
+        measure(name, text, &mut sizes).with_context(|| name.clone())?;
     }
     if !words.is_empty() {
         bail!("forbidden words:\n  {}", words.join("\n  "));
@@ -45,13 +49,18 @@ pub(crate) fn run(root: &Path, update: bool) -> anyhow::Result<()> {
     compare(&sizes, &parse(&fs::read_to_string(ratchet).unwrap_or_default()))
 }
 
-fn rust_files(root: &Path) -> anyhow::Result<Vec<PathBuf>> {
+fn sources(root: &Path, patterns: &[&str]) -> anyhow::Result<Sources> {
     let output = std::process::Command::new("git")
-        .args(["ls-files", "--cached", "--others", "--exclude-standard", "*.rs"])
+        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
+        .args(patterns)
         .current_dir(root)
         .output()?;
     let names = String::from_utf8(output.stdout)?;
-    Ok(names.lines().map(|n| root.join(n)).filter(|p| p.is_file()).collect())
+    let read = |name: &str| {
+        let text = fs::read_to_string(root.join(name)).with_context(|| name.to_owned())?;
+        Ok((name.to_owned(), text))
+    };
+    names.lines().filter(|name| root.join(name).is_file()).map(read).collect()
 }
 
 /// Left-overs that must not be committed. The words are spelt in two parts so that this file passes.
