@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use governor::clock::{Clock, DefaultClock};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
@@ -20,6 +20,11 @@ use crate::tls::Acceptor;
 
 /// Pause after accept failed, which mostly means that descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// How long `pending_max` holds new connections in the backlog before it refuses them. A burst of
+/// clients drains within this time; sockets that stay silent do not.
+const ROOM_WAIT: Duration = Duration::from_secs(5);
+const ROOM_POLL: Duration = Duration::from_millis(2);
 
 /// Silence after which TCP itself asks whether the peer is still there (L5): for clients without
 /// keep-alive.
@@ -48,6 +53,8 @@ pub(crate) struct Gate {
     rate: Option<DefaultDirectRateLimiter>,
     total: AtomicUsize,
     pending: AtomicUsize,
+    /// Since when every new connection has found `pending` at its limit.
+    full_since: Mutex<Option<Instant>>,
     lingering: Arc<Lingering>,
     by_address: Mutex<HashMap<IpAddr, usize>>,
 }
@@ -80,6 +87,22 @@ impl Gate {
                 metrics.accepts_delayed.inc();
             }
             tokio::time::sleep(until.wait_time_from(DefaultClock::default().now())).await;
+        }
+    }
+
+    /// Until there is room for another pending connection, or there has been none for [`ROOM_WAIT`].
+    async fn room(&self, limits: &ConnectionLimits, metrics: &Metrics) {
+        let is_full = || self.pending.load(Ordering::Relaxed) >= limits.pending_max;
+        if !is_full() {
+            *self.full_since.lock() = None;
+            return;
+        }
+        let since = *self.full_since.lock().get_or_insert_with(|| {
+            metrics.accepts_delayed.inc();
+            Instant::now()
+        });
+        while is_full() && since.elapsed() < ROOM_WAIT {
+            tokio::time::sleep(ROOM_POLL).await;
         }
     }
 
@@ -205,6 +228,7 @@ pub(crate) async fn accept(
             }
         };
         shared.metrics.accepted.inc();
+        gate.room(&shared.config.connections, &shared.metrics).await;
         if shared.is_stopping() {
             continue;
         }

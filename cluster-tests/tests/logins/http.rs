@@ -167,3 +167,27 @@ fn clients_of_a_stalled_service_queue_without_locking_others_out() -> Result<()>
     assert_eq!(server.state.connections.load(SeqCst), 1);
     Ok(())
 }
+
+#[test]
+fn a_burst_beyond_the_limit_of_pending_connections_gets_nobody_refused() -> Result<()> {
+    let gate = Arc::new(RwLock::new(()));
+    let (closed, waiting) = (gate.write().unwrap(), gate.clone());
+    let server = Server::start(move |body, out| {
+        drop(waiting.read());
+        service(body, out)
+    })?;
+    let cluster = start(1, &(config(&server, "")? + "limits.pending_connections = 8"))?;
+    let node = &cluster.nodes[0];
+    // All sockets are open before the first CONNECT, as when a fleet returns at once.
+    let open = || Client::open(node.mqtt_port(), Version::V5);
+    let mut fleet = (0..40).map(|_| open()).collect::<Result<Vec<_>>>()?;
+    let mut other = open()?;
+    other.send(&user("first", "1").encode())?;
+    reports(node, "/prometheus/stats", "accepts_delayed_total 1")?;
+    for (number, client) in fleet.iter_mut().enumerate() {
+        client.send(&Connect::new(&format!("c{number}")).login("empty", "").encode())?;
+    }
+    other.subscribe("open", 1)?;
+    drop(closed);
+    fleet.iter_mut().try_for_each(|client| client.subscribe("open", 1))
+}
