@@ -61,10 +61,12 @@ class Rest:
 
 
 def make_known_things(rest, port):
-    """Links, users, keys, retained messages and sessions under the names of rest.toml."""
+    """Links, sites, users, keys, retained messages and sessions under the names of rest.toml."""
     for name in KNOWN:
         rest.post("/cluster/links", {"name": name, "server": "127.0.0.1:1", "clientid": name,
                                      "topics": [f"{name}/#"], "enable": False})
+        rest.post("/sites", {"name": name, "to_site": [name], "server": "127.0.0.1:1",
+                             "trust": "plaintext"})
         rest.post("/users", {"username": name, "password": PASSWORD, "role": "viewer"})
         rest.post("/api_key", {"name": name, "enable": True})
         rest.post(USERS, {"user_id": name, "password": PASSWORD})

@@ -175,7 +175,7 @@ fn permit(identity: &Identity, method: &Method, path: &str) -> ApiResult<()> {
 
 /// Records that this node must not show or change as they were a moment ago. Links see to it themselves.
 const FOLLOWED: &[&str] =
-    &["/users", "/api_key", "/authentication", "/authorization/rules", "/retainer"];
+    &["/users", "/api_key", "/authentication", "/authorization/rules", "/retainer", "/sites"];
 
 /// Whether a read there is linearizable unless the caller says `?consistency=local`.
 pub(crate) fn is_followed(path: &str) -> bool {
@@ -244,7 +244,7 @@ const SCOPES: &[(&str, &[&str])] = &[
     ),
     ("connections", &["/clients", "/subscriptions", "/routes"]),
     ("publish", &["/publish", "/retainer"]),
-    ("access_control", &["/authentication", "/authorization"]),
+    ("access_control", &["/authentication", "/authorization", "/sites"]),
     ("audit", &["/audit"]),
 ];
 

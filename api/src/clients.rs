@@ -139,7 +139,7 @@ async fn sorted(
 }
 
 /// Cuts one row too many off and says that there is more.
-fn page<T>(
+pub(crate) fn page<T>(
     mut data: Vec<T>,
     limit: usize,
     unreachable: Vec<String>,

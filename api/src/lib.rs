@@ -40,6 +40,7 @@ mod question;
 mod records;
 mod retained;
 mod server;
+mod sites;
 mod stale;
 mod table;
 mod viewer;

@@ -15,6 +15,7 @@ pub(crate) fn table() -> Table {
     nodes::endpoints(&mut table);
     maintenance::endpoints(&mut table);
     links::endpoints(&mut table);
+    crate::sites::endpoints(&mut table);
     clients::endpoints(&mut table);
     messages::endpoints(&mut table);
     retained::endpoints(&mut table);

@@ -104,6 +104,9 @@ fn cluster(text: &mut Text, shared: &Shared) {
         let help = "Members by what this node sees of them.";
         text.add(Kind::Gauge, "cluster_members", help, &[("state", state)], count as f64);
     }
+    let mut sites = 0;
+    shared.node.read(&mut |state| sites = spanmq_sites::Site::names(state).count());
+    gauge(text, "sites", "Sites that this hub has invited and not revoked.", sites as f64);
     let leads = f64::from(u8::from(view.leader == Some(shared.node.id())));
     gauge(text, "raft_leader", "1 on the leader.", leads);
     gauge(text, "raft_term", "Raft term; grows with each election.", view.term as f64);

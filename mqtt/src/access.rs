@@ -74,6 +74,8 @@ pub enum Authenticated {
     },
     /// As `Denied`, with the cause for the log.
     DeniedBecause(u8, String),
+    /// CONNACK 0x87, with a cause that a 5.0 client is told as well.
+    DeniedOpenly(&'static str),
 }
 
 /// Checks credentials. Hashing happens elsewhere: workers never wait for it.

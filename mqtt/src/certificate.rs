@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use spanmq_state::SecretText;
@@ -53,8 +54,18 @@ impl ServerCertificate {
 
     /// The chain that new connections are shown.
     #[must_use]
-    pub fn chain(&self) -> Vec<rustls::pki_types::CertificateDer<'static>> {
+    pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         self.current.read().cert.clone()
+    }
+
+    /// The root by which a client that dials one of `hosts` accepts it. Reads a file.
+    ///
+    /// # Errors
+    /// As [`spanmq_tls::trust_anchor`].
+    pub fn trust_anchor(&self, hosts: &[String]) -> Result<CertificateDer<'static>, rustls::Error> {
+        let file = self.files.authorities.as_deref().map(Source::File);
+        let authorities = file.and_then(|file| spanmq_tls::certificates(file).ok());
+        spanmq_tls::trust_anchor(&self.chain(), &authorities.unwrap_or_default(), hosts)
     }
 
     /// The file of the certificate.

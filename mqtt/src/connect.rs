@@ -326,6 +326,9 @@ async fn authenticate(
         Authenticated::Denied(code @ 0x80..) => return Err(code.into()),
         Authenticated::Denied(_) => return Err(NOT_AUTHORIZED.into()),
         Authenticated::DeniedBecause(code, why) => return Err(Refusal::new(code.max(0x80), why)),
+        Authenticated::DeniedOpenly(why) => {
+            return Err(Refusal { code: NOT_AUTHORIZED, why: why.into(), told: Some(why) });
+        }
         Authenticated::Allowed { principal, is_superuser } => {
             (principal, is_superuser, username, None)
         }

@@ -190,16 +190,15 @@ async fn refuse(shared: &Shared, opened: Opened, refused: Refused) {
     // 3.1.1 has codes for the version and the client id only; anything else is just closed.
     let has_code = matches!(bad, BadPacket::Version(_) | BadPacket::ClientId(_));
     if let Some(version) = refused.version.filter(|version| version.is_v5() || has_code) {
-        send_connack(&opened, version, bad.code(), None).await;
+        send_connack(&opened, version, ConnAck { code: bad.code(), ..Default::default() }).await;
     }
     if stranger::turn_away(&opened.io).await {
         linger(&opened.io).await;
     }
 }
 
-async fn send_connack(opened: &Opened, version: Version, code: u8, reference: Option<Arc<str>>) {
+async fn send_connack(opened: &Opened, version: Version, ack: ConnAck) {
     let encoder = Encoder { version, problem_info: true, packet_max: None };
-    let ack = ConnAck { code, reference, ..Default::default() };
     if opened.io.with_write_buf(|out| encoder.connack(&ack, out)).is_ok() {
         linger(&opened.io).await;
     }
@@ -238,7 +237,7 @@ async fn admit(
             shared.metrics.connects_left.inc();
             None
         }
-        Err(Refusal { code, why }) => {
+        Err(Refusal { code, why, told }) => {
             if let Some(suppressed) = shared.complaints.turn() {
                 let (listener, peer) = (&opened.listener.config.name, opened.peer);
                 let code = format_args!("{code:#04x}");
@@ -251,7 +250,8 @@ async fn admit(
                 _ => shared.metrics.connects_denied.inc(),
             }
             let reference = shared.drain.reference_for(code);
-            send_connack(&opened, version, code, reference).await;
+            let ack = ConnAck { code, reference, reason: told, ..Default::default() };
+            send_connack(&opened, version, ack).await;
             None
         }
     }

@@ -9,11 +9,13 @@ pub(crate) struct Refusal {
     pub(crate) code: u8,
     /// For the log.
     pub(crate) why: Cow<'static, str>,
+    /// The reason string of CONNACK.
+    pub(crate) told: Option<&'static str>,
 }
 
 impl Refusal {
     pub(crate) fn new(code: u8, why: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, why: why.into() }
+        Self { code, why: why.into(), told: None }
     }
 }
 

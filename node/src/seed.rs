@@ -1,5 +1,6 @@
 //! What the configuration puts into the replicated state when a node starts.
 
+pub(crate) mod invitation;
 mod keys;
 
 use std::io::Write;
@@ -67,7 +68,9 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     let mut commands: Vec<Command> = Vec::new();
     let first = raft.state().links().revision() == 0;
     if config.cluster.links_source == LinksSource::File {
-        let links = config.cluster.links.configs().map(crate::wiring::api::spec).collect();
+        let invited = invitation::acceptance(raft)?.map(|accepted| accepted.link);
+        let links = config.cluster.links.configs().chain(&invited);
+        let links = links.map(crate::wiring::api::spec).collect();
         commands.push(Command::Link(LinkCommand::ReplaceAll { links, expected: None }));
     } else if first {
         let specs = config.cluster.links.configs().map(crate::wiring::api::spec);
@@ -99,7 +102,7 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
             anyhow::bail!("`cluster.links` of the configuration is refused: {refusal:?}");
         }
     }
-    Ok(())
+    invitation::store(raft).await
 }
 
 /// Makes the API keys of files those of their lines. Looks again after each change, as another node may

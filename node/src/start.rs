@@ -64,6 +64,8 @@ pub(crate) fn run(
             false => tracing::warn!("configuration: {warning}"),
         }
     }
+    // A damaged token is reported now, not after the wait for a cluster.
+    crate::seed::invitation::from_environment()?;
     disk::private_dir(&config.node.data_dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

@@ -35,6 +35,8 @@ pub(crate) fn follow_rules(
 ) {
     let keys = access.clone();
     wards.keep("JWKS", move || keys.clone().refresh_keys());
+    let (hub, sessions) = (raft.clone(), broker.clone());
+    wards.keep("sites", move || crate::wiring::sites::sweep(hub.clone(), sessions.clone()));
     let (raft, access, broker) = (raft.clone(), access.clone(), broker.clone());
     wards.keep("access rules", move || rules(raft.clone(), access.clone(), broker.clone()));
 }

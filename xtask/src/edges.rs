@@ -27,6 +27,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-port", 1),
     ("spanmq-config", 2),
     ("spanmq-replica", 2),
+    ("spanmq-sites", 2),
     ("spanmq-mqtt", 3),
     ("spanmq-raft", 3),
     ("spanmq-linking", 3),
@@ -50,6 +51,7 @@ const PURE: &[&str] = &[
     "spanmq-api-model",
     "spanmq-config",
     "spanmq-replica",
+    "spanmq-sites",
 ];
 
 /// What a pure crate must not depend on, directly.

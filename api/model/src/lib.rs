@@ -10,6 +10,7 @@ mod links;
 mod messages;
 mod operations;
 mod secret;
+mod sites;
 mod web;
 
 pub use access::*;
@@ -19,6 +20,7 @@ pub use links::*;
 pub use messages::*;
 pub use operations::*;
 pub use secret::Secret;
+pub use sites::*;
 pub use web::*;
 
 use serde::{Deserialize, Serialize};

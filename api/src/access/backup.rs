@@ -10,6 +10,7 @@ use actix_web::{HttpResponse, web};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use spanmq_access::{Acl, User};
+use spanmq_sites::Site;
 use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::{AccessKind, Command, Reply, SecretText, State};
 use utoipa::ToSchema;
@@ -39,7 +40,7 @@ const DASHBOARD: &str = "dashboard/";
 pub(crate) struct BackupRecord {
     /// `user`, `api_key` or `acl`.
     kind: String,
-    /// Name in its table: `mqtt/…`, `dashboard/…`, the key, or `rules`.
+    /// Name in its table: `mqtt/…`, `dashboard/…`, `site/…`, the key, or `rules`.
     name: String,
     /// Its stored form, with the hash of its secret. Never in the audit log.
     secret_record: String,
@@ -152,7 +153,7 @@ fn stored_link(link: &spanmq_state::Link) -> ApiResult<Value> {
 fn stored_records(state: &State) -> Vec<BackupRecord> {
     let of_kind = |kind: AccessKind, name: &str| match kind {
         AccessKind::User if name.starts_with(MQTT) || name.starts_with(DASHBOARD) => Some("user"),
-        AccessKind::User => None,
+        AccessKind::User => name.starts_with(Site::RECORD_PREFIX).then_some("user"),
         AccessKind::ApiKey => Some("api_key"),
         AccessKind::Acl => Some("acl"),
     };
@@ -252,6 +253,10 @@ fn understood(record: &BackupRecord) -> Option<AccessKind> {
             (AccessKind::Acl, record.name == ClusterRules::NAME)
         }
         "api_key" => (AccessKind::ApiKey, StoredKey::from_record(text)?.key.key == record.name),
+        "user" if record.name.starts_with(Site::RECORD_PREFIX) => {
+            let name = record.name.strip_prefix(Site::RECORD_PREFIX)?;
+            (AccessKind::User, Site::from_record(text)?.name == name)
+        }
         "user" => {
             let same = match record.name.strip_prefix(MQTT) {
                 Some(id) => User::from_record(text).ok()?.user_id == id,

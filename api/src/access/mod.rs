@@ -72,7 +72,7 @@ fn put_command(
     AccessCommand::Put { kind, name: name.into(), record, create_only, expected }
 }
 
-async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResult<()> {
+pub(crate) async fn propose(node: &dyn Node, command: AccessCommand) -> ApiResult<()> {
     let applied = node.propose(vec![Command::Access(command)]).await?;
     match applied.replies.into_iter().next() {
         Some(Reply::Access(AccessReply::Done { .. })) => Ok(()),

@@ -1,6 +1,7 @@
 //! `/cluster/links`: the EMQX dialect, and the document dialect of the user guide (LINK-SPEC 4.2,
 //! 4.3). Both do the same; they differ in status words and in metrics.
 
+mod accept;
 mod events;
 mod explain;
 mod read;
@@ -9,8 +10,8 @@ mod test;
 mod write;
 
 use spanmq_api_model::{
-    ExplainQuery, Explanation, LinkBody, LinkEvent, LinkListOptions, LinkMetricsView, LinkOptions,
-    LinkRoutes, LinkRoutesQuery, LinkView, ProbeView,
+    AcceptInvitation, ExplainQuery, Explanation, LinkBody, LinkEvent, LinkListOptions,
+    LinkMetricsView, LinkOptions, LinkRoutes, LinkRoutesQuery, LinkView, ProbeView,
 };
 use spanmq_link_protocol::status::Dialect;
 
@@ -46,6 +47,14 @@ pub(crate) fn endpoints(table: &mut Table) {
             .json::<LinkView>(201)
             .fails(&[412, 503]),
         write::upsert_or_replace,
+    );
+    table.post(
+        "/cluster/invitation",
+        op("sites", "Accepts the invitation of a hub: logs in there, then stores the link.")
+            .body::<AcceptInvitation>()
+            .json::<LinkView>(200)
+            .fails(&[409, 412, 429, 503]),
+        accept::accept,
     );
     ours(table);
     emqx(table);

@@ -19,16 +19,20 @@ use crate::server::Shared;
 static TURNS: Semaphore = Semaphore::const_new(4);
 
 pub(super) async fn test(shared: web::Data<Shared>, body: Body<Value>) -> ApiResult<HttpResponse> {
-    let _turn = TURNS.try_acquire().map_err(|_| {
-        let message = "Four tests are under way on this node; try again in some seconds";
-        ApiError::new(429, "TOO_MANY_REQUESTS", message).retry_after(5)
-    })?;
     let name = body.0.get("name").and_then(Value::as_str).unwrap_or_default();
     // `******` stands for the secret of the stored link of that name.
     let body = write::with_stored_secrets(&shared, name, &body.0)?;
     let link = Arc::new(write::parse_new(&shared, &body)?);
+    Ok(HttpResponse::Ok().json(probe(&shared, link).await?))
+}
+
+pub(super) async fn probe(shared: &Shared, link: Arc<LinkConfig>) -> ApiResult<ProbeView> {
+    let _turn = TURNS.try_acquire().map_err(|_| {
+        let message = "Four tests are under way on this node; try again in some seconds";
+        ApiError::new(429, "TOO_MANY_REQUESTS", message).retry_after(5)
+    })?;
     let report = shared.node.linking().probe(link.clone()).await;
-    Ok(HttpResponse::Ok().json(view(&shared, &link, report)))
+    Ok(view(shared, &link, report))
 }
 
 fn view(shared: &Shared, link: &LinkConfig, report: ProbeReport) -> ProbeView {

@@ -218,7 +218,7 @@ pub(super) async fn reset_metrics(
 }
 
 /// The answer shows what came of it on this node, if that is known within `start_timeout` (C-16).
-async fn settled(shared: &Shared, link: &LinkConfig, revision: Revision) {
+pub(super) async fn settled(shared: &Shared, link: &LinkConfig, revision: Revision) {
     let limit = link.resource_opts.start_timeout.as_duration().min(SETTLE_MAX);
     shared.node.linking().settled(&link.name, revision, limit).await;
 }
@@ -228,7 +228,7 @@ async fn stopped(shared: &Shared, name: &str, revision: Revision) {
     shared.node.linking().gone(name, revision, SETTLE_MAX).await;
 }
 
-async fn show(shared: &Shared, name: &str, dialect: Dialect) -> ApiResult<Value> {
+pub(super) async fn show(shared: &Shared, name: &str, dialect: Dialect) -> ApiResult<Value> {
     let link = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
     read::shown(shared, &link, dialect).await
 }
@@ -290,7 +290,7 @@ fn check(links: &[LinkConfig]) -> ApiResult<()> {
     }
 }
 
-fn spec(link: &LinkConfig) -> LinkSpec {
+pub(super) fn spec(link: &LinkConfig) -> LinkSpec {
     LinkSpec {
         name: link.name.as_str().into(),
         server: link.server.as_text().into(),
@@ -302,7 +302,7 @@ fn spec(link: &LinkConfig) -> LinkSpec {
 }
 
 /// `what` begins the message of other failures.
-async fn propose(
+pub(super) async fn propose(
     shared: &Shared,
     caller: &Caller,
     what: &str,

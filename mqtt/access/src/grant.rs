@@ -25,7 +25,10 @@ struct Source {
 
 impl Grant {
     /// Attributes whose values are not strings are skipped.
-    pub(crate) fn new(
+    ///
+    /// # Errors
+    /// [`BadClientAcl`].
+    pub fn new(
         acl: &Value,
         client_attrs: &Value,
         expires_at_ms: Option<u64>,

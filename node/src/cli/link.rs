@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use super::link_sites::{AcceptArgs, InviteArgs, RevokeArgs, SitesArgs};
 use super::remote::RemoteArgs;
 
 /// Looks at links to other clusters and changes them.
@@ -34,6 +35,10 @@ pub(crate) enum LinkCommand {
     Watch(WatchArgs),
     Explain(ExplainArgs),
     Apply(ApplyArgs),
+    Invite(InviteArgs),
+    Accept(AcceptArgs),
+    Sites(SitesArgs),
+    Revoke(RevokeArgs),
 }
 
 /// Lists links with their status.

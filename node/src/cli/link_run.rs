@@ -15,6 +15,7 @@ use super::client::{Client, Failure, segment, wait_for};
 use super::link::{Inbound, LinkArgs, LinkCommand, Settings, ShowArgs};
 use super::link_apply::run_apply;
 use super::link_both::run_both;
+use super::link_sites::{run_accept, run_invite, run_revoke, run_sites};
 use super::link_watch::run_watch;
 use super::out::{self, Format};
 use super::remote::{RemoteArgs, Target};
@@ -37,6 +38,10 @@ fn run(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Add(add) if !add.both.is_empty() => run_both(add, remote),
         LinkCommand::Watch(watch) => run_watch(watch, remote),
         LinkCommand::Apply(apply) => run_apply(apply, remote),
+        LinkCommand::Invite(invite) => run_invite(invite, remote),
+        LinkCommand::Accept(accept) => run_accept(accept, remote),
+        LinkCommand::Sites(sites) => run_sites(sites, remote),
+        LinkCommand::Revoke(revoke) => run_revoke(revoke, remote),
         LinkCommand::Add(add) => {
             let mut link = settings(&add.settings)?;
             if !link.contains_key("topics") || !link.contains_key("server") {
@@ -264,7 +269,7 @@ fn list(links: &Value, format: Format) -> Exit {
     out::print(format!("{}\n", table.trim_fmt()))
 }
 
-fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
+pub(super) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
     if remote.output != Format::Table {
         return out::document(link, remote.output);
     }

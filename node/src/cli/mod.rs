@@ -30,6 +30,7 @@ mod link_apply;
 mod link_both;
 mod link_plan;
 mod link_run;
+mod link_sites;
 mod link_watch;
 mod mqtt;
 mod out;

@@ -15,6 +15,7 @@ use super::chain::{self, ChainStats, External, Outcome, SERVER_BUSY};
 use super::logins::{BAD_LOGIN, Claim, Logins};
 use super::passwords::{Busy, Check, Passwords};
 use super::rules::Rules;
+use super::sites;
 
 /// Pause between two checks for a JWKS that is due.
 const KEYS_PERIOD: Duration = Duration::from_secs(1);
@@ -190,6 +191,9 @@ impl AccessPort {
 
 impl Authenticate for AccessPort {
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
+        if sites::is_site(&credentials) {
+            return Box::pin(sites::authenticate(self.raft.clone(), credentials));
+        }
         let logins = self.access.logins.load();
         match logins.external.is_empty() {
             true => self.by_built_in_users(credentials),

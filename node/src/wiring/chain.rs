@@ -13,7 +13,7 @@ use super::services::{Failure, Lane, Service, Settings, Stats};
 use super::tokens::Tokens;
 
 const NOT_AUTHORIZED: u8 = 0x87;
-const SERVER_UNAVAILABLE: u8 = 0x88;
+pub(super) const SERVER_UNAVAILABLE: u8 = 0x88;
 pub(super) const SERVER_BUSY: u8 = 0x89;
 
 /// What one authenticator, or a run of them, makes of a client. Numbers are CONNACK codes.
@@ -105,9 +105,9 @@ impl External {
     }
 }
 
-/// The rest of a principal that an HTTP or JWT login made.
+/// The rest of a principal that an HTTP, JWT or site login made.
 pub(super) fn external_principal(principal: &str) -> Option<&str> {
-    principal.strip_prefix("http:").or_else(|| principal.strip_prefix("jwt:"))
+    ["http:", "jwt:", "site:"].into_iter().find_map(|kind| principal.strip_prefix(kind))
 }
 
 /// Asks the authenticators in order. `is_built_in`: the client is a built-in user behind all of them.

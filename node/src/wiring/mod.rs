@@ -29,6 +29,7 @@ pub(crate) mod rules;
 mod services;
 pub(crate) mod sessions;
 pub(crate) mod settings;
+pub(crate) mod sites;
 mod spool;
 mod spool_work;
 mod tokens;

@@ -4,6 +4,7 @@
 //! It reads files and leaves the rest to others: when they are read again, and what is logged.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod anchor;
 mod certificate;
 mod chain;
 mod filter;
@@ -13,6 +14,7 @@ mod pem;
 mod source;
 mod trust;
 
+pub use anchor::trust_anchor;
 pub use certificate::{Certificate, Flaw, explain, flaw};
 pub use filter::{TlsFilter, accept, connect};
 pub use identity::Identity;

@@ -209,7 +209,7 @@ fn sort_out(
             "connection" => draft.note(
                 Level::Action,
                 format!("connection {value}"),
-                "bridges are not imported; configure the bridge on the other broker, or use `spanmq link add NAME --server HOST:PORT` if that is a SpanMQ cluster",
+                "bridges are not imported; use `spanmq link add NAME --protocol mqtt --server HOST:PORT --topic IN --send OUT` (docs/mqtt-links.md)",
             ),
             "global_plugin" | "clientid_prefixes" => drop(shared.insert(key, value)),
             _ if is_in(SECURITY, &key) && per_listener => drop(listeners[last].security.insert(key, value)),

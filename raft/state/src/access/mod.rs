@@ -42,7 +42,19 @@ impl Access {
         self.records.iter()
     }
 
-    pub(crate) fn digest(&self) -> u64 {
+    /// The rest of each name that begins with `prefix`, in order.
+    pub fn names_below<'a>(
+        &'a self,
+        kind: AccessKind,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a str> {
+        let records = self.records.range((kind, Arc::from(prefix))..);
+        records.map_while(move |((of, name), _)| name.strip_prefix(prefix).filter(|_| *of == kind))
+    }
+
+    /// Changes with every record.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
         self.digest
     }
 

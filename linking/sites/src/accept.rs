@@ -1,0 +1,107 @@
+//! What an invitation does to the links of a site.
+
+use serde_json::json;
+use spanmq_link_protocol::config::{
+    LinkConfig, ParseContext, PathBase, Reveal, all_errors_text, merge, parse_create, parse_stored,
+};
+use spanmq_state::{Revision, State};
+
+use crate::{Identity, Invitation, Password, login_name};
+
+/// The link that a site has once it has accepted an invitation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Acceptance {
+    pub link: LinkConfig,
+    /// Revision of the stored link that it continues, buffer included.
+    pub replaces: Option<Revision>,
+    /// False if the stored link already has this invitation or a later one.
+    pub is_change: bool,
+    /// The stored link has a later invitation.
+    pub is_superseded: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NotAcceptable {
+    #[error("this cluster is not formed yet; try again")]
+    NoCluster,
+    #[error("this cluster issued the invitation; accept it at the site")]
+    Own,
+    #[error(
+        "link {0} exists and does not come from this hub; delete it, or choose another name with `spanmq link accept --name`"
+    )]
+    NameTaken(String),
+    #[error(
+        "link {link} already connects this cluster to the hub as {login}; delete it to become another site"
+    )]
+    OtherSite { link: String, login: String },
+    #[error("the link cannot be created: {0}")]
+    Link(String),
+}
+
+impl Invitation {
+    /// `name` is for a new link; the default is the hub's cluster name.
+    ///
+    /// # Errors
+    /// [`NotAcceptable`].
+    pub fn accept(&self, state: &State, name: Option<&str>) -> Result<Acceptance, NotAcceptable> {
+        let site = Identity::of(state).ok_or(NotAcceptable::NoCluster)?;
+        if site.hub_id() == self.hub_id {
+            return Err(NotAcceptable::Own);
+        }
+        let Some((stored, revision)) = self.link_to_hub(state, &site) else {
+            // A link cannot have the name of its own cluster, and both may have the default one.
+            let suffix = if self.hub == site.name { "-hub" } else { "" };
+            let name = name.map_or_else(|| format!("{}{suffix}", self.hub), str::to_owned);
+            if state.links().list().any(|link| *link.name == name) {
+                return Err(NotAcceptable::NameTaken(name));
+            }
+            let link = self.link(&site, &name, None).map_err(NotAcceptable::Link)?;
+            return Ok(Acceptance { link, replaces: None, is_change: true, is_superseded: false });
+        };
+        let (is_same, is_superseded) = password(&stored).map_or((false, false), |stored| {
+            (stored.secret == self.secret.reveal(), stored.issued_ms > self.issued_ms)
+        });
+        let is_change = !is_same && !is_superseded;
+        if stored.clientid != login_name(&self.site) {
+            return Err(NotAcceptable::OtherSite { link: stored.name, login: stored.clientid });
+        }
+        let link = match is_change {
+            true => self.link(&site, &stored.name, Some(&stored)).map_err(NotAcceptable::Link)?,
+            false => stored,
+        };
+        Ok(Acceptance { link, replaces: Some(revision), is_change, is_superseded })
+    }
+
+    /// A hub that has moved keeps its ID, and one that was rebuilt keeps its address.
+    fn link_to_hub(&self, state: &State, site: &Identity) -> Option<(LinkConfig, Revision)> {
+        state.links().list().find_map(|stored| {
+            let json = serde_json::from_str(stored.config.reveal()).ok()?;
+            let mut link = parse_stored(&json, ParseContext { local_cluster: &site.name }).ok()?;
+            link.enable = stored.enable;
+            let is_hub = password(&link)?.hub_id == self.hub_id
+                || link.server.as_text() == self.terms.server;
+            is_hub.then_some((link, stored.revision))
+        })
+    }
+
+    /// Settings of `stored` that an invitation says nothing about are kept.
+    pub(crate) fn link(
+        &self,
+        site: &Identity,
+        name: &str,
+        stored: Option<&LinkConfig>,
+    ) -> Result<LinkConfig, String> {
+        let mut body = stored.map(|link| link.to_json(Reveal::Stored)).unwrap_or_default();
+        let (login, password) = (login_name(&self.site), Password::text(self, site));
+        merge(&mut body, &self.terms.settings());
+        let own =
+            json!({ "name": name, "clientid": login, "username": login, "password": password });
+        merge(&mut body, &own);
+        parse_create(&body, ParseContext { local_cluster: &site.name })
+            .map_err(|errors| all_errors_text(&errors, PathBase::Create))
+    }
+}
+
+fn password(link: &LinkConfig) -> Option<Password<'_>> {
+    Password::parse(link.password.as_ref()?.reveal().as_bytes())
+}

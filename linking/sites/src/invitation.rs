@@ -1,0 +1,95 @@
+//! An invitation and its token: `spanmq-link-1.BODY.CHECKSUM`, where the body is JSON in base64url.
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use serde::{Deserialize, Serialize};
+use spanmq_state::SecretText;
+
+use crate::{BadTerms, Identity, Terms, digest};
+
+const PREFIX: &str = "spanmq-link-";
+const VERSION: &str = "1.";
+/// Far below what an argument or an environment variable can hold.
+const TOKEN_BYTES_MAX: usize = 16 << 10;
+
+/// Everything that a site needs to connect. It has no expiry time: only the hub's clock counts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// Cluster name of the hub.
+    pub hub: String,
+    pub(crate) hub_id: String,
+    pub site: String,
+    /// Orders the invitations of a site.
+    pub(crate) issued_ms: u64,
+    pub(crate) secret: SecretText,
+    pub terms: Terms,
+}
+
+/// Why a text is not a token. No variant repeats the text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum BadToken {
+    #[error("an invitation begins with {PREFIX}; create one at the hub with `spanmq link invite`")]
+    Prefix,
+    #[error("this token adds a node to a cluster; a site needs one from `spanmq link invite`")]
+    JoinToken,
+    #[error("the invitation is from a newer version of SpanMQ; upgrade this site")]
+    Version,
+    #[error("the invitation is truncated or damaged; copy it again")]
+    Damaged,
+}
+
+impl Invitation {
+    /// # Errors
+    /// [`BadTerms`], also for anything that the site would refuse later.
+    pub fn issue(
+        hub: &Identity,
+        site: &str,
+        terms: Terms,
+        issued_ms: u64,
+        random: [u8; 24],
+    ) -> Result<Self, BadTerms> {
+        let is_plain = site.chars().all(|one| one.is_ascii_alphanumeric() || "-_.".contains(one));
+        if !is_plain || site.len() > 64 || !site.starts_with(char::is_alphanumeric) {
+            return Err(BadTerms::Name);
+        }
+        let invitation = Self {
+            hub: hub.name.clone(),
+            hub_id: hub.hub_id(),
+            site: site.to_owned(),
+            issued_ms,
+            secret: SecretText::new(BASE64_URL_SAFE_NO_PAD.encode(random)),
+            terms: terms.checked()?,
+        };
+        if invitation.reveal().len() > TOKEN_BYTES_MAX {
+            return Err(BadTerms::TooLong);
+        }
+        let any_site = Identity { name: "site".to_owned(), id: 0 };
+        invitation.link(&any_site, "hub", None).map_err(BadTerms::Link)?;
+        Ok(invitation)
+    }
+
+    /// The token, which is a secret.
+    pub fn reveal(&self) -> String {
+        let json = serde_json::to_vec(self).expect("an invitation has string keys only");
+        let body = BASE64_URL_SAFE_NO_PAD.encode(json);
+        format!("{PREFIX}{VERSION}{body}.{}", digest(&body))
+    }
+
+    /// Ignores the line breaks and quotes that mail and environment files add.
+    ///
+    /// # Errors
+    /// [`BadToken`].
+    pub fn parse(text: &str) -> Result<Self, BadToken> {
+        let text = text.replace(|one: char| one.is_whitespace() || "\"'\u{feff}".contains(one), "");
+        if text.starts_with("spanmq-join-") {
+            return Err(BadToken::JoinToken);
+        }
+        let rest = text.strip_prefix(PREFIX).ok_or(BadToken::Prefix)?;
+        let other = if rest.contains('.') { BadToken::Version } else { BadToken::Damaged };
+        let parts = rest.strip_prefix(VERSION).ok_or(other)?.split_once('.');
+        parts
+            .filter(|(body, checksum)| text.len() <= TOKEN_BYTES_MAX && digest(body) == *checksum)
+            .and_then(|(body, _)| BASE64_URL_SAFE_NO_PAD.decode(body).ok())
+            .and_then(|json| serde_json::from_slice(&json).ok())
+            .ok_or(BadToken::Damaged)
+    }
+}

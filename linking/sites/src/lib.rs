@@ -1,0 +1,61 @@
+//! A hub invites a site with a token, and the site turns the token into an MQTT link
+//! (`docs/decisions/0017-invitations.md`). This crate decides; clocks, randomness and Raft are the
+//! callers'.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
+
+mod accept;
+mod invitation;
+mod password;
+mod site;
+mod terms;
+#[cfg(test)]
+mod tests;
+
+pub use accept::{Acceptance, NotAcceptable};
+pub use invitation::{BadToken, Invitation};
+pub use password::Password;
+pub use site::{Admission, Refusal, Site};
+pub use terms::{BadTerms, Terms};
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use sha2::{Digest as _, Sha256};
+use spanmq_state::State;
+
+/// Usernames and client IDs with this prefix are reserved for sites.
+pub const LOGIN_PREFIX: &str = "spanmq-site:";
+
+/// The username and client ID of a site.
+pub fn login_name(site: &str) -> String {
+    format!("{LOGIN_PREFIX}{site}")
+}
+
+/// The site that a client ID belongs to. A link appends `:…` for its further connections.
+pub fn site_of(client_id: &str) -> Option<&str> {
+    client_id.strip_prefix(LOGIN_PREFIX)?.split(':').next()
+}
+
+/// The cluster that issues or accepts an invitation.
+#[derive(Clone)]
+pub struct Identity {
+    name: String,
+    id: u128,
+}
+
+impl Identity {
+    /// `None` until the cluster is founded.
+    pub fn of(state: &State) -> Option<Self> {
+        let identity = state.cluster().identity()?;
+        Some(Self { name: identity.name.to_string(), id: identity.cluster_id })
+    }
+
+    /// Identifies the cluster without revealing its ID, from which its keys as a site are derived.
+    fn hub_id(&self) -> String {
+        digest(&format!("hub {}", self.id))
+    }
+}
+
+/// 144 bits of SHA-256. Secret inputs are random, so they need neither salt nor a slow hash, and the
+/// time that a comparison of digests takes reveals nothing about them.
+fn digest(text: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(text)[..18])
+}

@@ -1,0 +1,130 @@
+//! The hub's record of a site, and whether a login is let in.
+
+use serde::{Deserialize, Serialize};
+use spanmq_state::command::AccessCommand;
+use spanmq_state::{AccessKind, AccessRecord, Revision, SecretText, State};
+
+use crate::{Identity, Invitation, Password, Terms, digest};
+
+const VERSION: u8 = 1;
+
+/// A site in the replicated table of users. It holds digests, never a secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Site {
+    v: u8,
+    pub name: String,
+    pub terms: Terms,
+    pub issued_ms: u64,
+    /// The invitation must be accepted before this time. An accepted one does not expire.
+    pub expires_ms: u64,
+    pub accepted_ms: Option<u64>,
+    secret_digest: String,
+    key_digest: Option<String>,
+    /// Of the record that this was read from, or is to replace.
+    #[serde(skip)]
+    revision: Option<Revision>,
+}
+
+/// What the hub does with a login.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Admission {
+    Admit(Site),
+    /// The first login: store this record, then decide again.
+    Bind(Site),
+    Refuse(Refusal),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    Expired,
+    Used,
+    Revoked,
+    OtherCluster,
+}
+
+impl Refusal {
+    /// The reason string of CONNACK, which is also the reason code of the site's link.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Expired => "invitation_expired",
+            Self::Used => "invitation_used",
+            Self::Revoked => "invitation_revoked",
+            Self::OtherCluster => "invitation_of_other_cluster",
+        }
+    }
+}
+
+impl Admission {
+    /// Without the secret, the answer is the same whether or not the site exists.
+    pub fn of(hub: &Identity, site: Option<Site>, password: &Password<'_>, now_ms: u64) -> Self {
+        // The hub's ID only explains a refusal: it changes when a hub is restored or recovered.
+        let Some(site) = site.filter(|site| site.secret_digest == digest(password.secret)) else {
+            let is_ours = password.hub_id == hub.hub_id();
+            return Self::Refuse(if is_ours { Refusal::Revoked } else { Refusal::OtherCluster });
+        };
+        let key_digest = Some(digest(password.key));
+        match site.key_digest {
+            Some(_) if site.key_digest == key_digest => Self::Admit(site),
+            Some(_) => Self::Refuse(Refusal::Used),
+            None if now_ms >= site.expires_ms => Self::Refuse(Refusal::Expired),
+            None => Self::Bind(Site { key_digest, accepted_ms: Some(now_ms), ..site }),
+        }
+    }
+}
+
+impl Site {
+    /// Begins the name of its record.
+    pub const RECORD_PREFIX: &str = "site/";
+
+    pub fn new(invitation: &Invitation, expires_ms: u64, replaced: Option<&Self>) -> Self {
+        Self {
+            v: VERSION,
+            name: invitation.site.clone(),
+            terms: invitation.terms.clone(),
+            issued_ms: invitation.issued_ms,
+            expires_ms,
+            accepted_ms: None,
+            secret_digest: digest(invitation.secret.reveal()),
+            key_digest: None,
+            revision: replaced.and_then(|site| site.revision),
+        }
+    }
+
+    pub fn find(state: &State, name: &str) -> Option<Self> {
+        Self::read(state.access().get(AccessKind::User, &record_name(name))?)
+    }
+
+    /// In alphabetical order.
+    pub fn names(state: &State) -> impl Iterator<Item = &str> {
+        state.access().names_below(AccessKind::User, Self::RECORD_PREFIX)
+    }
+
+    pub fn from_record(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok().filter(|site: &Self| site.v == VERSION)
+    }
+
+    fn read(stored: &AccessRecord) -> Option<Self> {
+        Some(Self { revision: Some(stored.revision), ..Self::from_record(stored.record.reveal())? })
+    }
+
+    /// Stores it, unless its record has changed since it was read.
+    pub fn put(&self) -> AccessCommand {
+        let record = serde_json::to_string(self).expect("a site has string keys only");
+        AccessCommand::Put {
+            kind: AccessKind::User,
+            name: record_name(&self.name).into(),
+            record: SecretText::new(record),
+            create_only: self.revision.is_none(),
+            expected: self.revision,
+        }
+    }
+
+    pub fn delete(&self) -> AccessCommand {
+        let name = record_name(&self.name).into();
+        AccessCommand::Delete { kind: AccessKind::User, name, expected: None }
+    }
+}
+
+fn record_name(site: &str) -> String {
+    format!("{}{site}", Site::RECORD_PREFIX)
+}

@@ -1,0 +1,118 @@
+//! What a site may send and receive, and where it finds the hub.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use spanmq_access::Grant;
+use spanmq_topic::{TopicFilter, union};
+
+const FILTERS_MAX: usize = 100;
+
+/// The part of an invitation that is not secret.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Terms {
+    /// As `server` of a link.
+    pub server: String,
+    pub plaintext: bool,
+    /// Base64 of the CA certificates. None: the site trusts the roots of its system.
+    pub authorities: Vec<String>,
+    /// Filters as the site sees them, without `prefix`.
+    pub to_site: Vec<String>,
+    pub from_site: Vec<String>,
+    /// Precedes the site's topics at the hub.
+    pub prefix: String,
+    pub sync_retained: bool,
+}
+
+/// Why no invitation was issued.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BadTerms {
+    #[error("name: use 1 to 64 letters, digits, `-`, `_` or `.`, beginning with a letter or digit")]
+    Name,
+    #[error("to_site, from_site: give at least one topic filter, and at most {FILTERS_MAX} each")]
+    FilterCount,
+    #[error("{field}: {filter:?} cannot be used: {why}")]
+    Filter { field: &'static str, filter: String, why: String },
+    #[error("prefix: it must end with `/` and contain no wildcard, like plants/17/")]
+    Prefix,
+    #[error("the token would be too long; give fewer CA certificates or topic filters")]
+    TooLong,
+    #[error("the site could not create this link: {0}")]
+    Link(String),
+}
+
+impl Terms {
+    /// Trusts these DER certificates only.
+    pub fn trust(&mut self, certificates: &[impl AsRef<[u8]>]) {
+        self.authorities = certificates.iter().map(|der| BASE64_STANDARD.encode(der)).collect();
+    }
+
+    /// SHA-256 of each CA certificate, as `openssl x509 -fingerprint -sha256` prints it.
+    pub fn fingerprints(&self) -> Vec<String> {
+        let certificates = self.authorities.iter().flat_map(|text| BASE64_STANDARD.decode(text));
+        let hex = |der| Sha256::digest(der).iter().map(|byte| format!("{byte:02X}")).collect();
+        certificates.map(hex).map(|bytes: Vec<_>| bytes.join(":")).collect()
+    }
+
+    /// The rights of the site at the hub; everything else is denied.
+    pub fn grant(&self) -> Option<Grant> {
+        let at_hub = |filters: &[String]| -> Vec<_> {
+            filters.iter().map(|filter| format!("{}{filter}", self.prefix)).collect()
+        };
+        let acl = json!({ "pub": at_hub(&self.from_site), "sub": at_hub(&self.to_site) });
+        Grant::new(&acl, &Value::Null, None).ok()
+    }
+
+    /// Also drops filters that others cover, which a link would refuse.
+    pub(crate) fn checked(mut self) -> Result<Self, BadTerms> {
+        if !(1..=FILTERS_MAX).contains(&self.to_site.len().max(self.from_site.len())) {
+            return Err(BadTerms::FilterCount);
+        }
+        if self.prefix.contains(['+', '#']) || self.prefix.ends_with(|last| last != '/') {
+            return Err(BadTerms::Prefix);
+        }
+        for (field, texts) in [("to_site", &mut self.to_site), ("from_site", &mut self.from_site)] {
+            texts.sort();
+            texts.dedup();
+            let filters = texts.iter().map(|text| filter(field, &self.prefix, text));
+            let filters = filters.collect::<Result<Vec<_>, _>>()?;
+            let covered = union(&filters).redundant;
+            texts.retain(|text| !covered.iter().any(|filter| filter.as_str() == text));
+        }
+        Ok(self)
+    }
+
+    /// The settings of the site's link, as a merge patch.
+    pub(crate) fn settings(&self) -> Value {
+        let pem =
+            |text| format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+        let authorities: String = self.authorities.iter().map(pem).collect();
+        json!({
+            "protocol": "mqtt",
+            "server": self.server,
+            "ssl": {
+                "enable": !self.plaintext,
+                "verify": "verify_peer",
+                "cacertfile": Some(authorities).filter(|text| !text.is_empty()),
+            },
+            "topics": self.to_site,
+            "send": self.from_site,
+            "remote_prefix": Some(&self.prefix).filter(|prefix| !prefix.is_empty()),
+            "retained": self.sync_retained.then_some("sync"),
+        })
+    }
+}
+
+fn filter(field: &'static str, prefix: &str, text: &str) -> Result<TopicFilter, BadTerms> {
+    let at_hub = format!("{prefix}{text}");
+    let bad = |why: &str| BadTerms::Filter { field, filter: at_hub.clone(), why: why.to_owned() };
+    if at_hub.contains("${") || at_hub.starts_with("eq ") {
+        return Err(bad("the placeholders and `eq` of access rules are not supported here"));
+    }
+    if at_hub.starts_with('$') {
+        return Err(bad("topics that begin with $ belong to the hub"));
+    }
+    TopicFilter::new(text).map_err(|error| bad(&error.to_string()))
+}

@@ -1,0 +1,81 @@
+use super::*;
+
+fn cluster(id: u128) -> Identity {
+    Identity { name: "spanmq".into(), id }
+}
+
+fn terms(filters: &[&str]) -> Terms {
+    let to_site = filters.iter().map(|filter| (*filter).to_owned()).collect();
+    Terms { server: "hub:8883".into(), to_site, ..Terms::default() }
+}
+
+fn invitation(secret: u8) -> Invitation {
+    Invitation::issue(&cluster(1), "plant", terms(&["a/#"]), 10, [secret; 24]).unwrap()
+}
+
+fn log_in(hub: u128, record: Option<&Site>, site: u128, now_ms: u64) -> Admission {
+    let text = Password::text(&invitation(0), &cluster(site));
+    Admission::of(
+        &cluster(hub),
+        record.cloned(),
+        &Password::parse(text.as_bytes()).unwrap(),
+        now_ms,
+    )
+}
+
+#[test]
+fn the_first_site_in_time_keeps_the_invitation_for_good() {
+    let open = Site::new(&invitation(0), 100, None);
+    assert_eq!(log_in(1, Some(&open), 7, 100), Admission::Refuse(Refusal::Expired));
+    let Admission::Bind(bound) = log_in(1, Some(&open), 7, 99) else { panic!("not bound") };
+    assert_eq!(log_in(1, Some(&bound), 8, 99), Admission::Refuse(Refusal::Used));
+    // Hub 2 was restored from a backup of hub 1.
+    for hub in [1, 2] {
+        assert_eq!(log_in(hub, Some(&bound), 7, u64::MAX), Admission::Admit(bound.clone()));
+    }
+}
+
+#[test]
+fn a_wrong_secret_does_not_reveal_whether_the_site_exists() {
+    for record in [None, Some(&Site::new(&invitation(1), 100, None))] {
+        assert_eq!(log_in(1, record, 7, 0), Admission::Refuse(Refusal::Revoked));
+        assert_eq!(log_in(2, record, 7, 0), Admission::Refuse(Refusal::OtherCluster));
+    }
+}
+
+#[test]
+fn a_token_survives_mail_and_quotes_but_no_missing_character() {
+    let token = invitation(0).reveal();
+    let wrapped = format!("\u{feff}\"{}\r\n  {}\"\n", &token[..70], &token[70..]);
+    assert_eq!(Invitation::parse(&wrapped), Ok(invitation(0)));
+    for at in 14..token.len() {
+        for damaged in [&token[..at], &[&token[..at], &token[at + 1..]].concat()] {
+            assert_eq!(Invitation::parse(damaged), Err(BadToken::Damaged));
+        }
+    }
+    assert_eq!(Invitation::parse("spanmq-link-2.x.y"), Err(BadToken::Version));
+    assert_eq!(Invitation::parse("spanmq-join-x"), Err(BadToken::JoinToken));
+}
+
+#[test]
+fn neither_the_record_nor_debug_output_has_the_secret() {
+    let invitation = invitation(0);
+    let shown = format!("{invitation:?} {:?}", Site::new(&invitation, 1, None));
+    assert!(!shown.contains(invitation.secret.reveal()));
+}
+
+#[test]
+fn terms_that_a_site_could_not_use_are_refused_at_the_hub() {
+    let issue = |name, terms| Invitation::issue(&cluster(1), name, terms, 0, [0; 24]);
+    for name in ["", "..", "a:b", "a/b"] {
+        assert_eq!(issue(name, terms(&["a"])), Err(BadTerms::Name));
+    }
+    for filter in ["a/#/b", "$SYS/#", "a/${clientid}", "eq #", ""] {
+        assert!(matches!(issue("p", terms(&[filter])), Err(BadTerms::Filter { .. })), "{filter}");
+    }
+    assert_eq!(issue("p", terms(&[])), Err(BadTerms::FilterCount));
+    assert_eq!(issue("p", Terms { prefix: "p1".into(), ..terms(&["a"]) }), Err(BadTerms::Prefix));
+    let nowhere = Terms { server: "hub:port".into(), ..terms(&["a"]) };
+    assert!(matches!(issue("p", nowhere), Err(BadTerms::Link(_))));
+    assert_eq!(issue("p", terms(&["a/b", "a/#", "a/#"])).unwrap().terms.to_site, ["a/#"]);
+}

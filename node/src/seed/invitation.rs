@@ -1,0 +1,68 @@
+//! `SPANMQ_LINK_TOKEN`: the link is stored without asking the hub, so a site starts while the hub is
+//! unreachable. A refusal shows in the status of the link.
+
+use anyhow::Context as _;
+use spanmq_raft::RaftNode;
+use spanmq_sites::{Acceptance, Invitation};
+use spanmq_state::command::{LinkCommand, LinkReply};
+use spanmq_state::{Command, Reply};
+
+use crate::wiring::api::spec;
+
+pub(crate) const VARIABLE: &str = "SPANMQ_LINK_TOKEN";
+
+/// The variable holds a token, or `file://PATH` of one.
+///
+/// # Errors
+/// The file cannot be read, or the text is not a token.
+pub(crate) fn from_environment() -> anyhow::Result<Option<Invitation>> {
+    let value = std::env::var_os(VARIABLE).unwrap_or_default();
+    let value = value.to_string_lossy();
+    let token = match value.trim().strip_prefix("file://") {
+        Some(path) => spanmq_text::read(std::path::Path::new(path))
+            .with_context(|| format!("{VARIABLE}: {path} cannot be read"))?,
+        // Compose files pass on unset variables as empty ones.
+        None if value.trim().is_empty() => return Ok(None),
+        None => value.into_owned(),
+    };
+    Invitation::parse(&token).map(Some).context(VARIABLE)
+}
+
+/// A conflict with the stored links is logged: it must not keep the site from serving its clients.
+pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> {
+    let Some(invitation) = from_environment()? else { return Ok(None) };
+    let accepted = invitation.accept(&raft.state(), None);
+    match &accepted {
+        Err(error) => tracing::error!(%error, "{VARIABLE} is ignored"),
+        Ok(Acceptance { link, is_superseded: true, .. }) => {
+            tracing::warn!(
+                link = link.name,
+                "{VARIABLE} is ignored: the link has a later invitation"
+            );
+        }
+        Ok(_) => {}
+    }
+    Ok(accepted.ok())
+}
+
+pub(super) async fn store(raft: &RaftNode) -> anyhow::Result<()> {
+    while let Some(Acceptance { link, replaces, is_change: true, .. }) = acceptance(raft)? {
+        let command = match replaces {
+            None => LinkCommand::Create(spec(&link)),
+            expected => LinkCommand::Update { spec: spec(&link), expected },
+        };
+        let replies = raft.propose(vec![Command::Link(command)]).await;
+        match replies.context("the link of the invitation cannot be stored")?.first() {
+            // Another node of the site was faster.
+            Some(Reply::Link(LinkReply::AlreadyExists { .. } | LinkReply::Conflict { .. })) => {
+                continue;
+            }
+            Some(Reply::Link(LinkReply::Done { .. })) => {
+                tracing::info!(link = link.name, "the link of {VARIABLE} is stored");
+            }
+            reply => tracing::error!(?reply, "the link of {VARIABLE} is refused"),
+        }
+        break;
+    }
+    Ok(())
+}

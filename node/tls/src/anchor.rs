@@ -1,0 +1,39 @@
+//! What a client must trust in order to accept a server of ours.
+
+use std::sync::Arc;
+
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::{CertificateError, Error};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use crate::{Certificate, ServerTrust};
+
+/// The self-signed certificate, in `chain` or among `authorities`, by which a client that dials one of
+/// `hosts` accepts `chain`. Intermediates are passed over, because a renewal may change them.
+///
+/// # Errors
+/// What that client would say; `UnknownIssuer` if the root is not there.
+pub fn trust_anchor(
+    chain: &[CertificateDer<'static>],
+    authorities: &[CertificateDer<'static>],
+    hosts: &[String],
+) -> Result<CertificateDer<'static>, Error> {
+    let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let unknown = Error::from(CertificateError::UnknownIssuer);
+    let mut failure = unknown.clone();
+    for root in chain.iter().chain(authorities) {
+        if !Certificate::read(root).is_some_and(|root| root.is_its_own_issuer()) {
+            continue;
+        }
+        let Ok(trust) = ServerTrust::new(vec![root.clone()], &provider) else { continue };
+        for name in hosts.iter().flat_map(|host| ServerName::try_from(host.as_str())) {
+            match trust.verify_server_cert(own, intermediates, &name, &[], UnixTime::now()) {
+                Ok(_) => return Ok(root.clone()),
+                Err(error) if error != unknown => failure = error,
+                Err(_) => {}
+            }
+        }
+    }
+    Err(failure)
+}
