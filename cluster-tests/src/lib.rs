@@ -12,4 +12,5 @@ pub mod client;
 pub mod harness;
 pub mod sim;
 pub mod simulator;
+pub mod sites;
 pub mod streams;

@@ -22,11 +22,14 @@ use cluster_tests::chaos::scenarios::{self, SCENARIOS, Scenario};
 use cluster_tests::chaos::target::{self, Target};
 use cluster_tests::harness::binary;
 use cluster_tests::sim;
+use cluster_tests::sites::{Outcome, serve_site};
 
 /// Seeds of `--short`; fixed, so that CI always runs the same plans.
 const SHORT_SEEDS: [u64; 2] = [1, 2];
 /// Time of T0 in `--short` and `--long`.
 const SIMULATED: Duration = Duration::from_secs(60);
+/// All sites must be connected so soon after a restart of their hub.
+const SITES_BACK: Duration = Duration::from_secs(10);
 
 /// Chaos suite of SpanMQ: real nodes, faults by plan, checkers that judge what happened.
 ///
@@ -83,6 +86,20 @@ enum Command {
         #[arg(long, value_name = "SEED", default_value_t = 1)]
         from: u64,
     },
+    /// Links firewalled sites to a hub of three, cuts them off, and restarts the hub
+    ///
+    /// Each site has a network namespace; this needs what --netns needs.
+    Sites {
+        /// How many sites
+        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=400))]
+        count: u16,
+        /// Length of the cut
+        #[arg(long, value_name = "TIME", default_value = "60s")]
+        cut: String,
+    },
+    /// One site of `sites`
+    #[command(hide = true)]
+    Site { number: u16, token: String },
     /// Prints the plan of a seed and ends
     Plan { seed: u64 },
     /// Plays the fixed scenarios: all of them, or those named (R5 R12 …)
@@ -156,6 +173,10 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
         Some(Command::LostDisk { seeds, from }) => {
             binary()?;
             return Ok(told(&lost_disks(*from, *seeds)));
+        }
+        Some(Command::Sites { count, cut }) => return Ok(told(&sites(*count, duration(cut)?)?)),
+        Some(Command::Site { number, token }) => {
+            return serve_site(*number, token).map(|()| Verdict::Pass);
         }
         Some(Command::Plan { seed }) => {
             println!("{}", serde_json::to_string_pretty(&Plan::of_seed(*seed, mode(args)))?);
@@ -281,6 +302,23 @@ fn lost_disks(first: u64, seeds: u64) -> Part {
     let verdict = if failed.is_empty() { Verdict::Pass } else { Verdict::Fail };
     let text = format!("lost disks: {} of {seeds} runs failed\n{}", failed.len(), failed.concat());
     Part { title: "Lost disks", verdict, text }
+}
+
+fn sites(count: u16, cut: Duration) -> anyhow::Result<Part> {
+    binary()?;
+    netns::enter()?;
+    let (verdict, text) = match cluster_tests::sites::run(count, cut, &teller("")) {
+        Err(error) => (Verdict::Fail, format!("FAIL {error:#}")),
+        Ok(Outcome { messages, repeats, caught_up, back }) => (
+            if back <= SITES_BACK { Verdict::Pass } else { Verdict::Fail },
+            format!(
+                "{count} sites: {messages} messages, 0 lost, {repeats} repeated\n\
+                 caught up {caught_up:.1?} after a cut of {cut:?}\n\
+                 all back {back:.1?} after the hub was started again (limit: {SITES_BACK:?})"
+            ),
+        ),
+    };
+    Ok(Part { title: "Sites", verdict, text })
 }
 
 /// T0: as many schedules as the time allows.

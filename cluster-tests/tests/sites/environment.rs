@@ -1,0 +1,54 @@
+//! `SPANMQ_LINK_TOKEN`.
+
+use cluster_tests::harness::NodeOptions;
+use cluster_tests::harness::links::running;
+
+use super::*;
+
+fn variable(value: &str) -> Vec<(String, String)> {
+    vec![("SPANMQ_LINK_TOKEN".to_owned(), value.to_owned())]
+}
+
+fn restart(site: &mut Cluster, value: &str) -> Result<()> {
+    site.nodes[0].kill();
+    site.nodes[0].options.env = variable(value);
+    site.nodes[0].start()
+}
+
+#[test]
+fn the_latest_token_counts_whatever_the_variable_holds_at_a_restart() -> Result<()> {
+    let (hub, mut site) = (hub(1)?, site()?);
+    let first = hub.invite("a --topic t")?;
+    for _ in 0..2 {
+        restart(&mut site, &first)?;
+        running(&site, "hub")?;
+    }
+    let second = hub.invite("a --replace")?;
+    for value in [&second, &first, ""] {
+        restart(&mut site, value)?;
+        running(&site, "hub")?;
+    }
+    let error = format!("{:#}", restart(&mut site, &second[..200]).unwrap_err());
+    assert!(error.contains("SPANMQ_LINK_TOKEN") && error.contains("truncated"), "{error}");
+    assert!(!error.contains(&second[..60]));
+    Ok(())
+}
+
+#[test]
+fn all_nodes_of_a_site_share_a_token_file_and_start_while_the_hub_is_down() -> Result<()> {
+    let (mut hub, file) = (hub(1)?, tempfile::NamedTempFile::new()?);
+    std::fs::write(&file, hub.invite("a --topic t")? + "\r\n")?;
+    hub.cluster.nodes[0].kill();
+    let options = NodeOptions {
+        env: variable(&format!("file://{}", file.path().display())),
+        config: Some("cluster.links_source = file".to_owned()),
+        ..NodeOptions::default()
+    };
+    let mut site = Cluster::start_with("plant", 3, &options)?;
+    Client::simple(site.nodes[0].mqtt_port(), "")?.publish_retained("t", b"early", 1)?;
+    site.nodes[1].stop()?;
+    site.nodes[1].start()?;
+    hub.cluster.nodes[0].start()?;
+    assert_eq!(subscriber(&hub.cluster, "t")?.payload()?, b"early");
+    Ok(())
+}

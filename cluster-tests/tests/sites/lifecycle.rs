@@ -1,0 +1,84 @@
+//! New hardware, new certificates and new terms.
+
+use serde_json::json;
+
+use super::*;
+
+#[test]
+fn a_site_that_lost_its_disk_gets_its_queue_with_a_new_token() -> Result<()> {
+    let (hub, mut old, new) = (hub(1)?, site()?, site()?);
+    let token = hub.invite("a --to-site down/#")?;
+    accept(&old, &token)?;
+    let _wanted = subscriber(&old, "down/1")?;
+    routed(&hub, "down/1")?;
+    assert!(listed(&hub, "connected")?["since"].is_string());
+    old.nodes[0].kill();
+    listed(&hub, "disconnected")?;
+    publish(&hub.cluster, "down/1")?;
+    assert_eq!(listed(&hub, "disconnected")?["queued"], 1);
+    link(&hub.cluster, "sites", 0, "disconnected")?;
+    refused(&new, &token, "--replace")?;
+    let mut device = subscriber(&new, "down/1")?;
+    accept(&new, &hub.invite("a --replace")?)?;
+    assert_eq!(device.payload()?, b"down/1");
+    old.nodes[0].start()?;
+    has_reason(&old, "invitation_revoked")
+}
+
+#[test]
+fn narrower_terms_end_the_subscriptions_that_the_hub_has_kept() -> Result<()> {
+    let (hub, site) = (hub(1)?, site()?);
+    let wide = hub.invite("a --to-site kept --to-site dropped")?;
+    accept(&site, &wide)?;
+    link(&site, "edit hub --local-prefix hub/", 0, "")?;
+    let mut device = subscriber(&site, "hub/#")?;
+    routed(&hub, "kept").and_then(|()| routed(&hub, "dropped"))?;
+    let narrow = hub.invite("a --replace --to-site kept")?;
+    has_reason(&site, "invitation_revoked")?;
+    accept(&site, &narrow)?;
+    refused(&site, &wide, "later invitation")?;
+    // The hub enforces the terms, whatever the site asks for.
+    link(&site, "edit hub --topic kept --topic dropped", 0, "")?;
+    link_becomes(&site, "hub", |link| {
+        link["warnings"].to_string().contains("subscription_denied")
+    })?;
+    routed(&hub, "kept")?;
+    publish(&hub.cluster, "dropped")?;
+    publish(&hub.cluster, "kept")?;
+    assert_eq!(device.payload()?, b"kept");
+    Ok(())
+}
+
+#[test]
+fn sites_return_to_a_hub_that_was_rebuilt_from_its_backup_with_a_new_certificate() -> Result<()> {
+    let (mut hub, site) = (hub(1)?, site()?);
+    accept(&site, &hub.invite("a --topic t")?)?;
+    hub.renew_certificate()?;
+    let node = &mut hub.cluster.nodes[0];
+    let rest = node.rest();
+    let admin = || rest.login("admin", "correct horse");
+    let backup = admin()?.post("/backup/export", &json!({}))?.expect(200)?;
+    node.kill();
+    std::fs::remove_dir_all(node.data_dir())?;
+    node.start()?;
+    has_reason(&site, "invitation_of_other_cluster")?;
+    let records = json!({ "version": 1, "records": backup["records"] });
+    eventually(PATIENCE, admin)?.post("/backup/import", &records)?.expect(204)?;
+    listed(&hub, "connected").map(drop)
+}
+
+#[test]
+fn sites_of_one_cluster_name_reach_each_other_and_copy_retained_messages() -> Result<()> {
+    let (hub, one, other) = (hub(1)?, site()?, site()?);
+    accept(&one, &hub.invite("a --topic all/#")?)?;
+    Client::simple(one.nodes[0].mqtt_port(), "")?.publish_retained("all/state", b"on", 1)?;
+    subscriber(&hub.cluster, "all/state")?.payload()?;
+    accept(&other, &hub.invite("b --topic all/# --sync-retained")?)?;
+    let rest = other.nodes[0].rest();
+    eventually(PATIENCE, || rest.get("/retainer/messages")?.expect_text(200, "all/state"))?;
+    let mut device = subscriber(&other, "all/news")?;
+    routed(&hub, "all/#")?;
+    publish(&one, "all/news")?;
+    assert_eq!(device.payload()?, b"all/news");
+    Ok(())
+}
