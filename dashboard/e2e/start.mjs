@@ -9,6 +9,7 @@ import { faults, openBrowser, openPage, shot, trace } from "./browser.mjs";
 import { clients, messages } from "./clients.mjs";
 import { linkPages, nodeDown, setUpLink } from "./links.mjs";
 import { configure, folder, node, password, run, tellLogs } from "./nodes.mjs";
+import { sites } from "./sites.mjs";
 import { provider, singleSignOn } from "./sso.mjs";
 import { manyLinks, numbers, refusedPassword } from "./states.mjs";
 import { certificates, listener } from "./tls.mjs";
@@ -18,7 +19,7 @@ import { tour } from "./tour.mjs";
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** Each of these needs only the first login and the link. */
-const SCENES = { numbers, refusedPassword, linkPages, clients, messages, access, singleSignOn, viewer, manyLinks, tour, nodeDown };
+const SCENES = { numbers, refusedPassword, linkPages, clients, messages, access, singleSignOn, viewer, manyLinks, sites, tour, nodeDown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

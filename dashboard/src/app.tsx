@@ -21,6 +21,7 @@ import { LinkDetail } from "./pages/link/detail";
 import { TopicTester } from "./pages/topic-tester";
 import { Clients } from "./pages/clients";
 import { Routes } from "./pages/routes";
+import { Sites } from "./pages/sites/list";
 import { Subscriptions } from "./pages/subscriptions";
 import { Alarms } from "./pages/alarms";
 import { Certificates } from "./pages/certificates";
@@ -53,6 +54,7 @@ const MENU: { title: Key; items: Item[] }[] = [
     title: "menu.management",
     items: [
       item("cluster-linking", "menu.links", "link", "links", "link", "link-create"),
+      item("sites", "menu.sites", "site"),
       item("clients", "menu.clients", "clients", "client"),
       item("subscriptions", "menu.subscriptions", "subscriptions"),
       item("routes", "menu.routes", "routes"),
@@ -73,6 +75,7 @@ const MENU: { title: Key; items: Item[] }[] = [
 ];
 
 const PLAIN: Record<PlainPage, FunctionComponent> = {
+  "sites": Sites,
   "clients": Clients,
   "subscriptions": Subscriptions,
   "routes": Routes,

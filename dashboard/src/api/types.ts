@@ -36,7 +36,20 @@ export interface SslJson {
   certfile?: string;
   keyfile?: string;
   cacertfile?: string;
+  alpn?: string[];
   [other: string]: unknown;
+}
+
+/** The connection of an MQTT link, and what the remote allows. */
+export interface LinkSession {
+  node: string;
+  version: string;
+  loop_prevention: string;
+  subscriptions: number;
+  maximum_qos: number;
+  maximum_packet_size?: number | null;
+  retain_available: boolean;
+  session_expiry_s?: number | null;
 }
 
 /** the configuration, and the status of R-5 beside it. */
@@ -48,6 +61,14 @@ export interface Link {
   username?: string;
   password?: string;
   topics: string[];
+  protocol?: string;
+  send?: string[];
+  local_prefix?: string;
+  remote_prefix?: string;
+  retained?: string;
+  transit?: boolean;
+  mqtt?: Record<string, unknown>;
+  session?: LinkSession;
   ssl?: SslJson;
   pool_size?: number;
   retry_interval?: string | number;
@@ -106,6 +127,8 @@ export interface Inbound {
   filtered: number;
   rejected: number;
   duplicates: number;
+  looped?: number;
+  retained_synced?: number;
   bytes: number;
 }
 

@@ -1,8 +1,10 @@
 /** English texts. `{name}` is filled in. */
 import { enAdmin } from "./en-admin";
+import { enSites } from "./en-sites";
 
 export const en = {
   ...enAdmin,
+  ...enSites,
   "menu": "Menu",
   "menu.monitor": "Monitoring",
   "menu.management": "Management",
@@ -187,7 +189,7 @@ export const en = {
   "links.delete.of": "Delete {name}",
   "links.search": "Name, server or topic",
   "links.empty": "A link delivers messages from another cluster to the clients of this one.",
-  "links.empty.both": "Both sides need a link to each other before messages flow.",
+  "links.empty.both": "Both sides need a link to each other, unless it is an MQTT link or comes from an invitation.",
   "links.all": "All states",
   "links.several": "{name} and {count} more",
 

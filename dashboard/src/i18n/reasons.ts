@@ -201,6 +201,78 @@ export const REASONS: Record<string, Entry> = {
     en: ["The link is paused here: messages are buffered, not sent.", "Resume the link."],
     zh: ["该连接在本集群已暂停：消息被缓存，不发送。", "请恢复该连接。"],
   },
+  not_mqtt: {
+    en: ["The remote port accepts none of the MQTT versions that the link may use.", "Check the port, mqtt.version, and whether the listener expects TLS (ssl.enable) or WebSocket (mqtt.websocket_path)."],
+    zh: ["远程端口不接受该连接可用的任何 MQTT 版本。", "请检查端口、MQTT 版本，以及监听器是否要求 TLS 或 WebSocket。"],
+  },
+  websocket_refused: {
+    en: ["The remote refuses the WebSocket upgrade.", "Check mqtt.websocket_path, ssl.enable, and that server names a WebSocket listener."],
+    zh: ["远程拒绝了 WebSocket 升级。", "请检查 WebSocket 路径和 TLS 设置，并确认该地址是 WebSocket 监听器。"],
+  },
+  loop_risk: {
+    en: ["The remote supports neither MQTT 5 nor the bridge bit, so it would send the link's own messages back.", "Change topics or send so that no topic matches both."],
+    zh: ["远程既不支持 MQTT 5，也不支持桥接标志，会把该连接发出的消息再发回来。", "请修改接收或发送主题，使两者互不重叠。"],
+  },
+  publish_refused: {
+    en: ["The remote refuses a message.", "Check the remote's access rules for the topics of send, its quotas and its size limit. If it cannot retain messages, set mqtt.retain = false."],
+    zh: ["远程拒绝了消息。", "请检查远程的访问规则、配额和报文大小限制。若远程不支持保留消息，请关闭“发送保留标志”。"],
+  },
+  inbound_unusable: {
+    en: ["A message from the remote was too large or malformed, and was dropped.", "Raise mqtt.max_packet_size of this cluster, or correct the publisher at the remote."],
+    zh: ["来自远程的消息过大或格式错误，已丢弃。", "请调大本集群的 mqtt.max_packet_size，或修正远程的发布者。"],
+  },
+  subscription_denied: {
+    en: ["The remote refuses a subscription, so its messages do not arrive.", "Allow it in the remote's access rules, or narrow topics. If the remote limits subscriptions, lower mqtt.max_subscriptions."],
+    zh: ["远程拒绝了订阅，相应消息无法到达。", "请在远程的访问规则中放行，或缩小主题范围。若远程限制订阅数，请调低“最大订阅数”。"],
+  },
+  subscriptions_widened: {
+    en: ["More filters are wanted than the link may subscribe to. It uses whole filters of topics instead, so unwanted messages cross too.", "If that traffic matters, raise mqtt.max_subscriptions and the remote's limit, or narrow topics."],
+    zh: ["所需的过滤器超过了订阅数上限，连接改为订阅完整的主题过滤器，无人需要的消息也会传来。", "若在意这部分流量，请调高“最大订阅数”及远程的限制，或缩小主题范围。"],
+  },
+  qos_downgraded: {
+    en: ["The remote grants only QoS 0, so messages can be lost when the connection breaks.", "Allow QoS 1 at the remote."],
+    zh: ["远程只允许 QoS 0，连接中断时消息可能丢失。", "请在远程允许 QoS 1。"],
+  },
+  retain_unavailable: {
+    en: ["The remote keeps no retained messages, so messages go there without the retain flag.", "Enable retained messages at the remote, or accept this with mqtt.retain = false."],
+    zh: ["远程不支持保留消息，发送时将去掉保留标志。", "请在远程启用保留消息，或关闭“发送保留标志”。"],
+  },
+  session_shortened: {
+    en: ["The remote keeps the session for less time than mqtt.session_expiry. A longer outage loses what is published there meanwhile.", "Raise the remote's session expiry limit, or lower mqtt.session_expiry to match."],
+    zh: ["远程保存会话的时间短于所设的会话过期时间，更长的中断会丢失期间在远程发布的消息。", "请调高远程的会话过期上限，或相应调低本连接的设置。"],
+  },
+  session_lost: {
+    en: ["The remote did not keep the session. What was published there while the link was down is lost.", "Turn on persistence at the remote, and make its sessions outlast an outage (mqtt.session_expiry)."],
+    zh: ["远程未保存会话，连接中断期间在远程发布的消息已丢失。", "请在远程启用持久化，并使会话过期时间长于可能的中断。"],
+  },
+  retained_sync_failed: {
+    en: ["The retained messages could not be compared with the remote's.", "The remote must let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."],
+    zh: ["无法与远程比对保留消息。", "远程须允许该用户以客户端 ID {clientid}:retained 连接并订阅这些主题。"],
+  },
+  retained_sync_limited: {
+    en: ["The remote does not mark live messages as retained, so retained messages follow only at each comparison.", "Use a remote with MQTT 5, or lower links.resync_interval."],
+    zh: ["远程不给实时消息加保留标志，保留消息只在每次比对时更新。", "请使用支持 MQTT 5 的远程，或调低 links.resync_interval。"],
+  },
+  invitation_expired: {
+    en: ["The invitation expired before this site accepted it.", "Create a new token on the hub's Sites page, and accept it here."],
+    zh: ["邀请在本站点接受之前已过期。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
+  },
+  invitation_used: {
+    en: ["The invitation was accepted by another site, or by this one before it lost its data.", "Create a new token on the hub's Sites page, and accept it here."],
+    zh: ["邀请已被其他站点接受，或本站点接受后丢失了数据。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
+  },
+  invitation_revoked: {
+    en: ["The hub has revoked or replaced the invitation.", "Create a new token on the hub's Sites page, and accept it here."],
+    zh: ["中心已撤销或更换该邀请。", "请在中心的“站点”页面生成新令牌，然后在本站点接受。"],
+  },
+  invitation_of_other_cluster: {
+    en: ["The invitation was issued by another cluster than the one at this address.", "Check the address. If the hub was rebuilt, restore its backup or invite this site again."],
+    zh: ["该邀请不是由此地址上的集群签发的。", "请检查地址。若中心已重建，请恢复其备份或重新邀请本站点。"],
+  },
+  topics_overlap: {
+    en: ["Two topic filters overlap, so the remote may send a message twice.", "Use filters that do not overlap."],
+    zh: ["两个主题过滤器互相重叠，远程可能重复发送同一条消息。", "请改用互不重叠的过滤器。"],
+  },
   starting: { en: ["The link is starting."], zh: ["该连接正在启动。"] },
 };
 
@@ -250,6 +322,10 @@ export function sayAlarm(alarm: Alarm): string {
 export const BECAUSE: Record<string, string> = {
   "of the topics that begin with $ only $SYS/ can leave the cluster": "以 $ 开头的主题中，只有 $SYS/ 可以离开本集群。",
   "the link is disabled here": "该连接在本集群已停用。",
+  "it is not under the link's local_prefix": "该主题不在连接的本地前缀之下。",
+  "no filter of send matches": "发送主题均不匹配。",
+  "it matches send; the link is paused, so it is kept": "匹配发送主题；连接已暂停，消息会被缓存。",
+  "it matches send": "匹配发送主题。",
   "the remote has not told us any route yet": "远程集群尚未告知任何路由。",
   "no filter that the remote asked for matches": "远程集群请求的主题过滤器均不匹配。",
   "the remote asked for it; the link is paused, so it is kept": "远程集群需要此主题；连接已暂停，消息会被缓存。",
@@ -258,7 +334,9 @@ export const BECAUSE: Record<string, string> = {
 };
 
 export function because(text: string): string {
-  return lang.value === "zh" ? (BECAUSE[text] ?? text) : `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+  const [cause = "", there] = text.split("; at the remote it is ");
+  const chinese = (BECAUSE[cause] ?? cause) + (there ? `在远程的主题为 ${there}。` : "");
+  return lang.value === "zh" ? chinese : `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 }
 
 export interface Told {

@@ -1,9 +1,11 @@
 /** 中文文本，键与英文完全一致。 */
 import type { en } from "./en";
 import { zhAdmin } from "./zh-admin";
+import { zhSites } from "./zh-sites";
 
 export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
+  ...zhSites,
   "menu": "菜单",
   "menu.monitor": "监控",
   "menu.management": "管理",
@@ -188,7 +190,7 @@ export const zh: Record<keyof typeof en, string> = {
   "links.delete.of": "删除 {name}",
   "links.search": "名称、服务器地址或主题",
   "links.empty": "集群连接可将其他集群的消息转发给本集群的客户端。",
-  "links.empty.both": "两端都创建指向对方的连接后，才能转发消息。",
+  "links.empty.both": "两边都要创建指向对方的连接；MQTT 连接和通过邀请建立的连接只需一方创建。",
   "links.all": "全部状态",
   "links.several": "{name} 及另外 {count} 个连接",
 

@@ -29,10 +29,18 @@ export interface LinkForm {
   username: string;
   password: string;
   topics: string[];
+  protocol: string;
+  send: string[];
+  localPrefix: string;
+  remotePrefix: string;
+  syncRetained: boolean;
+  transit: boolean;
+  mqtt: { version: string; bridge: boolean; retain: boolean; keepalive: Duration; sessionExpiry: Duration; maxSubscriptions: string; websocketPath: string };
   ssl: {
     enable: boolean;
     verify: boolean;
     sni: string;
+    alpn: string;
     certfile: string;
     keyfile: string;
     cacertfile: string;
@@ -68,7 +76,8 @@ export function emptyForm(): LinkForm {
     username: "",
     password: "",
     topics: [],
-    ssl: { enable: false, verify: true, sni: "", certfile: "", keyfile: "", cacertfile: "" },
+    ...crossingOf({}),
+    ssl: { enable: false, verify: true, sni: "", alpn: "", certfile: "", keyfile: "", cacertfile: "" },
     poolSize: "8",
     retryInterval: { number: "15", unit: "s" },
     maxInflight: "32",
@@ -91,6 +100,29 @@ const text = (value: unknown, otherwise = ""): string =>
 const choice = (value: unknown): Choice =>
   value === true || value === "true" ? "true" : value === false || value === "false" ? "false" : "";
 
+const texts = (value: unknown): string[] => (Array.isArray(value) ? value.map(String) : []);
+
+function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "mqtt"> {
+  const mqtt = link.mqtt ?? {};
+  return {
+    protocol: text(link.protocol, "link"),
+    send: texts(link.send),
+    localPrefix: text(link.local_prefix),
+    remotePrefix: text(link.remote_prefix),
+    syncRetained: link.retained === "sync",
+    transit: link.transit === true,
+    mqtt: {
+      version: text(mqtt["version"], "auto"),
+      bridge: mqtt["bridge"] !== false,
+      retain: mqtt["retain"] !== false,
+      keepalive: splitDuration(mqtt["keepalive"]) ?? { number: "30", unit: "s" },
+      sessionExpiry: splitDuration(mqtt["session_expiry"]) ?? { number: "24", unit: "h" },
+      maxSubscriptions: text(mqtt["max_subscriptions"], "100"),
+      websocketPath: text(mqtt["websocket_path"]),
+    },
+  };
+}
+
 export function toForm(link: Link): LinkForm {
   const blank = emptyForm();
   const resource = link.resource_opts ?? {};
@@ -106,11 +138,13 @@ export function toForm(link: Link): LinkForm {
     username: text(link.username),
     password: text(link.password),
     topics: [...link.topics],
+    ...crossingOf(link),
     ssl: {
       enable: ssl.enable === true,
       // A link without TLS has no opinion; the safe one is offered when TLS is switched on.
       verify: ssl.enable === true ? ssl.verify !== "verify_none" : true,
       sni: text(ssl.server_name_indication),
+      alpn: texts(ssl.alpn).join(", "),
       certfile: text(ssl.certfile),
       keyfile: text(ssl.keyfile),
       cacertfile: text(ssl.cacertfile),
@@ -149,6 +183,7 @@ const READ_ONLY = [
   "replication_status",
   "reason",
   "since",
+  "session",
   "warnings",
   "revision",
   "paused",
@@ -175,7 +210,7 @@ function dropIfEmpty(object: Json, name: string): void {
 
 /** A number where it is one; else the text as typed, for the server to refuse. */
 const number = (value: string): number | string => (/^\d+$/.test(value.trim()) ? Number(value.trim()) : value.trim());
-const size = (value: Size): string | undefined => (value.number.trim() === "" ? undefined : joinQuantity(value));
+const quantity = (value: Size | Duration): string | undefined => (value.number.trim() === "" ? undefined : joinQuantity(value));
 const flag = (value: Choice): boolean | undefined => (value === "" ? undefined : value === "true");
 
 /** The body for POST (no `stored`) or PUT (what was read before). */
@@ -194,6 +229,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   body["retry_interval"] = joinQuantity(form.retryInterval);
   body["max_inflight"] = number(form.maxInflight);
   putSsl(body, form, stored);
+  putCrossing(body, form);
   const resource = section(body, "resource_opts");
   resource["start_timeout"] = joinQuantity(form.startTimeout);
   resource["worker_pool_size"] = number(form.bufferPoolSize);
@@ -210,8 +246,8 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   const tcp = section(body, "tcp_opts");
   put(tcp, "nodelay", flag(form.tcp.nodelay));
   put(tcp, "keepalive", flag(form.tcp.keepalive));
-  put(tcp, "sndbuf", size(form.tcp.sndbuf));
-  put(tcp, "recbuf", size(form.tcp.recbuf));
+  put(tcp, "sndbuf", quantity(form.tcp.sndbuf));
+  put(tcp, "recbuf", quantity(form.tcp.recbuf));
   dropIfEmpty(body, "tcp_opts");
   const inbound = section(body, "inbound");
   put(inbound, "clientid_prefix", form.inbound.clientidPrefix.trim());
@@ -219,6 +255,28 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   put(inbound, "cert_cn", form.inbound.certCn.trim());
   dropIfEmpty(body, "inbound");
   return body;
+}
+
+/** Defaults are left out, as a node of an older release refuses these fields. */
+function putCrossing(body: Json, form: LinkForm): void {
+  put(body, "local_prefix", form.localPrefix.trim());
+  put(body, "remote_prefix", form.remotePrefix.trim());
+  put(body, "retained", form.syncRetained ? "sync" : undefined);
+  put(body, "transit", form.transit || undefined);
+  if (form.protocol !== "mqtt") {
+    for (const name of ["protocol", "send", "mqtt"]) delete body[name];
+    return;
+  }
+  body["protocol"] = "mqtt";
+  body["send"] = form.send.map((topic) => topic.trim());
+  const mqtt = section(body, "mqtt");
+  mqtt["version"] = form.mqtt.version;
+  mqtt["bridge"] = form.mqtt.bridge;
+  mqtt["retain"] = form.mqtt.retain;
+  put(mqtt, "keepalive", quantity(form.mqtt.keepalive));
+  put(mqtt, "session_expiry", quantity(form.mqtt.sessionExpiry));
+  put(mqtt, "max_subscriptions", number(form.mqtt.maxSubscriptions));
+  put(mqtt, "websocket_path", form.mqtt.websocketPath.trim());
 }
 
 function putSsl(body: Json, form: LinkForm, stored?: Link): void {
@@ -231,6 +289,7 @@ function putSsl(body: Json, form: LinkForm, stored?: Link): void {
   if (!form.ssl.enable) return;
   ssl["verify"] = form.ssl.verify ? "verify_peer" : "verify_none";
   put(ssl, "server_name_indication", form.ssl.sni.trim());
+  put(ssl, "alpn", form.ssl.alpn.match(/[^,\s]+/g)?.slice());
   put(ssl, "certfile", form.ssl.certfile.trim());
   put(ssl, "keyfile", form.ssl.keyfile.trim());
   put(ssl, "cacertfile", form.ssl.cacertfile.trim());
@@ -264,10 +323,20 @@ export function validate(form: LinkForm): Complaint[] {
   for (const [field, label, read] of REQUIRED) {
     if (read(form).trim() === "") found.push({ field, key: "form.required", params: { name: `@${label}` } });
   }
+  for (const [field, prefix] of Object.entries({ local_prefix: form.localPrefix, remote_prefix: form.remotePrefix })) {
+    if (!isPrefix(prefix.trim())) found.push({ field, key: "form.prefix.bad", params: {} });
+  }
+  return [...found, ...validateRows("topics", form.topics), ...validateRows("send", form.protocol === "mqtt" ? form.send : [])];
+}
+
+export const isPrefix = (prefix: string): boolean => /^([^+#]*\/)?$/.test(prefix);
+
+function validateRows(list: string, topics: string[]): Complaint[] {
+  const found: Complaint[] = [];
   const seen = new Set<string>();
-  form.topics.forEach((topic, index) => {
+  topics.forEach((topic, index) => {
     const filter = topic.trim();
-    const field = `topics.${index}`;
+    const field = `${list}.${index}`;
     if (filter === "") found.push({ field, key: "form.required", params: { name: "@form.topic" } });
     else if (seen.has(filter)) found.push({ field, key: "form.topics.repeated", params: {} });
     seen.add(filter);
@@ -276,13 +345,14 @@ export function validate(form: LinkForm): Complaint[] {
 }
 
 /** Puts complaints about a filter to the rows that hold it; the rest keeps its field. */
-export function toRows(complaints: Complaint[], topics: string[]): Complaint[] {
+export function toRows(complaints: Complaint[], topics: string[], send: string[] = []): Complaint[] {
   return complaints.flatMap((complaint) => {
-    if (complaint.field !== "topics" || complaint.filter === undefined) return [complaint];
-    const rows = topics.flatMap((topic, index) => (topic.trim() === complaint.filter ? [index] : []));
+    const list = { topics, send }[complaint.field];
+    if (!list || complaint.filter === undefined) return [complaint];
+    const rows = list.flatMap((topic, index) => (topic.trim() === complaint.filter ? [index] : []));
     // A repeated filter is complained about once, at its last row.
     const row = complaint.key === "refusal.topic.redundant" ? rows.slice(-1) : rows;
-    return row.length === 0 ? [complaint] : row.map((index) => ({ ...complaint, field: `topics.${index}` }));
+    return row.length === 0 ? [complaint] : row.map((index) => ({ ...complaint, field: `${complaint.field}.${index}` }));
   });
 }
 

@@ -136,7 +136,7 @@ export function directions(link: Link): Directions {
   // An empty list of topics is a choice, not a fault: such a link only sends.
   const receives = link.topics.length > 0;
   return {
-    out: { state: out, tone: toneOf(out) },
+    out: link.send?.length === 0 ? { state: "receive_only", tone: "off" } : { state: out, tone: toneOf(out) },
     in: receives ? { state: inbound, tone: toneOf(inbound) } : { state: "send_only", tone: "off" },
   };
 }

@@ -10,7 +10,13 @@ export interface Stage {
   ms?: number;
 }
 
-export function stages(report: TestReport | undefined): Stage[] {
+/** An MQTT link has no handshake, and subscribes to its own topics. */
+export function stages(report: TestReport | undefined, protocol?: unknown): Stage[] {
+  if (protocol !== "mqtt") return allStages(report);
+  return allStages(report).flatMap((one) => (one.step === "handshake" ? [] : [one.step === "suback" ? { ...one, step: "subscription" } : one]));
+}
+
+function allStages(report: TestReport | undefined): Stage[] {
   if (!report) return STAGES.map((step) => ({ step, state: "waiting" }));
   const told: Stage[] = report.steps.map((one) => ({
     step: one.step,

@@ -18,12 +18,14 @@ import { Search } from "../ui/search";
 import { optionsOf } from "../ui/form";
 import { useParam } from "./list-page";
 import { removeLink, switchLink } from "./link/actions";
+import { AcceptDialog } from "./sites/invitation";
 
 export function LinkList() {
   const [search, setSearch] = useParam("search");
   const [state, setState] = useParam("state");
   const [sort, setSort] = useParam("sort");
   const [busy, setBusy] = useState("");
+  const [accepting, setAccepting] = useState(false);
   const polled = usePoll((signal) => api.links({ signal }), 5000, ["links"], ["links"]);
   const all = polled.value ?? [];
   const shown = arrange(all, { search, state, sort });
@@ -73,10 +75,14 @@ export function LinkList() {
   return (
     <>
       <PageHead title={t("menu.links")} lead={t("links.lead")}>
+        <Button icon="site" writes onClick={() => setAccepting(true)}>
+          {t("accept")}
+        </Button>
         <Button kind="primary" icon="plus" writes onClick={() => go(at("/cluster-linking/create"))}>
           {t("links.create")}
         </Button>
       </PageHead>
+      {accepting ? <AcceptDialog onClose={() => setAccepting(false)} /> : null}
       <Failure error={polled.error} retry={polled.refresh} />
       {polled.loading && !polled.value ? <Skeleton /> : null}
       {polled.value && all.length === 0 ? (

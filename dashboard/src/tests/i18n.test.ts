@@ -30,7 +30,7 @@ test("every text has a place where it is used", () => {
   const files = (folder: string): string[] =>
     readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
       if (entry.isDirectory()) return entry.name === "tests" ? [] : files(join(folder, entry.name));
-      return /^(en|zh)(-admin)?\.ts$/.test(entry.name) ? [] : [readFileSync(join(folder, entry.name), "utf8")];
+      return /^(en|zh)(-admin|-sites)?\.ts$/.test(entry.name) ? [] : [readFileSync(join(folder, entry.name), "utf8")];
     });
   const source = files("src").join("\n");
   // Machine words of the server, and keys that are put together.

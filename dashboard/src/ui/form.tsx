@@ -14,10 +14,12 @@ export interface Spec<N extends string> {
   label: Key;
   hint?: Key;
   initial?: string | undefined;
-  kind?: "new-password" | "current-password" | "area" | "date";
+  kind?: "new-password" | "current-password" | "area" | "lines" | "date";
   options?: readonly { value: string; text: string }[];
   required?: boolean;
   locked?: boolean;
+  /** Whether the field applies; always when absent. */
+  when?: (all: Record<string, string>) => boolean;
   check?: (value: string, all: Record<string, string>) => Key | undefined;
 }
 
@@ -40,8 +42,9 @@ export function Form<N extends string>({ fields, submit, onSubmit, onEdit, write
   const [wrong, setWrong] = useState<Complaint[]>([]);
   const [{ busy, error }, setCall] = useState<{ busy: boolean; error?: unknown }>({ busy: false });
   const values = Object.fromEntries(fields.map((one) => [one.name, typed[one.name] ?? one.initial ?? one.options?.[0]?.value ?? ""])) as Record<N, string>;
+  const shown = fields.filter((one) => one.when?.(values) ?? true);
   const send = async (form: HTMLFormElement) => {
-    const found = fields.flatMap(({ name, required, locked, check }) => {
+    const found = shown.flatMap(({ name, required, locked, check }) => {
       const key = required && values[name] === "" ? "refusal.required_field" : check?.(values[name], values);
       return key && !locked ? [{ field: name, key, params: {} }] : [];
     });
@@ -69,7 +72,7 @@ export function Form<N extends string>({ fields, submit, onSubmit, onEdit, write
         if (!busy) void send(event.currentTarget);
       }}
     >
-      {fields.map((spec) => (
+      {shown.map((spec) => (
         <Field key={spec.name} {...spec} field={spec.name} complaints={wrong} wide={spec.kind === "area"}>
           {(wiring) => <Control spec={spec} wiring={wiring} value={values[spec.name]} onInput={(value) => edit(spec.name, value)} />}
         </Field>
@@ -92,13 +95,13 @@ export function Form<N extends string>({ fields, submit, onSubmit, onEdit, write
 function Control({ spec, ...props }: { spec: Spec<string>; wiring: Wiring; value: string; onInput: (value: string) => void }) {
   const { wiring, value, onInput } = props;
   if (spec.options) return <Select wiring={wiring} value={value} options={spec.options} onChange={onInput} />;
-  if (spec.kind === "area") return <textarea {...wiring} class="input mono" rows={4} spellcheck={false} value={value} onInput={(event) => onInput(event.currentTarget.value)} />;
+  if (spec.kind === "area" || spec.kind === "lines") return <textarea {...wiring} class="input mono" rows={4} spellcheck={false} value={value} onInput={(event) => onInput(event.currentTarget.value)} />;
   if (spec.kind === undefined || spec.kind === "date") return <Input {...props} type={spec.kind ?? "text"} />;
   return <Secret {...props} autocomplete={spec.kind} />;
 }
 
 /** Closes when `onSubmit` has succeeded. */
-export function FormDialog<N extends string>({ title, lead, cancel, onClose, ...form }: Props<N> & { title: string; lead?: string; cancel?: string; onClose: () => void }) {
+export function FormDialog<N extends string>({ title, lead, cancel, wide = false, onClose, ...form }: Props<N> & { title: string; lead?: string; cancel?: string; wide?: boolean; onClose: () => void }) {
   const [edited, setEdited] = useState(false);
   useLeaving(edited);
   const submit = async (values: Record<N, string>) => {
@@ -106,7 +109,7 @@ export function FormDialog<N extends string>({ title, lead, cancel, onClose, ...
     onClose();
   };
   return (
-    <Dialog title={title} onClose={onClose} sticky>
+    <Dialog title={title} onClose={onClose} wide={wide} sticky>
       {lead ? <p class="lead">{lead}</p> : null}
       <Form {...form} onEdit={() => setEdited(true)} onSubmit={submit}>
         <Button onClick={onClose}>{cancel ?? t("cancel")}</Button>

@@ -1,6 +1,7 @@
 /** Complaints and errors as sentences in the user's language. */
 import { Refusal, Unreachable } from "../api/client";
 import { isKey, t, type Key, type Params } from "../i18n";
+import { tell } from "../i18n/reasons";
 import { complaints, type Complaint } from "../model/refusal";
 
 /** A parameter that begins with `@` is itself a text. */
@@ -25,11 +26,20 @@ const CODES: Record<string, Key> = {
   OIDC_NO_ROLE: "sso.no_role",
 };
 
+/** The message is a reason code, a colon and the English text. Only that text names the hub's address. */
+function notAccepted(text: string): string {
+  const [, code = "", message = text] = /^(\w+): (.*)$/s.exec(text) ?? [];
+  if (!code.startsWith("invitation_")) return message;
+  const { sentence, advice } = tell({ code, message: "" });
+  return `${sentence} ${advice}`;
+}
+
 export function sayError(error: unknown): string {
   if (error instanceof Unreachable) return t(error.slow ? "error.slow" : "offline.short");
   if (error instanceof Refusal) {
     if (error.status === 404 && error.message.startsWith("No such endpoint")) return t("error.no_endpoint");
     if (error.message.startsWith("This is the last administrator")) return t("users.last");
+    if (error.code === "NOT_ACCEPTED") return notAccepted(error.message);
     const known = CODES[error.code];
     if (known) return t(known, { detail: error.message, seconds: error.retryAfter ?? 1 });
     return complaints(error.code, error.message).map(say).join(" ");

@@ -41,7 +41,7 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
   );
   return (
     <>
-      {number("pool_size", "form.pool_size", form.poolSize, (poolSize) => set({ poolSize }), "form.pool_size.hint")}
+      {form.protocol === "mqtt" ? null : number("pool_size", "form.pool_size", form.poolSize, (poolSize) => set({ poolSize }), "form.pool_size.hint")}
       {duration("retry_interval", "form.retry_interval", form.retryInterval, (retryInterval) => set({ retryInterval }), "form.retry_interval.hint")}
       {number("max_inflight", "form.max_inflight", form.maxInflight, (maxInflight) => set({ maxInflight }), "form.max_inflight.hint")}
       {duration("resource_opts.start_timeout", "form.start_timeout", form.startTimeout, (startTimeout) => set({ startTimeout }), "form.start_timeout.hint")}
@@ -77,11 +77,15 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
       {flag("tcp_opts.keepalive", "form.tcp.keepalive", form.tcp.keepalive, (keepalive) => tcp({ keepalive }))}
       {size("tcp_opts.sndbuf", "form.tcp.sndbuf", form.tcp.sndbuf, (sndbuf) => tcp({ sndbuf }))}
       {size("tcp_opts.recbuf", "form.tcp.recbuf", form.tcp.recbuf, (recbuf) => tcp({ recbuf }))}
-      <h3 class="wide">{t("form.inbound")}</h3>
-      <p class="hint wide">{t("form.inbound.hint")}</p>
-      {plain("inbound.clientid_prefix", "form.inbound.prefix", form.inbound.clientidPrefix, (clientidPrefix) => inbound({ clientidPrefix }))}
-      {plain("inbound.username", "form.inbound.username", form.inbound.username, (username) => inbound({ username }))}
-      {plain("inbound.cert_cn", "form.inbound.cert_cn", form.inbound.certCn, (certCn) => inbound({ certCn }))}
+      {form.protocol === "mqtt" ? null : (
+        <>
+          <h3 class="wide">{t("form.inbound")}</h3>
+          <p class="hint wide">{t("form.inbound.hint")}</p>
+          {plain("inbound.clientid_prefix", "form.inbound.prefix", form.inbound.clientidPrefix, (clientidPrefix) => inbound({ clientidPrefix }))}
+          {plain("inbound.username", "form.inbound.username", form.inbound.username, (username) => inbound({ username }))}
+          {plain("inbound.cert_cn", "form.inbound.cert_cn", form.inbound.certCn, (certCn) => inbound({ certCn }))}
+        </>
+      )}
     </>
   );
 }

@@ -16,7 +16,7 @@ export function useComplaints(topics: number): Complaints {
     setWrong((now) => (now.some((one) => isGone(one.field)) ? now.filter((one) => !isGone(one.field)) : now));
   const before = useRef(topics);
   useEffect(() => {
-    if (topics < before.current) forget((one) => one.startsWith("topics"));
+    if (topics < before.current) forget((one) => /^(topics|send)/.test(one));
     before.current = topics;
   }, [topics]);
   return {

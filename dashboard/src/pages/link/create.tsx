@@ -26,7 +26,7 @@ function pasteProblem(text: string): Key | undefined {
 
 export function LinkCreate() {
   const [form, setForm] = useState(emptyForm);
-  const { wrong, setWrong, onInput } = useComplaints(form.topics.length);
+  const { wrong, setWrong, onInput } = useComplaints(form.topics.length + form.send.length);
   const [busy, setBusy] = useState(false);
   const [pasting, setPasting] = useState(false);
   useLeaving(isChanged(form, emptyForm()));
@@ -52,7 +52,7 @@ export function LinkCreate() {
         toast("bad", sayError(error));
         return;
       }
-      const said = toRows(read(error.code, error.message), form.topics);
+      const said = toRows(read(error.code, error.message), form.topics, form.send);
       setWrong(said);
       focusFirst(said);
     }
@@ -60,7 +60,7 @@ export function LinkCreate() {
 
   return (
     <>
-      <PageHead title={t("create.title")} lead={t("create.lead")} back={{ href: at("/cluster-linking"), text: t("menu.links") }}>
+      <PageHead title={t("create.title")} lead={t(form.protocol === "mqtt" ? "create.lead.mqtt" : "create.lead")} back={{ href: at("/cluster-linking"), text: t("menu.links") }}>
         <Button icon="copy" writes onClick={() => setPasting(true)}>
           {t("paste")}
         </Button>

@@ -15,6 +15,7 @@ import { Button, Skeleton, Switch, Tag } from "../../ui/controls";
 import { DirectionsPicture } from "../../ui/topology";
 import { pauseLink, removeLink, switchLink } from "./actions";
 import { Course, LastErrors } from "./course";
+import { CrossingFacts } from "./crossing";
 import { Events } from "./events";
 import { NodeStatusTable } from "./nodes";
 import { Notices } from "./notices";
@@ -115,6 +116,7 @@ function LinkOverview({ link, onChanged }: { link: Link; onChanged: () => void }
       <Card title={t("ways.title")} {...(link.since ? { actions: <SinceText at={link.since} /> } : {})}>
         <DirectionsPicture link={link} local={local} traffic={traffic} />
       </Card>
+      <CrossingFacts link={link} />
       <Failure error={metrics.error} retry={metrics.refresh} />
       <Statistics link={link} report={report} refresh={metrics.refresh} />
       <NodeStatusTable link={link} report={report} local={local} />

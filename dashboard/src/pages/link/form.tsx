@@ -10,6 +10,7 @@ import { Field, Input, PemInput, Secret } from "../../ui/fields";
 import { Icon } from "../../ui/icons";
 import { say } from "../../ui/say";
 import { Advanced } from "./advanced";
+import { CrossingFields, MqttFields, Protocol } from "./crossing";
 
 export interface FormProps {
   form: LinkForm;
@@ -38,6 +39,12 @@ const SHOWN = new Set([
   "clientid",
   "username",
   "password",
+  "protocol",
+  "local_prefix",
+  "remote_prefix",
+  "retained",
+  "transit",
+  "ssl.alpn",
   "ssl.verify",
   "ssl.server_name_indication",
   "ssl.certfile",
@@ -49,6 +56,7 @@ const SHOWN = new Set([
 function homeless(complaints: Complaint[], form: LinkForm): Complaint[] {
   return complaints.filter(({ field }) => {
     if (field.startsWith("ssl.") && !form.ssl.enable) return true;
+    if (/^(send|mqtt\.)/.test(field)) return form.protocol !== "mqtt";
     return !(SHOWN.has(field) || field === "topics" || /^topics\.\d+$/.test(field) || isAdvanced(field));
   });
 }
@@ -61,6 +69,8 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
   useEffect(() => {
     if (advancedWrong) setOpen(true);
   }, [complaints, advancedWrong]);
+  const isMqtt = form.protocol === "mqtt";
+  const part = { form, set, complaints, locked };
   const lost = homeless(complaints, form);
   const text = (field: string, label: Key, value: string, write: (value: string) => void, more: { hint?: Key; required?: boolean; locked?: boolean; placeholder?: string } = {}) => (
     <Field field={field} label={label} complaints={complaints} locked={locked || more.locked === true} {...(more.hint ? { hint: more.hint } : {})} {...(more.required ? { required: true } : {})}>
@@ -87,8 +97,9 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
         </div>
       ) : null}
       <section class="card fields">
-        {text("name", "form.name", form.name, (name) => set({ name }), {
-          hint: editing ? "form.name.locked" : "form.name.hint",
+        <Protocol {...part} />
+        {text("name", isMqtt ? "form.name.mqtt" : "form.name", form.name, (name) => set({ name }), {
+          hint: editing ? "form.name.locked" : isMqtt ? "form.name.mqtt.hint" : "form.name.hint",
           required: true,
           locked: editing,
         })}
@@ -97,16 +108,19 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
           required: true,
           placeholder: "mqtt.eu.example:1883",
         })}
-        {text("clientid", "form.clientid", form.clientid, (clientid) => set({ clientid }), {
-          hint: "form.clientid.hint",
+        {text("clientid", isMqtt ? "form.clientid.mqtt" : "form.clientid", form.clientid, (clientid) => set({ clientid }), {
+          hint: isMqtt ? "form.clientid.mqtt.hint" : "form.clientid.hint",
           placeholder: cluster.value?.name ?? "",
         })}
         {text("username", "form.username", form.username, (username) => set({ username }))}
         <Field field="password" label="form.password" complaints={complaints} locked={locked} {...(editing ? { hint: "form.password.keep" as const } : {})}>
           {(wiring) => <Secret wiring={wiring} value={form.password} onInput={(password) => set({ password })} />}
         </Field>
-        <Topics form={form} set={set} complaints={complaints} locked={locked} />
+        <Topics {...part} list="topics" />
+        {isMqtt ? <Topics {...part} list="send" /> : null}
       </section>
+      <CrossingFields {...part} />
+      {isMqtt ? <MqttFields {...part} /> : null}
       <section class="card fields">
         <div class="field wide inline">
           <span id="tls-label" class="field-name">
@@ -126,6 +140,7 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
             {pem("ssl.certfile", "form.certfile", form.ssl.certfile, (certfile) => ssl({ certfile }))}
             {pem("ssl.keyfile", "form.keyfile", form.ssl.keyfile, (keyfile) => ssl({ keyfile }))}
             {pem("ssl.cacertfile", "form.cacertfile", form.ssl.cacertfile, (cacertfile) => ssl({ cacertfile }))}
+            {text("ssl.alpn", "form.alpn", form.ssl.alpn, (alpn) => ssl({ alpn }), { hint: "form.alpn.hint" })}
           </>
         ) : null}
       </section>
@@ -150,51 +165,56 @@ export interface PartProps {
   locked: boolean;
 }
 
+const LISTS = {
+  topics: { title: "form.topics", hint: "form.topics.hint", number: "form.topic.number", remove: "form.topic.remove", add: "form.topic.add" },
+  send: { title: "form.send", hint: "form.send.hint", number: "form.send.number", remove: "form.send.remove", add: "form.send.add" },
+} as const;
+
 /** Rows with delete and plus; each row has its own complaint. */
-function Topics({ form, set, complaints, locked }: PartProps) {
-  const { topics } = form;
+function Topics({ form, set, complaints, locked, list }: PartProps & { list: keyof typeof LISTS }) {
+  const [topics, words] = [form[list], LISTS[list]];
   const focusRow = (row: number) =>
-    requestAnimationFrame(() => setTimeout(() => document.querySelector<HTMLElement>(`[data-field="topics.${row}"]`)?.focus(), 20));
+    requestAnimationFrame(() => setTimeout(() => document.querySelector<HTMLElement>(`[data-field="${list}.${row}"]`)?.focus(), 20));
   const add = () => {
-    set((now) => ({ topics: [...now.topics, ""] }));
+    set((now) => ({ [list]: [...now[list], ""] }));
     focusRow(topics.length);
   };
-  const whole = complaints.filter((complaint) => complaint.field === "topics");
+  const whole = complaints.filter((complaint) => complaint.field === list);
   return (
     <fieldset class="field wide topics">
-      <legend>{t("form.topics")}</legend>
-      <p class="hint">{t("form.topics.hint")}</p>
+      <legend>{t(words.title)}</legend>
+      <p class="hint">{t(words.hint)}</p>
       {whole.length > 0 ? (
         <p class="complaint" role="alert">
           {whole.map(say).join(" ")}
         </p>
       ) : null}
       {topics.map((topic, index) => {
-        const mine = complaints.filter((complaint) => complaint.field === `topics.${index}`);
+        const mine = complaints.filter((complaint) => complaint.field === `${list}.${index}`);
         return (
           <div class={`topic-row${mine.length > 0 ? " wrong" : ""}`} key={index}>
             <div class="joined">
               <Input
                 wiring={{
-                  id: `topic-${index}`,
-                  "data-field": `topics.${index}`,
-                  ...(mine.length > 0 ? { "aria-invalid": "true" as const, "aria-describedby": `topic-${index}-e` } : {}),
+                  id: `${list}-${index}`,
+                  "data-field": `${list}.${index}`,
+                  ...(mine.length > 0 ? { "aria-invalid": "true" as const, "aria-describedby": `${list}-${index}-e` } : {}),
                   ...(locked ? { readOnly: true } : {}),
                 }}
-                label={t("form.topic.number", { number: index + 1 })}
+                label={t(words.number, { number: index + 1 })}
                 value={topic}
                 placeholder="global/#"
-                onInput={(value) => set((now) => ({ topics: now.topics.map((old, at) => (at === index ? value : old)) }))}
+                onInput={(value) => set((now) => ({ [list]: now[list].map((old, at) => (at === index ? value : old)) }))}
               />
               <Button
                 icon="trash"
                 writes
-                label={t("form.topic.remove", { number: index + 1 })}
-                onClick={() => set((now) => ({ topics: now.topics.filter((_, at) => at !== index) }))}
+                label={t(words.remove, { number: index + 1 })}
+                onClick={() => set((now) => ({ [list]: now[list].filter((_, at) => at !== index) }))}
               />
             </div>
             {mine.length > 0 ? (
-              <p class="complaint" id={`topic-${index}-e`} role="alert">
+              <p class="complaint" id={`${list}-${index}-e`} role="alert">
                 {mine.map(say).join(" ")}
               </p>
             ) : null}
@@ -202,7 +222,7 @@ function Topics({ form, set, complaints, locked }: PartProps) {
         );
       })}
       <Button icon="plus" small writes onClick={add}>
-        {t("form.topic.add")}
+        {t(words.add)}
       </Button>
     </fieldset>
   );

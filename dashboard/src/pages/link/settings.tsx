@@ -20,7 +20,7 @@ export function Settings({ link, onSaved }: { link: Link; onSaved: () => void })
   // What the form began with; polls bring newer links, but must not overwrite what is typed.
   const [base, setBase] = useState(link);
   const [form, setForm] = useState(() => toForm(link));
-  const { wrong, setWrong, onInput } = useComplaints(form.topics.length);
+  const { wrong, setWrong, onInput } = useComplaints(form.topics.length + form.send.length);
   const [busy, setBusy] = useState(false);
   const changed = isChanged(form, toForm(base));
   // Our own save is announced before it is answered, and the poll may lag behind the answer.
@@ -54,7 +54,7 @@ export function Settings({ link, onSaved }: { link: Link; onSaved: () => void })
       onSaved();
     } catch (error) {
       if (error instanceof Refusal) {
-        const said = toRows(read(error.code, error.message), form.topics);
+        const said = toRows(read(error.code, error.message), form.topics, form.send);
         setWrong(said);
         focusFirst(said);
       } else toast("bad", sayError(error));
@@ -81,9 +81,11 @@ export function Settings({ link, onSaved }: { link: Link; onSaved: () => void })
         {changed ? <Button onClick={() => start(older ? link : base)}>{t("settings.undo")}</Button> : null}
         {link.revision === undefined ? null : <span class="soft">{t("settings.revision", { revision: link.revision })}</span>}
       </div>
-      <Card title={t("counterpart.title")}>
-        <OtherHalf link={link} />
-      </Card>
+      {link.protocol === "mqtt" ? null : (
+        <Card title={t("counterpart.title")}>
+          <OtherHalf link={link} />
+        </Card>
+      )}
     </form>
   );
 }

@@ -120,6 +120,8 @@ function others(metrics: ReturnType<typeof chosen>): [string, string][] {
     [t("others.received"), number(metrics?.inbound?.received)],
     [t("others.delivered"), number(metrics?.inbound?.delivered)],
   ];
+  if (metrics?.inbound?.looped) facts.push([t("others.looped"), number(metrics.inbound.looped)]);
+  if (metrics?.inbound?.retained_synced) facts.push([t("others.retained_synced"), number(metrics.inbound.retained_synced)]);
   const latency = metrics?.forwarding.latency_us;
   if (latency) {
     const measured = latency.count !== 0;

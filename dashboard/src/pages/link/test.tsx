@@ -78,7 +78,7 @@ export function TestConnection({ body, ready }: Props) {
       </div>
       {report || busy ? (
         <ol class="stages" aria-live="polite">
-          {stages(report).map((stage) => (
+          {stages(report, body()["protocol"]).map((stage) => (
             <li key={stage.step} class={busy ? "waiting" : stage.state}>
               <span class="stage-mark" aria-hidden="true">
                 {busy ? <span class="spinner" /> : stage.state === "done" ? <Icon name="check" size={16} /> : stage.state === "failed" ? <Icon name="close" size={16} /> : null}
@@ -108,7 +108,7 @@ function Verdict({ report, body }: { report: TestReport; body: Record<string, un
   const local = cluster.value?.name ?? "";
   const link = { name: String(body["name"]), server: String(body["server"]), clientid: String(body["clientid"] ?? local), enable: true, topics: [] };
   if (reason?.code === "unknown_cluster") return <p class="verdict warn">{t("half.test", { name: link.name })}</p>;
-  const stage = word("stage", report.steps.find((step) => !step.ok)?.step ?? report.reached ?? "tcp");
+  const stage = word("stage", stages(report, body["protocol"]).find((one) => one.state === "failed")?.step ?? report.reached ?? "tcp");
   return (
     <>
       <p class={report.ok ? "verdict good" : "verdict bad"}>{report.ok ? t("test.good") : t("test.bad", { stage })}</p>

@@ -1,0 +1,33 @@
+/** The sites of a hub, and their invitations. */
+import { call } from "./client";
+import type { Call, PageQuery } from "./endpoints";
+import type { Link, Page } from "./types";
+
+export interface Site {
+  name: string;
+  status: "connected" | "disconnected" | "invited" | "expired";
+  since?: string;
+  expires_at?: string;
+  queued: number;
+  ip_address?: string;
+  clientid: string;
+  server: string;
+  tls: boolean;
+  ca_fingerprints: string[];
+  to_site: string[];
+  from_site: string[];
+  prefix: string;
+  sync_retained: boolean;
+}
+
+export interface Issued {
+  token: string;
+  site: Site;
+}
+
+export const sites = {
+  list: (query: PageQuery, o: Call) => call<Page<Site>>("/sites", { ...o, query }),
+  invite: (body: Record<string, unknown>) => call<Issued>("/sites", { method: "POST", body }),
+  revoke: (name: string) => call<void>(`/sites/${encodeURIComponent(name)}`, { method: "DELETE" }),
+  accept: (body: { token: string; name: string | undefined }) => call<Link>("/cluster/invitation", { method: "POST", body }),
+};

@@ -1,0 +1,89 @@
+/** The kind of a link, what happens to messages that cross it, and the session of an MQTT link. */
+import type { Link, LinkSession } from "../../api/types";
+import { t, word, type Key } from "../../i18n";
+import type { LinkForm } from "../../model/link-form";
+import { DURATION_UNITS, showBytes, showDuration } from "../../model/units";
+import { Card, Facts } from "../../ui/blocks";
+import { Field, Input, QuantityInput, Select } from "../../ui/fields";
+import { optionsOf } from "../../ui/form";
+import type { PartProps } from "./form";
+
+function controls({ complaints, locked }: PartProps) {
+  const text = (field: string, label: Key, hint: Key, value: string, write: (value: string) => void) => (
+    <Field {...{ field, label, hint, complaints, locked }}>{(wiring) => <Input wiring={wiring} value={value} onInput={write} />}</Field>
+  );
+  const choose = (field: string, label: Key, hint: Key, value: string, options: ReturnType<typeof optionsOf>, write: (value: string) => void) => (
+    <Field {...{ field, label, hint, complaints, locked }}>{(wiring) => <Select wiring={wiring} value={value} options={options} onChange={write} />}</Field>
+  );
+  const flag = (field: string, label: Key, hint: Key, value: boolean, write: (value: boolean) => void) =>
+    choose(field, label, hint, String(value), optionsOf("choice", ["false", "true"]), (chosen) => write(chosen === "true"));
+  return { text, choose, flag };
+}
+
+export function Protocol(props: PartProps) {
+  const { protocol } = props.form;
+  const hint = protocol === "mqtt" ? "form.protocol.mqtt" : "form.protocol.link";
+  return controls(props).choose("protocol", "form.protocol", hint, protocol, optionsOf("choice.protocol", ["link", "mqtt"]), (chosen) => props.set({ protocol: chosen }));
+}
+
+export function CrossingFields(props: PartProps) {
+  const [{ form, set }, { text, flag }] = [props, controls(props)];
+  return (
+    <section class="card fields">
+      {text("local_prefix", "form.local_prefix", "form.local_prefix.hint", form.localPrefix, (localPrefix) => set({ localPrefix }))}
+      {text("remote_prefix", "form.remote_prefix", "form.remote_prefix.hint", form.remotePrefix, (remotePrefix) => set({ remotePrefix }))}
+      {flag("retained", "form.retained", "form.retained.hint", form.syncRetained, (syncRetained) => set({ syncRetained }))}
+      {flag("transit", "form.transit", "form.transit.hint", form.transit, (transit) => set({ transit }))}
+    </section>
+  );
+}
+
+export function MqttFields(props: PartProps) {
+  const [{ form, complaints, locked }, { text, choose, flag }] = [props, controls(props)];
+  const set = (part: Partial<LinkForm["mqtt"]>) => props.set((now) => ({ mqtt: { ...now.mqtt, ...part } }));
+  const duration = (field: string, label: Key, hint: Key, name: "keepalive" | "sessionExpiry") => (
+    <Field {...{ field, label, hint, complaints, locked }}>
+      {(wiring) => <QuantityInput wiring={wiring} value={form.mqtt[name]} units={DURATION_UNITS} unitText={(unit) => t(`unit.${unit}`)} onInput={(value) => set({ [name]: value })} />}
+    </Field>
+  );
+  return (
+    <section class="card fields">
+      {choose("mqtt.version", "form.version", "form.version.hint", form.mqtt.version, optionsOf("choice.version", ["auto", "5.0", "3.1.1"]), (version) => set({ version }))}
+      {text("mqtt.websocket_path", "form.websocket", "form.websocket.hint", form.mqtt.websocketPath, (websocketPath) => set({ websocketPath }))}
+      {duration("mqtt.keepalive", "form.keepalive", "form.keepalive.hint", "keepalive")}
+      {duration("mqtt.session_expiry", "form.session_expiry", "form.session_expiry.hint", "sessionExpiry")}
+      {text("mqtt.max_subscriptions", "form.max_subscriptions", "form.max_subscriptions.hint", form.mqtt.maxSubscriptions, (maxSubscriptions) => set({ maxSubscriptions }))}
+      {flag("mqtt.bridge", "form.bridge", "form.bridge.hint", form.mqtt.bridge, (bridge) => set({ bridge }))}
+      {flag("mqtt.retain", "form.retain", "form.retain.hint", form.mqtt.retain, (retain) => set({ retain }))}
+    </section>
+  );
+}
+
+/** Only what differs from a plain cluster link. */
+export function CrossingFacts({ link }: { link: Link }) {
+  const all: [Key, string | false | undefined][] = [
+    ["form.send", link.send?.join(" ")],
+    ["form.local_prefix", link.local_prefix],
+    ["form.remote_prefix", link.remote_prefix],
+    ["form.retained", link.retained === "sync" && t("choice.true")],
+    ["form.transit", link.transit && t("choice.true")],
+    ...(link.session ? sessionFacts(link.session) : []),
+  ];
+  const items = all.flatMap(([key, value]) => (value ? [[t(key), value] as const] : []));
+  return items.length === 0 ? null : (
+    <Card title={word("choice.protocol", link.protocol ?? "link")} class="crossing">
+      <Facts items={items} />
+    </Card>
+  );
+}
+
+const sessionFacts = (session: LinkSession): [Key, string][] => [
+  ["remote.node", session.node],
+  ["form.version", session.version],
+  ["remote.loops", word("choice.loops", session.loop_prevention)],
+  ["remote.subscriptions", String(session.subscriptions)],
+  ["remote.qos", String(session.maximum_qos)],
+  ["remote.packet", session.maximum_packet_size ? showBytes(session.maximum_packet_size) : t("remote.untold")],
+  ["remote.retain", t(`yes.${session.retain_available}`)],
+  ["form.session_expiry", typeof session.session_expiry_s === "number" ? showDuration(session.session_expiry_s * 1000) : t("remote.untold")],
+];

@@ -1,0 +1,96 @@
+/** The sites of this hub: which are connected, since when, and what waits for them. */
+import { useState } from "preact/hooks";
+import { sites, type Issued, type Site } from "../../api/sites";
+import { t } from "../../i18n";
+import { showCount } from "../../model/units";
+import { clientHref } from "../../router";
+import { usePoll } from "../../state/poll";
+import { attempt } from "../../ui/attempt";
+import { Cut, Empty, Failure, MissingNodes, PageHead, When } from "../../ui/blocks";
+import { Button, Choice, Skeleton, Tag } from "../../ui/controls";
+import { confirm } from "../../ui/dialog";
+import { optionsOf } from "../../ui/form";
+import { Search } from "../../ui/search";
+import { listRows, VirtualTable, type Column } from "../../ui/virtual";
+import { useParam } from "../list-page";
+import { InviteDialog, TokenDialog } from "./invitation";
+
+/** A hub has no more. */
+const SITES_MAX = 10_000;
+const TONES = { connected: "good", disconnected: "bad", invited: "busy", expired: "off" } as const;
+
+export function Sites() {
+  const [search, setSearch] = useParam("search");
+  const [status, setStatus] = useParam("status");
+  const [inviting, setInviting] = useState<{ former?: Site }>();
+  const [issued, setIssued] = useState<Issued>();
+  const polled = usePoll((signal) => sites.list({ limit: SITES_MAX }, { signal }), 5000, ["sites"]);
+  const all = polled.value?.data ?? [];
+  const shown = all.filter((site) => site.name.toLowerCase().includes(search.trim().toLowerCase()) && [site.status, ""].includes(status));
+  const onIssued = (made: Issued) => {
+    setIssued(made);
+    polled.refresh();
+  };
+  return (
+    <>
+      <PageHead title={t("menu.sites")} lead={t("sites.lead")}>
+        <Button kind="primary" icon="plus" writes onClick={() => setInviting({})}>
+          {t("sites.invite")}
+        </Button>
+      </PageHead>
+      <Failure error={polled.error} retry={polled.refresh} />
+      <MissingNodes nodes={polled.value?.meta.unreachable} />
+      {polled.loading && !polled.value ? <Skeleton /> : null}
+      {polled.value && all.length === 0 ? <Empty title={t("sites.none")} /> : null}
+      {all.length > 0 ? (
+        <>
+          <div class="tools">
+            <Choice label={t("status")} value={status} options={[{ value: "", text: t("links.all") }, ...optionsOf("state.site", Object.keys(TONES))]} onChange={setStatus} />
+            <Search value={search} onInput={setSearch} label={t("sites.search")} />
+            <span class="soft" role="status">
+              {t("sites.count", { connected: all.filter((site) => site.status === "connected").length, all: all.length })}
+            </span>
+          </div>
+          <VirtualTable
+            label={t("menu.sites")}
+            class="sites"
+            rows={listRows(shown)}
+            columns={columns((former) => setInviting({ former }), polled.refresh)}
+            rowKey={(site) => site.name}
+            rowHeight={42}
+            phoneRowHeight={84}
+          />
+        </>
+      ) : null}
+      {inviting ? <InviteDialog {...inviting} onIssued={onIssued} onClose={() => setInviting(undefined)} /> : null}
+      {issued ? <TokenDialog {...issued} onClose={() => setIssued(undefined)} /> : null}
+    </>
+  );
+}
+
+function columns(replace: (site: Site) => void, refresh: () => void): Column<Site>[] {
+  const revoke = async (name: string) => {
+    if (!(await confirm(t("sites.revoke"), t("sites.revoke.text", { name }), t("sites.revoke"), true))) return;
+    if (await attempt(() => sites.revoke(name), t("sites.revoked"))) refresh();
+  };
+  const topics = (site: Site) => [...new Set([...site.from_site, ...site.to_site])].map((filter) => site.prefix + filter).join(" ");
+  const actions = (site: Site) => (
+    <>
+      <Button small kind="quiet" writes label={`${t("sites.replace")} ${site.name}`} onClick={() => replace(site)}>
+        {t("sites.replace")}
+      </Button>
+      <Button small kind="quiet" writes label={`${t("sites.revoke")} ${site.name}`} onClick={() => void revoke(site.name)}>
+        {t("sites.revoke")}
+      </Button>
+    </>
+  );
+  return [
+    { name: "name", title: t("sites.name"), cell: (site) => <Cut text={site.name} href={site.expires_at ? "" : clientHref(site.clientid)} /> },
+    { name: "status", title: t("status"), cell: (site) => <Tag tone={TONES[site.status]}>{t(`state.site.${site.status}`)}</Tag> },
+    { name: "since", title: t("sites.since"), cell: (site) => <When at={site.since} /> },
+    { name: "queued", title: t("sites.queued"), end: true, cell: (site) => showCount(site.queued) },
+    { name: "peer", title: t("sites.address"), cell: (site) => <Cut mono text={site.ip_address} /> },
+    { name: "topics", title: t("form.topics"), cell: (site) => <Cut mono text={topics(site)} /> },
+    { name: "actions", title: t("links.actions"), cell: actions },
+  ];
+}
