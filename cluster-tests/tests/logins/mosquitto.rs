@@ -19,7 +19,7 @@ pub(crate) fn configure(users: &[String], acl: &str) -> Result<Option<(Etc, u16)
     }
     let port = free_port()?.port();
     let config = format!(
-        "user root\nlog_dest none\nset_tcp_nodelay true\nlistener {port} 127.0.0.1\n\
+        "user root\nlog_dest none\npid_file pid\nset_tcp_nodelay true\nlistener {port} 127.0.0.1\n\
          allow_anonymous true\npassword_file passwd\nacl_file acl\n"
     );
     let users: String = users.iter().map(|name| format!("{name}:secret\n")).collect();

@@ -6,23 +6,26 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::client::{Client, Connect, Packet};
-use cluster_tests::harness::{PATIENCE, binary, eventually};
+use cluster_tests::harness::{API_KEY, API_SECRET, Node, PATIENCE, binary, eventually};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::import::Etc;
 use crate::mosquitto::{configure, run};
 use crate::tools::Running;
-use crate::{connect, start, user};
+use crate::user;
 
 const GROUPS: usize = 4;
 
 /// Runs the first command block of the guide that contains `part`.
-fn guide(etc: &Etc, old: u16, new: u16, part: &str) -> Result<()> {
+fn guide(etc: &Etc, old: u16, new: Option<&Node>, part: &str) -> Result<()> {
     let blocks = include_str!("../../../docs/moving.md").split("```sh\n").skip(1);
     let block =
         blocks.filter_map(|block| block.split("```").next()).find(|block| block.contains(part));
+    let api = new.map(|node| node.addresses().api.to_string()).unwrap_or_default();
+    let new = new.map_or(0, Node::mqtt_port);
     let script = format!(
-        "OLD_HOST=127.0.0.1 OLD_PORT={old} NEW_HOST=127.0.0.1 NEW_PORT={new} MOVER_PASSWORD=secret\n\
+        "OLD_HOST=127.0.0.1 OLD_PORT={old} NEW_HOST=127.0.0.1 NEW_PORT={new} MOVER_PASSWORD=secret PID_FILE=pid\n\
+         export SPANMQ_API=http://{api} SPANMQ_API_KEY={API_KEY} SPANMQ_API_SECRET={API_SECRET}\n\
          spanmq() {{ {:?} \"$@\"; }}\n{}",
         binary()?.canonicalize()?,
         block.context("no such block")?
@@ -117,12 +120,13 @@ fn a_fleet_moves_group_by_group_and_back_without_a_loss_or_a_loop() -> Result<()
     let Some((etc, old)) = configure(&names, "pattern read to/%u\npattern write to/+")? else {
         return Ok(());
     };
-    guide(&etc, old, 0, "config import mosquitto.conf")?;
+    let _mosquitto = run(&etc, "mosquitto.conf", old)?;
+    guide(&etc, old, None, "config import mosquitto.conf")?;
     let cluster = etc.start(3)?;
     let new: Vec<_> = cluster.nodes.iter().map(|node| node.mqtt_port()).collect();
-    let step = |part| guide(&etc, old, new[0], part);
-    step("connection spanmq")?;
-    let mosquitto = run(&etc, "mosquitto.conf", old)?;
+    let step = |part| guide(&etc, old, cluster.nodes.first(), part);
+    Client::connect(old, &user("mover", "secret"))?.0.publish_retained("state", b"kept", 1)?;
+    step("link add")?;
     step("marker=")?;
     let device = |port, name: &str, filter: &str| {
         Device::new(port, user(name, "secret").persistent().v311(), filter)
@@ -159,36 +163,6 @@ fn a_fleet_moves_group_by_group_and_back_without_a_loss_or_a_loop() -> Result<()
     }
     let received: usize = fleet.devices.iter().map(|device| device.received.len()).sum();
     eprintln!("{count} clients, {sent} messages, 0 lost, {} repeated", received - sent);
-    drop(mosquitto);
-    step("for id in")?;
-    eventually(PATIENCE, || {
-        cluster.nodes[0].rest().get("/clients/mover-bridge")?.expect(404).map(drop)
-    })
-}
-
-#[test]
-fn a_relay_copies_retained_messages_and_passes_each_message_once() -> Result<()> {
-    let Some((etc, _)) = configure(&["mover".into()], "")? else { return Ok(()) };
-    let sides = [start(1, "")?, start(1, "")?];
-    let [old, new] = sides.each_ref().map(|side| side.nodes[0].mqtt_port());
-    connect(&sides[0].nodes[0], &Connect::new("early"))?.publish_retained("state", b"kept", 1)?;
-    guide(&etc, old, new, "relay.conf")?;
-    let config = std::fs::read_to_string(etc.path("relay.conf"))?;
-    std::fs::write(etc.path("relay.conf"), format!("user root\n{config}"))?;
-    let _relay = run(&etc, "relay.conf", old)?;
-    let crossed =
-        || guide(&etc, old, new, "marker=").and_then(|()| guide(&etc, new, old, "marker="));
-    crossed()?;
-    Device::new(new, Connect::new("late"), "state")?.wait_for(1)?;
-    let mut ends =
-        [Device::new(old, Connect::new("a"), "t")?, Device::new(new, Connect::new("b"), "t")?];
-    for end in &mut ends {
-        end.client.publish("t", end.login.client_id.as_bytes(), 1)?;
-    }
-    crossed()?;
-    for end in &mut ends {
-        end.wait_for(2)?;
-        assert_eq!(end.received.len(), 2);
-    }
-    Ok(())
+    step("link rm")?;
+    Device::new(new[1], Connect::new("late").login("mover", "secret"), "state")?.wait_for(1)
 }
