@@ -16,7 +16,11 @@ use crate::{connack, connect, refused, reload, reports, start, user};
 
 const SECRET: &str = "planted-hmac-secret";
 
-fn token<S: AsRef<[u8]>>(header: Value, claims: &Value, sign: impl Fn(&[u8]) -> S) -> String {
+pub(crate) fn token<S: AsRef<[u8]>>(
+    header: Value,
+    claims: &Value,
+    sign: impl Fn(&[u8]) -> S,
+) -> String {
     let signed = [&header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
     format!("{signed}.{}", BASE64.encode(sign(signed.as_bytes())))
 }

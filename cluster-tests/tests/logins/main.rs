@@ -8,6 +8,7 @@ mod import;
 mod jwt;
 mod mosquitto;
 mod moving;
+mod quirks;
 mod server;
 #[expect(dead_code, reason = "shared with the tests of real clients")]
 #[path = "../real_clients/tools.rs"]
