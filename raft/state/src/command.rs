@@ -26,7 +26,7 @@ pub const COMMAND_VERSION: u16 = 1;
 /// The highest feature level that this build can apply. It grows with each release that has commands
 /// which the one before does not know; [`Command::level`] says which. The cluster's own level follows
 /// when all members are there, and only then are these commands proposed: so two releases run together.
-pub const FEATURES: u32 = 5;
+pub const FEATURES: u32 = 6;
 
 /// The feature level from which on batches have numbers.
 pub const NUMBERED_LEVEL: u32 = 2;
@@ -39,6 +39,9 @@ pub const CARRIED_LEVEL: u32 = 4;
 
 /// The feature level from which on session journals have copies on other nodes.
 pub const HOMES_LEVEL: u32 = 5;
+
+/// The feature level that brings MQTT links, prefixes, transit and stamped retained messages.
+pub const CROSSING_LEVEL: u32 = 6;
 
 /// One log entry: commands applied together, in order. openraft's `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +118,7 @@ impl Command {
         match self {
             Self::Cluster(ClusterCommand::Refound { .. }) => 1,
             Self::Numbered(_) => NUMBERED_LEVEL,
+            Self::Retained(RetainedCommand::Write { .. }) => CROSSING_LEVEL,
             Self::Cluster(ClusterCommand::PutHome(_) | ClusterCommand::RemoveHome { .. }) => {
                 HOMES_LEVEL
             }

@@ -47,7 +47,7 @@ pub use digest::Digest;
 pub use links::{Link, Links};
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, Peer};
-pub use retained::{Retained, RetainedMessage};
+pub use retained::{Retained, RetainedMessage, Stamp};
 pub use routes::Routes;
 pub use routes::entry::{RouteEntry, SharedGroup};
 pub use routes::replace::NodeRun;

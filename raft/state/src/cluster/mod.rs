@@ -85,6 +85,12 @@ impl Cluster {
         self.settings.get(key)
     }
 
+    /// A member whose release does not know this feature level.
+    #[must_use]
+    pub fn member_below(&self, level: u32) -> Option<Arc<str>> {
+        self.members().find(|member| member.features < level).map(|member| member.name.clone())
+    }
+
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = EntryHash::new(1)
             .value(&self.identity)

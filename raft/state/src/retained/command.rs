@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Stamp;
 use crate::types::{Millis, Opaque, Revision};
 
 /// One retained message as the leader saw it.
@@ -36,6 +37,19 @@ pub enum RetainedCommand {
     Expire {
         /// Which.
         messages: Vec<RetainedRef>,
+    },
+    /// [`Self::Set`] or [`Self::Clear`] with the time of the write. Feature level 6.
+    Write {
+        /// Topic name.
+        topic: Arc<str>,
+        /// The encoded message; none deletes.
+        message: Option<Opaque>,
+        /// When it expires, by the proposer's clock.
+        expiry_at_ms: Option<Millis>,
+        /// Who wrote it, and when.
+        stamp: Stamp,
+        /// It was written in another cluster, and yields to a later write or deletion here.
+        yields: bool,
     },
 }
 

@@ -1,6 +1,7 @@
 //! Retained messages: one per topic, with caps on count and bytes (SECURITY L8).
 
 pub(crate) mod command;
+mod stamps;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,8 @@ use crate::digest::EntryHash;
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};
 use command::{RetainedCommand, RetainedRef, RetainedReply};
+pub use stamps::Stamp;
+use stamps::Tombstones;
 
 /// What is kept for one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +30,9 @@ pub struct RetainedMessage {
     pub expiry_at_ms: Option<Millis>,
     /// Raft index of the write.
     pub revision: Revision,
+    /// A record of its own in a snapshot, which keeps the format of this one.
+    #[serde(skip)]
+    pub stamp: Stamp,
 }
 
 #[derive(Clone, Default)]
@@ -41,6 +47,7 @@ pub(crate) struct RetainedShard {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Retained {
     pub(crate) shards: Shards<RetainedShard>,
+    tombstones: Arc<Tombstones>,
     count: u64,
     bytes: u64,
 }
@@ -125,8 +132,32 @@ impl Retained {
         due.take(limit).map(named).collect()
     }
 
+    /// The latest deletions among the topics that begin with `prefix`.
+    pub fn deleted<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Arc<str>, Stamp)> {
+        let from = self.tombstones.by_topic.range(Arc::<str>::from(prefix)..);
+        from.take_while(move |(topic, _)| topic.starts_with(prefix))
+            .map(|(topic, stamp)| (topic, *stamp))
+    }
+
+    /// The last write or deletion of a topic, if it is remembered.
+    #[must_use]
+    pub fn stamp(&self, topic: &str) -> Option<Stamp> {
+        self.get(topic)
+            .map(|message| message.stamp)
+            .or_else(|| self.tombstones.by_topic.get(topic).copied())
+    }
+
+    /// Stamps the message of a topic, or else its deletion.
+    pub(crate) fn put_stamp(&mut self, topic: &Arc<str>, stamp: Stamp) {
+        match self.get(topic).cloned() {
+            Some(message) => drop(self.put(topic, RetainedMessage { stamp, ..message })),
+            None => Arc::make_mut(&mut self.tombstones).insert(topic, stamp),
+        }
+    }
+
     pub(crate) fn digest(&self) -> u64 {
         self.shards.iter().fold(EntryHash::new(6), |h, shard| h.u64(shard.digest)).finish()
+            ^ self.tombstones.digest
     }
 
     /// For a snapshot being read as well. Returns the message replaced.
@@ -136,6 +167,9 @@ impl Retained {
         message: RetainedMessage,
     ) -> Option<RetainedMessage> {
         let Ok(name) = TopicName::new(topic.clone()) else { return None };
+        if self.tombstones.by_topic.contains_key(topic) {
+            Arc::make_mut(&mut self.tombstones).remove(topic);
+        }
         self.count += 1;
         self.bytes += size(topic, &message);
         let shard = self.shards.of_mut(topic);
@@ -180,22 +214,29 @@ impl Retained {
                     message: message.clone(),
                     expiry_at_ms: *expiry_at_ms,
                     revision: index,
+                    stamp: Stamp::default(),
                 };
                 self.set(limits, topic, message, changes)
             }
-            RetainedCommand::Clear { topic } => {
-                #[cfg(feature = "mutants")]
-                fail::fail_point!("mutant::retained-clear-skipped", |_| {
-                    RetainedReply::Done { revision: index, replaced: 0 }
-                });
-                if check_name(topic).is_err() {
-                    return RetainedReply::InvalidTopic;
+            RetainedCommand::Clear { topic } => self.clear(index, topic, changes),
+            RetainedCommand::Write { topic, stamp, yields: true, .. }
+                if self.stamp(topic).is_some_and(|old| !stamp.supersedes(&old)) =>
+            {
+                RetainedReply::Done { revision: index, replaced: 0 }
+            }
+            RetainedCommand::Write {
+                topic, message: Some(message), expiry_at_ms, stamp, ..
+            } => {
+                let (message, expiry_at_ms, stamp) = (message.clone(), *expiry_at_ms, *stamp);
+                let message = RetainedMessage { message, expiry_at_ms, revision: index, stamp };
+                self.set(limits, topic, message, changes)
+            }
+            RetainedCommand::Write { topic, message: None, stamp, .. } => {
+                let reply = self.clear(index, topic, changes);
+                if reply != RetainedReply::InvalidTopic {
+                    self.put_stamp(topic, *stamp);
                 }
-                let replaced = u32::from(self.remove(topic).is_some());
-                if replaced > 0 {
-                    changes.events.push(Event::Retained { topic: topic.clone(), revision: None });
-                }
-                RetainedReply::Done { revision: index, replaced }
+                reply
             }
             RetainedCommand::Expire { messages } => {
                 let mut replaced = 0;
@@ -211,6 +252,21 @@ impl Retained {
                 RetainedReply::Done { revision: index, replaced }
             }
         }
+    }
+
+    fn clear(&mut self, index: u64, topic: &Arc<str>, changes: &mut Changes) -> RetainedReply {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::retained-clear-skipped", |_| {
+            RetainedReply::Done { revision: index, replaced: 0 }
+        });
+        if check_name(topic).is_err() {
+            return RetainedReply::InvalidTopic;
+        }
+        let replaced = u32::from(self.remove(topic).is_some());
+        if replaced > 0 {
+            changes.events.push(Event::Retained { topic: topic.clone(), revision: None });
+        }
+        RetainedReply::Done { revision: index, replaced }
     }
 
     /// Over a cap nothing changes: the old value stays, and the publisher hears it (L8).
@@ -254,6 +310,7 @@ fn hash(topic: &str, message: &RetainedMessage) -> u64 {
         .u64(message.revision)
         .u64(message.expiry_at_ms.unwrap_or(u64::MAX))
         .finish()
+        ^ message.stamp.hash(topic)
 }
 
 /// The tables compare by content; a trie has no order of its own.

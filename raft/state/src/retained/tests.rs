@@ -87,3 +87,41 @@ fn pages_by_filter_meet_every_match_once() {
     });
     assert!(flow.is_break());
 }
+
+fn write(topic: &str, payload: &str, client: &str, at_ms: Millis) -> RetainedCommand {
+    let message = (!payload.is_empty()).then(|| Opaque::new(payload.as_bytes().to_vec()));
+    let stamp = Stamp::new(at_ms, Some("eu"), client, payload.as_bytes());
+    RetainedCommand::Write { topic: topic.into(), message, expiry_at_ms: None, stamp, yields: true }
+}
+
+fn after(writes: [(&str, &str, Millis); 2]) -> Option<Vec<u8>> {
+    let mut r = Retained::default();
+    for (payload, client, at_ms) in writes {
+        apply(&mut r, 1, write("t", payload, client, at_ms));
+    }
+    r.get("t").map(|value| value.message.0.to_vec())
+}
+
+#[test]
+fn writes_of_two_clients_end_the_same_in_either_order() {
+    for (a, b) in [("a", "b"), ("a", ""), ("", "b")] {
+        let later = (!b.is_empty()).then(|| b.into());
+        assert_eq!(after([(a, "1", 5), (b, "2", 6)]), later);
+        assert_eq!(after([(b, "2", 6), (a, "1", 5)]), later);
+        assert_eq!(after([(a, "1", 5), (b, "2", 5)]), after([(b, "2", 5), (a, "1", 5)]));
+    }
+}
+
+#[test]
+fn a_client_whose_clock_jumps_back_still_replaces_its_own_value() {
+    assert_eq!(after([("a", "1", 9), ("b", "1", 2)]), Some(b"b".into()));
+}
+
+#[test]
+fn the_oldest_deletions_are_forgotten() {
+    let (mut r, topic) = (Retained::default(), |n: u64| format!("{n:060000}"));
+    for n in 1..=100 {
+        apply(&mut r, n, write(&topic(n), "", "c", n));
+    }
+    assert!(r.stamp(&topic(1)).is_none() && r.stamp(&topic(100)).is_some());
+}

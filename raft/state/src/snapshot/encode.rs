@@ -197,7 +197,19 @@ fn others(state: &State) -> impl Iterator<Item = Record> + '_ {
         record: record.clone(),
     });
     let alarms = state.alarms().standing().chain(state.alarms().history()).cloned();
-    retained.chain(access).chain(alarms.map(Record::Alarm)).chain(proposals(state))
+    retained
+        .chain(stamps(state))
+        .chain(access)
+        .chain(alarms.map(Record::Alarm))
+        .chain(proposals(state))
+}
+
+fn stamps(state: &State) -> impl Iterator<Item = Record> + '_ {
+    let written = state.retained().shards.iter().flat_map(|shard| shard.names.iter());
+    let written = written.filter(|(_, message)| message.stamp != crate::Stamp::default());
+    let written = written.map(|(topic, message)| (topic.clone().into(), message.stamp));
+    let deleted = state.retained().deleted("").map(|(topic, stamp)| (topic.clone(), stamp));
+    written.chain(deleted).map(|(topic, stamp)| Record::Stamp { topic, stamp })
 }
 
 fn proposals(state: &State) -> impl Iterator<Item = Record> + '_ {

@@ -125,4 +125,9 @@ pub(crate) enum Record {
     /// Of the last `Answered`. One by one, as a record has a limit and those of a batch have none.
     Reply(Reply),
     Home(crate::Home),
+    /// After the `Retained` of its topic; without one, a deletion.
+    Stamp {
+        topic: Arc<str>,
+        stamp: crate::Stamp,
+    },
 }

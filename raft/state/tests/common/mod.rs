@@ -249,6 +249,19 @@ fn others() -> impl Strategy<Value = Command> {
             let message = Opaque::new(vec![9; size]);
             Command::Retained(RetainedCommand::Set { topic: topic.into(), message, expiry_at_ms })
         }),
+        (topic(), name(), 0u64..4, any::<[bool; 2]>()).prop_map(
+            |(topic, client, at_ms, [sets, yields])| {
+                let (topic, message) = (topic.into(), sets.then(|| Opaque::new(vec![9])));
+                let stamp = spanmq_state::Stamp::new(at_ms, None, client, &[]);
+                Command::Retained(RetainedCommand::Write {
+                    topic,
+                    message,
+                    expiry_at_ms: None,
+                    stamp,
+                    yields,
+                })
+            }
+        ),
         topic().prop_map(|t| Command::Retained(RetainedCommand::Clear { topic: t.into() })),
         (topic(), 1u64..20).prop_map(|(topic, revision)| {
             let messages = vec![RetainedRef { topic: topic.into(), revision }];

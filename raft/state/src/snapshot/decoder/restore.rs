@@ -97,12 +97,19 @@ impl Restore {
                 self.state.access.put((kind, name), record);
                 Ok(())
             }
+            Record::Stamp { topic, stamp } => self.stamp(&topic, stamp),
             Record::Alarm(alarm) => self.alarm(alarm),
             Record::Proposer { .. } | Record::Answered { .. } | Record::Reply(_) => {
                 self.proposals(record)
             }
             of_a_remote => self.remotes(of_a_remote),
         }
+    }
+
+    fn stamp(&mut self, topic: &Arc<str>, stamp: crate::Stamp) -> Checked {
+        spanmq_topic::check_name(topic).map_err(|_| "stamped topic")?;
+        self.state.retained.put_stamp(topic, stamp);
+        Ok(())
     }
 
     fn alarm(&mut self, alarm: Alarm) -> Checked {
