@@ -16,6 +16,7 @@ use spanmq_link_protocol::upstream::code;
 use crate::buffer::BufferStats;
 use crate::client::Reach;
 use crate::events::{Event, Events};
+use crate::inbound_counters::InboundCounters;
 use crate::latency::{RecentLatency, RecentView};
 use crate::rates::Rates;
 
@@ -46,32 +47,6 @@ impl Up for Phase {
 impl Up for ConnectionState {
     fn is_up(&self) -> bool {
         *self == ConnectionState::Connected
-    }
-}
-
-/// Counters of inbound messages.
-#[derive(Debug, Default)]
-pub struct InboundCounters {
-    /// Messages that arrived.
-    pub received: AtomicU64,
-    /// Delivered to somebody.
-    pub delivered: AtomicU64,
-    /// Not wanted by the link's topics, or the link is disabled.
-    pub filtered: AtomicU64,
-    /// Not allowed, or not a message.
-    pub rejected: AtomicU64,
-    /// Seen before (W-44).
-    pub duplicates: AtomicU64,
-    /// Bytes of their payloads on the wire.
-    pub bytes: AtomicU64,
-}
-
-impl InboundCounters {
-    fn reset(&self) {
-        let all = [&self.received, &self.delivered, &self.filtered, &self.rejected];
-        for counter in all.into_iter().chain([&self.duplicates, &self.bytes]) {
-            counter.store(0, Ordering::Relaxed);
-        }
     }
 }
 

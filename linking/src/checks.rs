@@ -36,7 +36,8 @@ pub(crate) async fn run(
 fn look(state: &LinkState, leader: &dyn Leader) -> Option<String> {
     let (enabled, name) = {
         let entry = state.entry.read();
-        (entry.config.enable, entry.config.name.clone())
+        // The signs are those of the link protocol.
+        (entry.config.enable && entry.config.mqtt.is_none(), entry.config.name.clone())
     };
     let online = enabled && state.board.is_online();
     let heard = online && leader.is_heard(&name);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_link_protocol::binding::Principal;
 use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::inbound::{self, DropCause, Dropped, InboundLink, delivered_code};
 use spanmq_link_protocol::message::{
     LastTexts, MessageRecord, Qos, Received, is_compact, unbundle, write_codes,
@@ -175,7 +176,7 @@ impl Caller {
                 inbound::decide(facts(&delivery.config, None), decoded, seen.as_deref())
             }
         };
-        match decision {
+        match decision.and_then(|record| self.entered(&delivery.config, record)) {
             Ok(record) => {
                 delivery.places.push(place);
                 delivery.ids.push(may_repeat.then_some(record.id));
@@ -183,16 +184,23 @@ impl Caller {
                 Verdict::Ack(code::SUCCESS)
             }
             Err(Dropped { code, why }) => {
-                let counter = match why {
-                    DropCause::Filtered | DropCause::LinkDisabled => &counters.filtered,
-                    DropCause::Duplicate => &counters.duplicates,
-                    _ => &counters.rejected,
-                };
-                counter.fetch_add(1, Ordering::Relaxed);
+                counters.dropped(&why);
                 self.log_drop(&delivery.name, &why);
                 Verdict::Ack(code)
             }
         }
+    }
+
+    fn entered(
+        &self,
+        link: &LinkConfig,
+        mut record: MessageRecord,
+    ) -> Result<MessageRecord, Dropped> {
+        if !link.prefixes.is_empty() || !record.properties.user_properties.is_empty() {
+            let entered = crossing::enter(link, &mut record, &self.shared.registry.signature);
+            entered.map_err(|why| Dropped { code: code::NO_MATCHING_SUBSCRIBERS, why })?;
+        }
+        Ok(record)
     }
 
     /// Decides once for a batch whether this client may speak for a link's remote.
@@ -251,8 +259,13 @@ impl Caller {
 
     fn log_drop(&self, cluster: &str, why: &DropCause) {
         let client_id = self.client.identity.client_id.as_str();
-        let expected =
-            matches!(why, DropCause::Filtered | DropCause::Duplicate | DropCause::LinkDisabled);
+        let expected = matches!(
+            why,
+            DropCause::Filtered
+                | DropCause::Duplicate
+                | DropCause::Looped
+                | DropCause::LinkDisabled
+        );
         if expected {
             tracing::debug!(link = cluster, client_id, ?why, "forwarded message dropped");
             return;
@@ -274,7 +287,13 @@ impl Caller {
 }
 
 fn facts<'a>(config: &'a LinkConfig, holder: Option<&'a Principal>) -> InboundLink<'a> {
-    InboundLink { enabled: config.enable, topics: &config.topics, rule: &config.inbound, holder }
+    InboundLink {
+        enabled: config.enable && config.mqtt.is_none(),
+        remote_prefix: &config.prefixes.remote,
+        topics: &config.topics,
+        rule: &config.inbound,
+        holder,
+    }
 }
 
 impl Drop for Caller {
@@ -358,6 +377,7 @@ fn drop_word(why: &DropCause) -> &'static str {
         DropCause::BadTopic => "bad_topic",
         DropCause::Filtered => "filtered",
         DropCause::Duplicate => "duplicate",
+        DropCause::Looped => "looped",
     }
 }
 

@@ -3,7 +3,7 @@
 //! The decisions are in `linking/protocol`; here they are performed: one replication actor and
 //! `pool_size` forwarding actors per link (`supervisor`), inbound messages where they were read
 //! (`inbound`) and a task for each connection that tells routes (`upstream`), one thread that appends to buffers (`store`), and on the leader the watch over
-//! learnt actors (`keeper`).
+//! learnt actors (`keeper`). A link with `protocol = mqtt` has one actor instead (`mqtt_link`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
@@ -14,17 +14,23 @@ mod certs;
 mod checks;
 mod client;
 mod copies;
+mod demand;
 mod events;
 mod forwarder;
 mod inbound;
+mod inbound_counters;
 mod incarnation;
 mod keeper;
 mod latency;
+mod mqtt_link;
+mod notices;
+mod place;
 pub mod ports;
 mod probe;
 mod rates;
 mod registry;
 mod replicator;
+mod retained;
 mod store;
 mod supervisor;
 mod throttle;
@@ -32,11 +38,12 @@ mod timer;
 mod upstream;
 
 pub use beats::Beat;
-pub use board::{Board, BoardView, InboundCounters, LatencyView, Standing};
+pub use board::{Board, BoardView, LatencyView, Standing};
 pub use buffer::{BufferProgress, CopiedBatch};
 pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
+pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
@@ -51,6 +58,7 @@ use std::time::{Duration, Instant};
 use actix::{Actor, Addr};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::ExpirySettings;
+use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_segment::Vital;
@@ -89,13 +97,17 @@ pub struct LinkingConfig {
     pub node_id: u64,
     /// Actor TTL, `links.route_hold` and `links.gc_interval`.
     pub expiry: ExpirySettings,
+    /// How this cluster signs the trail of a message.
+    pub signature: Arc<str>,
+    /// `mqtt.max_packet_size`; larger messages of an MQTT link are dropped.
+    pub packet_bytes_max: usize,
 }
 
 /// Linking on this node.
 pub struct Linking {
     registry: Arc<Registry>,
     upstream: Upstream,
-    store: Store,
+    store: Arc<Store>,
     keeper: Arc<Keeper>,
     beats: Arc<Beats>,
     supervisor: Addr<LinkSupervisor>,
@@ -146,7 +158,8 @@ impl Linking {
     ) -> std::io::Result<Self> {
         let links = config.data_dir.join("links");
         std::fs::create_dir_all(&links)?;
-        let registry = Arc::new(Registry::default());
+        let registry = Arc::new(Registry::new(config.signature.clone()));
+        let store = Arc::new(Store::start(registry.clone())?);
         let common = Common {
             local_cluster: config.cluster.clone(),
             node: config.node.clone(),
@@ -156,7 +169,10 @@ impl Linking {
             fsync: config.fsync,
             throttle: Arc::new(Throttle::default()),
             registry: registry.clone(),
-            interest: ports.interest.clone(),
+            ports: ports.clone(),
+            store: store.clone(),
+            node_id: config.node_id,
+            packet_bytes_max: config.packet_bytes_max,
             incarnations: Arc::new(Incarnations::open(links.join("incarnations"))),
         };
         let keeper = Keeper::new(config.expiry, ports.clone());
@@ -180,7 +196,7 @@ impl Linking {
                 beats.clone(),
                 runtime.clone(),
             ),
-            store: Store::start(registry.clone())?,
+            store,
             supervisor,
             registry,
             keeper,
@@ -219,6 +235,17 @@ impl Linking {
     /// Intercepted control publishes of one connection, in order.
     pub fn receive(&self, client: &InboundClient, batch: Vec<ControlPublish>, answer: Answer) {
         self.upstream.receive(client, batch, answer);
+    }
+
+    /// Answers what another node has sent with [`ports::Cluster::ask`].
+    pub async fn answer(&self, request: bytes::Bytes) -> bytes::Bytes {
+        mqtt_link::relay::answer(&self.registry, request).await.unwrap_or_default().into()
+    }
+
+    /// The session of an MQTT link, if it is connected from this node.
+    #[must_use]
+    pub fn session(&self, link: &str) -> Option<SessionReport> {
+        self.registry.get(link)?.notices.lock().session.as_ref().map(|(session, _)| session.clone())
     }
 
     /// An inbound connection ended.
@@ -263,7 +290,8 @@ impl Linking {
             }
             let (enabled, size) = {
                 let entry = state.entry.read();
-                (entry.config.enable, entry.config.pool_size as usize)
+                let size = if entry.config.mqtt.is_some() { 1 } else { entry.config.pool_size };
+                (entry.config.enable, size as usize)
             };
             (!enabled || state.board.is_settled(size)).then_some(())
         };
@@ -323,6 +351,7 @@ impl Linking {
             let reason = Reason::with_detail(ReasonWord::ClockSkew, &detail);
             found.push(Warning { reason, speaker: None });
         }
+        found.extend(state.notices.lock().all().map(|reason| Warning { reason, speaker: None }));
         found.extend(state.refused().map(|reason| Warning { reason, speaker: None }));
         found
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use spanmq_link_protocol::expiry::StoredActor;
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_state::{Command, Reply};
+use spanmq_state::{Command, NodeId, Reply, RetainedMessage, State};
 use spanmq_topic::Subscription;
 
 /// A boxed future that may be awaited on any thread.
@@ -132,6 +132,37 @@ pub trait Leader: Send + Sync + 'static {
     fn held_remotes(&self) -> Vec<String>;
 }
 
+/// The cluster as a whole, for the work that one node does for all.
+pub trait Cluster: Send + Sync + 'static {
+    /// Looks at the replicated state, whose writer waits meanwhile.
+    fn read(&self, look: &mut dyn FnMut(&State));
+
+    /// Changes with each entry that this node applies.
+    fn applied(&self) -> tokio::sync::watch::Receiver<u64>;
+
+    /// The node that runs MQTT links and compares retained messages; none without a quorum.
+    fn runner(&self) -> Option<NodeId>;
+
+    /// Calls [`Linking::answer`](crate::Linking::answer) on another node; none if it does not answer in time.
+    fn ask(
+        &self,
+        node: NodeId,
+        request: bytes::Bytes,
+        limit: std::time::Duration,
+    ) -> BoxFuture<Option<bytes::Bytes>>;
+
+    /// A retained message as a record, and the link that it came over.
+    fn decode(&self, retained: &RetainedMessage) -> Option<(MessageRecord, Option<Arc<str>>)>;
+}
+
+impl dyn Cluster {
+    pub(crate) fn get<T>(&self, look: impl Fn(&State) -> T) -> T {
+        let mut found = None;
+        self.read(&mut |state| found = Some(look(state)));
+        found.expect("`read` calls back")
+    }
+}
+
 /// Everything linking needs, in one place.
 #[derive(Clone)]
 pub struct Ports {
@@ -143,4 +174,6 @@ pub struct Ports {
     pub learnt: Arc<dyn Learnt>,
     /// Leadership.
     pub leader: Arc<dyn Leader>,
+    /// Replicated state and other nodes.
+    pub cluster: Arc<dyn Cluster>,
 }

@@ -20,7 +20,7 @@ use crate::client::{ConnectSpec, Failed, Incoming, Link, Outgoing, Stage, millis
 use crate::supervisor::LinkSupervisor;
 
 /// Never more (LINK-SPEC 4.4).
-const LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const LIMIT: Duration = Duration::from_secs(10);
 
 /// What the remote allows, from its CONNACK (W-6).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct PeerLimits {
 }
 
 /// How far a test got.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProbeReport {
     /// Steps that worked, with milliseconds.
     pub done: Vec<(Stage, u64)>,
@@ -46,12 +46,14 @@ pub struct ProbeReport {
     pub failed: Option<(Stage, u64, Reason)>,
     /// The remote's limits, once it has answered the login.
     pub limits: Option<PeerLimits>,
+    /// What an MQTT link would have to do without.
+    pub warnings: Vec<Reason>,
 }
 
 impl ProbeReport {
     pub(crate) fn stopped() -> Self {
         let reason = Reason::with_detail(ReasonWord::ConnectionLost, "this node is stopping");
-        Self { done: Vec::new(), failed: Some((Stage::Dns, 0, reason)), limits: None }
+        Self { done: Vec::new(), failed: Some((Stage::Dns, 0, reason)), ..Self::default() }
     }
 }
 
@@ -64,6 +66,9 @@ impl Handler<Probe> for LinkSupervisor {
     type Result = ResponseFuture<ProbeReport>;
 
     fn handle(&mut self, Probe(link): Probe, _: &mut Self::Context) -> Self::Result {
+        if link.mqtt.is_some() {
+            return Box::pin(crate::mqtt_link::probe::probe(link));
+        }
         let (cluster, node) = (self.common.local_cluster.clone(), self.common.node.clone());
         Box::pin(async move { probe(link, &cluster, &node).await })
     }
@@ -78,11 +83,18 @@ async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> ProbeReport 
     let opened = match open(&spec, LIMIT).await {
         Ok(opened) => opened,
         Err(Failed { done, stage, took_ms, reason }) => {
-            return ProbeReport { done, failed: Some((stage, took_ms, reason)), limits: None };
+            return ProbeReport {
+                done,
+                failed: Some((stage, took_ms, reason)),
+                ..ProbeReport::default()
+            };
         }
     };
-    let mut report =
-        ProbeReport { done: opened.stages, failed: None, limits: Some(limits(&opened.connack)) };
+    let mut report = ProbeReport {
+        done: opened.stages,
+        limits: Some(limits(&opened.connack)),
+        ..ProbeReport::default()
+    };
     let sender = Link::new(opened.io.get_ref(), opened.codec.clone());
     let incoming = packets(opened.io, opened.codec);
     pin_mut!(incoming);

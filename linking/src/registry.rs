@@ -5,18 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
-use actix::Addr;
+use actix::{Addr, Recipient};
 use parking_lot::{Mutex, RwLock};
 use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::checkup::Checkup;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::dedup::DedupWindow;
 use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::retained::Doubts;
 use spanmq_link_protocol::skew::SkewEstimate;
 
 use crate::board::Board;
 use crate::buffer::{BufferStats, LinkBuffer};
-use crate::forwarder::ForwardActor;
+use crate::forwarder::Wake;
+use crate::mqtt_link::MqttLink;
+use crate::notices::Notices;
 
 /// A remote that is refused comes again within seconds; one that is not seen any more has changed.
 const REFUSED_LATELY: Duration = Duration::from_secs(60);
@@ -42,7 +45,7 @@ impl LinkEntry {
 #[derive(Clone)]
 pub(crate) struct Waker {
     pub(crate) woken: Arc<AtomicBool>,
-    pub(crate) actor: Addr<ForwardActor>,
+    pub(crate) actor: Recipient<Wake>,
 }
 
 /// What belongs to one link on this node, whether it is enabled or not.
@@ -62,6 +65,9 @@ pub(crate) struct LinkState {
     /// When somebody who speaks for the remote was refused last, and why.
     refused: Mutex<Option<(Instant, Reason)>>,
     pub(crate) checkup: Mutex<Checkup>,
+    pub(crate) mqtt: RwLock<Option<Addr<MqttLink>>>,
+    pub(crate) notices: Mutex<Notices>,
+    pub(crate) doubts: Mutex<Doubts>,
 }
 
 impl LinkState {
@@ -78,6 +84,9 @@ impl LinkState {
             speakers: Mutex::new(Speakers::default()),
             refused: Mutex::default(),
             checkup: Mutex::default(),
+            mqtt: RwLock::default(),
+            notices: Mutex::default(),
+            doubts: Mutex::default(),
         })
     }
 
@@ -169,6 +178,8 @@ impl Speakers {
 /// All links by name.
 #[derive(Default)]
 pub(crate) struct Registry {
+    /// How this cluster signs the trail of a message.
+    pub(crate) signature: Arc<str>,
     links: RwLock<HashMap<Arc<str>, Arc<LinkState>>>,
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,
     /// Links whose buffer was dropped on purpose since the node started.
@@ -176,6 +187,10 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
+    pub(crate) fn new(signature: Arc<str>) -> Self {
+        Self { signature, ..Self::default() }
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<Arc<LinkState>> {
         self.links.read().get(name).cloned()
     }

@@ -23,7 +23,9 @@ use spanmq_topic::Subscription;
 
 use crate::board::Board;
 use crate::client::{self, ConnectSpec, Connected, Incoming, Outgoing, Wire};
+use crate::demand;
 use crate::incarnation::Incarnations;
+use crate::place::Place;
 use crate::ports::{DurableEvent, DurableSubscription, InterestEvent, LocalInterest};
 use crate::throttle::Throttle;
 use crate::timer::{self, Timed, Timers};
@@ -31,6 +33,7 @@ use crate::timer::{self, Timed, Timers};
 /// What an actor is started with; it builds all its state from this, also after a panic.
 #[derive(Clone)]
 pub(crate) struct ReplicatorParts {
+    pub(crate) place: Arc<Place>,
     pub(crate) link: Arc<LinkConfig>,
     pub(crate) local_cluster: Arc<str>,
     pub(crate) node: Arc<str>,
@@ -50,6 +53,8 @@ enum Feed {
     /// Persistent sessions of the cluster. Every node tells them, so that none is missing while a node
     /// is away; each under its own name, because EMQX loses count of what two tell as one.
     Persistent,
+    /// Retained sync, and other remotes by transit.
+    Unsubscribed,
 }
 
 /// What is wanted, as either feed says it.
@@ -62,7 +67,7 @@ pub(crate) struct Replicator {
     parts: ReplicatorParts,
     machine: Replication,
     /// By feed; none before its first snapshot, without which no bootstrap may start.
-    interest: [Option<Interest>; 2],
+    interest: [Option<Interest>; 3],
     snapshot_wanted: bool,
     wire: Wire,
     waiting: HashMap<NonZeroU16, PacketToken>,
@@ -86,7 +91,7 @@ impl Replicator {
         let entropy = Box::new(rand::random::<u64>);
         Self {
             machine: Replication::new(settings, incarnation, entropy, Instant::now()),
-            interest: [None, None],
+            interest: [None, None, None],
             snapshot_wanted: false,
             wire: Wire::default(),
             waiting: HashMap::new(),
@@ -217,9 +222,10 @@ impl Replicator {
     }
 
     fn wanted(&mut self, feed: Feed, wanted: Wanted, ctx: &mut Context<Self>) {
-        let topics = &self.parts.link.topics;
+        let LinkConfig { topics, prefixes, .. } = &*self.parts.link;
         let Some(interest) = self.interest.get_mut(feed as usize) else { return };
-        let interest = interest.get_or_insert_with(|| Interest::new(topics.clone()));
+        let interest = interest
+            .get_or_insert_with(|| Interest::with_prefixes(topics.clone(), prefixes.clone()));
         let ops: Vec<RouteOp> = match wanted {
             Wanted::All(all) => interest.replace_all(&all),
             Wanted::Changes(changes) => {
@@ -251,7 +257,12 @@ impl Replicator {
             };
             Some(((Feed::Persistent, wanted), follow))
         });
-        for feed in [node.boxed(), persistent.boxed()] {
+        let unsubscribed = match self.parts.link.syncs_retained || self.parts.link.transit {
+            true => demand::follow(self.parts.place.clone(), demand::unsubscribed).boxed(),
+            false => stream::iter([Vec::new()]).boxed(),
+        };
+        let unsubscribed = unsubscribed.map(|all| (Feed::Unsubscribed, Wanted::All(all)));
+        for feed in [node.boxed(), persistent.boxed(), unsubscribed.boxed()] {
             let feed = wrap_stream::<_, Self>(feed);
             ctx.spawn(
                 feed.map(|(feed, wanted), actor, ctx| actor.wanted(feed, wanted, ctx)).finish(),

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use smallvec::SmallVec;
 use spanmq_link_protocol::config::DispatchStrategy;
+use spanmq_link_protocol::crossing;
+use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::{MessageRecord, Qos};
 use spanmq_segment::Vital;
 
@@ -32,6 +34,8 @@ pub struct Outbound {
     pub lane: u64,
     /// The message.
     pub record: MessageRecord,
+    /// The transit link that brought it.
+    pub came_over: Option<Arc<str>>,
 }
 
 /// What became of one message, over all its links: the worst.
@@ -184,7 +188,15 @@ fn run(registry: &Registry, jobs: &Jobs) {
         for link in links_of(&batch) {
             if let Some(state) = registry.get(&link) {
                 let mut written = copies.map(|_| Vec::new());
-                append(&state, &link, &batch, &mut kept, &mut wakes, written.as_mut());
+                append(
+                    &state,
+                    &link,
+                    &registry.signature,
+                    &batch,
+                    &mut kept,
+                    &mut wakes,
+                    written.as_mut(),
+                );
                 copied.extend(written.into_iter().flatten().map(|batch| (link.clone(), batch)));
             }
         }
@@ -222,6 +234,7 @@ fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Kept]) {
 fn append(
     state: &LinkState,
     link: &Arc<str>,
+    own: &str,
     batch: &[Outbound],
     kept: &mut [Kept],
     wakes: &mut Wakes,
@@ -234,7 +247,7 @@ fn append(
         }
         return;
     };
-    let (indexes, appends) = encode(state, link, batch);
+    let (indexes, appends) = encode(state, link, own, batch);
     let (outcomes, wake) = buffer.lock().append(appends, copies);
     // What was refused is its publisher's again.
     let taken = outcomes.iter().filter(|outcome| **outcome != Appended::Rejected).count();
@@ -253,11 +266,15 @@ fn append(
 
 /// The messages of the batch that are for this link, in the order of its connections, and their places
 /// in the batch.
-fn encode(state: &LinkState, link: &Arc<str>, batch: &[Outbound]) -> (Vec<usize>, Vec<Append>) {
-    let (share_address, dispatch) = {
-        let config = &state.entry.read().config;
-        (config.share_client_address, config.resource_opts.dispatch_strategy)
-    };
+fn encode(
+    state: &LinkState,
+    link: &Arc<str>,
+    own: &str,
+    batch: &[Outbound],
+) -> (Vec<usize>, Vec<Append>) {
+    let config = state.entry.read().config.clone();
+    let (share_address, dispatch) =
+        (config.share_client_address, config.resource_opts.dispatch_strategy);
     let lane = |outbound: &Outbound| match dispatch {
         DispatchStrategy::PerClientId => outbound.lane,
         DispatchStrategy::Random => rand::random(),
@@ -267,10 +284,23 @@ fn encode(state: &LinkState, link: &Arc<str>, batch: &[Outbound]) -> (Vec<usize>
     let mut mine: Vec<_> =
         mine.map(|(index, outbound)| (lane(outbound), index, outbound)).collect();
     mine.sort_by_key(|(lane, ..)| lane % connections);
-    let reads_compact = state.board.reads_compact.load(Ordering::Relaxed);
+    let mut indexes = Vec::with_capacity(mine.len());
+    let reads_compact = config.mqtt.is_some() || state.board.reads_compact.load(Ordering::Relaxed);
     let (at_ms, mut appends) = (now_ms(), Appends::default());
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
-        for &(lane, _, Outbound { record, .. }) in of_connection {
+        for &(lane, index, Outbound { record, came_over, .. }) in of_connection {
+            let record = match crossing::leave(&config, record, came_over.as_deref(), own) {
+                Ok(record) => record,
+                Err(why) => {
+                    state
+                        .board
+                        .inbound
+                        .looped
+                        .fetch_add((why == DropCause::Looped).into(), Ordering::Relaxed);
+                    continue;
+                }
+            };
+            indexes.push(index);
             let head = Head { lane, qos: record.qos, at_ms, ends_ms: record.ends_ms() };
             if reads_compact {
                 appends.add(head, record.compact_size_hint(), |out| {
@@ -283,7 +313,7 @@ fn encode(state: &LinkState, link: &Arc<str>, batch: &[Outbound]) -> (Vec<usize>
         }
         appends.share();
     }
-    (mine.into_iter().map(|(_, index, _)| index).collect(), appends.finish())
+    (indexes, appends.finish())
 }
 
 #[cfg(test)]

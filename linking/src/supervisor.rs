@@ -2,6 +2,7 @@
 //! changes and, when one has died, replaces them.
 
 mod folders;
+mod front;
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -19,10 +20,12 @@ use crate::buffer::LinkBuffer;
 use crate::certs;
 use crate::forwarder::{ForwardActor, ForwarderParts, SetPaused, StopForwarding};
 use crate::incarnation::Incarnations;
-use crate::ports::LocalInterest;
+use crate::ports::Ports;
 use crate::registry::{LinkEntry, LinkState, Registry, Waker};
-use crate::replicator::{Doubt, RemoteSpoke, Replicator, ReplicatorParts, Stop};
+use crate::replicator::{Doubt, RemoteSpoke};
+use crate::store::Store;
 use crate::throttle::Throttle;
+use front::Front;
 
 /// How often dead actors are looked for.
 const WATCH: Duration = Duration::from_secs(1);
@@ -42,7 +45,10 @@ pub(crate) struct Common {
     pub(crate) fsync: bool,
     pub(crate) throttle: Arc<Throttle>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) interest: Arc<dyn LocalInterest>,
+    pub(crate) ports: Ports,
+    pub(crate) store: Arc<Store>,
+    pub(crate) node_id: u64,
+    pub(crate) packet_bytes_max: usize,
     pub(crate) incarnations: Arc<Incarnations>,
 }
 
@@ -52,8 +58,8 @@ struct Running {
     entry: LinkEntry,
     /// As the actors use it: with files where the list has PEM text.
     config: Arc<LinkConfig>,
-    replicator: Addr<Replicator>,
-    pool: Vec<Waker>,
+    front: Front,
+    pool: Vec<Addr<ForwardActor>>,
 }
 
 pub(crate) struct LinkSupervisor {
@@ -148,9 +154,10 @@ impl LinkSupervisor {
         } else if old.paused != new.paused
             && let Some(running) = self.running.get(name)
         {
-            running.pool.iter().for_each(|w| w.actor.do_send(SetPaused(new.paused)));
+            running.pool.iter().for_each(|actor| actor.do_send(SetPaused(new.paused)));
         }
-        if effect.replication == PartEffect::Restart {
+        let sends_differently = new.config.mqtt.is_some() && effect.pool == PartEffect::Restart;
+        if effect.replication == PartEffect::Restart || sends_differently {
             self.restart_replication(state, name);
         }
     }
@@ -158,23 +165,25 @@ impl LinkSupervisor {
     fn start(&mut self, state: &Arc<LinkState>, entry: LinkEntry, config: Arc<LinkConfig>) {
         let name = config.name.clone();
         self.open_buffer(&config);
-        let replicator = Replicator::new(self.common.replicator(state, &config)).start();
-        let running = Running { entry, config, replicator, pool: Vec::new() };
+        let front = Front::start(&self.common, state, &config);
+        let running = Running { entry, config, front, pool: Vec::new() };
         self.running.insert(name, running);
     }
 
     fn restart_replication(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
-        running.replicator.do_send(Stop(ReasonWord::Starting));
-        let parts = self.common.replicator(state, &running.config);
-        running.replicator = Replicator::new(parts).start();
+        running.front.stop(ReasonWord::Starting, Some(&running.config));
+        running.front = Front::start(&self.common, state, &running.config);
     }
 
     /// New connections over the same buffer: nothing that waits is lost.
     fn restart_pool(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
-        for waker in running.pool.drain(..) {
-            waker.actor.do_send(StopForwarding);
+        for actor in running.pool.drain(..) {
+            actor.do_send(StopForwarding);
+        }
+        if running.config.mqtt.is_some() {
+            return;
         }
         let Some(buffer) = state.buffer.read().clone() else { return };
         let size = pool_size(state, &running.config);
@@ -198,16 +207,16 @@ impl LinkSupervisor {
                 woken: woken.clone(),
                 paused,
             };
-            Waker { woken, actor: ForwardActor::new(parts).start() }
+            let actor = ForwardActor::new(parts).start();
+            (actor.clone(), Waker { woken, actor: actor.recipient() })
         };
-        running.pool = (1..=size).map(start).collect();
-        *state.wakers.write() = running.pool.clone();
+        (running.pool, *state.wakers.write()) = (1..=size).map(start).unzip();
     }
 
     fn stop(&mut self, name: &str, word: ReasonWord) {
         let Some(running) = self.running.remove(name) else { return };
-        running.replicator.do_send(Stop(word));
-        running.pool.iter().for_each(|w| w.actor.do_send(StopForwarding));
+        running.front.stop(word, None);
+        running.pool.iter().for_each(|actor| actor.do_send(StopForwarding));
         if let Some(state) = self.common.registry.get(name) {
             state.wakers.write().clear();
             state.board.forget_connections_above(0);
@@ -240,8 +249,8 @@ impl LinkSupervisor {
             else {
                 continue;
             };
-            let replication_died = !running.replicator.connected();
-            let pool_died = running.pool.iter().any(|waker| !waker.actor.connected());
+            let replication_died = running.front.has_died();
+            let pool_died = running.pool.iter().any(|actor| !actor.connected());
             if replication_died || pool_died {
                 tracing::error!(link = %name, "a link actor died; it is started again");
             }
@@ -251,22 +260,6 @@ impl LinkSupervisor {
             if pool_died {
                 self.restart_pool(&state, &name);
             }
-        }
-    }
-}
-
-impl Common {
-    fn replicator(&self, state: &Arc<LinkState>, link: &Arc<LinkConfig>) -> ReplicatorParts {
-        ReplicatorParts {
-            link: link.clone(),
-            local_cluster: self.local_cluster.clone(),
-            node: self.node.clone(),
-            resync_interval: self.resync_interval,
-            heartbeat_interval: self.heartbeat_interval,
-            board: state.board.clone(),
-            interest: self.interest.clone(),
-            incarnations: self.incarnations.clone(),
-            throttle: self.throttle.clone(),
         }
     }
 }
@@ -325,8 +318,8 @@ impl Handler<Heard> for LinkSupervisor {
     type Result = ();
 
     fn handle(&mut self, Heard(remote): Heard, _: &mut Context<Self>) {
-        if let Some(running) = self.running.get(&*remote) {
-            running.replicator.do_send(RemoteSpoke);
+        if let Some(replicator) = self.running.get(&*remote).and_then(|it| it.front.replicator()) {
+            replicator.do_send(RemoteSpoke);
         }
     }
 }
@@ -340,8 +333,8 @@ impl Handler<Doubted> for LinkSupervisor {
     type Result = ();
 
     fn handle(&mut self, Doubted(link): Doubted, _: &mut Context<Self>) {
-        if let Some(running) = self.running.get(&link) {
-            running.replicator.do_send(Doubt);
+        if let Some(replicator) = self.running.get(&link).and_then(|it| it.front.replicator()) {
+            replicator.do_send(Doubt);
         }
     }
 }

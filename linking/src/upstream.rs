@@ -216,11 +216,13 @@ impl Connection {
         }
         let holder =
             link.as_ref().and_then(|link| self.caller.lock().holder(link, &publish.cluster));
-        let facts = link.as_ref().map(|link| {
-            let entry = link.entry.read();
-            let (enabled, inbound) = (entry.config.enable, entry.config.inbound.clone());
-            LinkFacts { enabled, inbound, holder }
-        });
+        // An MQTT link has no other half.
+        let facts =
+            link.as_ref().filter(|link| link.entry.read().config.mqtt.is_none()).map(|link| {
+                let entry = link.entry.read();
+                let (enabled, inbound) = (entry.config.enable, entry.config.inbound.clone());
+                LinkFacts { enabled, inbound, holder }
+            });
         let event = Event::Publish(RoutePublish {
             token: PublishToken(self.next_token),
             cluster: publish.cluster.to_string(),

@@ -197,10 +197,39 @@ pub struct LinkForward {
     pub lane: u64,
 }
 
-/// Buffers of the links. Only messages of this cluster get here (LINK-SPEC W-30).
+/// Buffers of the links. Only messages of this cluster (LINK-SPEC W-30) and of transit links get here.
 pub trait LinkOut: Send + Sync + 'static {
     /// Appends; the answer comes when the buffers hold the messages and never waits for a remote.
     fn append(&self, batch: Vec<LinkForward>, done: Done<Outcomes>);
+
+    /// Turns the links whose learnt routes match a topic into those that take it.
+    fn choose(
+        &self,
+        _topic: &TopicName,
+        _routes: &mut dyn RoutesReader,
+        _links: &mut Vec<Arc<str>>,
+    ) {
+    }
+
+    /// Whether what came over this link may go on over others.
+    fn is_transit(&self, _link: &str) -> bool {
+        false
+    }
+
+    /// Whether retained messages that came over this link are stored.
+    fn syncs_retained(&self, _link: &str) -> bool {
+        false
+    }
+
+    /// Whether a message has left this cluster over a link before.
+    fn has_returned(&self, _message: &Message) -> bool {
+        false
+    }
+
+    /// Adds to the command that retains `message` when that was written.
+    fn stamped(&self, command: Command, _message: &Message) -> Command {
+        command
+    }
 }
 
 /// The client behind a control publish.
@@ -310,6 +339,17 @@ pub trait RetainedSource: Send + Sync + 'static {
     /// The messages that `filter` matches, a page at a time: from `cursor` (0 = the beginning)
     /// until there are about `limit`. Never waits: nothing while the state changes, to be asked again.
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage>;
+
+    /// The same for one client: the link of another cluster is told more than others.
+    fn page_for(
+        &self,
+        _client_id: &str,
+        filter: &TopicFilter,
+        cursor: usize,
+        limit: usize,
+    ) -> Option<RetainedPage> {
+        self.page(filter, cursor, limit)
+    }
 }
 
 /// Who this node is in the replicated state.

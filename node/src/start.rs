@@ -145,7 +145,7 @@ impl Node {
         let api = forming::until_member(&raft, &config, https.clone()).await?;
         watch::keep_clock(&config, &wards);
         let name: Arc<str> = config.node.name.as_str().into();
-        let link_port = Arc::new(LinkPort::new(linking_slot.clone()));
+        let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
         let access_port = AccessPort { access: access.clone(), raft: raft.clone() };
         // Before the first client.
         access.rules.follow(spanmq_api::ClusterRules::find(&raft.state()));
@@ -357,12 +357,14 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
     loop {
         let found = {
             let state = raft.state();
+            port.border.follow_level(&state);
             let revisions: Vec<u64> = state.links().list().map(|l| l.revision).collect();
             let version = (state.links().revision(), revisions);
             (seen.as_ref() != Some(&version))
                 .then(|| (read.of(state.links().list(), &cluster), version))
         };
         if let Some((entries, version)) = found {
+            port.border.follow_links(&entries);
             if seen.is_none() {
                 #[cfg(feature = "testing")]
                 let _ = tokio::task::spawn_blocking(|| fail::fail_point!("links::list")).await;
@@ -466,8 +468,9 @@ fn start_linking(
         durable: DurableHub::start(raft, wards),
         node: config.node.name.as_str().into(),
     });
-    let settings = settings::linking(config, raft.id());
+    let settings = settings::linking(config, raft.id(), crate::wiring::border::signature(raft));
     let linking = Arc::new(Linking::start(&settings, ports.ports(), runtime.clone())?);
     homes.copy_link_buffers(&linking);
+    crate::wiring::runner::serve(raft, linking.clone());
     Ok(linking)
 }

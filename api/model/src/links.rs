@@ -48,6 +48,27 @@ pub struct LinkBody {
     pub password: Option<String>,
     /// Filters that this cluster wants from the remote.
     pub topics: Vec<String>,
+    /// `link` (default), or `mqtt` to be an ordinary client of any broker.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<String>,
+    /// Filters whose messages go to the remote; only with `protocol = mqtt`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub send: Option<Vec<String>>,
+    /// `version`, `bridge`, `retain`, `keepalive`, `session_expiry`, `max_subscriptions`, `websocket_path`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mqtt: Option<serde_json::Value>,
+    /// Topic levels in front of the link's topics in this cluster; ends with `/`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_prefix: Option<String>,
+    /// The same at the remote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_prefix: Option<String>,
+    /// `off` (default), or `sync` to keep the remote's retained messages here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained: Option<String>,
+    /// Whether what came over this link may go on over others. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transit: Option<bool>,
     /// Connections per node. Default: 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_size: Option<u32>,
@@ -89,6 +110,9 @@ pub struct LinkView {
     pub node_status: Vec<serde_json::Value>,
     /// `online`, `connecting`, …
     pub replication_status: String,
+    /// Of an MQTT link that is connected: the node that runs it, and what the remote supports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<serde_json::Value>,
     /// What is dangerous or doubtful about the configuration, and what the nodes see that is not as
     /// it should be.
     pub warnings: Vec<LinkWarning>,
@@ -245,7 +269,7 @@ pub struct LinkExplanation {
     pub name: String,
     /// Whether a message published here goes to the remote.
     pub forwarded: bool,
-    /// Learnt filters that match, at most 100.
+    /// Learnt filters, or those of `send`, that match; at most 100.
     pub matching: Vec<String>,
     /// Filters of our `topics` that match: whether the remote may send us such a message.
     pub wanted: Vec<String>,
@@ -258,7 +282,7 @@ pub struct LinkExplanation {
 pub struct ProbeView {
     /// Whether every step was taken.
     pub ok: bool,
-    /// The step that was reached last: `dns`, `tcp`, `tls`, `connack`, `suback`, `handshake`.
+    /// The step that was reached last: `dns`, `tcp`, `tls`, `websocket`, `connack`, `suback`, `handshake`.
     pub reached: String,
     /// Steps with their time.
     pub steps: Vec<ProbeStep>,

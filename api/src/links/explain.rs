@@ -5,7 +5,7 @@ use spanmq_api_model::{ExplainQuery, Explanation, LinkExplanation};
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::inbound::may_cross;
 use spanmq_state::{Link, State};
-use spanmq_topic::matches;
+use spanmq_topic::{TopicFilter, matches};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
@@ -53,24 +53,40 @@ fn sorted(filters: impl Iterator<Item = String>) -> Vec<String> {
 fn one(state: &State, link: &Link, config: &LinkConfig, topic: &str) -> LinkExplanation {
     let peer = state.remotes().peer(&link.name);
     let learnt = peer.into_iter().flat_map(|peer| peer.filters());
-    let matching = sorted(learnt.filter(|f| matches(topic, f)).map(ToString::to_string));
-    let wanted = config.topics.iter().filter(|filter| matches(topic, filter.as_str()));
+    let there = config.prefixes.outward(topic, None);
+    let rest = topic.strip_prefix(&config.prefixes.local).filter(|_| there.is_some());
+    let covers = |filter: &&TopicFilter| rest.is_some_and(|rest| filter.matches(rest));
+    let matching = match (config.send(), &there) {
+        (Some(send), _) => sorted(send.iter().filter(covers).map(ToString::to_string)),
+        (None, Some(there)) => {
+            sorted(learnt.filter(|f| matches(there, f)).map(ToString::to_string))
+        }
+        (None, None) => Vec::new(),
+    };
+    let wanted = config.topics.iter().filter(covers);
+    let is_mqtt = config.mqtt.is_some();
     let reserved = !may_cross(topic);
     let held = peer.is_some_and(|peer| peer.held_since_ms().is_some());
     let because = match () {
         () if reserved => "of the topics that begin with $ only $SYS/ can leave the cluster",
         () if !link.enable => "the link is disabled here",
+        () if there.is_none() => "it is not under the link's local_prefix",
+        () if is_mqtt && matching.is_empty() => "no filter of send matches",
+        () if is_mqtt && link.paused => "it matches send; the link is paused, so it is kept",
+        () if is_mqtt => "it matches send",
         () if peer.is_none() => "the remote has not told us any route yet",
         () if matching.is_empty() => "no filter that the remote asked for matches",
         () if link.paused => "the remote asked for it; the link is paused, so it is kept",
         () if held => "the remote asked for it and is silent now, so it is kept",
         () => "the remote asked for it",
     };
+    let renamed = there.filter(|there| there != topic && !matching.is_empty());
+    let renamed = renamed.map(|there| format!("; at the remote it is {there}"));
     LinkExplanation {
         name: link.name.to_string(),
         forwarded: link.enable && !reserved && !matching.is_empty(),
         matching,
         wanted: wanted.map(|filter| filter.as_str().to_owned()).collect(),
-        because: because.to_owned(),
+        because: because.to_owned() + &renamed.unwrap_or_default(),
     }
 }

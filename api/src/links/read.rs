@@ -47,8 +47,10 @@ pub(super) async fn list(
 }
 
 /// What a list shows of each link.
-const SHOWN: [&str; 14] = [
+const SHOWN: [&str; 16] = [
     "name",
+    "protocol",
+    "send",
     "enable",
     "server",
     "topics",
@@ -133,7 +135,7 @@ fn object(
     shared.node.read(&mut |state| {
         learnt = state.remotes().peer(&link.name).map_or(0, |peer| peer.routes());
     });
-    let LinkStatus { status, node_status, replication_status, reason, since, warnings } =
+    let LinkStatus { status, node_status, replication_status, reason, since, warnings, session } =
         roll_up(nodes, dialect);
     let extra = json!({
         "enable": link.enable,
@@ -145,6 +147,7 @@ fn object(
         "replication_status": replication_status,
         "reason": reason,
         "since": since,
+        "session": session,
         "warnings": all_warnings(&parsed, &warnings),
         "routes": learnt,
     });

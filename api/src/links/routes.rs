@@ -6,7 +6,7 @@ use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
     LearntRouteView, LinkRoutes, LinkRoutesMeta, LinkRoutesQuery, RemoteActor, SentRouteView,
 };
-use spanmq_link_protocol::config::TopicList;
+use spanmq_link_protocol::config::LinkConfig;
 use spanmq_state::{LearntRoute, Peer, State};
 
 use super::read;
@@ -30,7 +30,7 @@ pub(super) async fn routes(
     let skip = page.checked_sub(1).and_then(|before| before.checked_mul(limit));
     let skip = skip.ok_or_else(|| ApiError::bad_request("page: use 1 and up"))?;
     let link = read::get(&shared, &name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
-    let topics = read::parsed(&shared, &link)?.topics;
+    let config = read::parsed(&shared, &link)?;
     let mut state = None;
     shared.node.read(&mut |now| state = Some(now.clone()));
     let state = state.ok_or_else(|| ApiError::internal("The state cannot be read"))?;
@@ -38,7 +38,7 @@ pub(super) async fn routes(
     let answer = web::block(move || {
         let peer = state.remotes().peer(&link.name).cloned();
         let part = part.as_deref().unwrap_or_default();
-        let (sent, sent_more) = sent(&state, &topics, part, window);
+        let (sent, sent_more) = sent(&state, &config, part, window);
         let (learnt, learnt_more) =
             peer.as_deref().map(|peer| learnt(peer, part, window)).unwrap_or_default();
         let count = peer.as_ref().map_or(0, |peer| peer.routes());
@@ -110,14 +110,14 @@ fn learnt(peer: &Peer, part: &str, window: Window) -> (Vec<LearntRouteView>, boo
 /// What our nodes have to tell the remote, by the present routes and the link's topics.
 fn sent(
     state: &State,
-    topics: &TopicList,
+    link: &LinkConfig,
     part: &str,
     window: Window,
 ) -> (Vec<SentRouteView>, bool) {
     let mut routes: Vec<_> = state
         .routes()
         .iter()
-        .map(|(filter, entry)| (filter, entry, topics.intersections(filter)))
+        .map(|(filter, entry)| (filter, entry, link.prefixes.asked(&link.topics, filter)))
         .filter(|(_, _, common)| common.iter().any(|common| common.contains(part)))
         .collect();
     routes.sort_unstable_by_key(|(filter, ..)| *filter);

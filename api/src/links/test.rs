@@ -65,6 +65,11 @@ fn view(shared: &Shared, link: &LinkConfig, report: ProbeReport) -> ProbeView {
                 message: warning.message,
                 advice: None,
             })
+            .chain(report.warnings.iter().map(|reason| LinkWarning {
+                code: reason.word.as_str().to_owned(),
+                message: reason.to_string(),
+                advice: Some(reason.advice(&context)),
+            }))
             .collect(),
     }
 }

@@ -12,7 +12,7 @@ use spanmq_link_protocol::config::{
 };
 use spanmq_link_protocol::status::Dialect;
 use spanmq_linking::Linking;
-use spanmq_state::command::{LinkCommand, LinkReply, LinkSpec};
+use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, LinkSpec};
 use spanmq_state::{Command, Reply, Revision, SecretText};
 
 use super::{dialect, read};
@@ -34,7 +34,7 @@ pub(super) async fn create(
     body: Body<Value>,
 ) -> ApiResult<HttpResponse> {
     let link = parse_new(&shared, &body.0)?;
-    check_files(&shared, &link, PathBase::Create).await?;
+    check_nodes(&shared, &link, PathBase::Create).await?;
     let created = propose(&shared, &caller, "Create", LinkCommand::Create(spec(&link))).await?;
     settled(&shared, &link, created).await;
     let shown = show(&shared, &link.name, dialect(&options, &shared)).await?;
@@ -59,7 +59,7 @@ pub(super) async fn upsert_or_replace(
         return update(&shared, &caller, &name, &request, &body.0, dialect).await;
     }
     let link = parse_new(&shared, &body.0)?;
-    check_files(&shared, &link, PathBase::Create).await?;
+    check_nodes(&shared, &link, PathBase::Create).await?;
     let created = propose(&shared, &caller, "Create", LinkCommand::Create(spec(&link))).await?;
     settled(&shared, &link, created).await;
     Ok(HttpResponse::Created().json(show(&shared, &name, dialect).await?))
@@ -80,7 +80,7 @@ async fn replace(
         let parsed = parse_create(&item, context);
         let base = PathBase::Saving { position };
         let link = parsed.map_err(|errors| refuse(&all_errors_text(&errors, base)))?;
-        check_files(shared, &link, base).await?;
+        check_nodes(shared, &link, base).await?;
         links.push(link);
     }
     check(&links)?;
@@ -142,7 +142,7 @@ async fn update(
     for _ in 0..ATTEMPTS_MAX {
         let stored = read::get(shared, name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
         let (link, base) = parse_change(shared, name, body)?;
-        check_files(shared, &link, base).await?;
+        check_nodes(shared, &link, base).await?;
         let expected = Some(wanted.unwrap_or(stored.revision));
         let command = LinkCommand::Update { spec: spec(&link), expected };
         match propose(shared, caller, "Update", command).await {
@@ -243,8 +243,14 @@ pub(super) fn parse_new(shared: &Shared, body: &Value) -> ApiResult<LinkConfig> 
         .map_err(|errors| refuse(&all_errors_text(&errors, PathBase::Create)))
 }
 
+/// Every node must know the link's settings.
 /// Certificates and key of a link that is to run must be usable on every node that runs (C-10).
-async fn check_files(shared: &Shared, link: &LinkConfig, base: PathBase) -> ApiResult<()> {
+async fn check_nodes(shared: &Shared, link: &LinkConfig, base: PathBase) -> ApiResult<()> {
+    let mut old = None;
+    shared.node.read(&mut |state| old = state.cluster().member_below(CROSSING_LEVEL));
+    if let Some(node) = old.filter(|_| link.is_extended()) {
+        return Err(ApiError::new(409, "CONFLICT", link.too_new_for(&node)));
+    }
     if !(link.enable && link.ssl.enable) {
         return Ok(());
     }

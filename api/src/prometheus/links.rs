@@ -103,6 +103,9 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     counter("filtered", "Messages from the remote that nothing here wants.", inbound.filtered);
     counter("rejected", "Messages from the remote that are not allowed.", inbound.rejected);
     counter("duplicates", "Messages from the remote that were seen before.", inbound.duplicates);
+    counter("looped", "Messages stopped because they would have gone in a circle.", inbound.looped);
+    let help = "Retained messages that a comparison with the remote stored, deleted or sent.";
+    counter("retained_synced", help, inbound.retained_synced);
     counter("received_bytes", "Bytes received from the remote.", inbound.bytes);
     counter("route_adds_sent", "Routes told to the remote.", replication.sent_adds);
     counter("route_deletes_sent", "Routes taken back from the remote.", replication.sent_deletes);

@@ -72,6 +72,7 @@ fn starting() -> NodeReport {
         enabled: true,
         reason: None,
         since: None,
+        session: None,
         warnings: Vec::new(),
     }
 }
@@ -186,6 +187,7 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
             enabled: false,
             reason: Some(explain(node, &config, &ReasonWord::Disabled.into(), None)),
             since: None,
+            session: None,
             warnings: Vec::new(),
         });
     }
@@ -214,6 +216,7 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
         enabled: true,
         reason: reason.map(|reason| explain(node, &config, &reason, None)),
         since: since.map(rfc3339),
+        session: linking.session(link),
         warnings: linking
             .warnings(link)
             .iter()
@@ -257,6 +260,8 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
             filtered: count(&inbound.filtered),
             rejected: count(&inbound.rejected),
             duplicates: count(&inbound.duplicates),
+            looped: count(&inbound.looped),
+            retained_synced: count(&inbound.retained_synced),
             bytes: count(&inbound.bytes),
         },
         buffer: BufferMetrics {

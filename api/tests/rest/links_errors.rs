@@ -243,3 +243,15 @@ fn certificates_of_a_link_that_is_to_run_must_be_usable() {
     change.as_object_mut().unwrap().remove("name");
     refused(&http.put(EU, &change), "ssl");
 }
+
+#[test]
+fn settings_that_an_older_member_would_ignore_are_refused() {
+    // The members of a rig report feature level 0.
+    let rig = Rig::start();
+    for (field, value) in
+        [("protocol", "mqtt"), ("local_prefix", "p/"), ("retained", "sync"), ("transit", "true")]
+    {
+        let refusal = rig.admin().post(LIST, &with(field, json!(value))).expect(409).json();
+        assert!(refusal["message"].to_string().contains("upgrade all nodes first"), "{refusal}");
+    }
+}

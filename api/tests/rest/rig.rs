@@ -300,6 +300,8 @@ fn make_node(
         fsync: false,
         node_id: id,
         expiry: Default::default(),
+        signature: CLUSTER.into(),
+        packet_bytes_max: 1 << 20,
     };
     let ports = LinkingPort(replicated.clone()).ports();
     let linking = Arc::new(Linking::start(&config, ports, runtime.clone()).unwrap());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use spanmq_link_protocol::message::MessageRecord;
 use spanmq_linking::ports as linking;
 use spanmq_mqtt::ports::{
     Action, Authenticate, Authenticated, Authorize, BoxFuture, Client, ControlPublish, Credentials,
@@ -187,6 +188,7 @@ impl LinkingPort {
             interest: port.clone(),
             publish: port.clone(),
             learnt: port.clone(),
+            cluster: port.clone(),
             leader: port,
         }
     }
@@ -244,6 +246,37 @@ impl linking::Learnt for LinkingPort {
     ) -> linking::BoxFuture<Result<Vec<Reply>, linking::NoQuorum>> {
         let applied = self.0.apply(commands).map(|(_, replies)| replies);
         Box::pin(async move { applied.ok_or(linking::NoQuorum) })
+    }
+}
+
+/// Nobody runs MQTT links here; `cluster-tests/tests/mqtt_links` has real nodes for that.
+impl linking::Cluster for LinkingPort {
+    fn read(&self, look: &mut dyn FnMut(&State)) {
+        self.0.look(look);
+    }
+
+    fn applied(&self) -> tokio::sync::watch::Receiver<u64> {
+        tokio::sync::watch::channel(0).1
+    }
+
+    fn runner(&self) -> Option<NodeId> {
+        None
+    }
+
+    fn ask(
+        &self,
+        _: NodeId,
+        _: bytes::Bytes,
+        _: std::time::Duration,
+    ) -> BoxFuture<Option<bytes::Bytes>> {
+        Box::pin(async { None })
+    }
+
+    fn decode(
+        &self,
+        _: &spanmq_state::RetainedMessage,
+    ) -> Option<(MessageRecord, Option<Arc<str>>)> {
+        None
     }
 }
 

@@ -278,7 +278,13 @@ impl World {
             return Ok(QUOTA_EXCEEDED);
         }
         let rule = InboundRule::default();
-        let link = InboundLink { enabled: true, topics: &self.topics, rule: &rule, holder: None };
+        let link = InboundLink {
+            enabled: true,
+            remote_prefix: "",
+            topics: &self.topics,
+            rule: &rule,
+            holder: None,
+        };
         let decoded = MessageRecord::decode(item.payload.clone(), DecodeLimits::default());
         match decide(link, decoded, Some(&self.seen[remote])) {
             Ok(record) => {

@@ -12,7 +12,7 @@ mod machine;
 mod pace;
 #[cfg(test)]
 mod tests;
-mod window;
+pub(crate) mod window;
 
 pub use dispatch::{Lanes, lane_hash};
 pub use machine::{Forwarder, payload_max};

@@ -17,6 +17,7 @@ use crate::upstream::code;
 pub struct InboundLink<'a> {
     pub enabled: bool,
     pub topics: &'a TopicList,
+    pub remote_prefix: &'a str,
     pub rule: &'a InboundRule,
     pub holder: Option<&'a Principal>,
 }
@@ -41,6 +42,8 @@ pub enum DropCause {
     /// The link's topics do not want it.
     Filtered,
     Duplicate,
+    /// It has been in this cluster before, or would return to one that it has passed.
+    Looped,
 }
 
 /// PUBACK code after a delivery (W-24).
@@ -88,7 +91,8 @@ pub fn decide(
     if spanmq_topic::check_name(&record.topic).is_err() || !may_cross(&record.topic) {
         return ignored(DropCause::BadTopic);
     }
-    if !link.topics.matches(&record.topic) {
+    if !record.topic.strip_prefix(link.remote_prefix).is_some_and(|rest| link.topics.matches(rest))
+    {
         return ignored(DropCause::Filtered);
     }
     if seen.is_some_and(|seen| seen.contains(&record.id)) {

@@ -4,7 +4,7 @@
 //! between two looks a subscription may have gone and come again. Leaves sending to
 //! [`crate::replication`].
 
-use crate::config::TopicList;
+use crate::config::{Prefixes, TopicList};
 use crate::message::{RouteKey, RouteOp};
 use std::collections::BTreeMap;
 
@@ -23,6 +23,12 @@ pub enum Source {
         group: String,
         session: String,
     },
+    /// `retained = sync`, which wants all of `topics`.
+    Retained,
+    /// Another remote, behind these clusters, joined by `+`.
+    Transit {
+        path: String,
+    },
 }
 
 /// One local subscription, without `$share/…` or `$exclusive/` in its filter.
@@ -38,6 +44,8 @@ impl LocalSubscription {
         let filter = &self.filter;
         match &self.source {
             Source::Plain => filter.clone(),
+            Source::Retained => format!("$r/{filter}"),
+            Source::Transit { path } => format!("$t/{path}/{filter}"),
             Source::Shared { group } => format!("$s/{group}/{filter}"),
             Source::Durable { session } => format!("$p/{session}/{filter}"),
             Source::DurableShared { group, session } => format!("$sp/{group}/{session}/{filter}"),
@@ -49,6 +57,7 @@ impl LocalSubscription {
 #[derive(Debug)]
 pub struct Interest {
     topics: TopicList,
+    prefixes: Prefixes,
     /// The filters of all subscriptions that meet the topics at all, by route id. Ordered, so that a
     /// schedule replays exactly.
     live: BTreeMap<Box<str>, Box<str>>,
@@ -56,7 +65,11 @@ pub struct Interest {
 
 impl Interest {
     pub fn new(topics: TopicList) -> Interest {
-        Interest { topics, live: BTreeMap::new() }
+        Interest::with_prefixes(topics, Prefixes::default())
+    }
+
+    pub fn with_prefixes(topics: TopicList, prefixes: Prefixes) -> Interest {
+        Interest { topics, prefixes, live: BTreeMap::new() }
     }
 
     /// A subscription is wanted, or no longer. Saying it again changes nothing.
@@ -65,7 +78,7 @@ impl Interest {
         if self.live.contains_key(id.as_str()) == wanted {
             return Vec::new();
         }
-        let filters = self.topics.intersections(&subscription.filter);
+        let filters = self.prefixes.asked(&self.topics, &subscription.filter);
         if !wanted {
             self.live.remove(id.as_str());
             return filters.iter().map(|filter| RouteOp::delete(filter, &id)).collect();
@@ -86,7 +99,7 @@ impl Interest {
         ops.retain(|op| !old.contains_key(&*op.key.id));
         for (id, filter) in old {
             if !self.live.contains_key(&id) {
-                let filters = self.topics.intersections(&filter);
+                let filters = self.prefixes.asked(&self.topics, &filter);
                 ops.extend(filters.iter().map(|filter| RouteOp::delete(filter, &id)));
             }
         }
@@ -97,7 +110,7 @@ impl Interest {
     pub fn snapshot(&self) -> Vec<RouteKey> {
         let mut routes = Vec::with_capacity(self.live.len());
         for (id, filter) in &self.live {
-            let filters = self.topics.intersections(filter);
+            let filters = self.prefixes.asked(&self.topics, filter);
             routes.extend(filters.iter().map(|filter| RouteKey::new(filter, id)));
         }
         routes

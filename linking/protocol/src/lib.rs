@@ -8,6 +8,8 @@
 //! - [`replication`], [`interest`]: the downstream half, our routes told to the remote.
 //! - [`upstream`], [`expiry`], [`binding`]: the upstream half, routes learnt from the remote.
 //! - [`forward`], [`inbound`], [`dedup`]: forwarded messages out and in.
+//! - [`mqtt`]: a link as an ordinary client of any broker.
+//! - [`crossing`], [`retained`]: prefixes, transit, loops, and retained messages in sync.
 //! - [`checkup`]: whether a link that is up works.
 //! - [`reason`], [`status`]: what people are told.
 //!
@@ -18,6 +20,7 @@
 pub mod binding;
 pub mod checkup;
 pub mod config;
+pub mod crossing;
 pub mod dedup;
 pub mod expiry;
 pub mod forward;
@@ -26,8 +29,10 @@ pub mod ids;
 pub mod inbound;
 pub mod interest;
 pub mod message;
+pub mod mqtt;
 pub mod reason;
 pub mod replication;
+pub mod retained;
 mod retry;
 pub mod skew;
 pub mod status;

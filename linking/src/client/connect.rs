@@ -36,6 +36,8 @@ pub enum Stage {
     Tcp,
     /// Its encryption.
     Tls,
+    /// The upgrade to WebSocket.
+    Websocket,
     /// The login.
     Connack,
     /// The subscription to the answers (only in a test of the link).
@@ -52,6 +54,7 @@ impl Stage {
             Self::Dns => "dns",
             Self::Tcp => "tcp",
             Self::Tls => "tls",
+            Self::Websocket => "websocket",
             Self::Connack => "connack",
             Self::Suback => "suback",
             Self::Handshake => "handshake",
@@ -137,28 +140,28 @@ pub(crate) async fn open(spec: &ConnectSpec, limit: Duration) -> Result<Opened, 
     Err(last)
 }
 
-struct Progress {
+pub(super) struct Progress {
     stage: Stage,
     since: Instant,
-    done: Vec<(Stage, u64)>,
+    pub(super) done: Vec<(Stage, u64)>,
 }
 
 impl Progress {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { stage: Stage::Dns, since: Instant::now(), done: Vec::new() }
     }
 
-    fn next(&mut self, stage: Stage) {
+    pub(super) fn next(&mut self, stage: Stage) {
         self.finish();
         self.stage = stage;
     }
 
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         self.done.push((self.stage, millis(self.since)));
         self.since = Instant::now();
     }
 
-    fn failed(self, reason: Reason) -> Failed {
+    pub(super) fn failed(self, reason: Reason) -> Failed {
         Failed { took_ms: millis(self.since), stage: self.stage, done: self.done, reason }
     }
 }
@@ -186,7 +189,7 @@ async fn attempt(
     let (io, asked) = match spec.link.ssl.enable {
         true => {
             progress.next(Stage::Tls);
-            let (io, asked) = encrypt(spec, address, io).await?;
+            let (io, asked) = encrypt(spec.link.clone(), address, io).await?;
             (io, Some(asked))
         }
         false => (io.into(), None),
@@ -198,17 +201,17 @@ async fn attempt(
 }
 
 /// Yields, besides the connection, what will tell whether the remote wants a certificate of ours.
-async fn encrypt(
-    spec: &ConnectSpec,
+pub(super) async fn encrypt(
+    link: Arc<LinkConfig>,
     address: &ServerAddress,
     io: ntex_io::Io,
 ) -> Result<(IoBoxed, Arc<AtomicBool>), Reason> {
-    let link = spec.link.clone();
+    let name = tls::server_name(&link.ssl, &address.host)?;
     // Roots of the system and encrypted keys take longer than other links should wait.
     let preparing = tokio::task::spawn_blocking(move || tls::client_config(&link.ssl)).await;
     let failed = |error| Reason::with_detail(ReasonWord::TlsFailed, &format!("{error}"));
     let prepared = preparing.map_err(failed)??;
-    let name = tls::server_name(&spec.link.ssl, &address.host)?;
+
     let io = spanmq_tls::connect(io, prepared.config, name).await;
     Ok((io.map_err(|error| failure::tls(&error))?.into(), prepared.asked))
 }

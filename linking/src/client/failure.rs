@@ -67,11 +67,14 @@ pub(super) fn broken(error: &io::Error) -> Reason {
 
 /// CONNACK with a refusal.
 pub(super) fn connack(code: u8, text: Option<&str>) -> Reason {
+    if let Some(word) = text.and_then(ReasonWord::parse).filter(|word| word.is_about_invitation()) {
+        return word.into();
+    }
     let word = match code {
         0x84 => ReasonWord::PeerNotMqtt5,
-        0x85 => ReasonWord::ClientIdRefused,
-        0x86 | 0x87 | 0x8c => ReasonWord::LoginRefused,
-        0x88 | 0x89 => ReasonWord::ServerBusy,
+        0x85 | 0x02 => ReasonWord::ClientIdRefused,
+        0x86 | 0x87 | 0x8c | 0x04 | 0x05 => ReasonWord::LoginRefused,
+        0x88 | 0x89 | 0x03 => ReasonWord::ServerBusy,
         0x8a => ReasonWord::Banned,
         0x97 | 0x9f => ReasonWord::QuotaExceeded,
         _ => ReasonWord::ConnectRefused,

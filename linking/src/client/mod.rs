@@ -7,6 +7,7 @@
 mod connect;
 mod failure;
 mod key;
+pub(crate) mod ordinary;
 mod reach;
 mod secret;
 mod socket;

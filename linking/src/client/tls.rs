@@ -58,6 +58,7 @@ pub(super) fn client_config(ssl: &SslConfig) -> Result<Prepared, Reason> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(trust));
     let mut config = builder.with_client_cert_resolver(Arc::new(own));
+    config.alpn_protocols = ssl.alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
     config.enable_sni = ssl.server_name_indication != ServerName::Disable;
     Ok(Prepared { config: Arc::new(config), asked })
 }

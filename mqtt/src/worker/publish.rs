@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use spanmq_session::{FlowId, Message, Origin, PublishAnswer, QoS};
+use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
 use spanmq_state::NodeId;
 use spanmq_topic::{SharedFilter, TopicFilter};
 
@@ -13,7 +13,7 @@ use super::ticket::{Met, Owner};
 use super::{Worker, untold};
 use crate::codec::kind;
 use crate::mail::{Delivery, SlotKey, TicketAddress};
-use crate::ports::{Done, Forward, LinkForward, Outcome, Outcomes};
+use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes};
 
 /// A batch that came from outside of the workers and waits for its answers.
 pub(crate) struct OuterBatch {
@@ -26,10 +26,14 @@ impl Worker {
     /// Publishes one message; `owner` is told when every destination holds it.
     pub(crate) fn publish(&mut self, message: &Arc<Message>, lane: u64, owner: Option<Owner>) {
         let ticket = owner.map(|owner| self.tickets.open(owner));
-        // What is retained at a remote stays there: a later value would not come here while nobody is
-        // subscribed, and the old one would be taken for the present one.
-        let is_ours = message.origin == Origin::Local;
-        if message.retain && is_ours && self.shared.config.rules.retainer.keeps {
+        let links = &self.shared.ports.link_out;
+        if !message.properties.user.is_empty() && links.has_returned(message) {
+            return ticket.into_iter().for_each(|it| self.release(it, Outcome::NoSubscribers));
+        }
+        // Unless the link syncs it, what is retained at a remote stays there: a later value would not
+        // come here while nobody is subscribed, and the old one would be taken for the present one.
+        let is_ours = || message.origin.link().is_none_or(|link| links.syncs_retained(link));
+        if message.retain && is_ours() && self.shared.config.rules.retainer.keeps {
             self.keep_retained(message, ticket);
             if message.payload.is_empty() && self.shared.config.rules.retainer.hides_clearing {
                 if let Some(ticket) = ticket {
@@ -84,7 +88,9 @@ impl Worker {
             let forward = Forward { message, plain: true, groups, lane, elsewhere };
             self.turn.forward(node, forward, ticket);
         }
-        if !targets.links.is_empty() && may_cross(message) {
+        let links = &*self.shared.ports.link_out;
+        links.choose(&message.topic, &mut *self.routes, &mut targets.links);
+        if !targets.links.is_empty() && may_cross(message, links) {
             met = Met::Taken;
             self.hold(ticket);
             let links = targets.links.drain(..).collect();
@@ -269,6 +275,7 @@ impl Worker {
         let rules = self.shared.config.rules.retainer;
         match super::retained::command(message, self.now, &self.shared.limits, rules) {
             Ok(command) => {
+                let command = self.shared.ports.link_out.stamped(command, message);
                 self.hold(ticket);
                 self.shared.retained_under_way.fetch_add(1, Ordering::SeqCst);
                 self.turn.command(command, CommandWaiter::Retained { ticket });
@@ -284,12 +291,13 @@ impl Worker {
     }
 }
 
-/// What came over a link does not go on over another one (ARCHITECTURE §9).
-fn may_cross(message: &Message) -> bool {
+/// What came over a link goes on over another one only by transit (ARCHITECTURE §9).
+fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::forwarded-again", |_| true);
     // Client events stay in their cluster, whatever a remote subscribes to.
-    message.origin == Origin::Local && !message.topic.starts_with("$SYS/brokers/")
+    message.origin.link().is_none_or(|link| links.is_transit(link))
+        && !message.topic.starts_with("$SYS/brokers/")
 }
 
 /// A planted bug: what came in one frame is delivered last first.

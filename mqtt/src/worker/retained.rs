@@ -109,7 +109,11 @@ impl Worker {
             && let Some(cursor) = replay.cursor
         {
             // The next turn asks again.
-            let Some((page, next)) = source.page(&replay.filter, cursor, room) else { break };
+            let Some((page, next)) =
+                source.page_for(&slot.client.client_id, &replay.filter, cursor, room)
+            else {
+                break;
+            };
             replay.waiting.extend(page);
             replay.cursor = next;
         }

@@ -75,7 +75,37 @@ pub(crate) struct Settings {
     /// Topic filter that this cluster wants to receive; may be repeated
     #[arg(long = "topic", value_name = "FILTER")]
     pub topics: Vec<String>,
-    /// Prefix of the client ids
+    /// `mqtt` makes this cluster an ordinary client of any broker, which needs no link of its own
+    #[arg(long, value_parser = ["link", "mqtt"])]
+    pub protocol: Option<String>,
+    /// Topic filter whose messages go to the remote, with --protocol mqtt; may be repeated
+    #[arg(long, value_name = "FILTER")]
+    pub send: Vec<String>,
+    /// Topic levels in front of the link's topics in this cluster, such as plant-17/
+    #[arg(long, value_name = "PREFIX")]
+    pub local_prefix: Option<String>,
+    /// Topic levels in front of the link's topics at the remote
+    #[arg(long, value_name = "PREFIX")]
+    pub remote_prefix: Option<String>,
+    /// `sync` keeps the retained messages of --topic equal to the remote's
+    #[arg(long, value_name = "MODE", value_parser = ["off", "sync"])]
+    pub retained: Option<String>,
+    /// Whether what came over this link may go on over other links
+    #[arg(long, value_name = "BOOL")]
+    pub transit: Option<bool>,
+    /// MQTT version, with --protocol mqtt
+    #[arg(long, value_name = "VERSION", value_parser = ["auto", "5.0", "3.1.1"])]
+    pub mqtt_version: Option<String>,
+    /// Connect over WebSocket with this path, such as /mqtt; with --protocol mqtt
+    #[arg(long, value_name = "PATH")]
+    pub websocket_path: Option<String>,
+    /// Turn TLS on; without --cacertfile, the system's authorities are trusted
+    #[arg(long)]
+    pub tls: bool,
+    /// Protocol name to offer in the TLS handshake; turns TLS on; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub alpn: Vec<String>,
+    /// Prefix of the client ids; with --protocol mqtt, the client id
     #[arg(long, value_name = "PREFIX")]
     pub clientid: Option<String>,
     /// User name for the remote
@@ -127,6 +157,7 @@ fn inbound(text: &str) -> Result<Inbound, String> {
 Examples:
   spanmq link add eu-west --server mqtt.eu.example:1883 --topic 'global/#' --clientid clink-us-east-
   spanmq link add eu-west -f eu-west.json
+  spanmq link add cloud --protocol mqtt --server broker.example --topic 'cmd/#' --send 'data/#'
   spanmq link add --both us eu --server eu.example:1883 --server-back us.example:1883 --topic 'g/#'")]
 pub(crate) struct AddArgs {
     /// Name of the remote cluster, as it calls itself

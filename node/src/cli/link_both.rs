@@ -32,7 +32,11 @@ pub(super) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     let [a, b] = args.both.as_slice() else {
         return Err(Failure::new(Exit::Usage, "--both needs two contexts"));
     };
-    let (there, back) = (settings(&args.settings)?, back(args)?);
+    let there = settings(&args.settings)?;
+    if there.get("protocol").is_some_and(|protocol| protocol == "mqtt") {
+        return Err(Failure::new(Exit::Usage, "an MQTT link has no counterpart; leave out --both"));
+    }
+    let back = back(args)?;
     let (mut a, mut b) = (open(a, there)?, open(b, back)?);
     if a.cluster == b.cluster {
         let what =
@@ -78,6 +82,7 @@ fn back(args: &AddArgs) -> Result<Map<String, Value>, Failure> {
         server: args.server_back.clone(),
         topics,
         file: args.file_back.clone(),
+        retained: args.settings.retained.clone().filter(|_| args.file_back.is_none()),
         ..super::link::Settings::default()
     })
 }

@@ -39,6 +39,9 @@ fn run(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Apply(apply) => run_apply(apply, remote),
         LinkCommand::Add(add) => {
             let mut link = settings(&add.settings)?;
+            if link.contains_key("send") {
+                link.entry("topics").or_insert(json!([]));
+            }
             if !link.contains_key("topics") || !link.contains_key("server") {
                 let what = "a link needs --server HOST:PORT of the other cluster, and --topic FILTER for \
                             what this one wants from it (in a file also `\"topics\": []`: nothing)";
@@ -60,8 +63,11 @@ fn run(args: &LinkArgs) -> Result<Exit, Failure> {
             if !rm.yes && !confirmed(&question)? {
                 return Err(Failure::new(Exit::Failed, "not deleted"));
             }
+            let is_mqtt =
+                client()?.get(&one(&rm.name)).is_ok_and(|link| link["protocol"] == "mqtt");
             client()?.delete(&one(&rm.name))?;
-            out::notice(format!("link {} is deleted; delete it on the other side too", rm.name));
+            let rest = if is_mqtt { "" } else { "; delete it on the other side too" };
+            out::notice(format!("link {} is deleted{rest}", rm.name));
             Ok(Exit::Ok)
         }
         LinkCommand::Enable(link) => set_enabled(remote, &link.name, true),
@@ -102,15 +108,32 @@ fn from_file(given: &Settings) -> Result<Map<String, Value>, Failure> {
 fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure> {
     let mut link = Map::new();
     let mut set = |field: &str, value: Value| link.insert(field.to_owned(), value);
-    for (field, value) in
-        [("server", &given.server), ("clientid", &given.clientid), ("username", &given.username)]
-    {
+    for (field, value) in [
+        ("server", &given.server),
+        ("clientid", &given.clientid),
+        ("username", &given.username),
+        ("protocol", &given.protocol),
+        ("local_prefix", &given.local_prefix),
+        ("remote_prefix", &given.remote_prefix),
+        ("retained", &given.retained),
+    ] {
         if let Some(value) = value {
             set(field, json!(value));
         }
     }
     if !given.topics.is_empty() {
         set("topics", json!(given.topics));
+    }
+    if !given.send.is_empty() {
+        set("send", json!(given.send));
+    }
+    if let Some(transit) = given.transit {
+        set("transit", json!(transit));
+    }
+    let mqtt =
+        present(&[("version", &given.mqtt_version), ("websocket_path", &given.websocket_path)]);
+    if !mqtt.is_empty() {
+        set("mqtt", mqtt.into());
     }
     if let Some(path) = &given.password_file {
         set("password", json!(read(path)?.trim_end_matches(['\r', '\n'])));
@@ -120,10 +143,11 @@ fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure> {
         ("certfile", &given.certfile),
         ("keyfile", &given.keyfile),
     ];
-    let files =
-        files.iter().filter_map(|(field, path)| Some(((*field).to_owned(), json!(path.as_ref()?))));
-    let mut ssl: Map<String, Value> = files.collect();
-    if !ssl.is_empty() {
+    let mut ssl = present(&files);
+    if !given.alpn.is_empty() {
+        ssl.insert("alpn".to_owned(), json!(given.alpn));
+    }
+    if given.tls || !ssl.is_empty() {
         ssl.insert("enable".to_owned(), json!(true));
         set("ssl", ssl.into());
     }
@@ -135,6 +159,13 @@ fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure> {
         set("inbound", rule.into());
     }
     Ok(link)
+}
+
+fn present<T: serde::Serialize>(flags: &[(&str, &Option<T>)]) -> Map<String, Value> {
+    flags
+        .iter()
+        .filter_map(|(field, value)| Some(((*field).to_owned(), json!(value.as_ref()?))))
+        .collect()
 }
 
 pub(super) fn read(path: &Path) -> Result<String, Failure> {
@@ -173,8 +204,9 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let look = |client: &Client| client.get(&format!("/cluster/links/{}", segment(&args.name)));
     let Some(wanted) = args.wait.and_then(|wait| wait.to_possible_value()) else {
         let client = Client::new(remote)?;
-        let printed = shown(&look(&client)?, remote);
-        if remote.output == Format::Table {
+        let link = look(&client)?;
+        let printed = shown(&link, remote);
+        if remote.output == Format::Table && link["retained"] != "sync" {
             tell_stored(&client, &args.name);
         }
         return Ok(printed);
@@ -282,6 +314,7 @@ fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
         topics(link),
         cell(&link["clientid"])
     );
+    lines += &optional_lines(link);
     for node in items(&link["node_status"]) {
         lines += &format!("  {:<20} {}", cell(&node["node"]), cell(&node["status"]));
         if let Some(message) = node["reason"]["message"].as_str() {
@@ -301,6 +334,25 @@ fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
         out::warning(None, warned(warning) + &remedy.unwrap_or_default());
     }
     printed
+}
+
+/// Settings that most links do not have, and the session of an MQTT link.
+fn optional_lines(link: &Value) -> String {
+    let mut lines = String::new();
+    for field in ["protocol", "send", "local_prefix", "remote_prefix", "retained", "transit"] {
+        let text = match &link[field] {
+            Value::Null => continue,
+            Value::Array(filters) => filters.iter().map(cell).collect::<Vec<_>>().join(" "),
+            value => cell(value),
+        };
+        lines += &format!("  {:<9} {text}\n", field.replace('_', " "));
+    }
+    if let Some(session) = link.get("session") {
+        let [version, node, count] =
+            ["version", "node", "subscriptions"].map(|field| cell(&session[field]));
+        lines += &format!("  session   MQTT {version} from {node}, subscriptions: {count}\n");
+    }
+    lines
 }
 
 fn explained(answer: &Value, format: Format) -> Exit {

@@ -96,6 +96,21 @@ impl RoutesReader for Reader {
 }
 
 impl RetainedSource for RaftPort {
+    fn page_for(
+        &self,
+        client_id: &str,
+        filter: &TopicFilter,
+        cursor: usize,
+        limit: usize,
+    ) -> Option<RetainedPage> {
+        match client_id.ends_with(spanmq_link_protocol::retained::READER_SUFFIX) {
+            true => {
+                Some(super::border::dated_page(&*self.raft.try_state()?, filter, cursor, limit))
+            }
+            false => self.page(filter, cursor, limit),
+        }
+    }
+
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {
         let (page, next) = self.raft.try_state()?.retained().page(filter.as_str(), cursor, limit);
         let retained = page.into_iter().map(|(topic, message)| Retained {

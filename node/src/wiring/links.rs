@@ -27,9 +27,13 @@ use spanmq_mqtt::ports::{
     Outcomes,
 };
 use spanmq_raft::RaftNode;
+use spanmq_session::Message;
 use spanmq_state::{Command, Link, Reply};
+use spanmq_topic::TopicName;
 
+use super::border::Border;
 use super::durable::DurableHub;
+use super::runner::ClusterPort;
 use super::{Slot, records};
 
 /// Messages that wait for the links of a node that has just started; more are refused.
@@ -47,6 +51,7 @@ pub(crate) struct LinkPort {
     /// What came before the links of this node were known and their buffers open; none: they are.
     early: Mutex<Option<Early>>,
     is_open: AtomicBool,
+    pub(crate) border: Border,
 }
 
 #[derive(Default)]
@@ -74,9 +79,9 @@ struct Received {
 }
 
 impl LinkPort {
-    pub(crate) fn new(linking: Slot<Arc<Linking>>) -> Self {
+    pub(crate) fn new(linking: Slot<Arc<Linking>>, raft: &RaftNode) -> Self {
         let early = Mutex::new(Some(Early::default()));
-        Self { linking, early, is_open: AtomicBool::new(false) }
+        Self { linking, early, is_open: AtomicBool::new(false), border: Border::new(raft) }
     }
 
     /// The links are known and their buffers open: what has waited goes ahead of what comes now.
@@ -93,7 +98,9 @@ impl LinkPort {
             return done.answer(Outcomes::All(Outcome::Refused(mqtt::BUSY)));
         };
         let messages = batch.len();
-        let outbound = |forward: LinkForward| Outbound {
+        let crossings = self.border.crossings.load_full();
+        let outbound = move |forward: LinkForward| Outbound {
+            came_over: forward.message.origin.link().filter(|it| crossings.is_transit(it)).cloned(),
             links: forward.links,
             lane: forward.lane,
             record: records::to_record(&forward.message),
@@ -154,6 +161,31 @@ impl LinkOut for LinkPort {
         }
         self.hand_over(batch, done);
     }
+
+    fn choose(
+        &self,
+        topic: &TopicName,
+        routes: &mut dyn mqtt::RoutesReader,
+        links: &mut Vec<Arc<str>>,
+    ) {
+        self.border.choose(topic, routes, links);
+    }
+
+    fn is_transit(&self, link: &str) -> bool {
+        self.border.crossings.load().is_transit(link)
+    }
+
+    fn syncs_retained(&self, link: &str) -> bool {
+        self.border.crossings.load().syncs_retained(link)
+    }
+
+    fn has_returned(&self, message: &Message) -> bool {
+        self.border.has_returned(message)
+    }
+
+    fn stamped(&self, command: Command, message: &Message) -> Command {
+        self.border.stamped(command, message)
+    }
 }
 
 impl LinkIn for LinkPort {
@@ -207,6 +239,7 @@ impl LinkingPorts {
             publish: self.clone(),
             learnt: self.clone(),
             leader: self.clone(),
+            cluster: Arc::new(ClusterPort::new(&self.raft)),
         }
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod api;
 mod authorize;
+pub(crate) mod border;
 pub(crate) mod broker;
 mod carry;
 pub(crate) mod certificates;
@@ -26,6 +27,7 @@ pub(crate) mod records;
 mod regroup;
 mod roll;
 pub(crate) mod rules;
+pub(crate) mod runner;
 mod services;
 pub(crate) mod sessions;
 pub(crate) mod settings;

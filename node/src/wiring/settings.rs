@@ -286,7 +286,11 @@ pub(crate) fn replicated_limits(
     }
 }
 
-pub(crate) fn linking(config: &Config, node_id: u64) -> LinkingConfig {
+pub(crate) fn linking(
+    config: &Config,
+    node_id: u64,
+    signature: std::sync::Arc<str>,
+) -> LinkingConfig {
     let links = &config.links;
     LinkingConfig {
         cluster: config.cluster.name.as_str().into(),
@@ -295,6 +299,8 @@ pub(crate) fn linking(config: &Config, node_id: u64) -> LinkingConfig {
         resync_interval: (!links.resync_interval.is_zero()).then_some(links.resync_interval),
         fsync: config.durability == ConfigDurability::LocalFsync,
         node_id,
+        signature,
+        packet_bytes_max: usize::try_from(config.mqtt.max_packet_size.0).unwrap_or(usize::MAX),
         expiry: ExpirySettings {
             ttl: links.actor_ttl,
             route_hold: links.route_hold,

@@ -69,7 +69,7 @@ impl ChangeEffect {
             },
             (true, true) => {
                 let reconnect = connects_differently(old, new);
-                let speaks = reconnect || old.topics != new.topics;
+                let speaks = reconnect || asks_differently(old, new);
                 ChangeEffect {
                     replication: restart_if(speaks),
                     pool: restart_if(reconnect || forwards_differently(old, new)),
@@ -88,6 +88,14 @@ fn connects_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
         || old.username != new.username
         || old.password != new.password
         || old.ssl != new.ssl
+        || old.mqtt != new.mqtt
+}
+
+fn asks_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
+    old.topics != new.topics
+        || old.prefixes != new.prefixes
+        || old.syncs_retained != new.syncs_retained
+        || old.transit != new.transit
 }
 
 fn forwards_differently(old: &LinkConfig, new: &LinkConfig) -> bool {

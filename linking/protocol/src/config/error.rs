@@ -38,6 +38,11 @@ impl ValidationError {
         ValidationError { path: None, body: Map::from_iter([("reason".to_owned(), reason.into())]) }
     }
 
+    /// A machine word, and what to do about it.
+    pub(crate) fn advised(reason: &str, advice: &str) -> ValidationError {
+        ValidationError::new(serde_json::json!({ "reason": reason, "advice": advice }))
+    }
+
     pub(crate) fn at(mut self, path: &[&str]) -> ValidationError {
         self.path = Some(path.iter().map(|part| (*part).to_owned()).collect());
         self

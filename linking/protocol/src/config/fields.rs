@@ -133,6 +133,18 @@ impl<'v, 'e> Fields<'v, 'e> {
         }
     }
 
+    /// As [`Fields::choice`], with an error that lists the words.
+    pub(super) fn word<T: Copy>(&mut self, name: &'static str, words: &[(&str, T)]) -> Option<T> {
+        let text = scalar_text(self.value(name)?);
+        match words.iter().find(|(word, _)| Some(*word) == text.as_deref()) {
+            Some((_, meaning)) => Some(*meaning),
+            None => {
+                let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+                self.reason(name, json!({ "expected": words.join(" | ") }))
+            }
+        }
+    }
+
     /// An array of texts.
     pub(super) fn texts(&mut self, name: &'static str) -> Option<Vec<String>> {
         let value = self.value(name)?;

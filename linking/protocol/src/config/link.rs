@@ -1,6 +1,9 @@
 //! One link, checked (1.1).
 
-use super::{BufferConfig, ResourceOpts, Secret, Servers, Span, SslConfig, TcpOpts, TopicList};
+use super::{
+    BufferConfig, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Span, SslConfig, TcpOpts,
+    TopicList,
+};
 use crate::binding::InboundRule;
 
 /// `max_inflight` of a link that leaves it to the path. A number, as EMQX has one there and 0.1.0 has
@@ -26,6 +29,13 @@ pub struct LinkConfig {
     pub ssl: SslConfig,
     /// What this cluster wants to receive; empty = nothing.
     pub topics: TopicList,
+    /// With `protocol = mqtt`: this cluster is an ordinary client of the remote.
+    pub mqtt: Option<MqttOptions>,
+    pub prefixes: Prefixes,
+    /// `retained = sync`. Default: off.
+    pub syncs_retained: bool,
+    /// What came over this link may go on over others. Default: false.
+    pub transit: bool,
     /// Forwarding connections per node. Default: [`POOL_UNSET`].
     pub pool_size: u32,
     /// Default: 15 s. Used as C-13 says.
@@ -44,6 +54,28 @@ pub struct LinkConfig {
 }
 
 impl LinkConfig {
+    /// Whether it has a setting that nodes below feature level 6 would silently ignore.
+    pub fn is_extended(&self) -> bool {
+        self.mqtt.is_some()
+            || !self.prefixes.is_empty()
+            || self.syncs_retained
+            || self.transit
+            || !self.ssl.alpn.is_empty()
+    }
+
+    /// Why such a link is refused while `node` runs an older release.
+    pub fn too_new_for(&self, node: &str) -> String {
+        format!(
+            "link {} uses protocol = mqtt, a prefix, retained, transit or ssl.alpn, which node {node} does not know yet; upgrade all nodes first",
+            self.name
+        )
+    }
+
+    /// `send` of an MQTT link. Over the link protocol, the remote says what it wants.
+    pub fn send(&self) -> Option<&TopicList> {
+        self.mqtt.as_ref().map(|mqtt| &mqtt.send)
+    }
+
     /// The window of one forwarding connection, where somebody has set it.
     pub fn inflight(&self) -> Option<u16> {
         let is_set = self.max_inflight != INFLIGHT_UNSET;

@@ -4,14 +4,15 @@ use super::fields::Fields;
 use super::redact::{drop_redacted, keep_stored_secrets};
 use super::{
     BufferConfig, BufferMode, DispatchStrategy, HopBufferMode, INFLIGHT_UNSET, LinkConfig,
-    Overflow, POOL_UNSET, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, ServerName, Servers,
-    Span, SslConfig, TcpOpts, TlsVersion, TopicList, ValidationError, Verify,
+    MqttOptions, Overflow, POOL_UNSET, Prefixes, ReplayRate, ResourceOpts, Reveal, Scheme, Secret,
+    ServerName, Servers, Span, SslConfig, TcpOpts, TlsVersion, TopicList, ValidationError, Verify,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
 
 /// Fields of answers that a client may send back; they are ignored.
-const READ_ONLY: [&str; 12] = [
+const READ_ONLY: [&str; 13] = [
+    "session",
     "status",
     "node_status",
     "replication_status",
@@ -158,6 +159,10 @@ fn read_link(
     let password = fields.text_not_empty("password").map(Secret::new);
     let ssl = fields.object("ssl", read_ssl).unwrap_or_default();
     let topics = read_topics(fields);
+    let mqtt = MqttOptions::read(fields, topics.as_ref());
+    let prefixes = Prefixes::read(fields, mqtt.is_some());
+    let syncs_retained = fields.word("retained", &[("off", false), ("sync", true)]) == Some(true);
+    let transit = fields.flag("transit").unwrap_or(false);
     let pool_size =
         fields.int32("pool_size", 1..=POOL_SIZE_MAX, "pos_integer()").unwrap_or(POOL_UNSET);
     let retry_interval = fields.span("retry_interval").unwrap_or_else(|| Span::from_ms(15_000));
@@ -177,13 +182,8 @@ fn read_link(
     if strictness != Strictness::Stored {
         fields.report_unknown(&READ_ONLY);
     }
-    if matches!(strictness, Strictness::Create | Strictness::Update)
-        && let Some(server) = &server
-        && server.scheme() == Some(Scheme::Mqtts)
-        && !ssl.enable
-    {
-        let body = json!({ "reason": "mqtts_requires_ssl_enable", "value": server.as_text() });
-        fields.fail("server", ValidationError::new(body));
+    if matches!(strictness, Strictness::Create | Strictness::Update) && !ssl.enable {
+        refuse_tls_scheme(fields, server.as_ref());
     }
     Some(LinkConfig {
         name: name?,
@@ -194,6 +194,10 @@ fn read_link(
         password,
         ssl,
         topics: topics?,
+        mqtt,
+        prefixes,
+        syncs_retained,
+        transit,
         pool_size,
         retry_interval,
         max_inflight,
@@ -204,6 +208,13 @@ fn read_link(
         share_client_address,
         ps_actor_incarnation,
     })
+}
+
+fn refuse_tls_scheme(fields: &mut Fields<'_, '_>, server: Option<&Servers>) {
+    if let Some(server) = server.filter(|server| server.scheme() == Some(Scheme::Mqtts)) {
+        let body = json!({ "reason": "mqtts_requires_ssl_enable", "value": server.as_text() });
+        fields.fail("server", ValidationError::new(body));
+    }
 }
 
 fn read_name(
@@ -304,8 +315,18 @@ fn read_ssl(fields: &mut Fields<'_, '_>) -> SslConfig {
         },
         depth: fields.int32("depth", 0..=255, "non_neg_integer()").unwrap_or(defaults.depth),
         versions: read_versions(fields).unwrap_or(defaults.versions),
+        alpn: read_alpn(fields),
         ignored,
     }
+}
+
+fn read_alpn(fields: &mut Fields<'_, '_>) -> Vec<String> {
+    let names = fields.texts("alpn").unwrap_or_default();
+    if names.len() > 16 || names.iter().any(|name| !(1..=255).contains(&name.len())) {
+        let advice = "Use up to 16 protocol names of 1 to 255 bytes, such as mqtt.";
+        fields.fail("alpn", ValidationError::advised("invalid_alpn", advice));
+    }
+    names
 }
 
 fn read_versions(fields: &mut Fields<'_, '_>) -> Option<Vec<TlsVersion>> {

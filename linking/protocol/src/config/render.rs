@@ -29,6 +29,16 @@ impl LinkConfig {
         put(&mut out, "password", self.password.as_ref().map(|p| password(p, reveal)));
         let topics: Vec<&str> = self.topics.iter().map(|filter| filter.as_str()).collect();
         out.insert("topics".into(), json!(topics));
+        // Only where they are set, so that other links read as they do in EMQX and in 0.1.0.
+        if let Some(mqtt) = &self.mqtt {
+            out.insert("protocol".into(), json!("mqtt"));
+            out.insert("send".into(), mqtt.send.iter().map(|filter| filter.as_str()).collect());
+            out.insert("mqtt".into(), mqtt.to_json());
+        }
+        put(&mut out, "local_prefix", Some(&self.prefixes.local).filter(|it| !it.is_empty()));
+        put(&mut out, "remote_prefix", Some(&self.prefixes.remote).filter(|it| !it.is_empty()));
+        put(&mut out, "retained", self.syncs_retained.then_some("sync"));
+        put(&mut out, "transit", self.transit.then_some(true));
         out.insert("ssl".into(), ssl(&self.ssl, &self.name, reveal));
         out.insert("pool_size".into(), json!(self.pool_size));
         out.insert("retry_interval".into(), json!(self.retry_interval.as_text()));
@@ -99,6 +109,7 @@ fn ssl(ssl: &SslConfig, link: &str, reveal: Reveal) -> Value {
     out.insert("depth".into(), json!(ssl.depth));
     let versions: Vec<&str> = ssl.versions.iter().map(|version| version.as_str()).collect();
     out.insert("versions".into(), json!(versions));
+    put(&mut out, "alpn", Some(&ssl.alpn).filter(|names| !names.is_empty()));
     for (name, default) in ignored_defaults() {
         put(&mut out, name, ssl.ignored.get(name).cloned().or(default));
     }

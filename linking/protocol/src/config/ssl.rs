@@ -23,6 +23,8 @@ pub struct SslConfig {
     pub depth: u32,
     /// Default: both.
     pub versions: Vec<TlsVersion>,
+    /// Protocol names offered in the handshake. Default: none.
+    pub alpn: Vec<String>,
     /// Accepted, stored and ignored (1.2); only what differs from the default.
     pub ignored: Map<String, Value>,
 }
@@ -67,6 +69,7 @@ impl Default for SslConfig {
             server_name_indication: ServerName::FromServer,
             depth: 10,
             versions: vec![TlsVersion::V1_3, TlsVersion::V1_2],
+            alpn: Vec::new(),
             ignored: Map::new(),
         }
     }

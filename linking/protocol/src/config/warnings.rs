@@ -54,5 +54,19 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
             format!("These tcp_opts have no effect here: {}.", ignored.join(", ")),
         );
     }
+    found.extend(overlapping_topics(link));
     found
+}
+
+/// A broker may send one copy for each subscription that matches (MQTT 5.0 §3.3.4).
+fn overlapping_topics(link: &LinkConfig) -> Option<ConfigWarning> {
+    let most = link.mqtt.as_ref()?.max_subscriptions as usize;
+    let wide: Vec<_> = link.topics.iter().filter(|it| it.has_wildcard()).take(most).collect();
+    let mut pairs =
+        wide.iter().enumerate().flat_map(|(at, a)| wide[..at].iter().map(move |b| (b, a)));
+    let (a, b) = pairs.find(|(a, b)| spanmq_topic::intersect(a, b).is_some())?;
+    let message = format!(
+        "{a} and {b} of topics overlap: the remote may send a message that matches both twice. Replace them with one filter."
+    );
+    Some(ConfigWarning { code: "topics_overlap", message })
 }

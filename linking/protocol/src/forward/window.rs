@@ -22,7 +22,7 @@ const AHEAD: usize = 256;
 
 /// The window of one connection, from its CONNACK to its end.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Window {
+pub(crate) struct Window {
     size: usize,
     /// By the remote, and by us.
     max: usize,
@@ -35,7 +35,7 @@ pub(super) struct Window {
 
 impl Window {
     /// `set`: by the link's configuration. `theirs`: the remote's Receive Maximum.
-    pub(super) fn new(set: Option<u16>, theirs: Option<u16>) -> Window {
+    pub(crate) fn new(set: Option<u16>, theirs: Option<u16>) -> Window {
         let theirs = usize::from(theirs.unwrap_or(u16::MAX).max(1));
         let max = theirs.min(set.map_or(MOST, |set| usize::from(set.max(1))));
         let size = if set.is_some() { max } else { max.min(FIRST) };
@@ -43,7 +43,7 @@ impl Window {
     }
 
     /// Messages that may be unacknowledged.
-    pub(super) fn size(self) -> usize {
+    pub(crate) fn size(self) -> usize {
         self.size
     }
 
@@ -67,7 +67,7 @@ impl Window {
     }
 
     /// `count` answers came together, the last one `took` so long; `was_full`: no more could leave.
-    pub(super) fn answered(&mut self, count: usize, took: Duration, was_full: bool) {
+    pub(crate) fn answered(&mut self, count: usize, took: Duration, was_full: bool) {
         let quickest = self.quickest.map_or(took, |quickest| quickest.min(took));
         self.quickest = Some(quickest);
         self.is_short = was_full && self.size == self.max && self.max < MOST;

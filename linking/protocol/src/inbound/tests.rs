@@ -22,7 +22,7 @@ fn topics(filters: &[&str]) -> TopicList {
 }
 
 fn link<'a>(topics: &'a TopicList, rule: &'a InboundRule) -> InboundLink<'a> {
-    InboundLink { enabled: true, topics, rule, holder: None }
+    InboundLink { enabled: true, remote_prefix: "", topics, rule, holder: None }
 }
 
 fn received(topic: &str) -> Result<Received<MessageRecord>, MessageError> {

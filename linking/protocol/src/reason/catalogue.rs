@@ -71,6 +71,23 @@ words! {
     SyncOverflow = "sync_overflow", "Too many route changes piled up while the remote was away; starting over.";
     NoQuorum = "no_quorum", "This cluster has no quorum and cannot store what the remote sends.";
     NodeUnreachable = "node_unreachable", "This node did not answer.";
+    NotMqtt = "not_mqtt", "The remote port accepts none of the MQTT versions that the link may use.";
+    WebsocketRefused = "websocket_refused", "The remote refuses the WebSocket upgrade.";
+    LoopRisk = "loop_risk", "The remote supports neither MQTT 5 nor the bridge bit, so it would send the link's own messages back.";
+    PublishRefused = "publish_refused", "The remote refuses a message.";
+    InboundUnusable = "inbound_unusable", "A message from the remote was too large or malformed, and was dropped.";
+    SubscriptionDenied = "subscription_denied", "The remote refuses a subscription, so its messages do not arrive.";
+    SubscriptionsWidened = "subscriptions_widened", "More filters are wanted than the link may subscribe to. It uses whole filters of topics instead, so unwanted messages cross too.";
+    QosDowngraded = "qos_downgraded", "The remote grants only QoS 0, so messages can be lost when the connection breaks.";
+    RetainUnavailable = "retain_unavailable", "The remote keeps no retained messages, so messages go there without the retain flag.";
+    SessionShortened = "session_shortened", "The remote keeps the session for less time than mqtt.session_expiry. A longer outage loses what is published there meanwhile.";
+    SessionLost = "session_lost", "The remote did not keep the session. What was published there while the link was down is lost.";
+    RetainedSyncFailed = "retained_sync_failed", "The retained messages could not be compared with the remote's.";
+    RetainedSyncLimited = "retained_sync_limited", "The remote does not mark live messages as retained, so retained messages follow only at each comparison.";
+    InvitationExpired = "invitation_expired", "The invitation expired before this site accepted it.";
+    InvitationUsed = "invitation_used", "The invitation was accepted by another site, or by this one before it lost its data.";
+    InvitationRevoked = "invitation_revoked", "The hub has revoked or replaced the invitation.";
+    InvitationOfOtherCluster = "invitation_of_other_cluster", "The invitation was issued by another cluster than the one at this address.";
     Disabled = "disabled", "The link is disabled here.";
     Paused = "paused", "The link is paused here: messages are buffered, not sent.";
     Starting = "starting", "The link is starting.";
@@ -118,7 +135,27 @@ impl ReasonWord {
                 | W::ConnectRefused
                 | W::BatchRefused
                 | W::QuotaExceeded
+                | W::NotMqtt
+                | W::WebsocketRefused
+                | W::LoopRisk
+        ) || self.is_about_invitation()
+    }
+
+    /// A hub names these in the reason string of its CONNACK.
+    pub const fn is_about_invitation(self) -> bool {
+        use ReasonWord as W;
+        matches!(
+            self,
+            W::InvitationExpired
+                | W::InvitationUsed
+                | W::InvitationRevoked
+                | W::InvitationOfOtherCluster
         )
+    }
+
+    /// The reason with this machine word.
+    pub fn parse(word: &str) -> Option<ReasonWord> {
+        Self::ALL.iter().copied().find(|known| known.as_str() == word)
     }
 
     /// The reason behind a CONNACK refusal.

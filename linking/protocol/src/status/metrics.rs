@@ -94,6 +94,10 @@ pub struct InboundMetrics {
     pub filtered: u64,
     pub rejected: u64,
     pub duplicates: u64,
+    /// Stopped, in either direction, because they would have gone in a circle.
+    pub looped: u64,
+    /// Retained messages that a comparison stored, deleted or sent.
+    pub retained_synced: u64,
     pub bytes: u64,
 }
 
@@ -183,7 +187,7 @@ impl ReplicationMetrics {
 
 impl InboundMetrics {
     fn add(&mut self, other: &InboundMetrics) {
-        sum_fields!(self, other: received, delivered, filtered, rejected, duplicates, bytes);
+        sum_fields!(self, other: received, delivered, filtered, rejected, duplicates, looped, retained_synced, bytes);
     }
 }
 

@@ -1,6 +1,7 @@
 //! States of one link: what a node says, and what that means for the cluster (R-5, R-10, 0.1).
 
 use crate::forward::ConnectionState;
+use crate::mqtt::SessionReport;
 use crate::reason::{AdviceContext, Reason, ReasonWord};
 use crate::replication::Phase;
 use serde::{Deserialize, Serialize};
@@ -91,6 +92,9 @@ pub struct NodeReport {
     /// What is not as it should be, although the link may work.
     #[serde(default)]
     pub warnings: Vec<ReasonReport>,
+    /// Of an MQTT link that this node runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<SessionReport>,
 }
 
 /// A node, and its report unless it did not answer in time.
@@ -125,6 +129,8 @@ pub struct LinkStatus {
     /// Of all nodes, each once.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<ReasonReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session: Option<SessionReport>,
 }
 
 const INCONSISTENT: &str = "inconsistent";
@@ -163,6 +169,7 @@ pub fn roll_up(mut nodes: Vec<NodeLinkState>, dialect: Dialect) -> LinkStatus {
             warnings.push(warning.clone());
         }
     }
+    let session = nodes.iter().find_map(|state| state.report.as_ref()?.session.clone());
     let rows: Vec<NodeStatus> = nodes.into_iter().map(|state| row(state, dialect)).collect();
     let telling = rows.iter().find(|row| row.reason.is_some());
     LinkStatus {
@@ -171,6 +178,7 @@ pub fn roll_up(mut nodes: Vec<NodeLinkState>, dialect: Dialect) -> LinkStatus {
         reason: telling.and_then(|row| row.reason.clone()),
         since: telling.or(rows.first()).and_then(|row| row.since.clone()),
         node_status: rows,
+        session,
         warnings,
     }
 }

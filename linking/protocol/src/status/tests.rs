@@ -5,7 +5,15 @@ use crate::replication::Phase;
 use serde_json::json;
 
 fn report(pool: PoolState, replication: Phase) -> NodeReport {
-    NodeReport { pool, replication, enabled: true, reason: None, since: None, warnings: Vec::new() }
+    NodeReport {
+        pool,
+        replication,
+        enabled: true,
+        reason: None,
+        since: None,
+        warnings: Vec::new(),
+        session: None,
+    }
 }
 
 fn node(name: &str, report: Option<NodeReport>) -> NodeLinkState {

@@ -1,0 +1,152 @@
+//! The settings of a link with `protocol = mqtt`.
+
+use serde_json::{Value, json};
+use spanmq_topic::intersect;
+
+use super::fields::Fields;
+use super::{Span, TopicList, ValidationError};
+use crate::mqtt::Variant;
+
+/// `send` and the section `mqtt`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MqttOptions {
+    /// What goes to the remote. Default: nothing.
+    pub send: TopicList,
+    /// Default: the newest that the remote accepts.
+    pub version: MqttVersion,
+    /// Try the bridge bit in 3.1.1. Default: true.
+    pub bridge: bool,
+    /// Keep the retain flag of what is sent. Default: true.
+    pub retain: bool,
+    /// Default: 30 s.
+    pub keepalive: Span,
+    /// How long the remote is asked to keep the session (5.0). Default: one day.
+    pub session_expiry: Span,
+    /// Beyond this many, the link subscribes to whole filters of `topics`. Default: 100.
+    pub max_subscriptions: u32,
+    /// Default: no WebSocket.
+    pub websocket_path: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MqttVersion {
+    Auto,
+    V5,
+    V311,
+}
+
+impl Default for MqttOptions {
+    fn default() -> Self {
+        Self {
+            send: TopicList::default(),
+            version: MqttVersion::Auto,
+            bridge: true,
+            retain: true,
+            keepalive: Span::from_ms(30_000),
+            session_expiry: Span::from_ms(86_400_000),
+            max_subscriptions: 100,
+            websocket_path: None,
+        }
+    }
+}
+
+impl MqttOptions {
+    /// What to try at the remote, best first.
+    pub fn variants(&self) -> Vec<Variant> {
+        let is_allowed = |variant: &Variant| match variant {
+            Variant::V5 => self.version != MqttVersion::V311,
+            Variant::Bridge => self.version != MqttVersion::V5 && self.bridge,
+            Variant::Plain => self.version != MqttVersion::V5,
+        };
+        [Variant::V5, Variant::Bridge, Variant::Plain].into_iter().filter(is_allowed).collect()
+    }
+
+    /// Names two filters by which a message would go out and come back in.
+    pub fn overlap(&self, topics: &TopicList) -> Option<String> {
+        self.send.iter().find_map(|out| {
+            let back = topics.iter().find(|back| intersect(back, out).is_some())?;
+            Some(format!("{back} of topics overlaps {out} of send"))
+        })
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let version = match self.version {
+            MqttVersion::Auto => "auto",
+            MqttVersion::V5 => "5.0",
+            MqttVersion::V311 => "3.1.1",
+        };
+        let mut out = json!({
+            "version": version,
+            "bridge": self.bridge,
+            "retain": self.retain,
+            "keepalive": self.keepalive.as_text(),
+            "session_expiry": self.session_expiry.as_text(),
+            "max_subscriptions": self.max_subscriptions,
+        });
+        if let Some(path) = &self.websocket_path {
+            out["websocket_path"] = json!(path);
+        }
+        out
+    }
+
+    /// None for a link that speaks the link protocol.
+    pub(super) fn read(fields: &mut Fields<'_, '_>, topics: Option<&TopicList>) -> Option<Self> {
+        let is_mqtt = fields.word("protocol", &[("link", false), ("mqtt", true)]).unwrap_or(false);
+        let send = fields.texts("send").unwrap_or_default();
+        let mut options = fields.object("mqtt", read_section).unwrap_or_default();
+        if !is_mqtt {
+            let given = [("send", !send.is_empty()), ("mqtt", options != Self::default())];
+            for (name, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
+                let advice = format!("Set protocol = mqtt, or remove {name}.");
+                fields.fail(name, ValidationError::advised("requires_protocol_mqtt", &advice));
+            }
+            return None;
+        }
+        options.send =
+            TopicList::new(&send).map_err(|error| fields.fail("send", error)).unwrap_or_default();
+        if options.variants() == [Variant::Plain]
+            && let Some(overlap) = topics.and_then(|topics| options.overlap(topics))
+        {
+            let advice = format!(
+                "{overlap}, and plain MQTT 3.1.1 would send those messages back. Use separate topics for the two directions."
+            );
+            fields.fail("send", ValidationError::advised("loop_risk", &advice));
+        }
+        Some(options)
+    }
+}
+
+fn read_section(fields: &mut Fields<'_, '_>) -> MqttOptions {
+    use MqttVersion::{Auto, V5, V311};
+    let defaults = MqttOptions::default();
+    let versions = [("auto", Auto), ("5.0", V5), ("5", V5), ("3.1.1", V311)];
+    let websocket_path = fields.text_not_empty("websocket_path");
+    let is_path =
+        |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
+    if !websocket_path.as_ref().is_none_or(is_path) {
+        let advice = "Use the path of the URL, such as /mqtt, with spaces percent-encoded.";
+        fields.fail("websocket_path", ValidationError::advised("invalid_path", advice));
+    }
+    MqttOptions {
+        send: defaults.send,
+        version: fields.word("version", &versions).unwrap_or(defaults.version),
+        bridge: fields.flag("bridge").unwrap_or(defaults.bridge),
+        retain: fields.flag("retain").unwrap_or(defaults.retain),
+        keepalive: seconds(fields, "keepalive", 1, u16::MAX.into()).unwrap_or(defaults.keepalive),
+        session_expiry: seconds(fields, "session_expiry", 0, u32::MAX.into())
+            .unwrap_or(defaults.session_expiry),
+        max_subscriptions: fields
+            .int32("max_subscriptions", 1..=1_000, "1..1000")
+            .unwrap_or(defaults.max_subscriptions),
+        websocket_path,
+    }
+}
+
+fn seconds(fields: &mut Fields<'_, '_>, name: &'static str, least: u64, most: u64) -> Option<Span> {
+    let span = fields.span(name)?;
+    if span.as_ms() % 1_000 != 0 || !(least..=most).contains(&(span.as_ms() / 1_000)) {
+        let advice = format!("Use whole seconds from {least}s to {most}s.");
+        fields.fail(name, ValidationError::advised("out_of_range", &advice));
+    }
+    Some(span)
+}

@@ -1,0 +1,97 @@
+//! What happens to a message at the border of the cluster, over any kind of link: its topic changes
+//! prefix, and its trail keeps it from going in circles.
+//!
+//! *Invariant*: a link without prefixes that speaks the link protocol leaves a message of this cluster
+//! as it is.
+
+mod table;
+#[cfg(test)]
+mod tests;
+mod trail;
+mod transit;
+
+pub use table::Crossings;
+pub use trail::{CLUSTERS_MAX, Trail, VIA, signature};
+pub use transit::TransitDemand;
+
+use std::borrow::Cow;
+
+use crate::config::LinkConfig;
+use crate::inbound::{DropCause, may_cross};
+use crate::message::MessageRecord;
+
+/// A message as it goes out over `link`. `came_over` names the transit link that brought it, and `own`
+/// is this cluster's [`signature`].
+///
+/// # Errors
+/// Why it stays here.
+pub fn leave<'r>(
+    link: &LinkConfig,
+    record: &'r MessageRecord,
+    came_over: Option<&str>,
+    own: &str,
+) -> Result<Cow<'r, MessageRecord>, DropCause> {
+    let trail = Trail::of(record);
+    let signs = trail.is_some() || came_over.is_some() || link.mqtt.is_some();
+    if !signs && link.prefixes.is_empty() {
+        return Ok(Cow::Borrowed(record));
+    }
+    let topic = link.prefixes.outward(&record.topic, link.send());
+    let topic = topic.filter(|_| came_over != Some(&link.name)).ok_or(DropCause::Filtered)?;
+    let mut trail = trail.unwrap_or_default();
+    let last = trail.clusters.last().map(|last| trail::name_in(last));
+    let unsigned = came_over.filter(|link| last != Some(link));
+    trail.clusters.extend(unsigned.map(str::to_owned));
+    // Only the link protocol makes sure that a link has the name of its remote.
+    if trail.clusters.len() >= CLUSTERS_MAX
+        || (link.mqtt.is_none() && trail.clusters.contains(&link.name))
+    {
+        return Err(DropCause::Looped);
+    }
+    trail.clusters.extend(signs.then(|| own.to_owned()));
+    let is_dated = record.retain && is_synced_both_ways(link, &record.topic);
+    trail.written_ms = u64::try_from(record.timestamp_ms).ok().filter(|_| is_dated);
+
+    let mut record = MessageRecord { topic: topic.into(), ..record.clone() };
+    if let Some(reply) = &mut record.properties.response_topic
+        && let Some(there) = link.prefixes.outward(reply, Some(&link.topics))
+    {
+        *reply = there.into_owned();
+    }
+    trail.put_on(&mut record);
+    Ok(Cow::Owned(record))
+}
+
+/// Gives a message that came over `link` its local form.
+///
+/// # Errors
+/// Why it is not delivered.
+pub fn enter(link: &LinkConfig, record: &mut MessageRecord, own: &str) -> Result<(), DropCause> {
+    let trail = Trail::of(record);
+    if trail.as_ref().is_some_and(|trail| trail.has_passed(own)) {
+        return Err(DropCause::Looped);
+    }
+    let topic =
+        link.prefixes.inward(&record.topic, Some(&link.topics)).ok_or(DropCause::Filtered)?;
+    if spanmq_topic::check_name(&topic).is_err() || !may_cross(&topic) {
+        return Err(DropCause::BadTopic);
+    }
+    if link.prefixes.is_empty() {
+        return Ok(());
+    }
+    record.topic = topic.into();
+    if let Some(reply) = &mut record.properties.response_topic
+        && let Some(here) = link.prefixes.inward(reply, link.send())
+    {
+        *reply = here.into_owned();
+    }
+    trail.unwrap_or_default().put_on(record);
+    Ok(())
+}
+
+/// Whether an MQTT link both sends and syncs the retained message of a local topic.
+pub fn is_synced_both_ways(link: &LinkConfig, topic: &str) -> bool {
+    let is_in_both =
+        |rest| link.topics.matches(rest) && link.send().is_some_and(|send| send.matches(rest));
+    link.syncs_retained && topic.strip_prefix(&link.prefixes.local).is_some_and(is_in_both)
+}

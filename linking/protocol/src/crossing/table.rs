@@ -1,0 +1,75 @@
+//! Which links take a message, where the routes learnt from remotes do not say it all.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use spanmq_topic::{FilterTable, TopicFilter};
+
+use crate::config::LinkConfig;
+use crate::inbound::may_cross;
+
+/// The enabled links with `send`, prefixes, transit or retained sync, arranged for publishers.
+#[derive(Debug, Default)]
+pub struct Crossings {
+    links: HashMap<Arc<str>, Arc<LinkConfig>>,
+    /// Local filter → the links that may want what it matches.
+    candidates: FilterTable<Vec<Arc<str>>>,
+}
+
+impl Crossings {
+    pub fn new(links: impl IntoIterator<Item = Arc<LinkConfig>>) -> Self {
+        let mut table = Self::default();
+        for link in links.into_iter().filter(|link| link.enable && link.is_extended()) {
+            let name: Arc<str> = link.name.as_str().into();
+            let filters = match link.send() {
+                Some(send) => link.prefixes.here(send),
+                None if link.prefixes.is_empty() => Vec::new(),
+                None => TopicFilter::new(format!("{}#", link.prefixes.local)).into_iter().collect(),
+            };
+            for filter in &filters {
+                table.candidates.get_or_insert_with(filter, Vec::new).push(name.clone());
+            }
+            table.links.insert(name, link);
+        }
+        table
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.links.is_empty()
+    }
+
+    pub fn is_transit(&self, link: &str) -> bool {
+        self.links.get(link).is_some_and(|link| link.transit)
+    }
+
+    pub fn syncs_retained(&self, link: &str) -> bool {
+        self.links.get(link).is_some_and(|link| link.syncs_retained)
+    }
+
+    /// Turns the links whose learnt routes match `topic` into the links that take it. `is_learnt`
+    /// tells whether a link has a learnt route for another spelling of the topic.
+    pub fn choose(
+        &self,
+        topic: &str,
+        chosen: &mut Vec<Arc<str>>,
+        mut is_learnt: impl FnMut(&str, &str) -> bool,
+    ) {
+        chosen.retain(|name| {
+            self.links.get(name).is_none_or(|link| link.mqtt.is_none() && link.prefixes.is_empty())
+        });
+        if !may_cross(topic) {
+            return;
+        }
+        self.candidates.for_each_match(topic, |names| {
+            for name in names {
+                if !chosen.contains(name)
+                    && let Some(link) = self.links.get(name)
+                    && let Some(there) = link.prefixes.outward(topic, link.send())
+                    && (link.mqtt.is_some() || is_learnt(name, &there))
+                {
+                    chosen.push(name.clone());
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,84 @@
+use serde_json::json;
+
+use super::*;
+use crate::config::{ParseContext, Reveal, parse_create};
+use crate::mqtt::tests::{link, record};
+
+#[test]
+fn a_plain_link_leaves_messages_and_its_stored_form_as_they_were() {
+    let plain = link(json!({ "protocol": "link" }));
+    assert!(matches!(leave(&plain, &record(1), None, "us#1"), Ok(Cow::Borrowed(_))));
+    let stored = plain.to_json(Reveal::Stored);
+    assert!(
+        ["protocol", "send", "mqtt", "local_prefix", "retained", "transit"]
+            .iter()
+            .all(|it| stored.get(it).is_none())
+    );
+}
+
+#[test]
+fn subscriptions_are_translated_between_the_prefixes() {
+    let link = link(
+        json!({ "topics": ["a/#", "$SYS/load"], "local_prefix": "l/", "remote_prefix": "r/1/" }),
+    );
+    let asked = |filter| {
+        link.prefixes
+            .asked(&link.topics, filter)
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(asked("#"), ["r/1/a/#", "r/1/$SYS/load"]);
+    assert_eq!(asked("+/+/x"), ["r/1/a/x"]);
+    assert!(["a/#", "l", "l/", "+"].into_iter().all(|filter| asked(filter).is_empty()));
+}
+
+#[test]
+fn removing_a_prefix_never_opens_reserved_topics() {
+    let link = link(
+        json!({ "topics": ["#"], "send": ["#"], "local_prefix": "p/", "remote_prefix": "p/" }),
+    );
+    let mut message = MessageRecord { topic: "p/$LINK/cluster/msg/x".into(), ..record(1) };
+    assert_eq!(leave(&link, &message, None, "us#1"), Err(DropCause::Filtered));
+    assert_eq!(enter(&link, &mut message, "us#1"), Err(DropCause::Filtered));
+}
+
+#[test]
+fn a_trail_survives_renaming_and_stops_the_message_where_it_began() {
+    let out = link(json!({ "send": ["#"], "remote_prefix": "us/" }));
+    let back = link(json!({ "topics": ["#"], "local_prefix": "far/" }));
+    let mut message = leave(&out, &record(1), None, "us#1").unwrap().into_owned();
+    assert_eq!(enter(&back, &mut message, "us#2"), Ok(()));
+    assert_eq!(enter(&back, &mut message, "us#1"), Err(DropCause::Looped));
+}
+
+#[test]
+fn a_message_passes_a_limited_number_of_clusters() {
+    let (out, mut message) = (link(json!({ "send": ["#"] })), record(1));
+    for number in 0..CLUSTERS_MAX {
+        message = leave(&out, &message, None, &format!("c#{number}")).unwrap().into_owned();
+    }
+    assert_eq!(leave(&out, &message, None, "last#1"), Err(DropCause::Looped));
+}
+
+#[test]
+fn bad_settings_are_refused_at_their_field() {
+    for (more, path) in [
+        (json!({ "protocol": "amqp" }), "protocol"),
+        (json!({ "protocol": "link", "send": ["a"] }), "send"),
+        (json!({ "send": ["a/#/b"] }), "send"),
+        (json!({ "send": ["+/x"], "mqtt": { "version": "3.1.1", "bridge": false } }), "send"),
+        (json!({ "local_prefix": "+/" }), "local_prefix"),
+        (json!({ "local_prefix": "$SYS/" }), "local_prefix"),
+        (json!({ "remote_prefix": "$LINK/" }), "remote_prefix"),
+        (json!({ "retained": true }), "retained"),
+        (json!({ "mqtt": { "keepalive": "0s" } }), "mqtt.keepalive"),
+        (json!({ "mqtt": { "websocket_path": "/a\r\nb" } }), "mqtt.websocket_path"),
+        (json!({ "ssl": { "alpn": [""] } }), "ssl.alpn"),
+    ] {
+        let mut body = link(json!({})).to_json(Reveal::Stored);
+        crate::config::merge(&mut body, &more);
+        let errors = parse_create(&body, ParseContext { local_cluster: "us" }).unwrap_err();
+        assert_eq!(errors[0].path.as_ref().unwrap().join("."), path, "{more}");
+    }
+}

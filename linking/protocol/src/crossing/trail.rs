@@ -1,0 +1,79 @@
+//! The clusters that a message has passed, as a user property that any MQTT 5 broker passes on.
+
+use crate::message::MessageRecord;
+
+/// Name of the property. Its value is `CHECKSUM[@WRITTEN_MS]/CLUSTER/CLUSTER…`.
+pub const VIA: &str = "spanmq-via";
+/// A message that has passed this many clusters goes no further.
+pub const CLUSTERS_MAX: usize = 16;
+
+/// How a cluster signs a trail. The id tells apart clusters that were given the same name.
+pub fn signature(name: &str, id: &[u8]) -> String {
+    format!("{name}#{:08x}", crc32fast::hash(id))
+}
+
+pub(super) fn name_in(signature: &str) -> &str {
+    signature.split_once('#').map_or(signature, |(name, _)| name)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Trail {
+    /// When a retained message was first published, in Unix milliseconds.
+    pub written_ms: Option<u64>,
+    /// Oldest first: signatures, or the link's name for a remote that did not sign.
+    pub clusters: Vec<String>,
+}
+
+/// Applications copy user properties from a request to its reply. The checksum keeps such a reply
+/// from passing for a loop.
+fn checksum(topic: &str, payload: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(topic.as_bytes());
+    hasher.update(payload);
+    hasher.finalize()
+}
+
+impl Trail {
+    /// The trail among the user properties, if it was written for this very message.
+    pub fn find<T: AsRef<str>>(properties: &[(T, T)], topic: &str, payload: &[u8]) -> Option<Self> {
+        let (_, value) = properties.iter().find(|(name, _)| name.as_ref() == VIA)?;
+        let mut parts = value.as_ref().split('/');
+        let mut head = parts.next()?.split('@');
+        (u32::from_str_radix(head.next()?, 16) == Ok(checksum(topic, payload))).then(|| Self {
+            written_ms: head.next().and_then(|ms| ms.parse().ok()),
+            clusters: parts
+                .filter(|name| name.len() < 512)
+                .take(CLUSTERS_MAX)
+                .map(str::to_owned)
+                .collect(),
+        })
+    }
+
+    pub fn of(record: &MessageRecord) -> Option<Self> {
+        Self::find(&record.properties.user_properties, &record.topic, &record.payload)
+    }
+
+    /// Replaces the trail among the user properties; an empty trail is left out.
+    pub fn write<T: AsRef<str> + From<String>>(
+        &self,
+        properties: &mut Vec<(T, T)>,
+        topic: &str,
+        payload: &[u8],
+    ) {
+        properties.retain(|(name, _)| name.as_ref() != VIA);
+        if *self != Self::default() {
+            let mut value = format!("{:08x}", checksum(topic, payload));
+            value.extend(self.written_ms.map(|ms| format!("@{ms}")));
+            value.extend(self.clusters.iter().flat_map(|cluster| ["/", cluster]));
+            properties.push((VIA.to_owned().into(), value.into()));
+        }
+    }
+
+    pub fn put_on(&self, record: &mut MessageRecord) {
+        self.write(&mut record.properties.user_properties, &record.topic, &record.payload);
+    }
+
+    pub fn has_passed(&self, signature: &str) -> bool {
+        self.clusters.iter().any(|cluster| cluster == signature || cluster == name_in(signature))
+    }
+}

@@ -1,0 +1,65 @@
+//! What a transit link asks its remote for on behalf of other remotes.
+//!
+//! Such a route names, in its id, the clusters that it has come through, and is never told to one of
+//! them. Otherwise a ring would keep a route alive after its last subscriber has left.
+
+use std::collections::BTreeMap;
+
+use super::CLUSTERS_MAX;
+use crate::config::LinkConfig;
+use crate::interest::{LocalSubscription, Source};
+
+/// Gathers the wishes of the other links, with the shortest path for each filter.
+#[derive(Debug)]
+pub struct TransitDemand<'a> {
+    local_cluster: &'a str,
+    asked: &'a str,
+    paths: BTreeMap<String, (usize, String)>,
+}
+
+impl<'a> TransitDemand<'a> {
+    /// `asked` is the name of the transit link.
+    pub fn new(local_cluster: &'a str, asked: &'a str) -> Self {
+        Self { local_cluster, asked, paths: BTreeMap::new() }
+    }
+
+    /// Adds `send` of another link.
+    pub fn sent(&mut self, other: &LinkConfig) {
+        for filter in other.send().map(|send| other.prefixes.here(send)).unwrap_or_default() {
+            self.add(&filter, &[&other.name]);
+        }
+    }
+
+    /// Adds a route that was learnt over another link.
+    pub fn learnt(&mut self, other: &LinkConfig, filter: &str, id: &str) {
+        let before = id.strip_prefix("$t/").and_then(|rest| rest.split('/').next());
+        let path: Vec<&str> = before
+            .into_iter()
+            .flat_map(|path| path.split('+'))
+            .chain([other.name.as_str()])
+            .collect();
+        if let Some(filter) = other.prefixes.feeding(filter) {
+            self.add(&filter, &path);
+        }
+    }
+
+    fn add(&mut self, filter: &str, path: &[&str]) {
+        if path.len() >= CLUSTERS_MAX
+            || path.contains(&self.asked)
+            || path.contains(&self.local_cluster)
+        {
+            return;
+        }
+        let path = (path.len(), path.join("+"));
+        if self.paths.get(filter).is_none_or(|known| path < *known) {
+            self.paths.insert(filter.to_owned(), path);
+        }
+    }
+
+    pub fn finish(self) -> impl Iterator<Item = LocalSubscription> {
+        self.paths.into_iter().map(|(filter, (_, path))| LocalSubscription {
+            filter,
+            source: Source::Transit { path },
+        })
+    }
+}

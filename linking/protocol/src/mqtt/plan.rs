@@ -1,0 +1,88 @@
+//! From the filters that are wanted to the few that are subscribed to.
+
+use spanmq_topic::{TopicFilter, intersect, is_subset, union};
+
+use super::Filters;
+
+/// A longer filter gives way to its filter of `topics`, which keeps the record of subscriptions small.
+const FILTER_BYTES_MAX: usize = 1_024;
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) filters: Filters,
+    /// Whole filters of `topics` stand in for too many narrow ones.
+    pub(super) is_widened: bool,
+}
+
+/// Covers `wanted` with filters that lie within `topics`: at most `limit` of them, or else at most
+/// one for each of `topics`.
+pub(super) fn plan(
+    wanted: &[TopicFilter],
+    topics: &[TopicFilter],
+    limit: usize,
+    is_denied: impl Fn(&str) -> bool,
+) -> Plan {
+    let short = wanted.iter().filter_map(|filter| match filter.len() > FILTER_BYTES_MAX {
+        true => topics.iter().find(|topic| is_subset(filter, topic)),
+        false => Some(filter),
+    });
+    let allowed: Vec<_> = short.filter(|filter| !is_denied(filter)).cloned().collect();
+    let mut filters = union(&allowed).effective;
+    let mut is_widened = false;
+    if filters.len() > limit {
+        let share =
+            |topic: &TopicFilter| filters.iter().filter(|filter| is_subset(filter, topic)).count();
+        let wide = topics.iter().filter(|topic| topic.has_wildcard() && !is_denied(topic));
+        let mut shares: Vec<_> =
+            wide.map(|topic| (share(topic), topic)).filter(|(share, _)| *share > 1).collect();
+        shares.sort_by_key(|(share, _)| *share);
+        while filters.len() > limit
+            && let Some((_, topic)) = shares.pop()
+        {
+            filters.retain(|filter| !is_subset(filter, topic));
+            filters.insert(0, topic.clone());
+            is_widened = true;
+        }
+        // Only where the remote has refused a wide filter, which the status says.
+        filters.truncate(limit.max(topics.len()));
+    }
+    let may_use =
+        |filter: &str| !is_denied(filter) && topics.iter().any(|topic| is_subset(filter, topic));
+    Plan { filters: disjoint(&filters, may_use), is_widened }
+}
+
+/// Merges filters that overlap: a broker may send one copy for each that matches (MQTT 5.0 §3.3.4).
+fn disjoint(filters: &[TopicFilter], may_use: impl Fn(&str) -> bool) -> Filters {
+    let mut done = Filters::new();
+    for filter in filters.iter().filter(|filter| filter.has_wildcard()) {
+        let mut filter = filter.as_str().to_owned();
+        while let Some((other, both)) = done
+            .iter()
+            .filter(|other| intersect(other, &filter).is_some())
+            .map(|other| (other.clone(), covering(other, &filter)))
+            .find(|(_, both)| may_use(both))
+        {
+            done.remove(&other);
+            filter = both;
+        }
+        done.insert(filter);
+    }
+    let names = filters.iter().filter(|name| !done.iter().any(|wide| is_subset(name, wide)));
+    let names: Vec<_> = names.map(|name| name.as_str().to_owned()).collect();
+    done.extend(names);
+    done
+}
+
+/// The narrowest filter that covers both.
+fn covering(a: &str, b: &str) -> String {
+    let (mut a, mut b, mut levels) = (a.split('/'), b.split('/'), Vec::new());
+    while levels.last() != Some(&"#") {
+        levels.push(match (a.next(), b.next()) {
+            (None, None) => break,
+            (None | Some("#"), _) | (_, None | Some("#")) => "#",
+            (Some(a), Some(b)) if a == b => a,
+            _ => "+",
+        });
+    }
+    levels.join("/")
+}

@@ -1,0 +1,262 @@
+//! The packets that an ordinary client receives.
+//!
+//! A persistent session sends a message again until it is acknowledged, so one that cannot be used is
+//! skipped rather than taken for a broken connection. Reason codes are read as plain bytes, because
+//! brokers use more of them than the specification lists.
+
+use std::num::NonZeroU16;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ntex_bytes::BytesMut;
+use ntex_codec::Decoder;
+use ntex_mqtt::v5::codec as v5;
+use spanmq_link_protocol::message::{MessageProperties, MessageRecord, Publisher, Qos, Sender};
+use spanmq_link_protocol::mqtt::{Remote, Variant};
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+
+use super::not_mqtt;
+use crate::client::failure;
+
+/// Fixed header, the longest topic, and a packet id.
+const PUBLISH_HEAD_BYTES_MAX: usize = 5 + 2 + 65_535 + 2;
+
+/// The acknowledgement of a packet of the remote; the same in both versions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Receipt(pub(super) [u8; 4]);
+
+#[derive(Debug)]
+pub(crate) enum Packet {
+    ConnAck(Remote),
+    /// The message, or why it is of no use.
+    Publish(Result<Box<MessageRecord>, Reason>, Option<Receipt>),
+    /// Of a QoS 2 flow that an earlier client with this id has left unfinished.
+    Leftover(Option<Receipt>),
+    PubAck {
+        id: NonZeroU16,
+        code: u8,
+    },
+    /// SUBACK or UNSUBACK.
+    Answer {
+        id: NonZeroU16,
+        codes: Vec<u8>,
+    },
+    Pong,
+}
+
+pub(super) struct Packets {
+    pub(super) bytes: BytesMut,
+    variant: Variant,
+    /// Stands for the publishers at the remote, whom MQTT does not name.
+    from: Arc<str>,
+    bytes_max: usize,
+    /// The rest of a message that is too large.
+    skipping: usize,
+    is_greeted: bool,
+}
+
+/// A variable byte integer and its length; none while it is incomplete.
+fn varint(bytes: &[u8]) -> Option<(usize, usize)> {
+    let used = 1 + bytes.iter().take(4).position(|byte| byte & 0x80 == 0)?;
+    let value =
+        bytes.iter().take(used).rev().fold(0, |value, byte| value << 7 | usize::from(byte & 0x7f));
+    Some((value, used))
+}
+
+fn with_id(body: &[u8]) -> Option<(NonZeroU16, &[u8])> {
+    let (id, rest) = body.split_first_chunk()?;
+    Some((NonZeroU16::new(u16::from_be_bytes(*id))?, rest))
+}
+
+fn receipt(first: u8, id: NonZeroU16) -> Receipt {
+    let [high, low] = id.get().to_be_bytes();
+    Receipt([first, 2, high, low])
+}
+
+fn by_library(packet: &[u8]) -> Option<v5::Decoded> {
+    v5::Codec::new().decode(&mut BytesMut::copy_from_slice(packet)).ok()?
+}
+
+impl Packets {
+    pub(super) fn new(variant: Variant, from: Arc<str>, bytes_max: usize) -> Self {
+        Self { bytes: BytesMut::new(), variant, from, bytes_max, skipping: 0, is_greeted: false }
+    }
+
+    /// The next packet that has arrived whole. An error stays, and comes again at the next call.
+    pub(super) fn next(&mut self) -> Result<Option<Packet>, Reason> {
+        let skipped = self.skipping.min(self.bytes.len());
+        self.bytes.advance_to(skipped);
+        self.skipping -= skipped;
+        let Some((&first, rest)) = self.bytes.split_first() else { return Ok(None) };
+        if self.is_greeted == (first == 0x20) {
+            return Err(not_mqtt(&format!("a packet begins with 0x{first:02X}")));
+        }
+        let Some((remaining, used)) = varint(rest) else {
+            return if rest.len() < 4 { Ok(None) } else { Err(not_mqtt("a packet has no length")) };
+        };
+        let total = 1 + used + remaining;
+        let held = if total > self.bytes_max { total.min(PUBLISH_HEAD_BYTES_MAX) } else { total };
+        let Some(whole) = self.bytes.get(..held) else { return Ok(None) };
+        let body = whole.get(1 + used..).unwrap_or_default();
+        let packet = match first >> 4 {
+            2 => Some(Packet::ConnAck(self.connack(whole, body)?)),
+            3 => self.publish(first, whole, body, total),
+            4 => with_id(body)
+                .map(|(id, rest)| Packet::PubAck { id, code: rest.first().copied().unwrap_or(0) }),
+            6 => with_id(body).map(|(id, _)| Packet::Leftover(Some(receipt(0x70, id)))),
+            9 | 11 => with_id(body).and_then(|(id, rest)| {
+                Some(Packet::Answer { id, codes: self.after_properties(rest)?.to_vec() })
+            }),
+            5 => with_id(body).map(|(id, _)| Packet::Leftover(Some(receipt(0x62, id)))),
+            7 => Some(Packet::Leftover(None)),
+            13 => Some(Packet::Pong),
+            14 => return Err(farewell(whole, body)),
+            _ => None,
+        };
+        let packet = packet
+            .ok_or_else(|| not_mqtt(&format!("a malformed packet of type {}", first >> 4)))?;
+        (self.skipping, self.is_greeted) = (total, true);
+        Ok(Some(packet))
+    }
+
+    fn after_properties<'b>(&self, bytes: &'b [u8]) -> Option<&'b [u8]> {
+        let (length, used) = if self.variant == Variant::V5 { varint(bytes)? } else { (0, 0) };
+        bytes.get(used + length..)
+    }
+
+    fn connack(&self, whole: &[u8], body: &[u8]) -> Result<Remote, Reason> {
+        let ack = match by_library(whole) {
+            Some(v5::Decoded::Packet(v5::Packet::ConnectAck(ack), _)) if body.len() > 2 => {
+                Some(ack)
+            }
+            _ => None,
+        };
+        match (body, ack) {
+            ([_, 0x01 | 0x84, ..], _) => Err(not_mqtt("unsupported protocol version")),
+            ([_, code @ 1..=255, ..], ack) => {
+                Err(failure::connack(*code, ack.and_then(|ack| ack.reason_string).as_deref()))
+            }
+            ([flags, 0], _) if self.variant != Variant::V5 => {
+                Ok(Remote::unlimited(self.variant, flags & 1 == 1))
+            }
+            (_, Some(ack)) if self.variant == Variant::V5 => Ok(Remote {
+                variant: Variant::V5,
+                session_present: ack.session_present,
+                receive_maximum: Some(ack.receive_max.get()),
+                maximum_packet_size: ack.max_packet_size,
+                maximum_qos: ack.max_qos.into(),
+                retain_available: ack.retain_available,
+                keepalive_s: ack.server_keepalive_sec,
+                session_expiry_s: ack.session_expiry_interval_secs,
+            }),
+            _ => Err(not_mqtt("a CONNACK of another version")),
+        }
+    }
+
+    fn publish(&self, first: u8, whole: &[u8], body: &[u8], total: usize) -> Option<Packet> {
+        let qos = Qos::from_int((first >> 1 & 3).into())?;
+        let (length, rest) = body.split_first_chunk()?;
+        let (topic, rest) = rest.split_at_checked(u16::from_be_bytes(*length).into())?;
+        let (receipt, rest) = match qos {
+            Qos::AtMostOnce => (None, rest),
+            Qos::AtLeastOnce => with_id(rest).map(|(id, rest)| (Some(receipt(0x40, id)), rest))?,
+            Qos::ExactlyOnce => with_id(rest).map(|(id, rest)| (Some(receipt(0x50, id)), rest))?,
+        };
+        let record = || {
+            let payload = self.after_properties(rest).filter(|_| total <= self.bytes_max)?;
+            let has_properties = rest.len() > payload.len() + 1;
+            Some(Box::new(MessageRecord {
+                id: rand::random(),
+                qos,
+                from: Sender::Client(self.from.clone()),
+                retain: first & 1 == 1,
+                dup: false,
+                topic: std::str::from_utf8(topic).ok()?.into(),
+                payload: Bytes::copy_from_slice(payload),
+                timestamp_ms: spanmq_clock::wall_ms().cast_signed(),
+                publisher: Publisher::default(),
+                properties: if has_properties {
+                    properties(whole)?
+                } else {
+                    MessageProperties::default()
+                },
+            }))
+        };
+        let unusable = || {
+            Reason::with_detail(
+                ReasonWord::InboundUnusable,
+                &format!("{total} bytes on {}", String::from_utf8_lossy(topic)),
+            )
+        };
+        Some(Packet::Publish(record().ok_or_else(unusable), receipt))
+    }
+}
+
+fn properties(whole: &[u8]) -> Option<MessageProperties> {
+    let v5::Decoded::Publish(v5::Publish { properties: given, .. }, ..) = by_library(whole)? else {
+        return None;
+    };
+    Some(MessageProperties {
+        payload_format_indicator: given.is_utf8_payload.then_some(1),
+        message_expiry_interval_s: given.message_expiry_interval.map(Into::into),
+        content_type: given.content_type.map(|text| text.to_string()),
+        response_topic: given.response_topic.map(|text| text.to_string()),
+        correlation_data: given.correlation_data.map(|data| Bytes::copy_from_slice(&data)),
+        user_properties: given
+            .user_properties
+            .iter()
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect(),
+    })
+}
+
+fn farewell(whole: &[u8], body: &[u8]) -> Reason {
+    let text = match by_library(whole) {
+        Some(v5::Decoded::Packet(v5::Packet::Disconnect(end), _)) => end.reason_string,
+        _ => None,
+    };
+    failure::disconnected(body.first().copied().unwrap_or(0), text.as_deref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn greeted(variant: Variant) -> Packets {
+        Packets { is_greeted: true, ..Packets::new(variant, "remote".into(), 100) }
+    }
+
+    #[test]
+    fn a_message_over_the_limit_is_acknowledged_without_being_held() {
+        let mut bytes = vec![0x32, 0x80, 0x80, 0x40, 0, 1, b't', 0, 7];
+        bytes.resize(4 + (1 << 20), b'x');
+        bytes.extend([0xD0, 0]);
+        let (mut packets, mut seen) = (greeted(Variant::Plain), Vec::new());
+        for piece in bytes.chunks(1_000) {
+            packets.bytes.extend_from_slice(piece);
+            seen.extend(std::iter::from_fn(|| packets.next().unwrap()));
+            assert!(packets.bytes.len() < PUBLISH_HEAD_BYTES_MAX);
+        }
+        assert!(
+            matches!(
+                seen[..],
+                [Packet::Publish(Err(_), Some(Receipt([0x40, 2, 0, 7]))), Packet::Pong]
+            ),
+            "{seen:?}"
+        );
+    }
+
+    #[test]
+    fn a_puback_may_carry_a_code_that_the_specification_does_not_list() {
+        let mut packets = greeted(Variant::V5);
+        packets.bytes.extend_from_slice(&[0x40, 3, 0, 1, 0x95]);
+        assert!(matches!(packets.next(), Ok(Some(Packet::PubAck { code: 0x95, .. }))));
+    }
+
+    #[test]
+    fn a_web_server_is_recognised_by_its_first_byte() {
+        let mut packets = Packets::new(Variant::V5, "remote".into(), 100);
+        packets.bytes.extend_from_slice(b"HTTP/1.1 400");
+        assert_eq!(packets.next().unwrap_err().word, ReasonWord::NotMqtt);
+    }
+}

@@ -1,0 +1,159 @@
+//! The packets that an ordinary client sends, in MQTT 5.0 and 3.1.1.
+
+use std::num::{NonZeroU16, NonZeroU32};
+
+use ntex_bytes::{BytePages, ByteString, Bytes};
+use ntex_codec::Encoder;
+use ntex_mqtt::error::EncodeError;
+use ntex_mqtt::v3::codec as v3;
+use ntex_mqtt::v5::codec::{self as v5, QoS};
+use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::mqtt::Variant;
+
+use super::Login;
+
+/// Unacknowledged messages that the remote may send.
+const RECEIVE_MAXIMUM: Option<NonZeroU16> = NonZeroU16::new(1_024);
+const BRIDGE_BIT: u8 = 0x80;
+
+pub(super) type Encoded = Result<Bytes, EncodeError>;
+
+/// What a subscription is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// What others publish from now on, as they published it.
+    Live,
+    /// The stored messages, which the retain flag then tells from live ones.
+    Retained,
+}
+
+fn encode<C: Encoder<Error = EncodeError>>(codec: &C, item: C::Item) -> Encoded {
+    let mut pages = BytePages::default();
+    codec.encodev(item, &mut pages)?;
+    Ok(pages.freeze())
+}
+
+fn of_v5(packet: v5::Packet) -> Encoded {
+    encode(&v5::Codec::new(), v5::Encoded::Packet(packet))
+}
+
+fn of_v3(packet: v3::Packet) -> Encoded {
+    encode(&v3::Codec::new(), packet.into())
+}
+
+fn text(text: &str) -> ByteString {
+    text.into()
+}
+
+pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>) -> Encoded {
+    let (client_id, keep_alive) = (text(&login.client_id), login.keepalive_s);
+    let (username, password) =
+        (login.link.username.as_deref().map(text), password.map(Bytes::from));
+    let clean = login.session_expiry_s == 0;
+    if variant == Variant::V5 {
+        return of_v5(v5::Packet::Connect(Box::new(v5::Connect {
+            clean_start: clean,
+            session_expiry_interval_secs: login.session_expiry_s,
+            receive_max: RECEIVE_MAXIMUM,
+            keep_alive,
+            client_id,
+            username,
+            password,
+            ..v5::Connect::default()
+        })));
+    }
+    // [MQTT311-3.1.2-22]
+    let username = username.or_else(|| password.as_ref().map(|_| text("")));
+    let connect = v3::Connect {
+        clean_session: clean,
+        keep_alive,
+        last_will: None,
+        client_id,
+        username,
+        password,
+    };
+    let mut bytes = of_v3(v3::Packet::Connect(Box::new(connect)))?.to_vec();
+    let name = bytes.windows(4).position(|it| it == b"MQTT").filter(|_| variant == Variant::Bridge);
+    if let Some(level) = name.and_then(|at| bytes.get_mut(at + 4)) {
+        *level |= BRIDGE_BIT;
+    }
+    Ok(bytes.into())
+}
+
+pub(super) fn subscribe(
+    variant: Variant,
+    packet_id: NonZeroU16,
+    filters: &[String],
+    purpose: Purpose,
+) -> Encoded {
+    let is_live = purpose == Purpose::Live;
+    // Brokers drop what does not fit into a session's queue, which QoS 0 usually bypasses.
+    let qos = if is_live { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+    if variant != Variant::V5 {
+        let topic_filters = filters.iter().map(|filter| (text(filter), qos)).collect();
+        return of_v3(v3::Packet::Subscribe { packet_id, topic_filters });
+    }
+    let retain_handling =
+        if is_live { v5::RetainHandling::NoAtSubscribe } else { v5::RetainHandling::AtSubscribe };
+    let options = v5::SubscriptionOptions {
+        qos,
+        no_local: is_live,
+        retain_as_published: is_live,
+        retain_handling,
+    };
+    let topic_filters = filters.iter().map(|filter| (text(filter), options)).collect();
+    of_v5(v5::Packet::Subscribe(v5::Subscribe {
+        packet_id,
+        id: None,
+        user_properties: Vec::new(),
+        topic_filters,
+    }))
+}
+
+pub(super) fn unsubscribe(variant: Variant, packet_id: NonZeroU16, filters: &[String]) -> Encoded {
+    let topic_filters = filters.iter().map(|filter| text(filter)).collect();
+    match variant {
+        Variant::V5 => of_v5(v5::Packet::Unsubscribe(v5::Unsubscribe {
+            packet_id,
+            user_properties: Vec::new(),
+            topic_filters,
+        })),
+        _ => of_v3(v3::Packet::Unsubscribe { packet_id, topic_filters }),
+    }
+}
+
+pub(super) fn publish(
+    variant: Variant,
+    packet_id: Option<NonZeroU16>,
+    record: &MessageRecord,
+) -> Encoded {
+    let qos = if packet_id.is_some() { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+    let (topic, retain) = (text(&record.topic), record.retain);
+    let payload_size = u32::try_from(record.payload.len()).unwrap_or(u32::MAX);
+    let payload = Some(Bytes::copy_from_slice(&record.payload));
+    if variant != Variant::V5 {
+        let publish = v3::Publish { dup: false, retain, qos, topic, packet_id, payload_size };
+        return encode(&v3::Codec::new(), v3::Encoded::Publish(publish, payload));
+    }
+    // The time in the buffer counts as waiting [MQTT-3.3.2-6].
+    let left_s =
+        record.ends_ms().map(|ends| ends.saturating_sub(spanmq_clock::wall_ms()).div_ceil(1_000));
+    let given = &record.properties;
+    let properties = v5::PublishProperties {
+        message_expiry_interval: left_s
+            .and_then(|s| NonZeroU32::new(u32::try_from(s.max(1)).ok()?)),
+        correlation_data: given.correlation_data.as_deref().map(Bytes::copy_from_slice),
+        content_type: given.content_type.as_deref().map(text),
+        response_topic: given.response_topic.as_deref().map(text),
+        is_utf8_payload: given.payload_format_indicator == Some(1),
+        user_properties: given
+            .user_properties
+            .iter()
+            .map(|(name, value)| (text(name), text(value)))
+            .collect(),
+        ..v5::PublishProperties::default()
+    };
+    let publish =
+        v5::Publish { dup: false, retain, qos, packet_id, topic, payload_size, properties };
+    encode(&v5::Codec::new(), v5::Encoded::Publish(publish, payload))
+}

@@ -1,0 +1,113 @@
+//! What the whole cluster wants of a remote, read from the replicated state whenever that changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{Stream, stream};
+use spanmq_link_protocol::config::{ParseContext, parse_stored};
+use spanmq_link_protocol::crossing::TransitDemand;
+use spanmq_link_protocol::interest::{LocalSubscription, Source};
+use spanmq_state::State;
+use spanmq_topic::{Subscription, TopicFilter, union};
+
+use crate::place::Place;
+
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The pause after a look is this many times its length, which bounds its share of a core.
+const PAUSE_FACTOR: u32 = 10;
+
+/// What is wanted without any subscriber here: for `retained = sync`, and for other remotes.
+pub(crate) fn unsubscribed(place: &Place, state: &State) -> Vec<LocalSubscription> {
+    let (link, local_cluster) = (&place.link, &*place.common.local_cluster);
+    if link.syncs_retained {
+        let all = link.prefixes.here(&link.topics).into_iter();
+        return all
+            .map(|filter| LocalSubscription {
+                filter: filter.to_string(),
+                source: Source::Retained,
+            })
+            .collect();
+    }
+    let mut demand = TransitDemand::new(local_cluster, &link.name);
+    for other in state.links().list().filter(|other| link.transit && other.enable) {
+        // The registry may lag behind this state.
+        let known = place.common.registry.get(&other.name).map(|it| it.entry.read().clone());
+        let config =
+            known.filter(|it| it.revision == other.revision).map(|it| it.config).or_else(|| {
+                let stored = serde_json::from_str(other.config.reveal()).ok()?;
+                parse_stored(&stored, ParseContext { local_cluster }).ok().map(Arc::new)
+            });
+        let Some(config) = config else { continue };
+        demand.sent(&config);
+        let peer = state.remotes().peer(&other.name).filter(|_| config.mqtt.is_none());
+        for route in peer.map(|peer| peer.page(None, peer.routes() as usize)).unwrap_or_default() {
+            demand.learnt(&config, &route.filter, &route.id);
+        }
+    }
+    demand.finish().collect()
+}
+
+/// All that an MQTT link asks for, as the remote spells it.
+pub(crate) fn all(place: &Place, state: &State) -> Vec<TopicFilter> {
+    let (link, mut wanted) = (&place.link, BTreeSet::new());
+    if link.syncs_retained || link.topics.is_empty() {
+        return link.prefixes.there(&link.topics);
+    }
+    let mut want = |filter: &str| wanted.extend(link.prefixes.asked(&link.topics, filter));
+    unsubscribed(place, state).iter().for_each(|one| want(&one.filter));
+    state.routes().iter().for_each(|(filter, _)| want(filter));
+    // Routes go with their node; the directory keeps what persistent sessions want.
+    for (_, session) in state.sessions().page(None, usize::MAX) {
+        let stored = session.subscriptions().iter();
+        stored
+            .filter_map(|it| Subscription::parse(&it.filter).ok())
+            .for_each(|it| want(it.filter()));
+    }
+    let wanted: Vec<_> = wanted.into_iter().collect();
+    // Narrow filters matter where the remote refuses a wide one, but not at any price.
+    if wanted.len() > 1_000 { union(&wanted).effective } else { wanted }
+}
+
+/// What `look` finds at first, and each time that it finds something else.
+pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
+    place: Arc<Place>,
+    look: fn(&Place, &State) -> T,
+) -> impl Stream<Item = T> {
+    let applied = place.common.ports.cluster.applied();
+    stream::unfold(
+        (place, applied, None, None, Duration::ZERO),
+        move |(place, mut applied, mut seen, last, mut pause)| async move {
+            loop {
+                tokio::time::sleep(std::mem::replace(&mut pause, PAUSE_MIN)).await;
+                let cluster = &place.common.ports.cluster;
+                let changed =
+                    |state: &State| (seen != Some(version(&place, state))).then(|| state.clone());
+                let Some(state) = cluster.get(changed) else {
+                    applied.changed().await.ok()?;
+                    continue;
+                };
+                seen = Some(version(&place, &state));
+                let looking = place.clone();
+                let timed = move || {
+                    let began = Instant::now();
+                    (look(&looking, &state), began.elapsed())
+                };
+                let (found, took) = tokio::task::spawn_blocking(timed).await.ok()?;
+                pause = PAUSE_MIN.max(took * PAUSE_FACTOR);
+                if last.as_ref() != Some(&found) {
+                    return Some((found.clone(), (place, applied, seen, Some(found), pause)));
+                }
+            }
+        },
+    )
+}
+
+/// Digests of the parts of the state that matter to this link.
+fn version(place: &Place, state: &State) -> [Option<[u64; 2]>; 2] {
+    let [_, routes, sessions, links, remotes, ..] = state.digest().areas;
+    [
+        place.link.mqtt.is_some().then_some([routes, sessions]),
+        place.link.transit.then_some([links, remotes]),
+    ]
+}

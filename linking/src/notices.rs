@@ -1,0 +1,41 @@
+//! Warnings about a link that works in part, kept for its status.
+
+use std::time::{Duration, Instant};
+
+use spanmq_link_protocol::mqtt::SessionReport;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+
+/// How long the status names an incident.
+const SHOWN: Duration = Duration::from_secs(60);
+/// For incidents that cost messages, which somebody should get to see.
+const LOSS_SHOWN: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug, Default)]
+pub(crate) struct Notices {
+    /// The last incident of each kind, and until when it is shown.
+    incidents: Vec<(Reason, Instant)>,
+    /// Of an MQTT link that is connected from this node, with what the remote cannot do.
+    pub(crate) session: Option<(SessionReport, Vec<Reason>)>,
+}
+
+impl Notices {
+    pub(crate) fn add(&mut self, reason: Reason) {
+        use ReasonWord as W;
+        let is_loss = matches!(
+            reason.word,
+            W::SessionLost | W::PublishRefused | W::PacketTooLarge | W::InboundUnusable
+        );
+        self.clear(reason.word);
+        self.incidents.push((reason, Instant::now() + if is_loss { LOSS_SHOWN } else { SHOWN }));
+    }
+
+    pub(crate) fn clear(&mut self, word: ReasonWord) {
+        self.incidents.retain(|(reason, _)| reason.word != word);
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = Reason> {
+        let recent = self.incidents.iter().filter(|(_, until)| Instant::now() < *until);
+        let standing = self.session.iter().flat_map(|(_, shortcomings)| shortcomings);
+        recent.map(|(reason, _)| reason).chain(standing).cloned()
+    }
+}

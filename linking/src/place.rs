@@ -1,0 +1,72 @@
+//! One running link and its surroundings, as its tasks share them.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+
+use crate::client::ordinary::Login;
+use crate::ports::Delivered;
+use crate::registry::LinkState;
+use crate::supervisor::Common;
+
+pub(crate) struct Place {
+    pub(crate) common: Common,
+    pub(crate) link: Arc<LinkConfig>,
+    pub(crate) state: Arc<LinkState>,
+}
+
+impl Place {
+    pub(crate) fn is_runner(&self) -> bool {
+        self.common.ports.cluster.runner() == Some(self.common.node_id)
+    }
+
+    pub(crate) fn login(&self) -> Login {
+        Login::of(&self.link, self.common.packet_bytes_max)
+    }
+
+    /// Names an incident in the status and in the log.
+    pub(crate) fn warn(&self, reason: Reason) {
+        let (event, link) = ("cluster_link_warning", self.link.name.as_str());
+        if let Some(omitted) = self.common.throttle.admit(event, link, reason.word.as_str()) {
+            tracing::warn!(link, word = reason.word.as_str(), %reason, omitted, "{event}");
+        }
+        self.state.notices.lock().add(reason);
+    }
+
+    /// Publishes messages of the remote in this cluster, in order, and waits until they are held.
+    ///
+    /// # Errors
+    /// Some were not taken, and have to come again.
+    pub(crate) async fn deliver(&self, records: Vec<MessageRecord>) -> Result<(), Reason> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        let (tell, told) = tokio::sync::oneshot::channel();
+        let name = self.link.name.as_str();
+        self.common.ports.publish.deliver(
+            name.into(),
+            BuildHasherDefault::<DefaultHasher>::new().hash_one(name),
+            records,
+            Box::new(|all| drop(tell.send(all))),
+        );
+        let counters = &self.state.board.inbound;
+        for delivered in told.await.unwrap_or_else(|_| vec![Delivered::NotNow]) {
+            match delivered {
+                Delivered::Held => counters.delivered.fetch_add(1, Ordering::Relaxed),
+                Delivered::Refused(_) => counters.rejected.fetch_add(1, Ordering::Relaxed),
+                Delivered::NoSubscribers => continue,
+                Delivered::NotNow => {
+                    return Err(Reason::with_detail(
+                        ReasonWord::NoQuorum,
+                        "or it is overloaded, or its disk is full",
+                    ));
+                }
+            };
+        }
+        Ok(())
+    }
+}

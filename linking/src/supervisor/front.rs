@@ -1,0 +1,88 @@
+//! The parts of a running link that ask the remote for messages.
+
+use std::sync::Arc;
+
+use actix::{Actor, Addr};
+use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::reason::ReasonWord;
+use tokio::task::JoinHandle;
+
+use super::Common;
+use crate::mqtt_link::{self, MqttLink};
+use crate::place::Place;
+use crate::registry::LinkState;
+use crate::replicator::{self, Replicator, ReplicatorParts};
+
+pub(super) struct Front {
+    place: Arc<Place>,
+    actor: Speaker,
+    /// With `retained = sync`.
+    comparing: Option<JoinHandle<()>>,
+}
+
+enum Speaker {
+    Link(Addr<Replicator>),
+    /// It sends too: an MQTT link has no pool.
+    Mqtt(Addr<MqttLink>),
+}
+
+impl Front {
+    pub(super) fn start(common: &Common, state: &Arc<LinkState>, link: &Arc<LinkConfig>) -> Self {
+        let place =
+            Arc::new(Place { common: common.clone(), link: link.clone(), state: state.clone() });
+        *state.notices.lock() = Default::default();
+        let actor = if link.mqtt.is_some() {
+            state.board.forget_connections_above(0);
+            Speaker::Mqtt(state.mqtt.write().insert(MqttLink::new(place.clone()).start()).clone())
+        } else {
+            let parts = ReplicatorParts {
+                place: place.clone(),
+                link: link.clone(),
+                local_cluster: common.local_cluster.clone(),
+                node: common.node.clone(),
+                resync_interval: common.resync_interval,
+                heartbeat_interval: common.heartbeat_interval,
+                board: state.board.clone(),
+                interest: common.ports.interest.clone(),
+                incarnations: common.incarnations.clone(),
+                throttle: common.throttle.clone(),
+            };
+            Speaker::Link(Replicator::new(parts).start())
+        };
+        let comparing =
+            link.syncs_retained.then(|| actix::spawn(crate::retained::run(place.clone())));
+        Self { place, actor, comparing }
+    }
+
+    /// `next` is the configuration that takes its place.
+    pub(super) fn stop(&self, word: ReasonWord, next: Option<&LinkConfig>) {
+        self.comparing.iter().for_each(JoinHandle::abort);
+        match &self.actor {
+            Speaker::Link(actor) => actor.do_send(replicator::Stop(word)),
+            Speaker::Mqtt(actor) => {
+                let is_other = |next: &LinkConfig| {
+                    next.mqtt.is_none() || next.clientid != self.place.link.clientid
+                };
+                *self.place.state.mqtt.write() = None;
+                actor.do_send(mqtt_link::Stop {
+                    ends_session: word == ReasonWord::Disabled || next.is_some_and(is_other),
+                });
+            }
+        }
+    }
+
+    pub(super) fn has_died(&self) -> bool {
+        let lives = match &self.actor {
+            Speaker::Link(actor) => actor.connected(),
+            Speaker::Mqtt(actor) => actor.connected(),
+        };
+        !lives || self.comparing.as_ref().is_some_and(JoinHandle::is_finished)
+    }
+
+    pub(super) fn replicator(&self) -> Option<&Addr<Replicator>> {
+        match &self.actor {
+            Speaker::Link(actor) => Some(actor),
+            Speaker::Mqtt(_) => None,
+        }
+    }
+}
