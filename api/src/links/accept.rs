@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::AcceptInvitation;
+use spanmq_link_protocol::config::PathBase;
 use spanmq_link_protocol::status::Dialect;
 use spanmq_sites::{Acceptance, Invitation};
 use spanmq_state::command::LinkCommand;
@@ -32,6 +33,7 @@ pub(super) async fn accept(
     if is_superseded {
         return Err(conflict(&format!("link {} has a later invitation", link.name)));
     }
+    write::check_nodes(&shared, &link, PathBase::Create).await?;
     let link = Arc::new(link);
     let probe = test::probe(&shared, link.clone()).await?;
     if let Some((reason, message)) = probe.reason.zip(probe.message) {

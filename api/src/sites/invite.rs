@@ -49,8 +49,8 @@ pub(super) async fn invite(
 }
 
 fn check_room(state: &State, new: &NewInvitation, exists: bool) -> ApiResult<()> {
-    if let Some(old) = state.cluster().members().find(|member| member.features < SITES_LEVEL) {
-        let message = format!("Node {} cannot admit sites; upgrade it first", old.name);
+    if let Some(old) = state.cluster().member_below(SITES_LEVEL) {
+        let message = format!("Node {old} cannot admit sites; upgrade it first");
         return Err(ApiError::new(409, "CONFLICT", message));
     }
     if exists && !new.replace {

@@ -91,6 +91,8 @@ impl Terms {
         let authorities: String = self.authorities.iter().map(pem).collect();
         json!({
             "protocol": "mqtt",
+            // Only 5.0 tells the site why it is refused.
+            "mqtt": { "version": "5.0" },
             "server": self.server,
             "ssl": {
                 "enable": !self.plaintext,

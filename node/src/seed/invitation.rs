@@ -4,7 +4,7 @@
 use anyhow::Context as _;
 use spanmq_raft::RaftNode;
 use spanmq_sites::{Acceptance, Invitation};
-use spanmq_state::command::{LinkCommand, LinkReply};
+use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
 use spanmq_state::{Command, Reply};
 
 use crate::wiring::api::spec;
@@ -31,6 +31,11 @@ pub(crate) fn from_environment() -> anyhow::Result<Option<Invitation>> {
 /// A conflict with the stored links is logged: it must not keep the site from serving its clients.
 pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> {
     let Some(invitation) = from_environment()? else { return Ok(None) };
+    let is_old = |member: &Member| member.id != raft.id() && member.features < CROSSING_LEVEL;
+    if raft.state().cluster().members().any(|member| is_old(member)) {
+        tracing::error!("{VARIABLE} is ignored until all other nodes are upgraded");
+        return Ok(None);
+    }
     let accepted = invitation.accept(&raft.state(), None);
     match &accepted {
         Err(error) => tracing::error!(%error, "{VARIABLE} is ignored"),

@@ -40,6 +40,9 @@ pub const CARRIED_LEVEL: u32 = 4;
 /// The feature level from which on session journals have copies on other nodes.
 pub const HOMES_LEVEL: u32 = 5;
 
+/// The feature level that brings MQTT links, prefixes, transit and stamped retained messages.
+pub const CROSSING_LEVEL: u32 = 6;
+
 /// The feature level from which on a node admits invited sites.
 pub const SITES_LEVEL: u32 = 7;
 
@@ -118,6 +121,7 @@ impl Command {
         match self {
             Self::Cluster(ClusterCommand::Refound { .. }) => 1,
             Self::Numbered(_) => NUMBERED_LEVEL,
+            Self::Retained(RetainedCommand::Write { .. }) => CROSSING_LEVEL,
             Self::Cluster(ClusterCommand::PutHome(_) | ClusterCommand::RemoveHome { .. }) => {
                 HOMES_LEVEL
             }
