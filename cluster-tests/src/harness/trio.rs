@@ -77,7 +77,8 @@ impl Cluster {
         self.nodes.iter().filter(|node| node.pid().is_some()).try_for_each(Node::wait_for_copies)
     }
 
-    /// Starts one more node and joins it to the cluster through the first node.
+    /// Starts one more node and joins it to the cluster through the first node. It runs with `--dev`,
+    /// unless `template` has a `--join-token`.
     ///
     /// # Errors
     /// When it does not start or join.
@@ -86,7 +87,9 @@ impl Cluster {
         let mut options = template.clone();
         options.name = format!("n{number}@127.0.0.1");
         options.cluster.clone_from(&self.name);
-        options.flags.push("--dev".into());
+        if !options.flags.iter().any(|flag| flag == "--join-token") {
+            options.flags.push("--dev".into());
+        }
         match self.nodes.first() {
             None => options.flags.push("--init".into()),
             Some(first) => {

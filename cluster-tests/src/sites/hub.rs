@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{Cluster, NodeOptions, on_node};
+use crate::harness::{Cluster, NodeOptions, PATIENCE, command, eventually, on_node};
 
 pub struct Hub {
     pub cluster: Cluster,
@@ -29,16 +29,22 @@ impl Hub {
             format!(
                 "listeners.ssl.sites {{ bind = \"{host}:{port}\"\n\
                  ssl_options {{ cacertfile = {ca:?}, certfile = {cert:?}, keyfile = {key:?} }} }}\n\
+                 allow_anonymous = true, authorization.no_match = allow\n\
                  dashboard.default_password = \"correct horse\"\n"
             )
         };
-        let options = NodeOptions { config: Some(config(0)), ..NodeOptions::default() };
+        let flags = vec!["--join-token".into(), command(&["cluster", "secret"], &[], b"", 0)?.0];
+        let options = NodeOptions { flags, config: Some(config(0)), ..NodeOptions::default() };
         let mut cluster = Cluster::start_with("hub", size, &options)?;
         for node in &mut cluster.nodes {
             // The port is in the invitations, so it has to survive a restart.
             node.write_config(&config(node.addresses().mqtt["ssl:sites"].port()))?;
         }
-        Ok(Self { cluster, root, dir })
+        let hub = Self { cluster, root, dir };
+        // A node tells the cluster its listeners a moment after it is ready.
+        eventually(PATIENCE, || hub.invite("trial --topic t --replace"))?;
+        hub.cluster.nodes[0].rest().delete("/sites/trial")?.expect(204)?;
+        Ok(hub)
     }
 
     /// The TLS listener of each node.

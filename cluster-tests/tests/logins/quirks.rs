@@ -32,7 +32,7 @@ fn a_form_is_sent_as_a_form_also_without_a_password_and_a_get_keeps_its_query() 
     let node = &cluster.nodes[0];
     connect(node, &Connect { password: None, ..user("ann", "") })?.subscribe("a/+/#", 1)?;
     connect(node, &user("bob", "1 2&3"))?;
-    for body in ["\r\np=&u=ann", "\r\nt=a%2F%2B%2F%23", "\r\np=1+2%263&u=bob"] {
+    for body in ["\r\np=&u=ann", "\r\nt=a%2F%2B%2F%23", "\r\np=1%202%263&u=bob"] {
         assert_eq!(form.count(body), 1, "{:?}", form.state.requests);
     }
     assert_eq!((get.count("GET /in?realm=a%20b&u=ann "), get.count("content-type")), (1, 0));

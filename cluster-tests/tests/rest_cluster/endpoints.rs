@@ -49,7 +49,12 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /cluster/links/{name}/metrics", "", "", 0),
     ("PUT /cluster/links/{name}/metrics/reset", "", "{}", 0),
     ("DELETE /cluster/links/{name}", "", "", 0),
-    ("POST /sites", "", r#"{"name":"NAME","to_site":["t"],"trust":"plaintext"}"#, 0),
+    (
+        "POST /sites",
+        "",
+        r#"{"name":"NAME","to_site":["t"],"server":"127.0.0.1:1","trust":"plaintext"}"#,
+        0,
+    ),
     ("GET /sites", "", "", 0),
     ("DELETE /sites/{name}", "", "", 0),
     // A real token needs a second cluster; `tests/sites` has one.

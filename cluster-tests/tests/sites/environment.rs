@@ -1,6 +1,5 @@
 //! `SPANMQ_LINK_TOKEN`.
 
-use cluster_tests::harness::NodeOptions;
 use cluster_tests::harness::links::running;
 
 use super::*;

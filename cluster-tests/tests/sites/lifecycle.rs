@@ -1,7 +1,5 @@
 //! New hardware, new certificates and new terms.
 
-use serde_json::json;
-
 use super::*;
 
 #[test]
@@ -32,20 +30,25 @@ fn narrower_terms_end_the_subscriptions_that_the_hub_has_kept() -> Result<()> {
     accept(&site, &wide)?;
     link(&site, "edit hub --local-prefix hub/", 0, "")?;
     let mut device = subscriber(&site, "hub/#")?;
-    routed(&hub, "kept").and_then(|()| routed(&hub, "dropped"))?;
+    routed(&hub, "dropped")?;
+    // Unlike the link, this client does not give up its subscription by itself.
+    let stubborn = || {
+        let login = Connect::new("spanmq-site:a:x").login("spanmq-site:a", &password(&site)?);
+        anyhow::Ok(Client::connect(hub.cluster.nodes[0].mqtt_port(), &login.persistent())?.0)
+    };
+    stubborn()?.subscribe_with(&[("kept", 1), ("dropped", 1)], &[])?;
     let narrow = hub.invite("a --replace --to-site kept")?;
     has_reason(&site, "invitation_revoked")?;
     accept(&site, &narrow)?;
     refused(&site, &wide, "later invitation")?;
-    // The hub enforces the terms, whatever the site asks for.
-    link(&site, "edit hub --topic kept --topic dropped", 0, "")?;
-    link_becomes(&site, "hub", |link| {
-        link["warnings"].to_string().contains("subscription_denied")
-    })?;
-    routed(&hub, "kept")?;
+    let mut stubborn = stubborn()?;
+    listed(&hub, "connected")?;
+    let (rest, path) = (hub.cluster.nodes[0].rest(), "/clients/spanmq-site:a/subscriptions");
+    eventually(PATIENCE, || rest.get(path)?.expect_text(200, "kept"))?;
     publish(&hub.cluster, "dropped")?;
     publish(&hub.cluster, "kept")?;
     assert_eq!(device.payload()?, b"kept");
+    assert_eq!(stubborn.payload()?, b"kept");
     Ok(())
 }
 
@@ -53,17 +56,15 @@ fn narrower_terms_end_the_subscriptions_that_the_hub_has_kept() -> Result<()> {
 fn sites_return_to_a_hub_that_was_rebuilt_from_its_backup_with_a_new_certificate() -> Result<()> {
     let (mut hub, site) = (hub(1)?, site()?);
     accept(&site, &hub.invite("a --topic t")?)?;
+    let backup = backup(&hub.cluster)?;
     hub.renew_certificate()?;
     let node = &mut hub.cluster.nodes[0];
-    let rest = node.rest();
-    let admin = || rest.login("admin", "correct horse");
-    let backup = admin()?.post("/backup/export", &json!({}))?.expect(200)?;
     node.kill();
     std::fs::remove_dir_all(node.data_dir())?;
     node.start()?;
     has_reason(&site, "invitation_of_other_cluster")?;
     let records = json!({ "version": 1, "records": backup["records"] });
-    eventually(PATIENCE, admin)?.post("/backup/import", &records)?.expect(204)?;
+    admin(&hub.cluster)?.post("/backup/import", &records)?.expect(204)?;
     listed(&hub, "connected").map(drop)
 }
 

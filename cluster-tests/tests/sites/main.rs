@@ -9,18 +9,32 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use cluster_tests::client::Client;
+use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::links::link_becomes;
-use cluster_tests::harness::{Cluster, PATIENCE, eventually, on_node};
+use cluster_tests::harness::{Cluster, NodeOptions, PATIENCE, Rest, eventually, on_node};
 use cluster_tests::sites::Hub;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 fn hub(size: usize) -> Result<Hub> {
     Hub::start(size, Ipv4Addr::LOCALHOST)
 }
 
 fn site() -> Result<Cluster> {
-    Cluster::start("plant", 1)
+    let config = Some("dashboard.default_password = \"correct horse\"".to_owned());
+    Cluster::start_with("plant", 1, &NodeOptions { config, ..NodeOptions::default() })
+}
+
+/// A busy node may have no time for the password at first.
+fn admin(at: &Cluster) -> Result<Rest> {
+    eventually(PATIENCE, || at.nodes[0].rest().login("admin", "correct horse"))
+}
+
+fn backup(of: &Cluster) -> Result<Value> {
+    admin(of)?.post("/backup/export", &json!({}))?.expect(200)
+}
+
+fn password(site: &Cluster) -> Result<String> {
+    Ok(backup(site)?["links"][0]["password"].as_str().context("no password")?.to_owned())
 }
 
 /// Runs `spanmq link WORDS`, which must end with `code` and print `part`.

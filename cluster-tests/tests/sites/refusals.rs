@@ -1,8 +1,5 @@
 //! Invitations that are not issued or not accepted, and what a site may not do.
 
-use cluster_tests::client::Connect;
-use serde_json::json;
-
 use super::*;
 
 #[test]
@@ -79,14 +76,11 @@ fn of_sites_that_race_for_a_token_one_wins_until_it_is_revoked() -> Result<()> {
 #[test]
 fn a_site_has_only_its_own_topics_and_name_and_its_secret_shows_nowhere() -> Result<()> {
     // The rules of these nodes allow everybody everything.
-    let (hub, other) = (hub(1)?, self::hub(1)?);
-    let site = &other.cluster.nodes[0];
+    let (hub, site) = (hub(1)?, site()?);
     let token = hub.invite("a --prefix a/ --from-site up/# --to-site down/#")?;
     hub.invite("b --topic #")?;
-    accept(&other.cluster, &token)?;
-    let admin = site.rest().login("admin", "correct horse")?;
-    let backup = admin.post("/backup/export", &json!({}))?.expect(200)?;
-    let password = backup["links"][0]["password"].as_str().unwrap();
+    accept(&site, &token)?;
+    let password = &password(&site)?;
     let port = hub.cluster.nodes[0].mqtt_port();
     let as_site = |id| Client::connect(port, &Connect::new(id).login("spanmq-site:a", password));
     let mut client = as_site("spanmq-site:a:second")?.0;
@@ -97,7 +91,7 @@ fn a_site_has_only_its_own_topics_and_name_and_its_secret_shows_nowhere() -> Res
     }
     assert!(as_site("spanmq-site:b").is_err() && as_site("device").is_err());
     assert!(Client::simple(port, "spanmq-site:b").is_err());
-    for node in [site, &hub.cluster.nodes[0]] {
+    for node in [&site.nodes[0], &hub.cluster.nodes[0]] {
         let mut shown = node.log();
         for path in ["/audit", "/sites", "/cluster/links", "/clients"] {
             shown += &node.rest().get(path)?.text;
