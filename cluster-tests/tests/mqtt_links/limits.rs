@@ -1,0 +1,103 @@
+//! Remotes that cannot do everything. None of it may stop the link or make it reconnect for ever.
+
+use cluster_tests::client::Property;
+use cluster_tests::harness::links::{adds_up, change_link, metrics_become};
+
+use crate::brokers::Foreign;
+use crate::*;
+
+#[test]
+fn a_remote_without_qos_1_and_retained_messages_still_gets_everything() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("max_qos 0\nretain_available false", &[])? else {
+        return Ok(());
+    };
+    let site = site(broker.port, json!({}))?;
+    let mut there = client(broker.port)?;
+    there.subscribe("up/#", 0)?;
+    client(port(&site))?.publish_retained("up/x", b"1", 2)?;
+    hears(&mut there, &["up/x=1"])?;
+    warns(&site, "qos_downgraded")?;
+    warns(&site, "retain_unavailable")?;
+    // MQTT 3.1.1 cannot tell, so the link has to be told.
+    change_link(
+        &site,
+        HUB,
+        &json!({ "mqtt": { "version": "3.1.1", "bridge": false, "retain": false } }),
+    )?;
+    link_becomes(&site, HUB, |link| link["session"]["version"] == "3.1.1")?;
+    client(port(&site))?.publish_retained("up/x", b"2", 0)?;
+    hears(&mut there, &["up/x=2"])
+}
+
+#[test]
+fn a_message_that_is_too_large_for_the_remote_does_not_block_the_next() -> Result<()> {
+    for (limit, version, word) in [
+        ("max_packet_size 500", "5.0", "packet_too_large"),
+        ("message_size_limit 500", "5.0", "packet_too_large"),
+        ("max_packet_size 500", "3.1.1", "publish_refused"),
+    ] {
+        let Some(broker) = Foreign::mosquitto(limit, &[])? else { return Ok(()) };
+        let site = site(broker.port, json!({ "mqtt": { "version": version } }))?;
+        let mut there = listener(broker.port, "up/#")?;
+        publish(port(&site), "up/large", &"x".repeat(600))?;
+        publish(port(&site), "up/small", "1")?;
+        hears(&mut there, &["up/small=1"])?;
+        assert!(warns(&site, word)?["warnings"].to_string().contains("up/large"));
+        metrics_become(&site.nodes[0], HUB, |it| {
+            adds_up(it) && it["forwarding"]["failed_reasons"][word] == 1
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_message_that_is_too_large_for_us_does_not_block_the_next() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let site = site(broker.port, json!({}))?;
+    let mut here = listener(port(&site), "down/#")?;
+    subscribed(&site, 1)?;
+    publish(broker.port, "down/large", &"x".repeat(2 << 20))?;
+    publish(broker.port, "down/small", "1")?;
+    hears(&mut here, &["down/small=1"])?;
+    warns(&site, "inbound_unusable").map(drop)
+}
+
+#[test]
+fn a_backlog_keeps_to_the_receive_maximum_and_leaves_out_what_has_expired() -> Result<()> {
+    let hub = Setup::default().config("mqtt.max_inflight = 2").start(HUB, 1)?;
+    let site = site(port(&hub), json!({}))?;
+    let (mut there, mut here, rest) =
+        (listener(port(&hub), "up/#")?, client(port(&site))?, site.nodes[0].rest());
+    rest.post("/cluster/links/link/hub/pause", &json!({}))?.expect(200)?;
+    let id = here.send_publish("up/x", b"stale", 1, false, &[Property::Four(2, 1)])?;
+    here.finish_publish(id, 1)?;
+    (0..300).try_for_each(|n| here.publish("up/x", n.to_string().as_bytes(), 1).map(drop))?;
+    metrics_become(&site.nodes[0], HUB, |it| it["buffer"]["lag_ms"].as_u64() > Some(1_000))?;
+    rest.post("/cluster/links/link/hub/resume", &json!({}))?.expect(200)?;
+    (0..300).try_for_each(|n| hears(&mut there, &[&format!("up/x={n}")]))?;
+    let metrics = metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == 300)?;
+    assert_eq!(
+        [&metrics["forwarding"]["retried"], &metrics["forwarding"]["dropped_expired"]],
+        [0, 1]
+    );
+    Ok(())
+}
+
+#[test]
+fn a_session_left_by_a_bridge_in_the_middle_of_qos_2_is_taken_over() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let (mut former, _) = Client::connect(broker.port, &Connect::new("site").persistent())?;
+    former.subscribe("down/#", 2)?;
+    let id = former.send_publish("up/x", b"unfinished", 2, false, &[])?;
+    former.ack_code(5, id)?;
+    drop(former);
+    client(broker.port)?.publish("down/x", b"1", 2)?;
+    let site = single("site")?;
+    let mut here = listener(port(&site), "down/#")?;
+    link(&site, broker.port, json!({}))?;
+    publish(broker.port, "down/x", "2")?;
+    hears(&mut here, &["down/x=1", "down/x=2"])?;
+    let mut there = listener(broker.port, "up/y")?;
+    publish(port(&site), "up/y", "3")?;
+    hears(&mut there, &["up/y=3"])
+}

@@ -1,0 +1,125 @@
+//! Links with `protocol = mqtt` against real brokers, and prefixes, retained sync and transit over both
+//! kinds of link.
+
+mod brokers;
+mod limits;
+mod operating;
+mod outages;
+mod retained;
+mod subscriptions;
+#[expect(dead_code, reason = "shared with the tests of real clients")]
+#[path = "../real_clients/tools.rs"]
+mod tools;
+mod transit;
+mod transports;
+
+use anyhow::{Result, ensure};
+use cluster_tests::client::{Client, Connect, Received};
+use cluster_tests::harness::links::{SETTLE, Setup, create_link, link_becomes, running};
+use cluster_tests::harness::{Cluster, FaultProxy, eventually};
+use serde_json::{Value, json};
+
+/// Name of the link in most tests.
+const HUB: &str = "hub";
+
+fn single(name: &str) -> Result<Cluster> {
+    Setup::default().start(name, 1)
+}
+
+fn port(cluster: &Cluster) -> u16 {
+    cluster.nodes[0].mqtt_port()
+}
+
+fn proxy(port: u16) -> Result<FaultProxy> {
+    FaultProxy::start(([127, 0, 0, 1], port).into())
+}
+
+/// An MQTT link that receives `down/#` and sends `up/#`, unless `more` says otherwise.
+fn body(port: u16, more: Value) -> Value {
+    let server = format!("127.0.0.1:{port}");
+    let mut body = json!({ "name": HUB, "protocol": "mqtt", "server": server, "topics": ["down/#"], "send": ["up/#"] });
+    spanmq_link_protocol::config::merge(&mut body, &more);
+    body
+}
+
+fn link(local: &Cluster, port: u16, more: Value) -> Result<()> {
+    let made = create_link(local, &body(port, more))?;
+    running(local, made["name"].as_str().unwrap_or_default())
+}
+
+/// A cluster of one with a running link.
+fn site(port: u16, more: Value) -> Result<Cluster> {
+    let site = single("site")?;
+    link(&site, port, more)?;
+    Ok(site)
+}
+
+fn client(port: u16) -> Result<Client> {
+    Client::simple(port, &format!("c{}", rand::random::<u64>()))
+}
+
+fn listener(port: u16, filter: &str) -> Result<Client> {
+    let mut client = client(port)?;
+    client.subscribe(filter, 1)?;
+    Ok(client)
+}
+
+/// A persistent session in the version that every broker speaks.
+fn keeper(port: u16) -> Result<Client> {
+    let connect = Connect { resume: true, ..Connect::new("keeper").v311() };
+    eventually(SETTLE, || Ok(Client::connect(port, &connect)?.0))
+}
+
+fn publish(port: u16, topic: &str, payload: &str) -> Result<()> {
+    ensure!(client(port)?.publish(topic, payload.as_bytes(), 1)? < 0x80);
+    Ok(())
+}
+
+fn next(client: &mut Client) -> Result<Received> {
+    let message = client.received()?;
+    if message.qos == 1 {
+        client.send_packet(0x40, &message.id.to_be_bytes())?;
+    }
+    Ok(message)
+}
+
+/// The next messages are exactly these, each as `topic=payload`.
+fn hears(client: &mut Client, expected: &[&str]) -> Result<()> {
+    for expected in expected {
+        let message = next(client)?;
+        let heard = format!("{}={}", message.topic, String::from_utf8_lossy(&message.payload));
+        ensure!(heard == *expected, "expected {expected}, heard {heard:.100}");
+    }
+    Ok(())
+}
+
+fn subscribed(site: &Cluster, count: u64) -> Result<Value> {
+    link_becomes(site, HUB, |link| {
+        link["status"] == "running" && link["session"]["subscriptions"] == count
+    })
+}
+
+fn warns(site: &Cluster, code: &str) -> Result<Value> {
+    link_becomes(site, HUB, |link| {
+        link["warnings"].as_array().is_some_and(|all| all.iter().any(|it| it["code"] == code))
+    })
+}
+
+fn is_down(local: &Cluster, name: &str) -> Result<Value> {
+    link_becomes(local, name, |link| link["status"] == "disconnected")
+}
+
+/// Waits until the session of a link at a SpanMQ remote has exactly these filters.
+fn has_filters(remote: &Cluster, client_id: &str, expected: &[&str]) -> Result<()> {
+    eventually(SETTLE, || {
+        let found = remote.nodes[0]
+            .rest()
+            .get(&format!("/clients/{client_id}/subscriptions"))?
+            .expect(200)?;
+        let mut filters: Vec<_> =
+            found.as_array().into_iter().flatten().filter_map(|it| it["topic"].as_str()).collect();
+        filters.sort_unstable();
+        ensure!(filters == expected, "{found}");
+        Ok(())
+    })
+}

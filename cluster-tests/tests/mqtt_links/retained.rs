@@ -1,0 +1,176 @@
+//! `retained = sync`, over both kinds of link.
+
+use std::time::Duration;
+
+use cluster_tests::client::Packet;
+use cluster_tests::harness::Fault;
+use cluster_tests::harness::links::metrics_become;
+
+use crate::brokers::{Foreign, Remote};
+use crate::*;
+
+/// Writes `topic=payload` one after the other, in different milliseconds.
+fn retain(port: u16, values: &[&str]) -> Result<()> {
+    let mut client = client(port)?;
+    for (topic, payload) in values.iter().filter_map(|value| value.split_once('=')) {
+        ensure!(client.publish_retained(topic, payload.as_bytes(), 1)? < 0x80);
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    Ok(())
+}
+
+/// Waits until a new subscriber gets exactly these retained messages.
+fn retains(port: u16, expected: &[&str]) -> Result<()> {
+    eventually(SETTLE, || {
+        let (mut client, mut found) = (client(port)?, Vec::new());
+        client.subscribe("#", 0)?;
+        while let Ok(Some(Packet::Publish { retain, topic, payload, .. })) =
+            client.receive(Duration::from_millis(200))
+        {
+            found.extend(retain.then(|| format!("{topic}={}", String::from_utf8_lossy(&payload))));
+        }
+        found.sort();
+        ensure!(found == expected, "expected {expected:?}, found {found:?}");
+        Ok(())
+    })
+}
+
+/// Asks without subscribing.
+fn counts(cluster: &Cluster, count: usize) -> Result<()> {
+    eventually(SETTLE, || {
+        let found = cluster.nodes[0].rest().get("/retainer/messages?limit=10000")?.expect(200)?;
+        let found = found["data"].as_array().map_or(0, Vec::len);
+        ensure!(found == count, "{found} of {count}");
+        Ok(())
+    })
+}
+
+#[test]
+fn values_of_mosquitto_are_mirrored_under_the_prefix_and_so_are_deletions_during_a_cut()
+-> Result<()> {
+    for version in ["5.0", "3.1.1"] {
+        let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+        retain(broker.port, &["down/a=1", "down/b=1", "other=1"])?;
+        let line = proxy(broker.port)?;
+        // Without a session, nothing waits at the remote: only the comparison can find the changes.
+        let mqtt = json!({ "version": version, "session_expiry": "0s" });
+        let site = site(
+            line.address().port(),
+            json!({ "retained": "sync", "local_prefix": "m/", "mqtt": mqtt }),
+        )?;
+        counts(&site, 2)?;
+        retain(broker.port, &["down/c=1"])?;
+        counts(&site, 3)?;
+        line.set(Fault::reset());
+        is_down(&site, HUB)?;
+        retain(broker.port, &["down/a=", "down/b=2"])?;
+        line.heal();
+        retains(port(&site), &["m/down/b=2", "m/down/c=1"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn more_values_than_fit_into_a_queue_of_the_remote_all_arrive() -> Result<()> {
+    let (hub, broker) = (single(HUB)?, Foreign::mosquitto("", &[])?);
+    for remote in broker.iter().map(Remote::port).chain([port(&hub)]) {
+        let mut writer = client(remote)?;
+        for n in 0..2_500 {
+            writer.publish_retained(&format!("down/{n}"), &[b'x'; 200], u8::from(n % 100 == 99))?;
+        }
+        counts(&site(remote, json!({ "retained": "sync" }))?, 2_500)?;
+    }
+    Ok(())
+}
+
+/// Both sides write and delete the same topics during a cut, in either order.
+fn the_later_write_wins(a: &Cluster, b: &Cluster, lines: &[FaultProxy]) -> Result<()> {
+    retain(port(a), &["s/3=old", "s/4=old", "s/5=old", "s/6=old"])?;
+    counts(b, 4)?;
+    lines.iter().for_each(|line| line.set(Fault::reset()));
+    is_down(a, &b.name)?;
+    retain(port(a), &["s/1=early", "s/3=early", "s/5="])?;
+    retain(port(b), &["s/1=late", "s/3=", "s/5=late", "s/2=early", "s/4=early", "s/6="])?;
+    retain(port(a), &["s/2=late", "s/4=", "s/6=late"])?;
+    lines.iter().for_each(FaultProxy::heal);
+    [a, b, a]
+        .into_iter()
+        .try_for_each(|side| retains(port(side), &["s/1=late", "s/2=late", "s/5=late", "s/6=late"]))
+}
+
+#[test]
+fn the_later_write_wins_on_both_sides_of_an_mqtt_link() -> Result<()> {
+    let hub = single(HUB)?;
+    let line = proxy(port(&hub))?;
+    let site = site(
+        line.address().port(),
+        json!({ "retained": "sync", "topics": ["s/#"], "send": ["s/#"] }),
+    )?;
+    the_later_write_wins(&site, &hub, &[line])
+}
+
+#[test]
+fn the_later_write_wins_on_both_sides_of_the_link_protocol() -> Result<()> {
+    let (a, b) = (single("a")?, single("b")?);
+    retain(port(&a), &["s/3=from before the link"])?;
+    let lines = [proxy(port(&b))?, proxy(port(&a))?];
+    for (local, remote, line) in [(&a, &b, &lines[0]), (&b, &a, &lines[1])] {
+        transit::half(
+            local,
+            remote,
+            json!({ "retained": "sync", "topics": ["s/#"], "server": line.address() }),
+        )?;
+    }
+    running(&a, "b")?;
+    counts(&b, 1)?;
+    the_later_write_wins(&a, &b, &lines)
+}
+
+#[test]
+fn with_mosquitto_the_last_to_arrive_there_wins_and_our_values_return_after_it_lost_them()
+-> Result<()> {
+    let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let (site, line) = (single("site")?, proxy(broker.port)?);
+    retain(port(&site), &["ours=1"])?;
+    link(
+        &site,
+        line.address().port(),
+        json!({ "retained": "sync", "topics": ["#"], "send": ["#"] }),
+    )?;
+    retains(broker.port, &["ours=1"])?;
+    broker.stop()?;
+    broker.start()?;
+    retains(broker.port, &["ours=1"])?;
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    retain(port(&site), &["both=site"])?;
+    retain(broker.port, &["both=broker"])?;
+    line.heal();
+    [broker.port, port(&site)]
+        .into_iter()
+        .try_for_each(|side| retains(side, &["both=site", "ours=1"]))
+}
+
+#[test]
+fn without_sync_nothing_is_stored_and_a_reconnect_replays_nothing() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let line = proxy(broker.port)?;
+    retain(broker.port, &["down/old=0"])?;
+    let site = site(line.address().port(), json!({}))?;
+    let (mut here, mut there) = (listener(port(&site), "down/#")?, listener(broker.port, "up/#")?);
+    subscribed(&site, 1)?;
+    for round in 1..=2 {
+        let [down, up] = ["down", "up"].map(|way| format!("{way}/x={round}"));
+        line.set(Fault::reset());
+        is_down(&site, HUB)?;
+        line.heal();
+        running(&site, HUB)?;
+        retain(broker.port, &[&down])?;
+        hears(&mut here, &[&down])?;
+        metrics_become(&site.nodes[0], HUB, |it| it["inbound"]["delivered"] == round)?;
+        retain(port(&site), &[&up])?;
+        hears(&mut there, &[&up])?;
+        metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == round)?;
+    }
+    retains(port(&site), &["up/x=2"])
+}

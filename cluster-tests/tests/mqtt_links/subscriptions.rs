@@ -1,0 +1,94 @@
+//! The session at the remote has just the subscriptions that somebody here needs.
+
+use cluster_tests::harness::Fault;
+use cluster_tests::harness::links::{change_link, metrics_become};
+
+use crate::brokers::{Foreign, Remote};
+use crate::*;
+
+#[test]
+fn only_what_somebody_wants_is_subscribed_and_only_for_as_long() -> Result<()> {
+    let hub = single(HUB)?;
+    let site = site(port(&hub), json!({}))?;
+    has_filters(&hub, "site", &[])?;
+    let mut narrow = listener(port(&site), "$share/g/+/alarm")?;
+    has_filters(&hub, "site", &["down/alarm"])?;
+    publish(port(&hub), "down/noise", "1")?;
+    publish(port(&hub), "down/alarm", "2")?;
+    hears(&mut narrow, &["down/alarm=2"])?;
+    metrics_become(&site.nodes[0], HUB, |it| it["inbound"]["received"] == 1)?;
+    let wide = listener(port(&site), "#")?;
+    has_filters(&hub, "site", &["down/#"])?;
+    drop(wide);
+    has_filters(&hub, "site", &["down/alarm"])?;
+    drop(narrow);
+    has_filters(&hub, "site", &[])
+}
+
+#[test]
+fn filters_dropped_during_an_outage_leave_the_session_and_deleting_the_link_ends_it() -> Result<()>
+{
+    let hub = single(HUB)?;
+    let line = proxy(port(&hub))?;
+    let mut site = site(line.address().port(), json!({ "topics": ["old/#", "/kept/#"] }))?;
+    keeper(port(&site))?.subscribe("#", 1)?;
+    has_filters(&hub, "site", &["/kept/#", "old/#"])?;
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    change_link(&site, HUB, &json!({ "topics": ["/kept/#"] }))?;
+    site.stop()?;
+    publish(port(&hub), "old/x", "1")?;
+    client(port(&hub))?.publish("/kept/x", b"2", 2)?;
+    line.heal();
+    Remote::start(&mut site)?;
+    has_filters(&hub, "site", &["/kept/#"])?;
+    hears(&mut keeper(port(&site))?, &["/kept/x=2"])?;
+    site.nodes[0].rest().delete("/cluster/links/link/hub")?.expect(204)?;
+    eventually(SETTLE, || hub.nodes[0].rest().get("/clients/site")?.expect(404)).map(drop)
+}
+
+#[test]
+fn overlapping_subscribers_cause_no_duplicates_and_a_lost_session_is_rebuilt() -> Result<()> {
+    let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let site = single("site")?;
+    let mut listeners = [listener(port(&site), "down/+/b")?, listener(port(&site), "down/a/+")?];
+    link(&site, broker.port, json!({}))?;
+    broker.stop()?;
+    broker.start()?;
+    warns(&site, "session_lost")?;
+    subscribed(&site, 1)?;
+    publish(broker.port, "down/a/b", "1")?;
+    publish(broker.port, "down/a/b", "2")?;
+    listeners.iter_mut().try_for_each(|it| hears(it, &["down/a/b=1", "down/a/b=2"]))
+}
+
+#[test]
+fn a_remote_that_allows_few_subscriptions_gets_a_wide_one() -> Result<()> {
+    let hub = Setup::default()
+        .config("mqtt.max_subscriptions = 4\nlimits.session_expiry = 2h")
+        .start(HUB, 1)?;
+    let site = site(port(&hub), json!({}))?;
+    let mut many = client(port(&site))?;
+    (0..12).try_for_each(|n| many.subscribe(&format!("down/{n}"), 1))?;
+    has_filters(&hub, "site", &["down/#"])?;
+    warns(&site, "subscriptions_widened")?;
+    assert_eq!(warns(&site, "session_shortened")?["session"]["session_expiry_s"], 7_200);
+    publish(port(&hub), "down/11", "x")?;
+    hears(&mut many, &["down/11=x"])
+}
+
+#[test]
+fn what_the_remote_forbids_is_named_and_the_rest_still_crosses() -> Result<()> {
+    let rules = r#"{allow, all, all, ["down/open", "up/open"]}."#;
+    let hub = Setup::default().file("acl.conf", rules).start(HUB, 1)?;
+    let site = site(port(&hub), json!({}))?;
+    let _both = [listener(port(&site), "down/#")?, listener(port(&site), "down/open")?];
+    assert!(warns(&site, "subscription_denied")?["warnings"].to_string().contains("down/#"));
+    has_filters(&hub, "site", &["down/open"])?;
+    let mut there = listener(port(&hub), "up/open")?;
+    publish(port(&site), "up/closed", "1")?;
+    publish(port(&site), "up/open", "2")?;
+    hears(&mut there, &["up/open=2"])?;
+    assert!(warns(&site, "publish_refused")?["warnings"].to_string().contains("up/closed"));
+    Ok(())
+}
