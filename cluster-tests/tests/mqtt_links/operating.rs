@@ -15,6 +15,11 @@ fn the_command_line_makes_shows_tests_and_explains_an_mqtt_link() -> Result<()> 
     };
     let add = format!("link add hub --server 127.0.0.1:{} --send up/#", port(&hub));
     says(&add, 1, "Set protocol = mqtt")?;
+    says(
+        "link add hub --protocol mqtt --send x --server ws://127.0.0.1/mqtt",
+        1,
+        "mqtt.websocket_path",
+    )?;
     says(&format!("{add} --protocol mqtt --remote-prefix p17"), 1, "end it with /")?;
     says(&format!("{add} --protocol mqtt --remote-prefix p17/"), 0, "send      up/#")?;
     running(&site, HUB)?;
@@ -26,7 +31,13 @@ fn the_command_line_makes_shows_tests_and_explains_an_mqtt_link() -> Result<()> 
     says("link disable hub", 0, "disabled")?;
     says("link enable hub", 0, "Link hub")?;
     subscribed(&site, 1)?;
-    has_filters(&hub, "site", &["p17/down/#"])
+    has_filters(&hub, "site", &["p17/down/#"])?;
+
+    // A setting that the file no longer names goes back to its default.
+    let file = site.nodes[0].data_dir().join("links.json");
+    std::fs::write(&file, json!([body(port(&hub), json!({ "retained": "sync" }))]).to_string())?;
+    on_node(&site.nodes[0], &["link", "apply", &file.to_string_lossy()], 0)?;
+    has_filters(&hub, "site", &["down/#"])
 }
 
 #[test]

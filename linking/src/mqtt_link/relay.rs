@@ -61,11 +61,14 @@ pub(crate) async fn answer(registry: &Registry, mut request: Bytes) -> Option<Ve
 }
 
 async fn take(state: &LinkState, messages: Vec<Bytes>) -> Option<Vec<Fate>> {
+    let Some(actor) = state.mqtt.read().clone() else {
+        return Some(vec![Fate::Unsent; messages.len()]);
+    };
     let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
     let records: Vec<_> =
         messages.into_iter().map(|bytes| MessageRecord::decode(bytes, limits).ok()).collect();
     let readable: Vec<_> = records.iter().map(Option::is_some).collect();
-    let (actor, (tell, told)) = (state.mqtt.read().clone()?, tokio::sync::oneshot::channel());
+    let (tell, told) = tokio::sync::oneshot::channel();
     actor
         .send(Offer(records.into_iter().flatten().map(|it| it.message).collect(), tell))
         .await

@@ -28,6 +28,7 @@ impl Worker {
         let ticket = owner.map(|owner| self.tickets.open(owner));
         let links = &self.shared.ports.link_out;
         if !message.properties.user.is_empty() && links.has_returned(message) {
+            self.shared.metrics.publishes_unmatched.inc();
             return ticket.into_iter().for_each(|it| self.release(it, Outcome::NoSubscribers));
         }
         // Unless the link syncs it, what is retained at a remote stays there: a later value would not

@@ -6,7 +6,17 @@ use serde_json::Value;
 use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
 
 /// Fields that a link may lack; their going is a change too.
-const OPTIONAL: [&str; 4] = ["username", "password", "tcp_opts", "inbound"];
+const OPTIONAL: [&str; 9] = [
+    "username",
+    "password",
+    "tcp_opts",
+    "inbound",
+    "protocol",
+    "local_prefix",
+    "remote_prefix",
+    "retained",
+    "transit",
+];
 /// Counts on its own.
 const COUNTER: &str = "ps_actor_incarnation";
 

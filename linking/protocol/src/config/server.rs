@@ -47,6 +47,14 @@ impl Servers {
         if text.trim().is_empty() {
             return refuse("cannot_be_empty");
         }
+        if text.starts_with("ws://") || text.starts_with("wss://") {
+            let mut error = ValidationError::advised(
+                "unsupported_scheme",
+                "For WebSocket, use HOST:PORT with protocol = mqtt and mqtt.websocket_path; for wss, also ssl.enable.",
+            );
+            error.body.insert("value".into(), without_login(text).into());
+            return Err(error);
+        }
         let mut scheme = None;
         let mut addresses = Vec::new();
         for part in text.split(',') {

@@ -29,6 +29,7 @@ pub(super) const REFUSALS_MAX: u32 = 20;
 /// Messages whose failures are remembered; beyond that, all start afresh.
 const STRIKES_MAX: usize = 16_384;
 const UNSPECIFIED: u8 = 0x80;
+const QUOTA_EXCEEDED: u8 = 0x97;
 const TOO_LARGE: u8 = 0x95;
 
 struct Batch {
@@ -43,6 +44,7 @@ struct Flight {
     place: usize,
     message: [u8; 16],
     topic: std::sync::Arc<str>,
+    retain: bool,
     at: Instant,
 }
 
@@ -163,6 +165,7 @@ impl Outbox {
                     place,
                     message: record.id,
                     topic: record.topic.clone(),
+                    retain: record.retain,
                     at: now,
                 },
             );
@@ -183,16 +186,19 @@ impl Outbox {
         let flight = self.flights.remove(&id)?;
         self.progress_at = Some(now);
         self.window.answered(1, now.saturating_duration_since(flight.at), was_full);
-        if matches!(code, UNSPECIFIED | 0x83 | 0x91 | 0x97) {
-            let strikes = self.strikes.entry(flight.message).or_default();
-            strikes.refusals += 1;
-            if strikes.refusals < REFUSALS_MAX {
-                return Some(refusal(&flight.topic, code));
-            }
-        }
         if code >= UNSPECIFIED {
             out.push(Command::Warn(refusal(&flight.topic, code)));
         }
+        if matches!(code, UNSPECIFIED | 0x83 | 0x91 | QUOTA_EXCEEDED) {
+            let strikes = self.strikes.entry(flight.message).or_default();
+            strikes.refusals += 1;
+            // A full disk or a spent quota would refuse the next message too; a full store of
+            // retained messages would not.
+            if strikes.refusals < REFUSALS_MAX || (code == QUOTA_EXCEEDED && !flight.retain) {
+                return Some(refusal(&flight.topic, code));
+            }
+        }
+
         self.settle(&flight, code);
         None
     }

@@ -178,8 +178,8 @@ fn a_refusal_that_may_pass_is_retried_for_a_while() {
     for attempt in 1..=outbox::REFUSALS_MAX {
         let id = rig.offer(1)[0];
         let fate =
-            if attempt < outbox::REFUSALS_MAX { Fate::Unconfirmed } else { Fate::Code(0x97) };
-        assert_eq!(rig.fates(Event::PubAck { id, code: 0x97 }), [fate]);
+            if attempt < outbox::REFUSALS_MAX { Fate::Unconfirmed } else { Fate::Code(0x83) };
+        assert_eq!(rig.fates(Event::PubAck { id, code: 0x83 }), [fate]);
     }
 }
 
@@ -187,4 +187,13 @@ fn a_refusal_that_may_pass_is_retried_for_a_while() {
 fn the_keepalive_of_the_remote_overrules_a_longer_one() {
     assert_eq!(Rig::new(|remote| remote.keepalive_s = Some(10)).wait(5), [Command::Ping]);
     assert_eq!(Rig::new(|_| {}).wait(5), []);
+}
+
+#[test]
+fn a_message_waits_for_as_long_as_the_remote_is_out_of_quota() {
+    let mut rig = Rig::new(|_| {});
+    for _ in 0..outbox::REFUSALS_MAX * 3 {
+        let id = rig.offer(1)[0];
+        assert_eq!(rig.fates(Event::PubAck { id, code: 0x97 }), [Fate::Unconfirmed]);
+    }
 }

@@ -119,7 +119,8 @@ settings! {
     pub struct LinksConfig {
         /// How long the routes of a silent remote are kept; 0s = EMQX's way (LINK-SPEC 0.1).
         "route_hold" => route_hold: Duration = Duration::from_secs(86_400),
-        /// Pause between full route syncs with remotes that need them; 0s = off.
+        /// Pause between full route syncs with remotes that need them, and between comparisons of
+        /// retained messages (`retained = sync`); 0s = off.
         "resync_interval" => resync_interval: Duration = Duration::from_secs(600),
         /// Silence after which a remote's actor counts as gone (LINK-SPEC W-14).
         "actor_ttl" => actor_ttl: Duration = Duration::from_secs(30)
