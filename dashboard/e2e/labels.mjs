@@ -6,6 +6,8 @@ const TEXTS = {
   en: {
     menu: ["Management", "Cluster Linking"],
     create: "Create",
+    accept: "Accept invitation",
+    kind: "Link Type",
     list: ["Cluster Name", "Server", "Topics", "Status", "Routes", "Enable", "Actions"],
     row: ["Settings", "Delete"],
     disable: "Are you sure you want to disable?",
@@ -30,6 +32,8 @@ const TEXTS = {
   zh: {
     menu: ["管理", "集群连接"],
     create: "创建",
+    accept: "接受邀请",
+    kind: "连接类型",
     list: ["集群名称", "服务器地址", "主题", "状态", "路由", "是否启用", "操作"],
     row: ["设置", "删除"],
     disable: "是否确认停用？",
@@ -72,7 +76,7 @@ export async function checkLabels(browser, base, { user, password, link }) {
 
     await page.locator(".vrow").first().waitFor();
     inOrder(await all("#menu h2, #menu a"), texts.menu, "U-1 menu");
-    assert.equal((await all(".page-actions")).join(), texts.create, "U-2 create");
+    assert.deepEqual(await all(".page-actions button"), [texts.accept, texts.create], "U-2 create");
     assert.deepEqual(await all(".vhead [role=columnheader]"), texts.list, "U-2 columns");
     assert.deepEqual(await all(".vrow .c-actions button"), texts.row, "U-2 actions");
     for (const [open, title] of [[page.getByRole("switch").first(), texts.disable], [page.locator(".vrow .c-actions button").last(), texts.remove]]) {
@@ -82,9 +86,9 @@ export async function checkLabels(browser, base, { user, password, link }) {
       await page.locator("dialog[open]").waitFor({ state: "detached" });
     }
 
-    await page.locator(".page-actions a, .page-actions button").first().click();
+    await button(texts.create).click();
     await page.waitForURL("**/cluster-linking/create");
-    assert.deepEqual((await all(".fields .field > label")).slice(0, 5), texts.form, "U-3 fields");
+    assert.deepEqual((await all(".fields .field > label")).slice(0, 6), [texts.kind, ...texts.form], "U-3 fields");
     inOrder(await all(".fields label, .fields legend"), [texts.form[4], texts.topics], "U-3 topics");
     assert.equal(await page.locator(".topic-row").count(), 0, "U-3 the list of topics starts empty");
     const add = page.locator(".topics > button");

@@ -88,6 +88,8 @@ export const enSites = {
   "form.retain.hint": "Turn this off for a broker that refuses retained messages.",
   "form.alpn": "ALPN",
   "form.alpn.hint": "Protocol names, separated by commas. Some clouds need one on port 443.",
+  "refusal.loop_risk": "With MQTT 3.1.1 and no bridge bit, the topics to send and to receive must not overlap.",
+  "refusal.invalid_path": "Enter the path of the URL, such as /mqtt.",
   "remote.node": "Runs On",
   "remote.loops": "Loop Prevention",
   "remote.subscriptions": "Subscriptions at the Remote",

@@ -90,6 +90,8 @@ export const zhSites: Record<keyof typeof enSites, string> = {
   "form.retain.hint": "若远程 Broker 拒绝保留消息，请关闭此项。",
   "form.alpn": "ALPN",
   "form.alpn.hint": "协议名称，以逗号分隔。部分云服务在 443 端口上需要此项。",
+  "refusal.loop_risk": "使用 MQTT 3.1.1 且未开启桥接标志时，发送主题与接收主题不能重叠。",
+  "refusal.invalid_path": "请填写 URL 的路径部分，例如 /mqtt。",
   "remote.node": "运行节点",
   "remote.loops": "防环方式",
   "remote.subscriptions": "在远程的订阅数",

@@ -35,6 +35,8 @@ const WORDS: Record<string, Key> = {
   unsupported_scheme: "refusal.unsupported_scheme",
   mqtts_requires_ssl_enable: "refusal.mqtts_requires_ssl_enable",
   cluster_link_to_self: "refusal.cluster_link_to_self",
+  loop_risk: "refusal.loop_risk",
+  invalid_path: "refusal.invalid_path",
   bad_ssl_config: "refusal.bad_ssl_config",
   bad_value_for_struct: "refusal.bad_value_for_struct",
   not_a_enum_symbol: "refusal.not_a_enum_symbol",
@@ -87,7 +89,7 @@ function aboutReason(field: string, violation: Json): Complaint[] {
     }
     if (reason.startsWith("Invalid name format")) return [{ field: "name", key: "refusal.name_format", params: {} }];
     if (reason.startsWith("Health Check Interval")) return [{ field, key: "refusal.health_interval", params: {} }];
-    return other(reason);
+    return other(String(violation["advice"] ?? reason));
   }
   if (isObject(reason)) {
     if (reason["reason"] === "redundant_topics" || reason["reason"] === "invalid_topics") {

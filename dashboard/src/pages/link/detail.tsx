@@ -91,7 +91,7 @@ export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
           </nav>
           {tab === "overview" ? <LinkOverview link={value} onChanged={link.refresh} /> : null}
           {tab === "history" ? <OverTime link={name} /> : null}
-          {tab === "routes" ? <RouteBrowser name={name} learnt={value.routes} /> : null}
+          {tab === "routes" ? <RouteBrowser name={name} learnt={value.routes} first={value.protocol === "mqtt" ? "sent" : "learnt"} /> : null}
           {tab === "events" ? <LinkEvents link={value} /> : null}
           {tab === "settings" ? <Settings link={value} onSaved={link.refresh} /> : null}
         </>

@@ -30,8 +30,8 @@ const ofSent = (route: SentRoute): Row => ({
   stale: false,
 });
 
-export function RouteBrowser({ name, learnt }: { name: string; learnt: number | undefined }) {
-  const [side, setSide] = useState<Side>("learnt");
+export function RouteBrowser({ name, learnt, first }: { name: string; first: Side; learnt: number | undefined }) {
+  const [side, setSide] = useState(first);
   const [text, setText] = useState("");
   const filter = useSettled(text.trim());
   const rows = usePages<Row>(
