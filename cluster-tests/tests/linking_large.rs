@@ -1,9 +1,13 @@
-//! A link between two clusters of three nodes (LINK-SPEC 8.1-2).
+//! A link between two clusters of three nodes (LINK-SPEC 8.1-2), and large messages.
 
 use std::time::Duration;
 
 use cluster_tests::client::Client;
-use cluster_tests::harness::links::{Setup, linked, metrics_become, routes_learnt};
+use cluster_tests::harness::FaultProxy;
+use cluster_tests::harness::links::{
+    Setup, change_link, create_link, link_body, linked, metrics_become, routes_learnt,
+};
+use serde_json::json;
 
 // 8.1-2
 #[test]
@@ -25,4 +29,24 @@ fn between_two_clusters_of_three_a_message_arrives_once_wherever_one_publishes()
     assert_eq!(metrics["forwarding"]["matched"], 3, "{metrics:#}");
     subscriber.unsubscribe("global/#")?;
     routes_learnt(&a.nodes[2], "b", 0)
+}
+
+#[test]
+fn a_compressed_message_may_be_as_large_as_max_packet_size() -> anyhow::Result<()> {
+    let setup = Setup::default().config("mqtt.max_packet_size = 4MB");
+    let (a, b, nowhere) = (setup.start("a", 1)?, setup.start("b", 1)?, FaultProxy::unaimed()?);
+    // Until a link has reached its remote, it buffers compressed terms.
+    let mut body = link_body("a", &b, &[]);
+    let server = std::mem::replace(&mut body["server"], json!(nowhere.address()));
+    create_link(&a, &body)?;
+    create_link(&b, &link_body("b", &a, &["t"]))?;
+    let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
+    subscriber.subscribe("t", 1)?;
+    routes_learnt(&a.nodes[0], "b", 1)?;
+    let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
+    assert_eq!(publisher.publish("t", &vec![7; 3 << 20], 1)?, 0);
+    assert_eq!(publisher.publish("t", b"next", 1)?, 0);
+    change_link(&a, "b", &json!({ "server": server }))?;
+    assert_eq!(subscriber.payload()?.len(), 3 << 20);
+    Ok(())
 }

@@ -99,7 +99,7 @@ pub struct LinkingConfig {
     pub expiry: ExpirySettings,
     /// How this cluster signs the trail of a message.
     pub signature: Arc<str>,
-    /// `mqtt.max_packet_size`; larger messages of an MQTT link are dropped.
+    /// `mqtt.max_packet_size`; larger messages of a remote are dropped.
     pub packet_bytes_max: usize,
 }
 
@@ -195,6 +195,7 @@ impl Linking {
                 ports,
                 beats.clone(),
                 runtime.clone(),
+                config.packet_bytes_max,
             ),
             store,
             supervisor,

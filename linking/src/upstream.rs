@@ -107,8 +107,11 @@ impl Upstream {
         ports: Ports,
         beats: Arc<Beats>,
         runtime: Handle,
+        packet_bytes_max: usize,
     ) -> Self {
-        let (limits, throttle) = (DecodeLimits::default(), Throttle::default());
+        // A low limit for clients does not lower that of compressed messages.
+        let limits = DecodeLimits::for_message_limit(packet_bytes_max.max(1 << 20));
+        let throttle = Throttle::default();
         let shared = Shared { local_cluster, registry, ports, beats, limits, throttle };
         let shared = Arc::new(shared);
         Self { connections: Mutex::default(), shared, runtime }
