@@ -29,8 +29,8 @@ pub(super) async fn compare(
     place: &Arc<Place>,
     scope: Scope,
 ) -> Result<BTreeSet<Arc<str>>, Reason> {
-    let (link, cluster) = (&place.link, &place.common.ports.cluster);
-    let before = cluster.get(|state| state.retained().clone());
+    let link = &place.link;
+    let before = place.common.ports.cluster.get(|state| state.retained().clone());
     // What was written just before should have reached the other side.
     tokio::time::sleep(super::PERIOD).await;
     let mut fetch = Fetch::open(place).await?;
@@ -54,6 +54,16 @@ pub(super) async fn compare(
     fetch.connection.disconnect().await;
     topics.extend(fetch.found.keys().cloned());
 
+    mend(place, &before, fetch, topics).await
+}
+
+async fn mend(
+    place: &Place,
+    before: &Retained,
+    mut fetch: Fetch<'_>,
+    topics: BTreeSet<Arc<str>>,
+) -> Result<BTreeSet<Arc<str>>, Reason> {
+    let (link, cluster) = (&place.link, &place.common.ports.cluster);
     let mut repaired = BTreeSet::new();
     for portion in Vec::from_iter(topics).chunks(PORTION) {
         let (mut taken, mut given) = (Vec::new(), Vec::new());
@@ -62,7 +72,7 @@ pub(super) async fn compare(
             .iter()
             .filter(|topic| cluster.get(|now| now.retained().stamp(topic)) == before.stamp(topic))
         {
-            let (ours, theirs) = (ours(place, &before, topic), fetch.found.remove(topic));
+            let (ours, theirs) = (ours(place, before, topic), fetch.found.remove(topic));
             let there = theirs.as_ref().map(|(record, written_ms)| Value {
                 payload: &record.payload,
                 written_ms: *written_ms,

@@ -58,18 +58,7 @@ fn run(args: &LinkArgs) -> Result<Exit, Failure> {
             }
             change_link(remote, &edit.name, &changes.map(Value::Object))
         }
-        LinkCommand::Rm(rm) => {
-            let question = format!("Delete link {} with what its buffers hold?", rm.name);
-            if !rm.yes && !confirmed(&question)? {
-                return Err(Failure::new(Exit::Failed, "not deleted"));
-            }
-            let is_mqtt =
-                client()?.get(&one(&rm.name)).is_ok_and(|link| link["protocol"] == "mqtt");
-            client()?.delete(&one(&rm.name))?;
-            let rest = if is_mqtt { "" } else { "; delete it on the other side too" };
-            out::notice(format!("link {} is deleted{rest}", rm.name));
-            Ok(Exit::Ok)
-        }
+        LinkCommand::Rm(rm) => run_rm(rm, remote),
         LinkCommand::Enable(link) => set_enabled(remote, &link.name, true),
         LinkCommand::Disable(link) => set_enabled(remote, &link.name, false),
         LinkCommand::Pause(link) => {
@@ -87,6 +76,19 @@ fn run(args: &LinkArgs) -> Result<Exit, Failure> {
             ))
         }
     }
+}
+
+fn run_rm(rm: &super::link::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let question = format!("Delete link {} with what its buffers hold?", rm.name);
+    if !rm.yes && !confirmed(&question)? {
+        return Err(Failure::new(Exit::Failed, "not deleted"));
+    }
+    let client = Client::new(remote)?;
+    let is_mqtt = client.get(&one(&rm.name)).is_ok_and(|link| link["protocol"] == "mqtt");
+    client.delete(&one(&rm.name))?;
+    let rest = if is_mqtt { "" } else { "; delete it on the other side too" };
+    out::notice(format!("link {} is deleted{rest}", rm.name));
+    Ok(Exit::Ok)
 }
 
 /// EMQX's path of a link, which no name shadows.

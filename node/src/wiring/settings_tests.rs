@@ -117,7 +117,7 @@ fn options_of_listeners() {
 #[test]
 fn linking_and_the_api() {
     let config = config();
-    let expiry = linking(&config, 1).expiry;
+    let expiry = linking(&config, 1, "".into()).expiry;
     assert_eq!(expiry.gc_interval, Duration::from_secs(12));
     assert_eq!(expiry.ttl, Duration::from_secs(13));
     assert_eq!(expiry.route_hold, Duration::from_secs(14));

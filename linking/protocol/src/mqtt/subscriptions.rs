@@ -185,8 +185,7 @@ impl Subscriptions {
             return;
         };
         if self.retry_at.take_if(|at| now >= *at).is_some() {
-            self.denied.clear();
-            self.is_planned = false;
+            (self.denied, self.is_planned) = (Filters::new(), false);
         }
         if !std::mem::replace(&mut self.is_planned, true) {
             // One subscriber more or less at the limit must not swap all filters each time.

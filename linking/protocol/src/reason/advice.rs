@@ -1,6 +1,6 @@
 //! What to do about a reason, with lines to paste at the other side.
 
-use super::{CLOSED_EARLY, Reason, ReasonWord};
+use super::{CLOSED_EARLY, Reason, ReasonWord as W};
 use serde_json::json;
 
 /// What the advice texts need to know about the link.
@@ -13,7 +13,7 @@ pub struct AdviceContext<'a> {
     /// Client id prefix of the link.
     pub clientid: &'a str,
     pub server: &'a str,
-    /// Principal that holds the remote's name now, for [`ReasonWord::PeerNotBound`].
+    /// Principal that holds the remote's name now, for [`super::ReasonWord::PeerNotBound`].
     pub holder: Option<&'a crate::binding::Principal>,
     /// What the client ids begin with that speak for the remote now.
     pub holder_prefix: Option<&'a str>,
@@ -22,7 +22,6 @@ pub struct AdviceContext<'a> {
 impl Reason {
     /// What to do, in plain words; empty when nothing needs to be done.
     pub fn advice(&self, context: &AdviceContext<'_>) -> String {
-        use ReasonWord as W;
         let AdviceContext { local_cluster, remote_cluster, clientid, server, .. } = *context;
         match self.word {
             W::NameNotFound => format!("Check the host in server = \"{server}\" and the name service of this node."),

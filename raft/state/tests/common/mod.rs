@@ -227,6 +227,22 @@ fn remote() -> impl Strategy<Value = Command> {
     .prop_map(Command::Remote)
 }
 
+fn stamped_write(topic: impl Strategy<Value = &'static str>) -> impl Strategy<Value = Command> {
+    (topic, name(), 0u64..4, any::<[bool; 2]>()).prop_map(
+        |(topic, client, at_ms, [sets, yields])| {
+            let (topic, message) = (topic.into(), sets.then(|| Opaque::new(vec![9])));
+            let stamp = spanmq_state::Stamp::new(at_ms, None, client, &[]);
+            Command::Retained(RetainedCommand::Write {
+                topic,
+                message,
+                expiry_at_ms: None,
+                stamp,
+                yields,
+            })
+        },
+    )
+}
+
 fn others() -> impl Strategy<Value = Command> {
     let topic = || prop::sample::select(vec!["a", "a/b", "$x/b", "a/+"]);
     prop_oneof![
@@ -249,19 +265,7 @@ fn others() -> impl Strategy<Value = Command> {
             let message = Opaque::new(vec![9; size]);
             Command::Retained(RetainedCommand::Set { topic: topic.into(), message, expiry_at_ms })
         }),
-        (topic(), name(), 0u64..4, any::<[bool; 2]>()).prop_map(
-            |(topic, client, at_ms, [sets, yields])| {
-                let (topic, message) = (topic.into(), sets.then(|| Opaque::new(vec![9])));
-                let stamp = spanmq_state::Stamp::new(at_ms, None, client, &[]);
-                Command::Retained(RetainedCommand::Write {
-                    topic,
-                    message,
-                    expiry_at_ms: None,
-                    stamp,
-                    yields,
-                })
-            }
-        ),
+        stamped_write(topic()),
         topic().prop_map(|t| Command::Retained(RetainedCommand::Clear { topic: t.into() })),
         (topic(), 1u64..20).prop_map(|(topic, revision)| {
             let messages = vec![RetainedRef { topic: topic.into(), revision }];
