@@ -12,7 +12,7 @@ use super::Exit;
 use super::advice::for_link;
 use super::ask::confirmed;
 use super::client::{Client, Failure, segment, wait_for};
-use super::link::{Inbound, LinkArgs, LinkCommand, Settings, ShowArgs};
+use super::link::{AddArgs, Inbound, LinkArgs, LinkCommand, Settings, ShowArgs};
 use super::link_apply::run_apply;
 use super::link_both::run_both;
 use super::link_sites::{run_accept, run_invite, run_revoke, run_sites};
@@ -42,20 +42,7 @@ fn run(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Accept(accept) => run_accept(accept, remote),
         LinkCommand::Sites(sites) => run_sites(sites, remote),
         LinkCommand::Revoke(revoke) => run_revoke(revoke, remote),
-        LinkCommand::Add(add) => {
-            let mut link = settings(&add.settings)?;
-            if link.contains_key("send") {
-                link.entry("topics").or_insert(json!([]));
-            }
-            if !link.contains_key("topics") || !link.contains_key("server") {
-                let what = "a link needs --server HOST:PORT of the other cluster, and --topic FILTER for \
-                            what this one wants from it (in a file also `\"topics\": []`: nothing)";
-                return Err(Failure::new(Exit::Usage, what));
-            }
-            link.insert("name".to_owned(), json!(add.name));
-            let made = client()?.post("/cluster/links", &link.into())?;
-            Ok(shown(&made, remote))
-        }
+        LinkCommand::Add(add) => run_add(add, remote),
         LinkCommand::Edit(edit) => {
             let changes = [from_file(&edit.settings)?, from_flags(&edit.settings)?];
             if changes.iter().all(Map::is_empty) {
@@ -94,6 +81,21 @@ fn run_rm(rm: &super::link::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure
     let rest = if is_mqtt { "" } else { "; delete it on the other side too" };
     out::notice(format!("link {} is deleted{rest}", rm.name));
     Ok(Exit::Ok)
+}
+
+fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let mut link = settings(&add.settings)?;
+    if link.contains_key("send") {
+        link.entry("topics").or_insert(json!([]));
+    }
+    if !link.contains_key("topics") || !link.contains_key("server") {
+        let what = "a link needs --server HOST:PORT of the other cluster, and --topic FILTER for \
+                            what this one wants from it (in a file also `\"topics\": []`: nothing)";
+        return Err(Failure::new(Exit::Usage, what));
+    }
+    link.insert("name".to_owned(), json!(add.name));
+    let made = Client::new(remote)?.post("/cluster/links", &link.into())?;
+    Ok(shown(&made, remote))
 }
 
 /// EMQX's path of a link, which no name shadows.
