@@ -107,8 +107,11 @@ impl Upstream {
         ports: Ports,
         beats: Arc<Beats>,
         runtime: Handle,
+        packet_bytes_max: usize,
     ) -> Self {
-        let (limits, throttle) = (DecodeLimits::default(), Throttle::default());
+        // A low limit for clients does not lower that of compressed messages.
+        let limits = DecodeLimits::for_message_limit(packet_bytes_max.max(1 << 20));
+        let throttle = Throttle::default();
         let shared = Shared { local_cluster, registry, ports, beats, limits, throttle };
         let shared = Arc::new(shared);
         Self { connections: Mutex::default(), shared, runtime }
@@ -216,11 +219,13 @@ impl Connection {
         }
         let holder =
             link.as_ref().and_then(|link| self.caller.lock().holder(link, &publish.cluster));
-        let facts = link.as_ref().map(|link| {
-            let entry = link.entry.read();
-            let (enabled, inbound) = (entry.config.enable, entry.config.inbound.clone());
-            LinkFacts { enabled, inbound, holder }
-        });
+        // An MQTT link has no other half.
+        let facts =
+            link.as_ref().filter(|link| link.entry.read().config.mqtt.is_none()).map(|link| {
+                let entry = link.entry.read();
+                let (enabled, inbound) = (entry.config.enable, entry.config.inbound.clone());
+                LinkFacts { enabled, inbound, holder }
+            });
         let event = Event::Publish(RoutePublish {
             token: PublishToken(self.next_token),
             cluster: publish.cluster.to_string(),
