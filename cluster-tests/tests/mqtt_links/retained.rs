@@ -83,8 +83,21 @@ fn more_values_than_fit_into_a_queue_of_the_remote_all_arrive() -> Result<()> {
     Ok(())
 }
 
+/// A new cluster takes about a second to reach the feature level of its members. From then on it
+/// reports deletions to a comparing link.
+fn stamps_writes(cluster: &Cluster) -> Result<()> {
+    eventually(SETTLE, || {
+        retain(port(cluster), &["probe="])?;
+        let mut reader = Client::simple(port(cluster), "test:retained")?;
+        reader.subscribe("probe", 0)?;
+        ensure!(reader.payloads_until_silence()?.len() == 1, "no deletion is remembered");
+        Ok(())
+    })
+}
+
 /// Both sides write and delete the same topics during a cut, in either order.
 fn the_later_write_wins(a: &Cluster, b: &Cluster, lines: &[FaultProxy]) -> Result<()> {
+    [a, b].into_iter().try_for_each(stamps_writes)?;
     retain(port(a), &["s/3=old", "s/4=old", "s/5=old", "s/6=old"])?;
     counts(b, 4)?;
     lines.iter().for_each(|line| line.set(Fault::reset()));

@@ -25,7 +25,10 @@ fn unknown_fields_name_themselves_and_what_else_could_have_been_given() {
     assert_eq!(shown["reason"], "unknown_fields");
     assert_eq!(shown["unknown"], "bar,foo");
     let unmatched = shown["unmatched"].as_str().unwrap();
-    assert!(unmatched.starts_with("buffer,clientid,inbound,max_inflight,"), "{unmatched}");
+    assert!(
+        unmatched.starts_with("buffer,clientid,inbound,local_prefix,max_inflight,"),
+        "{unmatched}"
+    );
     assert!(!unmatched.contains("enable") && !unmatched.contains("topics"), "{unmatched}");
     let nested = &violations(json!({ "resource_opts": { "batch_size": 1 } }))[0];
     assert_eq!(nested["path"], "root.resource_opts");
