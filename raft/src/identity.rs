@@ -47,6 +47,11 @@ pub enum IdentityError {
         .0.display()
     )]
     Damaged(PathBuf),
+    #[error(
+        "{} was written by a newer version of SpanMQ (format {version}); install that version again",
+        file.display()
+    )]
+    Newer { file: PathBuf, version: u8 },
     #[error(transparent)]
     Write(#[from] SegmentError),
     #[error(
@@ -168,12 +173,17 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(IdentityError::Read(self.file(), error)),
         };
-        bytes
+        let decoded = bytes
             .split_first_chunk::<4>()
             .filter(|(crc, body)| u32::from_le_bytes(**crc) == crc32fast::hash(body))
-            .and_then(|(_, body)| codec::decode(body).ok())
-            .map(Some)
-            .ok_or_else(|| IdentityError::Damaged(self.file()))
+            .map(|(_, body)| codec::decode(body));
+        match decoded {
+            Some(Ok(identity)) => Ok(Some(identity)),
+            Some(Err(codec::CodecError::Version(version))) => {
+                Err(IdentityError::Newer { file: self.file(), version })
+            }
+            _ => Err(IdentityError::Damaged(self.file())),
+        }
     }
 
     fn file(&self) -> PathBuf {
@@ -235,6 +245,16 @@ mod tests {
         assert!(matches!(DataDir::lock(temp.path()), Err(IdentityError::InUse(_))));
         drop(dir);
         assert!(DataDir::lock(temp.path()).is_ok());
+    }
+
+    #[test]
+    fn an_identity_of_a_newer_version_is_not_called_damaged() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::lock(temp.path()).unwrap();
+        let body = [2, 0, 0, 0];
+        std::fs::write(dir.file(), [crc32fast::hash(&body).to_le_bytes(), body].concat()).unwrap();
+        let refused = dir.identify("n1@a", "east");
+        assert!(matches!(refused, Err(IdentityError::Newer { version: 2, .. })));
     }
 
     #[test]
