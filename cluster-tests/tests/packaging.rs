@@ -134,3 +134,16 @@ fn completions_are_scripts_that_know_every_command() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn nested_commands_have_man_pages_with_their_examples() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let man = |dir: &Path| anyhow::Ok(Command::new(binary()?).arg("man").arg(dir).output()?);
+    assert!(man(dir.path())?.status.success());
+    let page = std::fs::read_to_string(dir.path().join("spanmq-cluster-drain.1"))?;
+    let (_, examples) = page.split_once(".SH EXAMPLES\n.nf\n").context("no examples")?;
+    assert!(examples.contains(r"spanmq cluster drain \-\-cancel"), "{page}");
+    let refused = man(&dir.path().join("spanmq.1"))?;
+    assert!(!refused.status.success() && told(&refused).contains("name a writable folder"));
+    Ok(())
+}

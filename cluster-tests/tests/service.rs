@@ -34,7 +34,11 @@ impl Manager {
     }
 }
 
-fn managed(dir: &tempfile::TempDir, watchdog: bool) -> anyhow::Result<(Manager, Node)> {
+fn managed(
+    dir: &tempfile::TempDir,
+    watchdog: bool,
+    flags: &[&str],
+) -> anyhow::Result<(Manager, Node)> {
     let path = dir.path().join("notify");
     let manager = Manager(UnixDatagram::bind(&path)?);
     manager.0.set_read_timeout(Some(LIMIT))?;
@@ -45,7 +49,7 @@ fn managed(dir: &tempfile::TempDir, watchdog: bool) -> anyhow::Result<(Manager, 
     let options = NodeOptions {
         name: "n1@127.0.0.1".to_owned(),
         cluster: "managed".to_owned(),
-        flags: vec!["--dev".to_owned(), "--init".to_owned()],
+        flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
         env,
         ..NodeOptions::default()
     };
@@ -55,7 +59,7 @@ fn managed(dir: &tempfile::TempDir, watchdog: bool) -> anyhow::Result<(Manager, 
 #[test]
 fn a_node_tells_systemd_when_it_serves_and_when_it_ends() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let (manager, mut node) = managed(&dir, false)?;
+    let (manager, mut node) = managed(&dir, false, &["--dev", "--init"])?;
     node.spawn()?;
     let text = manager.next()?;
     anyhow::ensure!(text.lines().any(|line| line == "READY=1"), "{text}");
@@ -72,7 +76,7 @@ fn a_node_tells_systemd_when_it_serves_and_when_it_ends() -> anyhow::Result<()> 
 #[test]
 fn the_watchdog_is_fed_until_the_node_hangs_and_again_when_it_goes_on() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let (manager, mut node) = managed(&dir, true)?;
+    let (manager, mut node) = managed(&dir, true, &["--dev", "--init"])?;
     node.start()?;
     let ready = manager.next_news()?;
     anyhow::ensure!(ready.contains("READY=1"), "{ready}");
@@ -90,6 +94,46 @@ fn the_watchdog_is_fed_until_the_node_hangs_and_again_when_it_goes_on() -> anyho
     let sign = manager.next()?;
     anyhow::ensure!(sign.trim() == "WATCHDOG=1", "{sign}");
     node.stop()
+}
+
+#[test]
+fn a_node_that_waits_for_its_cluster_feeds_the_watchdog_and_survives_a_reload() -> anyhow::Result<()>
+{
+    let dir = tempfile::tempdir()?;
+    let (manager, mut node) = managed(&dir, true, &[])?;
+    node.spawn()?;
+    let news = manager.next_news()?;
+    anyhow::ensure!(news.contains("not serving yet"), "{news}");
+    node.signal(Signal::SIGHUP)?;
+    for _ in 0..5 {
+        assert_eq!(manager.next()?.trim(), "WATCHDOG=1");
+    }
+    node.stop()
+}
+
+#[test]
+fn a_port_in_use_is_named_with_its_setting_before_any_data_is_written() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let data = dir.path().join("data");
+    let other = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let taken = other.local_addr()?.to_string();
+    let ports = [
+        ("--listen-mqtt", "listeners.tcp.default.bind"),
+        ("--listen-api", "dashboard.listeners.http.bind"),
+        ("--listen-cluster", "cluster.listen"),
+    ];
+    for (_, setting) in ports {
+        let mut start = Command::new(binary()?);
+        start.args(["start", "--dev", "--exit-with-stdin", "--data-dir"]).arg(&data);
+        for (flag, key) in ports {
+            start.args([flag, if key == setting { &taken } else { "127.0.0.1:0" }]);
+        }
+        let told = String::from_utf8(start.output()?.stderr)?;
+        let last = told.lines().last().unwrap_or_default();
+        assert!(last.contains(&taken) && last.contains(setting), "{told}");
+        assert!(!data.exists());
+    }
+    Ok(())
 }
 
 #[test]

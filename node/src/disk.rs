@@ -173,6 +173,10 @@ pub(crate) async fn start_raft(config: &Config, wards: &Wards) -> anyhow::Result
                         error,
                         "the disk is full; free some space, the start waits for it"
                     );
+                    crate::service::ready(&format!(
+                        "not serving yet: the disk of {} is full; free some space",
+                        dir.display()
+                    ));
                 }
                 tokio::time::sleep(PERIOD).await;
             }

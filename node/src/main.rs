@@ -11,6 +11,7 @@ mod forming;
 mod homes;
 mod link_topics;
 mod log;
+mod preflight;
 mod reload;
 mod seed;
 mod service;
@@ -55,6 +56,7 @@ fn main() -> ExitCode {
         cli::Command::Doctor(args) => cli::run_doctor(&args),
         cli::Command::Repair(args) => cli::run_repair(&args),
         cli::Command::Completions(args) => cli::run_completions(&args),
+        cli::Command::Man(args) => cli::run_man(&args),
         cli::Command::Version(args) => cli::run_version(&args),
     }
     .into()
@@ -63,6 +65,10 @@ fn main() -> ExitCode {
 fn run(checked: checked::Checked, args: cli::StartArgs) -> cli::Exit {
     match start::run(args.inputs(), checked, args.exit_with_stdin, args.dashboard_dir) {
         Ok(()) => cli::Exit::Ok,
-        Err(error) => cli::fail(format!("{error:#}")),
+        Err(error) => {
+            let reason = format!("{error:#}");
+            service::failed(&reason);
+            cli::fail(reason)
+        }
     }
 }

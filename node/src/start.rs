@@ -33,7 +33,7 @@ use crate::wiring::links::{LinkPort, LinkingPorts};
 use crate::wiring::peers::{self, PeerPort};
 use crate::wiring::ways::Ways;
 use crate::wiring::{Slot, countdown, https, links, sessions, settings};
-use crate::{alarms, away, forming, link_topics, service, upkeep, watch};
+use crate::{alarms, away, forming, link_topics, preflight, service, upkeep, watch};
 
 /// How long clients may take to be told good-bye.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
@@ -64,7 +64,10 @@ pub(crate) fn run(
             false => tracing::warn!("configuration: {warning}"),
         }
     }
-    disk::private_dir(&config.node.data_dir)?;
+    preflight::memory();
+    preflight::ports(&config)?;
+    let data_dir = config.node.data_dir.clone();
+    disk::private_dir(&data_dir)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("node")
@@ -77,7 +80,8 @@ pub(crate) fn run(
         let mut stop = std::pin::pin!(stop);
         let starting = Node::start(config, access, reload, runtime.handle().clone(), dashboard_dir);
         let node = tokio::select! {
-            node = starting => node?,
+            node = starting => node.map_err(|error| preflight::advise(error, &data_dir))?,
+            never = service::while_starting() => match never {},
             // It may wait for its cluster for ever.
             () = &mut stop => return Ok(()),
         };

@@ -31,6 +31,7 @@ mod link_both;
 mod link_plan;
 mod link_run;
 mod link_watch;
+mod man;
 mod mqtt;
 mod out;
 mod progress;
@@ -63,6 +64,7 @@ pub(crate) use exit::Exit;
 pub(crate) use keys::{KeysArgs, run_keys};
 pub(crate) use link::LinkArgs;
 pub(crate) use link_run::run_link;
+pub(crate) use man::{ManArgs, run_man};
 pub(crate) use mqtt::Connection as MqttConnection;
 pub(crate) use out::fail;
 pub(crate) use publish::{PubArgs, run_pub};
@@ -113,6 +115,7 @@ pub(crate) enum Command {
     Doctor(Box<DoctorArgs>),
     Repair(RepairArgs),
     Completions(CompletionsArgs),
+    Man(ManArgs),
     Version(VersionArgs),
 }
 

@@ -1,0 +1,114 @@
+//! Problems of the machine that a start runs into: ports, memory and file ownership. Each is told in
+//! one line, with its remedy.
+
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use nix::errno::Errno;
+use spanmq_config::Config;
+
+/// About twice what an idle node has resident.
+const MEMORY_MIN_MIB: u64 = 64;
+
+/// Tries every port before the data folder is opened, so that a node which cannot serve neither
+/// founds nor joins a cluster.
+///
+/// # Errors
+/// The first port that is in use, with its setting.
+pub(crate) fn ports(config: &Config) -> anyhow::Result<()> {
+    let lock = File::open(config.node.data_dir.join("raft").join("lock"));
+    if lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock))) {
+        // The node is already running, which opening the folder will report.
+        return Ok(());
+    }
+    let api = &config.dashboard.listeners;
+    let https = api.https.as_ref().filter(|https| https.enable);
+    let others = [
+        Some(("cluster.listen", config.cluster.listen.0)),
+        api.http.enable.then_some(("dashboard.listeners.http.bind", api.http.bind.0)),
+        https.and_then(|https| Some(("dashboard.listeners.https.bind", https.bind?.0))),
+    ];
+    let others = others.into_iter().flatten().map(|(key, address)| (key.to_owned(), address));
+    let mqtt = config.listeners.enabled().map(|listener| {
+        (format!("listeners.{}.{}.bind", listener.kind.as_str(), listener.name), listener.bind.0)
+    });
+    for (key, address) in mqtt.chain(others).filter(|(_, address)| address.port() != 0) {
+        if let Err(error) = TcpListener::bind(address)
+            && error.kind() == ErrorKind::AddrInUse
+        {
+            anyhow::bail!(
+                "cannot listen on {address}: {error}; stop the program that has the port \
+                 (`ss -ltnp` names it), or change `{key}`"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Warns in advance, because a process that runs out of memory gets no last word.
+pub(crate) fn memory() {
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
+    let least = limit.into_iter().chain(crate::watch::available_memory()).min();
+    if let Some(mib) = least.map(|bytes| bytes >> 20).filter(|mib| *mib < MEMORY_MIN_MIB) {
+        tracing::error!(
+            "too little memory: {mib} MiB are available, and below {MEMORY_MIN_MIB} MiB the node may \
+             refuse clients or be killed; raise MemoryMax= or the container's limit, or add memory"
+        );
+    }
+}
+
+/// The lowest `memory.max` of this process's cgroup (v2) and its parents.
+fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
+    let own = Path::new(groups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    let limit =
+        |group| fs::read_to_string(mount.join(group).join("memory.max")).ok()?.trim().parse().ok();
+    own.ancestors().filter_map(limit).min()
+}
+
+/// Adds the remedy to a start that was denied a file in its data folder.
+pub(crate) fn advise(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
+    // Causes that crossed a thread arrive as text.
+    let text = format!("{error:#}");
+    if !text.contains(Errno::EACCES.desc()) || !text.contains(&*data_dir.join("").to_string_lossy())
+    {
+        return error;
+    }
+    let user = fs::metadata("/proc/self")
+        .map_or("USER".to_owned(), |own| format!("{}:{}", own.uid(), own.gid()));
+    anyhow::anyhow!(
+        "{text}; if the data belongs to another user, give it to the one that runs the node: \
+         `chown -R {user} {}`",
+        data_dir.display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_memory_limit_of_a_slice_counts_for_its_services() {
+        let mount = tempfile::tempdir().unwrap();
+        let service = mount.path().join("system.slice/spanmq.service");
+        fs::create_dir_all(&service).unwrap();
+        fs::write(service.join("memory.max"), "max\n").unwrap();
+        let limit = || cgroup_limit(mount.path(), "0::/system.slice/spanmq.service\n");
+        assert_eq!(limit(), None);
+        fs::write(service.join("../memory.max"), "2000\n").unwrap();
+        assert_eq!(limit(), Some(2000));
+        fs::write(service.join("memory.max"), "1000\n").unwrap();
+        assert_eq!(limit(), Some(1000));
+    }
+
+    #[test]
+    fn only_a_denied_data_file_gets_advice_about_its_owner() {
+        let told = |text: &'static str| advise(anyhow::anyhow!(text), Path::new(".")).to_string();
+        assert!(told("cannot create ./raft: Permission denied").contains("chown -R"));
+        assert!(!told("cannot listen on 0.0.0.0:80: Permission denied").contains("chown"));
+        assert!(!told("./raft/identity is damaged").contains("chown"));
+    }
+}
