@@ -5,6 +5,7 @@ mod ci;
 mod conformance;
 mod cost;
 mod edges;
+mod package;
 mod settings;
 mod suite;
 mod tidy;
@@ -42,6 +43,8 @@ enum Task {
         #[arg(long)]
         update: bool,
     },
+    /// Debian packages, rpms and tarballs of a static binary.
+    Package(package::Args),
     /// Crate edges, file and function sizes, forbidden words.
     Tidy {
         /// Writes today's sizes into the ratchet instead of comparing with it.
@@ -61,6 +64,7 @@ fn main() -> anyhow::Result<()> {
         Task::Test { retry, args } => suite::run(&args, retry),
         Task::Ci => ci::run(),
         Task::Cost { update } => cost::run(update),
+        Task::Package(args) => package::run(&args),
         Task::Tidy { update } => tidy::run(&root(), update),
         Task::Conformance { check } => conformance::run(&root(), check),
     }

@@ -1,0 +1,304 @@
+//! `cargo xtask package`: one tree of files per architecture, packed as deb, rpm and tarball.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+
+use crate::root;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const TOOLS: &str = "`bash deploy/package/tools all` installs the tools (Debian 12, as root)";
+
+const FILES: [(&str, &str); 6] = [
+    ("deploy/systemd/spanmq.service", "usr/lib/systemd/system/spanmq.service"),
+    ("deploy/systemd/spanmq.env", "usr/share/spanmq/spanmq.env"),
+    ("deploy/package/spanmq.conf", "usr/share/spanmq/spanmq.conf"),
+    ("deploy/spanmq.conf", "usr/share/spanmq/example.conf"),
+    ("docs/operations.md", "usr/share/doc/spanmq/operations.md"),
+    ("LICENSE", "usr/share/doc/spanmq/LICENSE"),
+];
+
+const COMPLETIONS: [(&str, &str); 4] = [
+    ("bash", "usr/share/bash-completion/completions/spanmq"),
+    ("fish", "usr/share/fish/vendor_completions.d/spanmq.fish"),
+    // Debian looks in the first, other systems in the second.
+    ("zsh", "usr/share/zsh/vendor-completions/_spanmq"),
+    ("zsh", "usr/share/zsh/site-functions/_spanmq"),
+];
+
+/// Each script is `lifecycle.sh` followed by this text. rpm passes the number of versions that remain.
+const SCRIPTS: [(&str, &str); 7] = [
+    ("deb/postinst", "case $1 in configure | abort-remove) configure ;; esac"),
+    ("deb/prerm", "case $1 in remove) before_removal ;; esac"),
+    ("deb/postrm", "case $1 in remove) after_removal ;; purge) purge ;; esac"),
+    ("rpm/posttrans", "configure"),
+    ("rpm/preun", "case $1 in 0) before_removal ;; esac"),
+    ("rpm/postun", "case $1 in 0) after_removal ;; esac"),
+    ("install.sh", include_str!("../../deploy/package/install.sh")),
+];
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Architectures to build for.
+    #[arg(long, value_delimiter = ',', default_value = "amd64,arm64")]
+    arch: Vec<Arch>,
+    /// Kinds of package to make.
+    #[arg(long, value_delimiter = ',', default_value = "deb,rpm,tar")]
+    format: Vec<Format>,
+    /// Packs this binary, with light compression, instead of building a static one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// The number after the version, for packaging one version again.
+    #[arg(long, default_value_t = 1)]
+    revision: u32,
+    /// Folder for the packages, relative to the workspace. They replace other versions in it.
+    #[arg(long, value_name = "DIR", default_value = "target/dist")]
+    out: PathBuf,
+    /// Then tests all packages, the images and the chart in clean systems. Needs root.
+    #[arg(long, conflicts_with_all = ["arch", "format", "binary", "revision"])]
+    check: bool,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Format {
+    Deb,
+    Rpm,
+    Tar,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Arch {
+    #[value(alias = "x86_64")]
+    Amd64,
+    #[value(alias = "aarch64")]
+    Arm64,
+}
+
+impl Arch {
+    fn machine(self) -> &'static str {
+        match self {
+            Self::Amd64 => "x86_64",
+            Self::Arm64 => "aarch64",
+        }
+    }
+
+    fn debian(self) -> &'static str {
+        match self {
+            Self::Amd64 => "amd64",
+            Self::Arm64 => "arm64",
+        }
+    }
+
+    fn target(self) -> String {
+        format!("{}-unknown-linux-gnu", self.machine())
+    }
+
+    fn is_native(self) -> bool {
+        self.machine() == std::env::consts::ARCH
+    }
+
+    /// Runs a binary of this architecture.
+    fn command(self, binary: &Path) -> Command {
+        if self.is_native() {
+            return Command::new(binary);
+        }
+        let mut qemu = Command::new(format!("qemu-{}-static", self.machine()));
+        qemu.arg(binary);
+        qemu
+    }
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    ensure!(
+        args.binary.is_none() || args.arch.len() == 1,
+        "--binary is for one architecture; name it with --arch"
+    );
+    find_tools(args)?;
+    let out = root().join(&args.out);
+    for &arch in &args.arch {
+        let binary = args.binary.clone().map_or_else(|| build(arch), Ok)?;
+        let stage = Stage::new(arch, &binary)?;
+        for &format in &args.format {
+            let file = stage.pack(format, args.revision, args.binary.is_some(), &out)?;
+            println!("{:5.1} MB  {}", fs::metadata(&file)?.len() as f64 / 1e6, file.display());
+            if args.check {
+                // Something to upgrade to.
+                stage.pack(format, args.revision + 1, true, &out.join("next"))?;
+            }
+        }
+    }
+    if args.check {
+        let mut check = Command::new("bash");
+        output(check.arg(root().join("deploy/check/run")).arg(out).stdout(Stdio::inherit()))?;
+    }
+    Ok(())
+}
+
+/// Fails before the long build instead of after it.
+fn find_tools(args: &Args) -> anyhow::Result<()> {
+    let packers = args.format.iter().map(|format| match format {
+        Format::Deb => "cargo-deb".to_owned(),
+        Format::Rpm => "cargo-generate-rpm".to_owned(),
+        Format::Tar => "tar".to_owned(),
+    });
+    let foreign = args.arch.iter().filter(|arch| !arch.is_native()).map(|arch| arch.machine());
+    let cross =
+        foreign.flat_map(|name| [format!("qemu-{name}-static"), format!("{name}-linux-gnu-gcc")]);
+    for name in packers.chain(cross) {
+        ensure!(tool(&name).arg("--version").output().is_ok(), "{name} is missing; {TOOLS}");
+    }
+    Ok(())
+}
+
+/// From where `deploy/package/tools` puts it, else from `PATH`.
+fn tool(name: &str) -> Command {
+    let tools = std::env::var_os("CI_TOOLS_DIR").unwrap_or_else(|| "target/ci-tools".into());
+    let own = root().join(tools).join("bin").join(name);
+    Command::new(if own.exists() { own } else { name.into() })
+}
+
+fn build(arch: Arch) -> anyhow::Result<PathBuf> {
+    let target = arch.target();
+    let setting = |name| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
+    let mut cargo = Command::new("cargo");
+    // Build scripts watch what `cargo run` has set for xtask, and RUSTFLAGS would replace our flags.
+    for (name, _) in std::env::vars_os() {
+        let unwanted = ["CARGO_PKG_", "CARGO_MANIFEST_", "RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"];
+        if unwanted.iter().any(|start| name.to_string_lossy().starts_with(start)) {
+            cargo.env_remove(name);
+        }
+    }
+    cargo.current_dir(root()).env(setting("RUSTFLAGS"), "-C target-feature=+crt-static");
+    if !arch.is_native() {
+        cargo.env(setting("LINKER"), format!("{}-linux-gnu-gcc", arch.machine()));
+        cargo.env("RUSTC", cross_compiler(&target)?);
+    }
+    cargo.args(["rustc", "--release", "--locked", "--package", "spanmq", "--bin", "spanmq"]);
+    cargo.args(["--target", &target, "--target-dir", "target/static", "--"]);
+    output(cargo.args(["-C", "link-arg=deploy/package/resolver.c", "-C", "link-arg=-l:libc.a"]))?;
+    Ok(root().join("target/static").join(target).join("release/spanmq"))
+}
+
+/// The workspace's compiler if it has a standard library for `target`, else Debian's.
+fn cross_compiler(target: &str) -> anyhow::Result<&'static str> {
+    let has_library = |rustc: &&str| {
+        output(Command::new(rustc).args(["--print", "target-libdir", "--target", target]))
+            .is_ok_and(|folder| Path::new(folder.trim()).is_dir())
+    };
+    let found = ["rustc", "/usr/bin/rustc"].into_iter().find(has_library);
+    found.with_context(|| format!("no compiler has a standard library for {target}; {TOOLS}"))
+}
+
+/// A folder with `usr/` as it is installed, the scripts, and the manifest for the packers.
+struct Stage {
+    arch: Arch,
+    dir: PathBuf,
+}
+
+impl Stage {
+    fn new(arch: Arch, binary: &Path) -> anyhow::Result<Self> {
+        let stage = Self { arch, dir: root().join("target/stage").join(arch.debian()) };
+        let bytes = read(binary)?;
+        if stage.dir.exists() {
+            fs::remove_dir_all(&stage.dir)?;
+        }
+        let binary = stage.write("usr/bin/spanmq", bytes, 0o755)?;
+        for (source, path) in FILES {
+            stage.write(path, read(&root().join(source))?, 0o644)?;
+        }
+        for (shell, path) in COMPLETIONS {
+            stage.write(
+                path,
+                output(arch.command(&binary).args(["completions", shell]))?,
+                0o644,
+            )?;
+        }
+        let pages = stage.dir.join("usr/share/man/man1");
+        output(arch.command(&binary).arg("man").arg(&pages))?;
+        output(Command::new("gzip").arg("-9nr").arg(&pages))?;
+        let lifecycle = include_str!("../../deploy/package/lifecycle.sh");
+        for (path, ending) in SCRIPTS {
+            stage.write(path, format!("{lifecycle}\n{ending}\n"), 0o755)?;
+        }
+        let manifest = include_str!("../../deploy/package/manifest.toml");
+        stage.write("Cargo.toml", manifest.replace("@VERSION@", VERSION), 0o644)?;
+        Ok(stage)
+    }
+
+    fn write(&self, path: &str, content: impl AsRef<[u8]>, mode: u32) -> anyhow::Result<PathBuf> {
+        let file = self.dir.join(path);
+        fs::create_dir_all(file.parent().expect("it lies in the stage"))
+            .and_then(|()| fs::write(&file, content))
+            .and_then(|()| fs::set_permissions(&file, fs::Permissions::from_mode(mode)))
+            .with_context(|| format!("cannot write {}", file.display()))?;
+        Ok(file)
+    }
+
+    fn pack(
+        &self,
+        format: Format,
+        revision: u32,
+        fast: bool,
+        out: &Path,
+    ) -> anyhow::Result<PathBuf> {
+        let (machine, debian) = (self.arch.machine(), self.arch.debian());
+        let (mut packer, ending, start) = match format {
+            Format::Deb => {
+                let mut deb = tool("cargo-deb");
+                deb.args(["--quiet", "--no-build", "--no-strip", "--target", &self.arch.target()]);
+                deb.args(["--compress-system", "--compress-type", if fast { "gz" } else { "xz" }]);
+                deb.args(fast.then_some("--fast"));
+                deb.args(["--deb-revision", &revision.to_string(), "--output"]);
+                (deb, format!("_{debian}.deb"), format!("spanmq_{VERSION}-{revision}"))
+            }
+            Format::Rpm => {
+                let mut rpm = tool("cargo-generate-rpm");
+                rpm.args([
+                    "--arch",
+                    machine,
+                    "--payload-compress",
+                    if fast { "none" } else { "xz" },
+                ]);
+                rpm.args(["--set-metadata", &format!("release = '{revision}'"), "--output"]);
+                (rpm, format!(".{machine}.rpm"), format!("spanmq-{VERSION}-{revision}"))
+            }
+            Format::Tar => {
+                let mut tar = tool("tar");
+                tar.args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0"]);
+                tar.args(["--mode=a+rX,go-w", &format!("--transform=s,^,spanmq-{VERSION}/,")]);
+                tar.args(["install.sh", "usr", "--file"]);
+                (tar, format!("-{machine}.tar.gz"), format!("spanmq-{VERSION}-{revision}"))
+            }
+        };
+        remove_earlier(out, &ending).with_context(|| format!("cannot use {}", out.display()))?;
+        let file = out.join(start + &ending);
+        output(packer.arg(&file).current_dir(&self.dir))?;
+        Ok(file)
+    }
+}
+
+/// The Dockerfile takes the one package of its architecture, whatever its version.
+fn remove_earlier(out: &Path, ending: &str) -> std::io::Result<()> {
+    fs::create_dir_all(out)?;
+    for entry in fs::read_dir(out)? {
+        let name = entry?.file_name();
+        if name.to_str().is_some_and(|name| name.starts_with("spanmq") && name.ends_with(ending)) {
+            fs::remove_file(out.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
+    fs::read(file).with_context(|| format!("cannot read {}", file.display()))
+}
+
+fn output(command: &mut Command) -> anyhow::Result<String> {
+    let ran = command.stderr(Stdio::inherit()).output();
+    let ran = ran.with_context(|| format!("cannot start {}", command.get_program().display()))?;
+    ensure!(ran.status.success(), "`{command:?}` failed: {}", ran.status);
+    Ok(String::from_utf8(ran.stdout)?)
+}
