@@ -1,6 +1,6 @@
-# syntax=docker/dockerfile:1
 # SpanMQ in a container. From the root of the repository:
 #
+#   cargo xtask package --arch amd64 --format deb      (or put a package into target/dist)
 #   docker build -f deploy/docker/Dockerfile -t spanmq .
 #   docker run --name n1 -p 1883:1883 -v spanmq:/var/lib/spanmq spanmq --init
 #
@@ -8,24 +8,20 @@
 # (`dashboard.listeners.https`), or say `--listen-api 0.0.0.0:18083 --insecure` where the network is
 # trusted. Settings: SPANMQ_A__B=value, or a file mounted at /etc/spanmq/spanmq.conf.
 
-FROM rust:1.95-bookworm AS build
-WORKDIR /src
-COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry \
-    --mount=type=cache,target=/src/target \
-    cargo build --release --locked --package spanmq \
-    && install -D -m 755 target/release/spanmq /out/spanmq
-
-FROM debian:bookworm-slim
-# Certificates of public authorities, for links to remotes that have one of these.
-RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates \
-    && rm -rf /var/lib/apt/lists/* \
-    && groupadd --system --gid 10001 spanmq \
-    && useradd --system --uid 10001 --gid 10001 --home-dir /var/lib/spanmq --shell /usr/sbin/nologin spanmq \
-    && install -d -m 700 -o spanmq -g spanmq /var/lib/spanmq \
-    && install -d -m 755 /etc/spanmq
-COPY --from=build /out/spanmq /usr/bin/spanmq
+FROM docker.io/library/debian:bookworm-slim
+# The user comes first, so that its ID is fixed. Links verify remotes with ca-certificates.
+# Group 0 may write the data folder, for platforms that assign a user ID of their own.
+RUN --mount=type=bind,source=target/dist,target=/mnt \
+    groupadd --gid 10001 spanmq \
+    && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /var/lib/spanmq --shell /usr/sbin/nologin spanmq \
+    && install -d -m 770 -o spanmq -g 0 /var/lib/spanmq \
+    && install -d -m 755 /etc/spanmq \
+    && dpkg --install /mnt/spanmq_*_"$(dpkg --print-architecture)".deb \
+    && apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends ca-certificates \
+    && apt-get clean \
+    && rm -rf /var/lib/apt/lists/* /etc/spanmq/*
+# The package's configuration stays on loopback, where a published port would not reach it.
 COPY deploy/spanmq.conf /etc/spanmq/spanmq.conf
 COPY --chmod=755 deploy/docker/healthcheck /usr/libexec/spanmq-healthcheck
 

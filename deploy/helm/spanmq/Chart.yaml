@@ -1,0 +1,6 @@
+apiVersion: v2
+name: spanmq
+description: Clustered MQTT broker with cluster linking
+type: application
+version: 0.1.0
+appVersion: "0.1.0"

@@ -1,0 +1,35 @@
+# Starts the node of one pod.
+set -eu
+umask 077
+secret=/run/spanmq/secret
+# The root of the volume is not ours, and may hold lost+found.
+data=/var/lib/spanmq/data
+
+cat >/tmp/api-keys <<END
+$SPANMQ_API_KEY:$SPANMQ_API_SECRET:administrator
+$(cat $secret/metrics-key):$(cat $secret/metrics-secret):viewer
+END
+
+# `cluster init` succeeds only when every pod answers that it has no cluster, so a first pod that has
+# lost its volume does not found a second one.
+if [ "${POD_NAME##*-}" = 0 ]; then
+  until [ -e $data/addresses.json ]; do
+    sleep 2
+    [ ! -e $data/waiting.json ] || spanmq cluster init --data-dir $data || true
+  done &
+fi
+
+# The kubelet replaces a renewed certificate in place, and SIGHUP makes the node read it.
+certificate=/run/spanmq/tls/tls.crt
+if [ -e $certificate ]; then
+  served=$(cat $certificate)
+  while sleep 5; do
+    current=$(cat $certificate) || continue
+    [ "$current" = "$served" ] || kill -HUP $$
+    served=$current
+  done &
+fi
+
+exec spanmq start --config /etc/spanmq/spanmq.conf --data-dir $data \
+  --node-name "spanmq@$POD_NAME.$POD_DOMAIN" \
+  --join "$(cat /etc/spanmq/seeds)" --join-token file://$secret/cluster-secret
