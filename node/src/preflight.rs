@@ -73,12 +73,16 @@ fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
 pub(crate) fn advise(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
     // Causes that crossed a thread arrive as text.
     let text = format!("{error:#}");
-    if !text.contains(Errno::EACCES.desc()) || !text.contains(&*data_dir.join("").to_string_lossy())
-    {
+    let missing = !data_dir.exists();
+    let ours = missing || text.contains(&*data_dir.join("").to_string_lossy());
+    if !ours || !text.contains(Errno::EACCES.desc()) {
         return error;
     }
     let user = fs::metadata("/proc/self")
         .map_or("USER".to_owned(), |own| format!("{}:{}", own.uid(), own.gid()));
+    if missing {
+        return anyhow::anyhow!("{text}; create it for user {user}, or choose another --data-dir");
+    }
     anyhow::anyhow!(
         "{text}; if the data belongs to another user, give it to the one that runs the node: \
          `chown -R {user} {}`",
@@ -110,5 +114,7 @@ mod tests {
         assert!(told("cannot create ./raft: Permission denied").contains("chown -R"));
         assert!(!told("cannot listen on 0.0.0.0:80: Permission denied").contains("chown"));
         assert!(!told("./raft/identity is damaged").contains("chown"));
+        let missing = advise(anyhow::anyhow!("Permission denied"), Path::new("no/such/folder"));
+        assert!(missing.to_string().contains("create it for user"));
     }
 }

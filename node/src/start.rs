@@ -67,7 +67,7 @@ pub(crate) fn run(
     preflight::memory();
     preflight::ports(&config)?;
     let data_dir = config.node.data_dir.clone();
-    disk::private_dir(&data_dir)?;
+    disk::private_dir(&data_dir).map_err(|error| preflight::advise(error, &data_dir))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("node")

@@ -47,11 +47,8 @@ pub enum IdentityError {
         .0.display()
     )]
     Damaged(PathBuf),
-    #[error(
-        "{} was written by a newer version of SpanMQ (format {version}); install that version again",
-        file.display()
-    )]
-    Newer { file: PathBuf, version: u8 },
+    #[error("{} was written by a newer version of SpanMQ; install that version again", .0.display())]
+    Newer(PathBuf),
     #[error(transparent)]
     Write(#[from] SegmentError),
     #[error(
@@ -179,10 +176,9 @@ impl DataDir {
             .map(|(_, body)| codec::decode(body));
         match decoded {
             Some(Ok(identity)) => Ok(Some(identity)),
-            Some(Err(codec::CodecError::Version(version))) => {
-                Err(IdentityError::Newer { file: self.file(), version })
-            }
-            _ => Err(IdentityError::Damaged(self.file())),
+            None | Some(Err(codec::CodecError::Empty)) => Err(IdentityError::Damaged(self.file())),
+            // The checksum holds, so these are the bytes that were written.
+            Some(Err(_)) => Err(IdentityError::Newer(self.file())),
         }
     }
 
@@ -251,10 +247,13 @@ mod tests {
     fn an_identity_of_a_newer_version_is_not_called_damaged() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::lock(temp.path()).unwrap();
-        let body = [2, 0, 0, 0];
-        std::fs::write(dir.file(), [crc32fast::hash(&body).to_le_bytes(), body].concat()).unwrap();
-        let refused = dir.identify("n1@a", "east");
-        assert!(matches!(refused, Err(IdentityError::Newer { version: 2, .. })));
+        let mut longer = codec::encode(&dir.identify("n1@a", "east").unwrap());
+        longer.push(0);
+        for body in [&[2, 0], longer.as_slice()] {
+            let checksum = crc32fast::hash(body).to_le_bytes();
+            std::fs::write(dir.file(), [checksum.as_slice(), body].concat()).unwrap();
+            assert!(matches!(dir.identify("n1@a", "east"), Err(IdentityError::Newer(_))));
+        }
     }
 
     #[test]
