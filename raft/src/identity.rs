@@ -47,6 +47,8 @@ pub enum IdentityError {
         .0.display()
     )]
     Damaged(PathBuf),
+    #[error("{} was written by a newer version of SpanMQ; install that version again", .0.display())]
+    Newer(PathBuf),
     #[error(transparent)]
     Write(#[from] SegmentError),
     #[error(
@@ -168,12 +170,16 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(IdentityError::Read(self.file(), error)),
         };
-        bytes
+        let decoded = bytes
             .split_first_chunk::<4>()
             .filter(|(crc, body)| u32::from_le_bytes(**crc) == crc32fast::hash(body))
-            .and_then(|(_, body)| codec::decode(body).ok())
-            .map(Some)
-            .ok_or_else(|| IdentityError::Damaged(self.file()))
+            .map(|(_, body)| codec::decode(body));
+        match decoded {
+            Some(Ok(identity)) => Ok(Some(identity)),
+            None | Some(Err(codec::CodecError::Empty)) => Err(IdentityError::Damaged(self.file())),
+            // The checksum holds, so these are the bytes that were written.
+            Some(Err(_)) => Err(IdentityError::Newer(self.file())),
+        }
     }
 
     fn file(&self) -> PathBuf {
@@ -235,6 +241,19 @@ mod tests {
         assert!(matches!(DataDir::lock(temp.path()), Err(IdentityError::InUse(_))));
         drop(dir);
         assert!(DataDir::lock(temp.path()).is_ok());
+    }
+
+    #[test]
+    fn an_identity_of_a_newer_version_is_not_called_damaged() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::lock(temp.path()).unwrap();
+        let mut longer = codec::encode(&dir.identify("n1@a", "east").unwrap());
+        longer.push(0);
+        for body in [&[2, 0], longer.as_slice()] {
+            let checksum = crc32fast::hash(body).to_le_bytes();
+            std::fs::write(dir.file(), [checksum.as_slice(), body].concat()).unwrap();
+            assert!(matches!(dir.identify("n1@a", "east"), Err(IdentityError::Newer(_))));
+        }
     }
 
     #[test]
