@@ -1,4 +1,4 @@
-//! Who changed what, or tried to (LINK-SPEC O-5): the last thousand records of each node, in its data
+//! Who changed what, or tried to (O-5): the last thousand records of each node, in its data
 //! folder and in the log. Never a secret, never a payload.
 
 mod kept;

@@ -1,4 +1,4 @@
-//! Refusals: `{"code", "message"}` with an HTTP status (LINK-SPEC 4.1).
+//! Refusals: `{"code", "message"}` with an HTTP status.
 
 use std::fmt;
 

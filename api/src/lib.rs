@@ -3,7 +3,7 @@
 //! Any node takes any call. Writes are commands of the replicated state; reads wait until this
 //! node has applied what the leader had (`?consistency=local` leaves that out); what only a node
 //! itself knows is asked from all nodes at once, and one that does not answer in 5 s is marked
-//! (LINK-SPEC section 4).
+//! (docs/openapi.json).
 //!
 //! *Invariants*: only `/livez`, `/readyz` and the logins answer without credentials, beside the files of
 //! the web UI and of `/api-docs`; every endpoint is declared once, in a table from which server and

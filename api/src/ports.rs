@@ -217,12 +217,12 @@ pub trait Node: Send + Sync + 'static {
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision;
     /// The rules in force on this node.
     fn access_rules(&self) -> RulesView;
-    /// Raft as this node sees it, for the chaos suite (CHAOS §3).
+    /// Raft as this node sees it, for the chaos suite (docs/chaos.md).
     #[cfg(feature = "testing")]
     fn debug_state(&self) -> serde_json::Value {
         serde_json::Value::Null
     }
-    /// Takes a snapshot and purges the log behind it (CHAOS N15).
+    /// Takes a snapshot and purges the log behind it (N15).
     #[cfg(feature = "testing")]
     fn debug_snapshot(&self) -> BoxFuture<Result<(), NoQuorum>> {
         Box::pin(async { Err(NoQuorum) })

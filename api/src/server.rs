@@ -38,7 +38,7 @@ pub struct ApiConfig {
     pub links_style_emqx: bool,
     /// Life of a login since its last use (`dashboard.token_expired_time`). Default: 60 min.
     pub token_life: Duration,
-    /// Bytes of a request body (SECURITY A2). Default: 1 MiB.
+    /// Bytes of a request body (A2). Default: 1 MiB.
     pub body_bytes_max: usize,
     /// The configuration file is the truth about links: changes are refused (409,
     /// `cluster.links_source = file`). Default: no.

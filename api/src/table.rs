@@ -205,7 +205,7 @@ impl Table {
         self.entries.push(Entry { path, method, op });
     }
 
-    /// One resource per path: another method is 405, not 404 (LINK-SPEC 4.1).
+    /// One resource per path: another method is 405, not 404.
     pub(crate) fn install(self, config: &mut web::ServiceConfig) {
         for Methods { path, routes, allow } in self.resources {
             let resource = routes.into_iter().fold(Resource::new(path), Resource::route);

@@ -50,7 +50,7 @@ fn order_is_kept_from_node_to_node() -> anyhow::Result<()> {
     subscriber.expect_silence()
 }
 
-// CHAOS P3: each connection may be served by another thread, and come to another one at the other node.
+// P3: each connection may be served by another thread, and come to another one at the other node.
 #[test]
 fn a_publisher_that_reconnects_keeps_its_order_for_a_node_that_was_away() -> anyhow::Result<()> {
     let template =
@@ -230,7 +230,7 @@ fn acknowledged_messages_survive_the_death_of_the_session_s_node() -> anyhow::Re
     Ok(())
 }
 
-// CHAOS J6
+// J6
 #[test]
 fn a_restart_with_the_same_flags_is_harmless() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("trio", 3)?;
@@ -248,7 +248,7 @@ fn a_restart_with_the_same_flags_is_harmless() -> anyhow::Result<()> {
     Ok(())
 }
 
-// CHAOS J2, SECURITY C2
+// J2, C2
 #[test]
 fn a_node_with_another_cluster_name_is_refused_and_told_why() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 1)?;

@@ -1,4 +1,4 @@
-//! Packets that break the rules (SECURITY-REQUIREMENTS L3): each ends its connection, a 5.0 client is
+//! Packets that break the rules (L3): each ends its connection, a 5.0 client is
 //! told why with the right code, a 3.1.1 client is just closed, and the node serves the next one.
 
 use std::sync::LazyLock;

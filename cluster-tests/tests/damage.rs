@@ -1,5 +1,5 @@
 //! Damaged files of a node: named with the file, the place and the command that helps; never
-//! emptied in silence (CHAOS N13). A full disk: writes are refused, reads go on (CHAOS P11).
+//! emptied in silence (N13). A full disk: writes are refused, reads go on (P11).
 
 use std::fs;
 use std::io::Write as _;
@@ -299,7 +299,7 @@ fn panic_at(node: &Node, point: &str, times: u8) -> anyhow::Result<()> {
     Ok(())
 }
 
-// Issue 3, part 4. The second panic of a part shows that it came back after the first.
+// The second panic of a part shows that it came back after the first.
 #[test]
 fn parts_of_a_node_that_panic_start_again() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("panics", 3)?;

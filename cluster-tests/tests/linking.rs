@@ -1,4 +1,4 @@
-//! Two real clusters and the link between them (LINK-SPEC 8.1), configured over REST.
+//! Two real clusters and the link between them (docs/guarantees.md), configured over REST.
 
 use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::links::{
@@ -38,7 +38,6 @@ fn two_dev_clusters_on_one_machine_are_linked_without_a_rule() -> anyhow::Result
     Ok(())
 }
 
-// 8.1-2
 #[test]
 fn a_message_crosses_once_to_the_only_subscriber_on_the_other_side() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 2, 2, &["global/#"])?;
@@ -62,7 +61,6 @@ fn a_message_crosses_once_to_the_only_subscriber_on_the_other_side() -> anyhow::
     Ok(())
 }
 
-// 8.1-3
 #[test]
 fn a_route_goes_when_the_last_subscription_behind_it_goes() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
@@ -80,7 +78,7 @@ fn a_route_goes_when_the_last_subscription_behind_it_goes() -> anyhow::Result<()
     routes_learnt(&a.nodes[0], "b", 0)
 }
 
-// 8.1-8, W-21
+// W-21
 #[test]
 fn a_link_that_the_other_side_does_not_know_says_so_and_heals() -> anyhow::Result<()> {
     let (a, b) = (
@@ -99,7 +97,7 @@ fn a_link_that_the_other_side_does_not_know_says_so_and_heals() -> anyhow::Resul
     running(&b, "a")
 }
 
-// 8.1-9, A-6
+//
 #[test]
 fn without_the_acl_rule_the_link_says_which_rule_is_missing() -> anyhow::Result<()> {
     let a = cluster("a", "{allow, all, all, [\"#\"]}.\n")?;
@@ -113,7 +111,7 @@ fn without_the_acl_rule_the_link_says_which_rule_is_missing() -> anyhow::Result<
     })
 }
 
-// 8.1-10, K5, P8
+// K5, P8
 #[test]
 fn in_a_ring_of_three_each_message_arrives_once() -> anyhow::Result<()> {
     let acl = "{allow, all, all, [\"$LINK/#\", \"#\"]}.\n";
@@ -149,7 +147,7 @@ fn in_a_ring_of_three_each_message_arrives_once() -> anyhow::Result<()> {
     Ok(())
 }
 
-// LINK-SPEC 0.1 (buffers), W-31
+// W-31
 #[test]
 fn messages_for_a_remote_that_is_away_wait_and_arrive_in_order() -> anyhow::Result<()> {
     let (a, mut b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
@@ -173,7 +171,7 @@ fn messages_for_a_remote_that_is_away_wait_and_arrive_in_order() -> anyhow::Resu
     Ok(())
 }
 
-// LINK-SPEC 0.1 (buffers): a refusal that passes is no end.
+// A refusal that passes is no end.
 #[test]
 fn what_a_remote_cannot_write_now_comes_when_it_has_room() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
@@ -213,7 +211,7 @@ fn what_a_remote_cannot_write_now_comes_when_it_has_room() -> anyhow::Result<()>
     Ok(())
 }
 
-// 8.1-13, R-3
+//
 #[test]
 fn concurrent_creates_and_deletes_have_one_winner_each() -> anyhow::Result<()> {
     let a = cluster("a", "{allow, all}.\n")?;

@@ -1,4 +1,4 @@
-//! Who a link is at the remote, and who may pretend to be one (LINK-SPEC W-4, A-7).
+//! Who a link is at the remote, and who may pretend to be one (W-4, A-7).
 
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::eventually;
@@ -10,7 +10,6 @@ use serde_json::json;
 const USERS: &str =
     "authentication = [{ bootstrap_file = \"DIR/users.csv\", bootstrap_type = plain }]";
 
-// 8.1-11
 #[test]
 fn a_shared_group_in_both_clusters_gets_one_copy_per_cluster() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;

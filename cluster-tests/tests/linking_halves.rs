@@ -127,7 +127,7 @@ fn with_emqx(setup: &Setup) -> anyhow::Result<(Cluster, Upstream, Downstream)> {
     Ok((us, remote, peer))
 }
 
-// EMQX refuses nothing on connections that are open when its half is gone (LINK-SPEC 1.6): its own
+// EMQX refuses nothing on connections that are open when its half is gone (docs/linking.md): its own
 // actors leave, and a new handshake tells why.
 #[test]
 fn an_emqx_that_deletes_its_half_is_seen_although_nothing_is_sent() -> anyhow::Result<()> {

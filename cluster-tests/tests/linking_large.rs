@@ -1,4 +1,4 @@
-//! A link between two clusters of three nodes (LINK-SPEC 8.1-2), and large messages.
+//! A link between two clusters of three nodes, and large messages.
 
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use cluster_tests::harness::links::{
 };
 use serde_json::json;
 
-// 8.1-2
 #[test]
 fn between_two_clusters_of_three_a_message_arrives_once_wherever_one_publishes()
 -> anyhow::Result<()> {

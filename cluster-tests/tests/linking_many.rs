@@ -1,4 +1,4 @@
-//! Many routes over a link (LINK-SPEC 8.1-19), and many links.
+//! Many routes over a link, and many links.
 #![allow(clippy::print_stderr, reason = "measured times are worth showing")]
 
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ const DEAD: usize = 300;
 /// Filters in one SUBSCRIBE; a node takes 1,000.
 const AT_ONCE: usize = 1_000;
 
-// 8.1-19; the target is 5 s with a release build on a quiet machine (docs/benchmarks.md).
+// The target is 5 s with a release build on a quiet machine (docs/benchmarks.md).
 #[test]
 fn a_hundred_thousand_routes_are_told_while_heartbeats_go_on() -> anyhow::Result<()> {
     let setup = Setup::default();

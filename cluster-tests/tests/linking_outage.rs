@@ -1,4 +1,4 @@
-//! Links through cuts, kills and restarts (LINK-SPEC 8.1-4, 5, 6, with the times scaled down).
+//! Links through cuts, kills and restarts (with the times scaled down).
 #![allow(clippy::print_stderr, reason = "measured times are worth showing")]
 
 use std::collections::BTreeMap;
@@ -17,7 +17,6 @@ use serde_json::json;
 
 const TTL: Duration = Duration::from_secs(4);
 
-// 8.1-4
 #[test]
 fn routes_of_a_killed_node_go_after_its_time_and_those_of_others_stay() -> anyhow::Result<()> {
     let setup = Setup::short_ttl(TTL);
@@ -36,14 +35,14 @@ fn routes_of_a_killed_node_go_after_its_time_and_those_of_others_stay() -> anyho
     Ok(())
 }
 
-// LINK-SPEC 0.1 (outages, buffers), 8.1-5: a cut longer than the TTL
+// A cut longer than the TTL
 #[test]
 fn a_cut_longer_than_every_ttl_loses_nothing_and_keeps_the_order_of_each_publisher()
 -> anyhow::Result<()> {
     survive_a_cut(&Setup::short_ttl(TTL), 1, TTL * 2).map(drop)
 }
 
-// 8.1-5, with the real times
+// With the real times
 #[test]
 #[ignore = "takes 1.5 minutes; cargo test -p cluster-tests --test linking_outage -- --ignored --nocapture"]
 fn between_clusters_of_three_a_cut_of_a_minute_loses_nothing() -> anyhow::Result<()> {
@@ -52,7 +51,7 @@ fn between_clusters_of_three_a_cut_of_a_minute_loses_nothing() -> anyhow::Result
     Ok(())
 }
 
-// LINK-SPEC 0.1 (outages): ten times as long as an actor lives
+// Ten times as long as an actor lives
 #[test]
 #[ignore = "takes 6 minutes; cargo test -p cluster-tests --test linking_outage -- --ignored --nocapture"]
 fn between_clusters_of_three_a_cut_of_five_minutes_loses_nothing() -> anyhow::Result<()> {
@@ -208,7 +207,7 @@ fn read_until_ends(subscriber: &mut Client, given_up: &AtomicBool) -> anyhow::Re
     Ok(received)
 }
 
-// 8.1-6, 2.6 "crash": ours survives
+// The buffer survives a crash.
 #[test]
 fn both_sides_restart_and_what_was_acknowledged_arrives() -> anyhow::Result<()> {
     let (mut a, mut b) = linked(&Setup::short_ttl(TTL), 1, 1, &["g/#"])?;
@@ -249,7 +248,7 @@ fn both_sides_restart_and_what_was_acknowledged_arrives() -> anyhow::Result<()> 
     Ok(())
 }
 
-// CHAOS R2: a shared subscription is there before the first routes are told. R3: the remote comes
+// R2: a shared subscription is there before the first routes are told. R3: the remote comes
 // back without any memory of us, and is told everything again.
 #[test]
 fn a_remote_that_has_forgotten_us_learns_all_routes_again() -> anyhow::Result<()> {

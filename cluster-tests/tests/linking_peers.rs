@@ -1,4 +1,4 @@
-//! Every release of EMQX that can be at the other end, in both roles (LINK-SPEC 8.1-16, 8.2).
+//! Every release of EMQX that can be at the other end, in both roles.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -222,7 +222,7 @@ fn only_a_forwarding_connection_is_offered_the_compact_form() -> anyhow::Result<
     Ok(())
 }
 
-// 8.1-8, W-21: a remote of another name
+// W-21: a remote of another name
 #[test]
 fn a_remote_with_another_name_than_the_link_is_reported() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;
@@ -260,7 +260,7 @@ fn hostile() -> Vec<Vec<u8>> {
     all
 }
 
-// 8.1-15, W-25, W-40
+// W-25, W-40
 #[test]
 fn hostile_payloads_are_answered_and_cost_no_memory() -> anyhow::Result<()> {
     let us = Setup::default().start("us", 1)?;

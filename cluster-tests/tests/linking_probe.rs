@@ -1,4 +1,4 @@
-//! Trying a link before it is stored, and counting anew (LINK-SPEC 4.4, R-7).
+//! Trying a link before it is stored, and counting anew.
 
 use cluster_tests::client::Client;
 use cluster_tests::harness::Cluster;
@@ -16,7 +16,6 @@ fn steps(report: &Value) -> Vec<&str> {
     steps.filter(|step| step["ok"] == true).filter_map(|step| step["step"].as_str()).collect()
 }
 
-// Issue, point 7
 #[test]
 fn a_trial_takes_every_step_stores_nothing_and_leaves_a_live_link_alone() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
@@ -33,7 +32,6 @@ fn a_trial_takes_every_step_stores_nothing_and_leaves_a_live_link_alone() -> any
     Ok(())
 }
 
-// Issue, point 7; 8.1-9
 #[test]
 fn a_trial_that_fails_says_at_which_step_and_what_to_do() -> anyhow::Result<()> {
     let a = Setup::default().start("a", 1)?;

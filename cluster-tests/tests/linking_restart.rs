@@ -1,4 +1,4 @@
-//! Links whose nodes die, stand still and come back, under load (LINK-SPEC 0.1, 8.1-5, 8.1-6).
+//! Links whose nodes die, stand still and come back, under load.
 #![allow(clippy::print_stderr, reason = "counted duplicates are worth showing")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -173,7 +173,7 @@ fn link_all(a: &Cluster, b: &Cluster) -> anyhow::Result<()> {
     running(b, "a")
 }
 
-// Issue 4 "Shows": any node of either side dies, then all of a side at once
+// Any node of either side dies, then all of a side at once
 #[test]
 fn between_clusters_of_three_nothing_acknowledged_is_lost_whoever_dies() -> anyhow::Result<()> {
     under_load(everybody_dies)

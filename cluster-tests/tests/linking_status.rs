@@ -103,7 +103,7 @@ fn a_certificate_that_another_node_does_not_have_is_refused() -> anyhow::Result<
     Ok(())
 }
 
-// LINK-SPEC 0.1 "Identity", A-7
+//
 #[test]
 fn a_remote_that_no_rule_binds_is_warned_of_with_the_rule_to_paste() -> anyhow::Result<()> {
     let (a, _b) = linked(&Setup::default(), 1, 1, &["t"])?;
@@ -118,7 +118,6 @@ fn a_remote_that_no_rule_binds_is_warned_of_with_the_rule_to_paste() -> anyhow::
     Ok(())
 }
 
-// 8.1-14
 #[test]
 fn with_a_node_down_the_status_is_inconsistent_and_the_metrics_are_answered() -> anyhow::Result<()>
 {
@@ -138,7 +137,6 @@ fn with_a_node_down_the_status_is_inconsistent_and_the_metrics_are_answered() ->
     running(&a, "b")
 }
 
-// 8.1-17
 #[test]
 fn both_dialects_have_the_same_effect_and_the_list_keeps_its_order() -> anyhow::Result<()> {
     let setup = Setup::default();
@@ -189,7 +187,6 @@ fn both_dialects_have_the_same_effect_and_the_list_keeps_its_order() -> anyhow::
     Ok(())
 }
 
-// 8.1-18
 #[test]
 fn a_leader_that_dies_during_updates_and_a_bootstrap_leaves_nothing_half_done() -> anyhow::Result<()>
 {
@@ -234,7 +231,7 @@ fn a_leader_that_dies_during_updates_and_a_bootstrap_leaves_nothing_half_done() 
     subscriber.expect_silence()
 }
 
-// 8.1-21, W-11: as if the node's clock had been an hour ahead until now.
+// W-11: as if the node's clock had been an hour ahead until now.
 #[test]
 fn after_its_clock_went_back_a_node_s_actors_come_back() -> anyhow::Result<()> {
     let (mut a, b) = linked(&Setup::default(), 1, 1, &["t"])?;

@@ -1,4 +1,4 @@
-//! Changing and deleting links while they work (LINK-SPEC 1.5). Enabling and disabling: `user_guide`.
+//! Changing and deleting links while they work (C-15). Enabling and disabling: `user_guide`.
 
 use std::time::Instant;
 
@@ -8,7 +8,6 @@ use cluster_tests::harness::links::{
 };
 use serde_json::json;
 
-// 8.1-7
 #[test]
 fn changed_topics_stop_what_is_unwanted_at_once_and_keep_what_stays() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["keep/#", "old/#"])?;
@@ -37,7 +36,6 @@ fn changed_topics_stop_what_is_unwanted_at_once_and_keep_what_stays() -> anyhow:
     subscriber.expect_silence()
 }
 
-// 8.1-20
 #[test]
 fn a_link_deleted_under_traffic_delivers_nothing_more_and_the_peer_sees_refusals()
 -> anyhow::Result<()> {

@@ -76,7 +76,7 @@ fn expect_answer(publisher: &mut Client, topic: &str, code: u8) -> anyhow::Resul
     })
 }
 
-// ARCHITECTURE §4, "no stale ghosts, no lost routes"; CHAOS P5. Nobody subscribes or leaves after the
+// docs/guarantees.md; P5. Nobody subscribes or leaves after the
 // pause, so that nothing but the pause makes the node tell its routes.
 #[test]
 fn a_node_that_was_out_of_reach_tells_its_routes_again() -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! SIGHUP: rules that were taken away end what they allowed (SECURITY A7).
+//! SIGHUP: rules that were taken away end what they allowed (A7).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! Logins on a real cluster of three: what one node grants counts on all, and so does its end
-//! (LINK-SPEC A-2, D-4, SECURITY A1).
+//! (A-2, D-4, A1).
 
 use anyhow::Context;
 use cluster_tests::harness::{Cluster, Node, NodeOptions};

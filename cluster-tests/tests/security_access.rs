@@ -1,4 +1,4 @@
-//! Who may do what, on one node with users and rules (SECURITY-REQUIREMENTS A3–A6).
+//! Who may do what, on one node with users and rules (A3–A6).
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Strangers and greedy clients cannot stop, fill or slow a node (SECURITY-REQUIREMENTS L1, L2,
+//! Strangers and greedy clients cannot stop, fill or slow a node (L1, L2,
 //! L5–L7, L9, L11). The packets of L3 are in `conformance_malformed.rs`.
 //!
 //! Tests that look at memory have a node of their own.

@@ -1,5 +1,5 @@
 //! What clients can make a node keep has limits, and a flood of strangers leaves nothing behind
-//! (SECURITY-REQUIREMENTS L4, L8); no secret shows in what a node prints or answers (A9).
+//! (L4, L8); no secret shows in what a node prints or answers (A9).
 
 use std::fs;
 use std::net::TcpStream;

@@ -31,7 +31,7 @@ fn read_all(client: &mut Client, count: u8) -> anyhow::Result<()> {
     Ok(())
 }
 
-// CHAOS P1
+// P1
 #[test]
 fn what_a_node_holds_for_a_dead_one_follows_the_session_to_a_third() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
@@ -55,7 +55,7 @@ fn what_a_node_holds_for_a_dead_one_follows_the_session_to_a_third() -> anyhow::
     read_all(&mut keeper, 30)
 }
 
-// CHAOS P1, P2: the messages are acknowledged, and wait for a node that their publisher's cannot
+// P1, P2: the messages are acknowledged, and wait for a node that their publisher's cannot
 // reach; the session leaves that node by the book.
 #[test]
 fn what_a_node_holds_for_one_it_cannot_reach_follows_the_session() -> anyhow::Result<()> {
@@ -103,7 +103,7 @@ fn what_a_node_holds_for_one_it_cannot_reach_follows_the_session() -> anyhow::Re
     Ok(())
 }
 
-// CHAOS P1: the former node, by way of which the messages follow the session, dies before it gets them.
+// P1: the former node, by way of which the messages follow the session, dies before it gets them.
 #[test]
 fn what_is_held_for_a_former_node_follows_the_session_though_that_one_dies() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -138,7 +138,7 @@ fn what_is_held_for_a_former_node_follows_the_session_though_that_one_dies() -> 
     read_all(&mut keeper, 10)
 }
 
-// CHAOS P1: the old node takes messages while it is alone; the session is taken over without it, and
+// P1: the old node takes messages while it is alone; the session is taken over without it, and
 // comes back the moment it can be reached again. What its earlier copy had counts as not delivered.
 #[test]
 fn a_session_that_comes_back_finds_what_its_node_held_alone() -> anyhow::Result<()> {
@@ -175,7 +175,7 @@ fn a_session_that_comes_back_finds_what_its_node_held_alone() -> anyhow::Result<
     read_all(&mut keeper, 10)
 }
 
-// CHAOS P5: the former node dies again and again before it can say that it owes the session nothing.
+// P5: the former node dies again and again before it can say that it owes the session nothing.
 #[test]
 fn a_node_that_a_session_leaves_for_the_second_time_wants_nothing_more() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;

@@ -1,4 +1,4 @@
-//! Messages for a shared group with a member on a node that dies (ARCHITECTURE §4, "shared groups").
+//! Messages for a shared group with a member on a node that dies (docs/guarantees.md).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-// The texts and the order of LINK-SPEC 7, read from the running page in both languages.
+// The texts and the order of U-1…U-6, read from the running page in both languages.
 import assert from "node:assert/strict";
 import { logIn, openPage } from "./browser.mjs";
 

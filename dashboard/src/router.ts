@@ -1,4 +1,4 @@
-/** Paths of the dashboard (LINK-SPEC U-1), and moving between them without a reload. */
+/** Paths of the dashboard (U-1), and moving between them without a reload. */
 import { signal } from "@preact/signals";
 import { at, root } from "./root";
 

@@ -1,6 +1,6 @@
 //! Signs of life of remote actors on this node, gathered for the leader (W-28).
 //!
-//! A heartbeat ends a bootstrap on the leader (LINK-SPEC 0.1), so it must not overtake a batch that
+//! A heartbeat ends a bootstrap on the leader, so it must not overtake a batch that
 //! is still on its way through the log: while one is, the heartbeat is kept back.
 
 use std::collections::HashMap;

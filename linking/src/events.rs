@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
-/// State changes kept per link (issue: last 200 events).
+/// State changes kept per link.
 const KEPT: usize = 200;
 /// States of one attempt that wait for its end.
 const STEPS_MAX: usize = 8;

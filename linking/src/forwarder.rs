@@ -1,4 +1,5 @@
-//! One forwarding connection of a link's pool: performs what its machine decides (2.6).
+//! One forwarding connection of a link's pool: performs what its machine decides
+//! (docs/link-protocol.md#forwarding).
 
 use std::num::NonZeroU16;
 use std::sync::Arc;

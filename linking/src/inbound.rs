@@ -1,5 +1,5 @@
-//! Messages that remotes forward (2.6 "Inbound"), decided on the thread that read them: a batch costs
-//! no wake-up of another thread, one delivery and one answer.
+//! Messages that remotes forward (docs/link-protocol.md#forwarding), decided on the thread that read
+//! them: a batch costs no wake-up of another thread, one delivery and one answer.
 
 use std::collections::HashMap;
 use std::sync::Arc;

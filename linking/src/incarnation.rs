@@ -76,7 +76,7 @@ impl Incarnations {
 mod tests {
     use super::*;
 
-    // W-11, 8.1-21
+    // W-11
     #[tokio::test]
     async fn a_clock_that_went_back_does_not_make_a_smaller_incarnation() {
         let dir = tempfile::tempdir().unwrap();

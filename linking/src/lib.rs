@@ -404,7 +404,7 @@ impl Linking {
     }
 
     /// Tries a configuration step by step, at most for ten seconds, and leaves nothing behind but an
-    /// actor without routes that the remote forgets after its TTL (LINK-SPEC 4.4).
+    /// actor without routes that the remote forgets after its TTL.
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
         let asked = self.supervisor.send(probe::Probe(config)).await;
         asked.unwrap_or_else(|_| ProbeReport::stopped())

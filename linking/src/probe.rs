@@ -1,5 +1,5 @@
 //! Testing a link's configuration: name, connection, TLS, login, subscription, handshake, one after
-//! the other (LINK-SPEC 4.4). Runs beside the link's actors with names of its own, so that a link that
+//! the other. Runs beside the link's actors with names of its own, so that a link that
 //! works is not disturbed.
 
 use std::num::NonZeroU16;
@@ -19,7 +19,7 @@ use spanmq_link_protocol::topics;
 use crate::client::{ConnectSpec, Failed, Incoming, Link, Outgoing, Stage, millis, open, packets};
 use crate::supervisor::LinkSupervisor;
 
-/// Never more (LINK-SPEC 4.4).
+/// Never more.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
 
 /// What the remote allows, from its CONNACK (W-6).

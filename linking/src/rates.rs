@@ -1,4 +1,4 @@
-//! How many messages a second are handed to a link (LINK-SPEC 2.9).
+//! How many messages a second are handed to a link.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -31,7 +31,7 @@ use front::Front;
 const WATCH: Duration = Duration::from_secs(1);
 /// Connections that a link takes by itself.
 const CONNECTIONS_MOST: u32 = 64;
-/// Rates are sampled so often (LINK-SPEC 2.9).
+/// Rates are sampled so often.
 const SAMPLE: Duration = Duration::from_secs(10);
 
 /// What the actors of all links share.
@@ -139,7 +139,7 @@ impl LinkSupervisor {
         })
     }
 
-    /// What a change of a running link means for its parts (1.5, C-15).
+    /// What a change of a running link means for its parts (C-15).
     fn change(&mut self, state: &Arc<LinkState>, old: &LinkEntry, new: &LinkEntry) {
         let name = &new.config.name;
         let effect = ChangeEffect::of_update(&old.config, &new.config);

@@ -53,7 +53,7 @@ impl std::fmt::Debug for Credentials {
 pub enum Authenticated {
     /// May connect.
     Allowed {
-        /// Who it is; owns the session (SECURITY-REQUIREMENTS A6).
+        /// Who it is; owns the session (A6).
         principal: Arc<str>,
         /// Exempt from the ACL.
         is_superuser: bool,

@@ -1,7 +1,7 @@
 //! The time by which sessions, wills and retained messages end.
 //!
 //! These ends are told among nodes and kept over restarts, so they count from 1970. But a wall clock
-//! may be set, and nothing may end an hour early because of that (CHAOS R16): this clock goes on as
+//! may be set, and nothing may end an hour early because of that (R16): this clock goes on as
 //! it went, and approaches a wall clock that was set by a tenth of the time that passes, at most.
 //! While the machine sleeps, both go on. A restart of the node changes nothing about that ([`KeptClock`]); one of the machine does, as nothing
 //! tells then how long it took.

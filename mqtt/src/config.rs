@@ -62,7 +62,7 @@ impl Default for BrokerConfig {
     }
 }
 
-/// `cluster.subscribe_visibility` (ARCHITECTURE §4).
+/// `cluster.subscribe_visibility` (docs/guarantees.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visibility {
     /// SUBACK when every member with a lease sees the route.
@@ -71,7 +71,7 @@ pub enum Visibility {
     Local,
 }
 
-/// `cluster.minority` (ARCHITECTURE §4, without quorum).
+/// `cluster.minority` (docs/guarantees.md, without quorum).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Minority {
     /// After a second they go to all targets of the last known view.
@@ -89,7 +89,7 @@ pub enum Orphans {
     Refuse,
 }
 
-/// `authorization.deny_action` (LINK-SPEC A-5).
+/// `authorization.deny_action`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DenyAction {
     /// QoS 1/2: acknowledged with 0x87; QoS 0: silence.
@@ -98,7 +98,7 @@ pub enum DenyAction {
     Disconnect,
 }
 
-/// Limits of connections (SECURITY-REQUIREMENTS L4).
+/// Limits of connections (L4).
 #[derive(Debug, Clone)]
 pub struct ConnectionLimits {
     /// Connections in all; keep it below the descriptor limit. Default: 1,048,576.
@@ -301,7 +301,7 @@ impl Default for WsConfig {
     }
 }
 
-/// When an acknowledged message of a persistent session is safe (CHAOS §1).
+/// When an acknowledged message of a persistent session is safe (docs/guarantees.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Durability {
     /// In memory only.

@@ -1,4 +1,4 @@
-//! Listeners: they accept, count, and hand sockets to workers (SECURITY-REQUIREMENTS L4).
+//! Listeners: they accept, count, and hand sockets to workers (L4).
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};

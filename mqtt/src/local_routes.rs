@@ -25,7 +25,7 @@ use crate::route_answers::{Answering, InFlight, Proposed, Replies};
 use crate::shared::Shared;
 use crate::view::{Members, View, ViewOp, ViewReader, ViewWriter, WorkerSet, view};
 
-/// Changes in one log entry at most (ARCHITECTURE §5).
+/// Changes in one log entry at most.
 const CHANGES_PER_COMMAND: usize = 4_096;
 /// Routes in one part of the full set: about a millisecond of work for each member.
 const ROUTES_PER_PART: usize = 1_024;

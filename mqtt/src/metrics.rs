@@ -101,25 +101,25 @@ home_standbys_used: Counter,
     link_copies_refused: Counter,
     /// Connections accepted by the operating system.
     accepted: Counter,
-    /// Refused: total, listener or address limit, memory (L4, L10).
+    /// Refused: total, listener or address limit, memory.
     refused_total: Counter,
-    /// Refused: too many not authenticated yet (L4).
+    /// Refused: too many not authenticated yet.
     refused_pending: Counter,
-    /// Refused by limits per address (L4).
+    /// Refused by limits per address.
     refused_address: Counter,
     /// Times that the accept rate or the limit of pending connections made a listener wait.
     accepts_delayed: Counter,
-    /// Refused: memory high-water mark (L10).
+    /// Refused: memory high-water mark.
     refused_memory: Counter,
-    /// Closed: no TLS, upgrade or CONNECT in time (L2).
+    /// Closed: no TLS, upgrade or CONNECT in time.
     closed_connect_timeout: Counter,
-    /// Closed: malformed packets and protocol errors (L3).
+    /// Closed: malformed packets and protocol errors.
     closed_protocol: Counter,
-    /// Closed: packet above the limit (L1).
+    /// Closed: packet above the limit.
     closed_too_large: Counter,
-    /// Closed: silent for 1.5 × keep-alive, or idle (L5).
+    /// Closed: silent for 1.5 × keep-alive, or idle.
     closed_keep_alive: Counter,
-    /// Closed: output buffer full (L9).
+    /// Closed: output buffer full.
     closed_slow: Counter,
     /// Closed without waiting for the peer to read our last words: too many were waited for.
     closed_unread: Counter,
@@ -133,7 +133,7 @@ home_standbys_used: Counter,
     authorization_cache_evictions: Counter,
     /// Closed: a message was refused, which MQTT 3.1.1 cannot tell its client.
     closed_untold: Counter,
-    /// Closed by a panic in its handling (L11).
+    /// Closed by a panic in its handling.
     closed_panic: Counter,
     /// CONNECTs that were accepted.
     connects_accepted: Counter,
@@ -173,9 +173,9 @@ home_standbys_used: Counter,
     subscribes_refused: Counter,
     /// Wills published.
     wills_published: Counter,
-    /// Wills not published because the right was gone (A6).
+    /// Wills not published because the right was gone.
     wills_denied: Counter,
-    /// Retained messages refused by a cap (L8).
+    /// Retained messages refused by a cap.
     retained_refused: Counter,
     /// Bytes received from clients.
     bytes_received: Counter,

@@ -59,7 +59,7 @@ pub trait Propose: Directory + Send + Sync + 'static {
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
     /// Waits until every member with a lease has applied what this node has applied now
-    /// (ARCHITECTURE §4, subscribe visibility); but for `without`, which may be dead.
+    /// (docs/guarantees.md, subscribe visibility); but for `without`, which may be dead.
     fn visible(&self, without: Option<NodeId>) -> BoxFuture<Result<(), ProposeError>>;
 
     /// Whether this node is the whole cluster for certain, and has applied all that was decided.
@@ -69,7 +69,7 @@ pub trait Propose: Directory + Send + Sync + 'static {
     fn has_session(&self, client_id: &str) -> bool;
 }
 
-/// The node's view of routes (ARCHITECTURE §2).
+/// The node's view of routes (docs/ARCHITECTURE.md).
 pub trait Routes: Send + Sync + 'static {
     /// A reader for one thread.
     fn reader(&self) -> Box<dyn RoutesReader>;
@@ -81,7 +81,7 @@ pub trait RoutesReader: Send {
     /// False: nothing is known any more, and nothing may be acknowledged.
     fn targets(&mut self, topic: &TopicName, into: &mut Targets) -> bool;
 
-    /// Whether this node holds a lease, so that the view is known to be complete (ARCHITECTURE §4).
+    /// Whether this node holds a lease, so that the view is known to be complete (docs/guarantees.md).
     fn has_lease(&self) -> bool {
         true
     }
@@ -190,11 +190,11 @@ pub struct LinkForward {
     pub message: Arc<Message>,
     /// Names of the links that want it, one copy each; rarely more than one.
     pub links: SmallVec<[Arc<str>; 1]>,
-    /// The same for all that a client publishes (LINK-SPEC W-31).
+    /// The same for all that a client publishes (W-31).
     pub lane: u64,
 }
 
-/// Buffers of the links. Only messages of this cluster (LINK-SPEC W-30) and of transit links get here.
+/// Buffers of the links. Only messages of this cluster (W-30) and of transit links get here.
 pub trait LinkOut: Send + Sync + 'static {
     /// Appends; the answer comes when the buffers hold the messages and never waits for a remote.
     fn append(&self, batch: Vec<LinkForward>, done: Done<Outcomes>);
@@ -257,7 +257,7 @@ pub enum ControlKind {
     Msg,
 }
 
-/// A PUBLISH under `$LINK/cluster/route|msg/…`, authorised, not routed (LINK-SPEC W-1).
+/// A PUBLISH under `$LINK/cluster/route|msg/…`, authorised, not routed (W-1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPublish {
     /// Which topic.
@@ -289,11 +289,11 @@ pub struct LinkOffer {
 /// How the carrier of a control publish is answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// PUBACK or PUBREC with this code (LINK-SPEC W-24).
+    /// PUBACK or PUBREC with this code (W-24).
     Ack(u8),
     /// PUBACK 0 that says more.
     AckWith(UserProperty),
-    /// DISCONNECT with this code, no PUBACK (LINK-SPEC W-25).
+    /// DISCONNECT with this code, no PUBACK (W-25).
     Disconnect(u8),
 }
 

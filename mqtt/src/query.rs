@@ -61,7 +61,7 @@ pub struct ClientInfo {
     pub spilled_messages: usize,
     /// QoS 1/2 messages on their way to it.
     pub in_flight: usize,
-    /// Epoch of the session (ARCHITECTURE §4).
+    /// Epoch of the session (docs/guarantees.md).
     pub epoch: u64,
     /// Set when it does not keep up with its messages.
     pub congestion: Option<Congestion>,
@@ -104,7 +104,7 @@ pub struct LinkShare {
     pub subscriptions: usize,
 }
 
-/// Whether a client id has the form that links use (LINK-SPEC W-4). For lists and counts only: an idle
+/// Whether a client id has the form that links use (W-4). For lists and counts only: an idle
 /// forwarding connection shows nothing but its name, and the name grants no rights.
 #[must_use]
 pub fn is_link_id(client_id: &str) -> bool {

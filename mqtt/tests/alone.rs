@@ -30,7 +30,7 @@ fn only_sessions_and_wills_that_outlive_their_connection_are_written_down() {
     assert!(broker.node.has_session("persistent") && broker.node.has_session("willing"));
 }
 
-// [MQTT-3.1.4-3], SECURITY A3
+// [MQTT-3.1.4-3], A3
 #[test]
 fn the_next_connection_of_a_client_ends_the_first_one_and_that_of_another_user_is_refused() {
     let broker = alone();

@@ -1,4 +1,4 @@
-//! Persistent sessions across a restart of the node (CHAOS §1, P1, P2).
+//! Persistent sessions across a restart of the node (docs/guarantees.md, P1, P2).
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod support;

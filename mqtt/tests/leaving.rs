@@ -1,4 +1,4 @@
-//! What a node still has for sessions that other nodes have taken over (CHAOS P1): it follows them,
+//! What a node still has for sessions that other nodes have taken over (P1): it follows them,
 //! also when the node dies in between.
 #![allow(clippy::unwrap_used, clippy::panic)]
 

@@ -1,4 +1,4 @@
-//! SECURITY-REQUIREMENTS L1, L2, L4–L7, L9 on one node.
+//! L1, L2, L4–L7, L9 on one node.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod support;
@@ -263,7 +263,7 @@ fn bursts_of_hundreds_of_messages_pass_whole() {
     }
 }
 
-// L8, ARCHITECTURE §4: a shared message that no member has room for slows its publisher down.
+// L8, docs/guarantees.md: a shared message that no member has room for slows its publisher down.
 #[test]
 fn a_full_group_makes_its_publishers_wait_and_loses_nothing() {
     let broker = TestBroker::with(|config| {

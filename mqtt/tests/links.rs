@@ -18,7 +18,7 @@ fn link_client(broker: &TestBroker) -> Client {
     client
 }
 
-// LINK-SPEC W-1, W-24
+// W-1, W-24
 #[test]
 fn control_publishes_are_intercepted_and_answered_by_linking() {
     let broker = TestBroker::start();
@@ -59,7 +59,7 @@ fn the_answer_to_several_messages_may_tell_the_code_of_each() {
     assert_eq!((ack.id(), &ack.body[2..]), (1, &rest[..]));
 }
 
-// LINK-SPEC W-25
+// W-25
 #[test]
 fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     let broker = TestBroker::start();
@@ -70,7 +70,7 @@ fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     assert_eq!((raw.kind(), raw.body[0]), (14, 0x83));
 }
 
-// A4, LINK-SPEC A-6
+// A4, A-6
 #[test]
 fn ordinary_clients_have_no_business_with_dollar_topics() {
     let broker = TestBroker::start();
@@ -125,7 +125,7 @@ fn answer<T: Send + 'static>(send: impl FnOnce(Done<T>)) -> T {
     answer.recv_timeout(std::time::Duration::from_secs(10)).unwrap().unwrap()
 }
 
-// LINK-SPEC W-24
+// W-24
 #[test]
 fn what_a_link_brings_is_delivered_and_its_outcome_told() {
     let broker = TestBroker::start();
@@ -174,7 +174,7 @@ fn offer(broker: &TestBroker, outcomes: &[Outcome]) -> (u8, Vec<(u64, bool)>) {
     (code, forwards.iter().map(|(node, forward)| (*node, forward.elsewhere)).collect())
 }
 
-// ARCHITECTURE §4, shared groups
+// docs/guarantees.md, shared groups
 #[test]
 fn a_message_for_a_group_is_offered_to_each_node_and_kept_for_one_that_is_away() {
     let broker = TestBroker::start();
@@ -208,7 +208,7 @@ fn a_message_for_a_group_is_offered_to_each_node_and_kept_for_one_that_is_away()
     }
 }
 
-// ARCHITECTURE §4: the node that has chosen this one goes on with another member.
+// docs/guarantees.md: the node that has chosen this one goes on with another member.
 #[test]
 fn what_waits_for_room_in_a_group_is_not_held_when_its_last_member_leaves() {
     let broker = TestBroker::with(|config| {
@@ -234,7 +234,7 @@ fn what_waits_for_room_in_a_group_is_not_held_when_its_last_member_leaves() {
     assert_eq!((outcomes.get(0), outcomes.get(3)), (Outcome::Held, Outcome::NoSubscribers));
 }
 
-// LINK-SPEC W-10
+// W-10
 #[test]
 fn linking_sees_what_this_node_wants() {
     let broker = TestBroker::start();
@@ -253,7 +253,7 @@ fn linking_sees_what_this_node_wants() {
     eventually("nothing is wanted", || broker.node.route_nodes("a/#").is_empty());
 }
 
-// ARCHITECTURE §4, without quorum
+// docs/guarantees.md, without quorum
 #[test]
 fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
     let broker = TestBroker::start();
@@ -271,7 +271,7 @@ fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
     });
 }
 
-// CHAOS P5: a node that stood still was taken for dead, and does not know it yet
+// P5: a node that stood still was taken for dead, and does not know it yet
 #[test]
 fn a_subscription_waits_until_a_node_whose_routes_were_collected_has_told_them_again() {
     let broker = TestBroker::start();
@@ -286,7 +286,7 @@ fn a_subscription_waits_until_a_node_whose_routes_were_collected_has_told_them_a
     );
 }
 
-// ARCHITECTURE §4: a member looks at its lease before it acknowledges
+// docs/guarantees.md: a member looks at its lease before it acknowledges
 #[test]
 fn without_a_lease_qos_1_waits_and_keeps_its_order() {
     let broker = TestBroker::start();
@@ -308,7 +308,7 @@ fn without_a_lease_qos_1_waits_and_keeps_its_order() {
     assert_eq!(publisher.read_kind(4).code(), 0, "after a second the last known view counts");
 }
 
-// ARCHITECTURE §4: `cluster.minority = strict` prefers a refusal to the last known view
+// docs/guarantees.md: `cluster.minority = strict` prefers a refusal to the last known view
 #[test]
 fn without_a_lease_a_strict_node_refuses_qos_1() {
     let broker = TestBroker::with(|config| config.minority = Minority::Strict);

@@ -1,4 +1,4 @@
-//! SECURITY-REQUIREMENTS L3: every malformed packet ends its connection with the right code, and
+//! L3: every malformed packet ends its connection with the right code, and
 //! nothing else of the broker notices.
 #![allow(clippy::unwrap_used, clippy::panic)]
 

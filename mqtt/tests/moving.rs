@@ -1,5 +1,5 @@
 //! Sessions that move between workers under load: nothing is missed, nothing repeated, the order
-//! stays (CHAOS P1–P3 within one node).
+//! stays (P1–P3 within one node).
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod support;

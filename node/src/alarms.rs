@@ -1,4 +1,4 @@
-//! Alarms of this node about its own limits (SECURITY L4, L8, L10): raised at the first hit, ended
+//! Alarms of this node about its own limits (L4, L8, L10): raised at the first hit, ended
 //! after a minute without one. Those about full queues name whose they are, and end when these have room
 //! again; there is one for all of them, however many there are.
 

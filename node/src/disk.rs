@@ -138,7 +138,7 @@ fn lock_of(dir: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(dir.join("raft").join("lock")).map(|lock| (lock.dev(), lock.ino()))
 }
 
-/// Makes the data folder, for nobody else's eyes (SECURITY A8).
+/// Makes the data folder, for nobody else's eyes (A8).
 ///
 /// # Errors
 /// Which folder cannot be used, and why.

@@ -1,4 +1,4 @@
-//! The links of this node under `$SYS` (LINK-SPEC O-2): `$SYS/brokers/NODE/links/LINK/status` when it
+//! The links of this node under `$SYS` (O-2): `$SYS/brokers/NODE/links/LINK/status` when it
 //! changes, and with `…/metrics` every `$SYS` interval.
 
 use std::collections::BTreeMap;

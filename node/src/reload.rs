@@ -1,5 +1,5 @@
 //! SIGHUP: the configuration is read again, and what can change while clients are connected does: access
-//! rules, users, anonymous access, API keys, certificates of listeners, the log level (SECURITY A7). What
+//! rules, users, anonymous access, API keys, certificates of listeners, the log level (A7). What
 //! is wrong changes nothing; what counts from the next start only is named.
 
 use std::collections::BTreeMap;

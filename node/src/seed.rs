@@ -18,7 +18,7 @@ use crate::wiring::api::ApiPort;
 use crate::wiring::{access, settings};
 
 /// No default password anywhere: the first one comes from the configuration, or is random and
-/// printed once (SECURITY A1, D-4).
+/// printed once (A1, D-4).
 pub(crate) async fn first_administrator(port: &ApiPort, config: &Config) -> anyhow::Result<()> {
     let dashboard = &config.dashboard;
     let password = match &dashboard.default_password {
@@ -155,7 +155,7 @@ fn differing(specs: &[LinkSpec], state: &State) -> Vec<String> {
     specs.iter().filter(is_other).map(|spec| spec.name.to_string()).collect()
 }
 
-/// The caps that the replicated state keeps itself (SECURITY L8, K6) are one for all nodes: those of
+/// The caps that the replicated state keeps itself (L8, K6) are one for all nodes: those of
 /// the node that started last. Without a quorum the ones from before stay in force.
 pub(crate) async fn put_limits(raft: &RaftNode, config: &Config) {
     let now = *raft.state().cluster().limits();

@@ -322,7 +322,7 @@ impl Upkeep {
         served.map(|home| home.id).chain(nodes.iter().copied()).collect()
     }
 
-    /// Rights are asked for again when a will is published (SECURITY A6), as far as its node told
+    /// Rights are asked for again when a will is published (A6), as far as its node told
     /// who the client was.
     fn is_allowed(&self, message: &Message) -> bool {
         if self.port.access.has_external_sources() {

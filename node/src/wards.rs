@@ -1,4 +1,4 @@
-//! The parts of a node that must not end while it runs (issue 3, part 4): membership, leases, proposals,
+//! The parts of a node that must not end while it runs: membership, leases, proposals,
 //! queues for peers, the session directory and more. Each is an actix actor around a task; when that has
 //! panicked, the actor starts it anew with its state rebuilt.
 //!

@@ -1,4 +1,4 @@
-//! What a running node watches beside its work: the access rules of its cluster (SECURITY A7), its
+//! What a running node watches beside its work: the access rules of its cluster (A7), its
 //! own memory (L10), and the clock by which sessions end.
 
 use std::sync::Arc;

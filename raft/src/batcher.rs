@@ -1,7 +1,7 @@
 //! Gathers proposals into log entries. Pure: time comes in as an argument.
 //!
 //! openraft syncs once per entry, so throughput comes from batches, and latency from not waiting
-//! when nothing is under way (ARCHITECTURE §5, §9).
+//! when nothing is under way.
 
 use std::{
     collections::VecDeque,

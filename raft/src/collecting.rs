@@ -1,4 +1,4 @@
-//! Routes of members that are gone (ARCHITECTURE §4, "no stale ghosts, no lost routes"): the leader
+//! Routes of members that are gone (docs/guarantees.md): the leader
 //! takes them away when their lease has ended a while ago, but for those that persistent sessions
 //! need. What is published for these meanwhile belongs into the spools; without the routes it would
 //! be acknowledged and lost.

@@ -1,4 +1,4 @@
-//! How a cluster begins: one node founds it, and only where there is none yet (CHAOS J2, J8, P10).
+//! How a cluster begins: one node founds it, and only where there is none yet (J2, J8, P10).
 
 use std::{collections::BTreeMap, sync::Arc};
 

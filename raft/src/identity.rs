@@ -2,7 +2,7 @@
 //!
 //! The identity is made with the directory and never changes, except that it learns its cluster
 //! when it founds or joins one, and counts its starts. Flags that contradict it are refused, flags
-//! that repeat it are harmless (CHAOS J2, J4, J6; SECURITY C2, C4).
+//! that repeat it are harmless (J2, J4, J6; C2, C4).
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -21,7 +21,7 @@ use crate::{codec, types::NodeId};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeIdentity {
     pub(crate) node_id: NodeId,
-    /// Made with the directory (CHAOS J4).
+    /// Made with the directory (J4).
     pub(crate) instance: [u8; 16],
     pub(crate) node_name: String,
     pub(crate) cluster: Option<ClusterIdentity>,

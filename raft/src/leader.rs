@@ -231,7 +231,7 @@ pub(crate) async fn write(core: &Core, batch: Batch) -> Result<Applied, RequestE
             return Err(not_leader());
         }
     }
-    // Another entry could only wait, with its caller (CHAOS P11).
+    // Another entry could only wait, with its caller (P11).
     let written = (!core.log.disk_full()).then(|| core.write(batch));
     // Also of what is refused, as it does not come again.
     if let Some(of) = &of {
@@ -248,7 +248,7 @@ pub(crate) async fn write(core: &Core, batch: Batch) -> Result<Applied, RequestE
 
 /// Asks a quorum whether we still lead; up to here the log has to be applied for a fresh read. Also
 /// before each change of the membership: Raft works at once with one that is in its own log only, and a
-/// leader that is cut off must not take such a one (CHAOS J7).
+/// leader that is cut off must not take such a one (J7).
 pub(crate) async fn read_index(core: &Core) -> Result<u64, RequestError> {
     // openraft says nothing while its log waits for the disk.
     let asked = tokio::time::timeout(core.options.propose_timeout, core.raft.get_read_log_id());

@@ -1,5 +1,5 @@
 //! Leases: which members may acknowledge publishes, and when a subscription is visible to all of
-//! them (ARCHITECTURE §4, first row). Pure: time comes in as an argument.
+//! them (docs/guarantees.md). Pure: time comes in as an argument.
 //!
 //! Why it is safe. A member's lease counts from when it *sent* the request, the leader's record of
 //! it from when it arrived, so the member's ends first. Whoever holds one counts four fifths of what
@@ -204,7 +204,7 @@ impl Grantor {
 
     /// Whether the routes of `member` may be collected now. If so it gets no lease until
     /// [`Grantor::collected`] says where that stands in the log, and it has applied that
-    /// (CHAOS P5: no route of a lease holder is ever collected).
+    /// (P5: no route of a lease holder is ever collected).
     pub(crate) fn begin_collecting(
         &mut self,
         now: LeaseTime,

@@ -1,6 +1,5 @@
-//! Feature levels: releases that know different commands run together (ARCHITECTURE §5, rolling
-//! upgrades). Each member tells the highest level that it can apply; the leader raises that of the
-//! cluster when all are there.
+//! Feature levels: releases that know different commands run together. Each member tells the highest
+//! level that it can apply; the leader raises that of the cluster when all are there.
 
 use std::{sync::Arc, time::Duration};
 

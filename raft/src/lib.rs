@@ -9,7 +9,7 @@
 //! carries them out: `log` and `machine` under openraft, `network` and `transfer` between nodes,
 //! `formation` from an empty directory to a member, `leader` for what only the leader can do.
 //!
-//! *Invariants:* the log and the vote are fsynced before anybody hears of them (CHAOS §1); a node
+//! *Invariants:* the log and the vote are fsynced before anybody hears of them (docs/guarantees.md); a node
 //! without its Raft data never speaks under its old id (J4); a lease never outlives what its
 //! leader knew of its quorum (`lease`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]

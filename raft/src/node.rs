@@ -241,7 +241,7 @@ impl RaftNode {
     }
 
     /// [`RaftNode::propose`], and then waits until every member that holds a lease has applied it:
-    /// a publish through any of them finds it (ARCHITECTURE §4).
+    /// a publish through any of them finds it (docs/guarantees.md).
     ///
     /// # Errors
     /// [`ProposeError`]; [`ProposeError::NotVisible`] when only the second half is open.
@@ -315,7 +315,7 @@ impl RaftNode {
         self.0.views.clone()
     }
 
-    /// Whether this node may acknowledge what it matched before this call (ARCHITECTURE §4).
+    /// Whether this node may acknowledge what it matched before this call (docs/guarantees.md).
     pub fn lease_held(&self) -> bool {
         self.0.core.lease.is_held(LeaseTime::now())
     }

@@ -9,7 +9,7 @@ use spanmq_state::command::FEATURES;
 use crate::{batcher::BatchLimits, fatal::FatalHook, guard::Keeper};
 
 /// How a node with an empty data directory comes to its cluster. A directory that belongs to a
-/// cluster is started as it is; the flags are then ignored with a notice (CHAOS J6).
+/// cluster is started as it is; the flags are then ignored with a notice (J6).
 #[derive(Debug, Clone, Default)]
 pub enum Formation {
     /// `--init`: make a new cluster, of which this node is the first member.
@@ -94,7 +94,7 @@ pub struct RaftOptions {
     pub snapshot_after: u64,
     /// Most members that vote; further ones are learners. Default: 5.
     pub voters_max: usize,
-    /// Length of a lease (ARCHITECTURE §4). Default: 3 s.
+    /// Length of a lease (docs/guarantees.md). Default: 3 s.
     pub lease: Duration,
     /// How long a member may lag before its lease is no longer renewed. Default: 1 s.
     pub lag_max: Duration,

@@ -1,5 +1,5 @@
 //! A member whose cluster has lost its majority for good goes on alone, on the operator's word
-//! (CHAOS J5).
+//! (J5).
 //!
 //! Its log gets a membership of this node only, under a higher term, and the node a new cluster id:
 //! former members that come back after all are refused at the handshake instead of voting on with

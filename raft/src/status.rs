@@ -66,7 +66,7 @@ pub struct Status {
     pub applied: Option<u64>,
     pub purged: Option<u64>,
     pub snapshot: Option<u64>,
-    /// Of the state at `applied` (CHAOS P9).
+    /// Of the state at `applied` (P9).
     pub digest: Digest,
     /// Whether this node may acknowledge publishes.
     pub lease_held: bool,

@@ -1,7 +1,7 @@
 //! Snapshots on their way to a member that is too far behind for the log.
 //!
 //! The file travels in parts with their offsets, is checked as a whole at the other end (every
-//! chunk's checksum, and that it decodes), and only then given to Raft (SECURITY C3).
+//! chunk's checksum, and that it decodes), and only then given to Raft (C3).
 
 use std::{io::Write, os::unix::fs::FileExt, path::PathBuf, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Three nodes: they form, agree, lose leaders, catch up, shrink (CHAOS §8, J and R scenarios at
+//! Three nodes: they form, agree, lose leaders, catch up, shrink (docs/chaos.md, J and R scenarios at
 //! the level of this crate).
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 

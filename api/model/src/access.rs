@@ -16,7 +16,7 @@ pub struct LoginRequest {
     pub password: Secret,
 }
 
-/// A login (LINK-SPEC A-2).
+/// A login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LoginAnswer {
     /// For `Authorization: Bearer`.
@@ -52,7 +52,7 @@ pub struct LogoutRequest {
     pub username: String,
 }
 
-/// Roles (LINK-SPEC A-4).
+/// Roles.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleName {

@@ -1,7 +1,7 @@
 //! JSON bodies of the REST API, shared with tests. Pure.
 //!
 //! Requests refuse unknown fields; passwords and secrets in them are a redacting type, so a request
-//! can be logged. Answers leave absent fields out instead of writing null (LINK-SPEC R-4).
+//! can be logged. Answers leave absent fields out instead of writing null.
 
 mod access;
 mod clients;
@@ -26,12 +26,12 @@ pub use web::*;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Every refusal (LINK-SPEC 4.1).
+/// Every refusal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ErrorBody {
     /// For programs, such as `NOT_FOUND`.
     pub code: String,
-    /// For people: what, where, and what to do. For a schema violation of a link, JSON text.
+    /// For people: what, where, and what to do. For a schema violation of a link, JSON text.
     pub message: String,
 }
 

@@ -7,7 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkOptions {
-    /// `emqx`: EMQX's status words on a shared or document path. Default: the setting.
+    /// `emqx`: EMQX's status words on a shared or document path. Default: the setting.
     pub style: Option<String>,
     /// `local`: what this node knows, without asking the leader.
     pub consistency: Option<String>,
@@ -17,7 +17,7 @@ pub struct LinkOptions {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct LinkListOptions {
-    /// `emqx`: EMQX's status words on a shared or document path. Default: the setting.
+    /// `emqx`: EMQX's status words on a shared or document path. Default: the setting.
     pub style: Option<String>,
     /// `local`: what this node knows, without asking the leader.
     pub consistency: Option<String>,
@@ -25,8 +25,8 @@ pub struct LinkListOptions {
     pub short: Option<bool>,
 }
 
-/// Fields of a link for its creation and change (LINK-SPEC 1.1). Read-only fields of the answer may
-/// be sent back; they are ignored.
+/// Fields of a link for its creation and change. Read-only fields of the answer may
+/// be sent back; they are ignored.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct LinkBody {
     /// The remote cluster's name; on a change the name in the path counts.
@@ -43,7 +43,7 @@ pub struct LinkBody {
     /// User name at the remote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username: Option<String>,
-    /// Password at the remote, or `file://PATH`; answered as `******`, which keeps it.
+    /// Password at the remote, or `file://PATH`; answered as `******`, which keeps it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
     /// Filters that this cluster wants from the remote.
@@ -78,21 +78,21 @@ pub struct LinkBody {
     /// Unacknowledged messages per connection. Default: 32.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_inflight: Option<u32>,
-    /// TLS (LINK-SPEC 1.2).
+    /// TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ssl: Option<serde_json::Value>,
-    /// Buffers (LINK-SPEC 1.3).
+    /// Buffers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource_opts: Option<serde_json::Value>,
-    /// Buffers, our names (LINK-SPEC 0.1).
+    /// Buffers, our names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub buffer: Option<serde_json::Value>,
-    /// Who may speak for the remote (LINK-SPEC A-7).
+    /// Who may speak for the remote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbound: Option<serde_json::Value>,
 }
 
-/// A link with its state (LINK-SPEC ).
+/// A link with its state.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LinkView {
     /// All configuration fields, defaults filled in, secrets as `******`.
@@ -102,9 +102,9 @@ pub struct LinkView {
     pub revision: u64,
     /// Buffer, do not send.
     pub paused: bool,
-    /// Hidden counter of EMQX's configuration (C-12).
+    /// Hidden counter of EMQX's configuration.
     pub ps_actor_incarnation: u64,
-    /// Words of the dialect.
+    /// Words of the dialect.
     pub status: String,
     /// Per node.
     pub node_status: Vec<serde_json::Value>,
@@ -132,7 +132,7 @@ pub struct LinkWarning {
     pub advice: Option<String>,
 }
 
-/// Metrics of a link (LINK-SPEC ).
+/// Metrics of a link.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct LinkMetricsView {
     /// Cluster-wide.
@@ -209,7 +209,7 @@ pub struct LinkRoutesMeta {
 pub struct LearntRouteView {
     /// What the remote wants.
     pub topic: String,
-    /// Where it comes from (LINK-SPEC 2.5).
+    /// Where it comes from.
     pub id: String,
     /// Who holds it.
     pub actors: Vec<String>,
@@ -277,7 +277,7 @@ pub struct LinkExplanation {
     pub because: String,
 }
 
-/// How far a test connection got (LINK-SPEC 4.4).
+/// How far a test connection got.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProbeView {
     /// Whether every step was taken.

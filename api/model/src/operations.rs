@@ -13,7 +13,7 @@ pub struct AlarmsQuery {
     pub activated: Option<bool>,
 }
 
-/// An alarm (LINK-SPEC O-3).
+/// An alarm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AlarmView {
     /// Who raised it; empty = the cluster.
@@ -134,7 +134,7 @@ pub struct NodeStatus {
     pub version: String,
 }
 
-/// The cluster (LINK-SPEC 4.4).
+/// The cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterInfo {
     /// `cluster.name`.

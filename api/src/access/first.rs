@@ -1,4 +1,4 @@
-//! The first administrator (LINK-SPEC D-4, SECURITY A1): nobody has a password that others know.
+//! The first administrator (D-4, A1): nobody has a password that others know.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `/api_key`: keys of programs (LINK-SPEC ).
+//! `/api_key`: keys of programs.
 
 use std::time::{Duration, SystemTime};
 

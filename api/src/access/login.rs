@@ -1,4 +1,4 @@
-//! `/login`, `/logout`, and what a bearer token is worth (LINK-SPEC A-2).
+//! `/login`, `/logout`, and what a bearer token is worth.
 //!
 //! A login is a replicated record, so that every node knows it and a logout ends it everywhere. It
 //! lives for `dashboard.token_expired_time` since its last use, and at most a day. Without a quorum a

@@ -1,4 +1,4 @@
-//! Tokens of logins: JWT with HS256 (LINK-SPEC A-2). Pure. The signature shows that a token is one of
+//! Tokens of logins: JWT with HS256. Pure. The signature shows that a token is one of
 //! ours; whether it still counts is looked up in the replicated state, so that a logout ends it.
 
 use base64::Engine as _;

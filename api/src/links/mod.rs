@@ -1,5 +1,5 @@
-//! `/cluster/links`: the EMQX dialect, and the document dialect of the user guide (LINK-SPEC 4.2,
-//! 4.3). Both do the same; they differ in status words and in metrics.
+//! `/cluster/links`: the EMQX dialect, and the document dialect of the user guide
+//! (docs/link-protocol.md#rest). Both do the same; they differ in status words and in metrics.
 
 mod accept;
 mod events;
@@ -61,7 +61,7 @@ pub(crate) fn endpoints(table: &mut Table) {
     document(table);
 }
 
-/// LINK-SPEC 4.4. A link called `test` or `explain` is reached through the EMQX dialect.
+/// A link called `test` or `explain` is reached through the EMQX dialect.
 fn ours(table: &mut Table) {
     table.get(
         "/cluster/links/explain",

@@ -1,4 +1,4 @@
-//! Cluster links (LINK-SPEC O-1). All nodes export learnt routes, which are cluster-wide: take the
+//! Cluster links (O-1). All nodes export learnt routes, which are cluster-wide: take the
 //! maximum of them, the sum of the others.
 
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use crate::ports::Node;
 use crate::server::now_ms;
 use clients::{ClientFilter, SubscriptionFilter};
 
-/// A node that has not answered by then counts as unreachable (LINK-SPEC 0.1).
+/// A node that has not answered by then counts as unreachable.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 /// Version of questions and answers.
 const VERSION: u8 = 1;

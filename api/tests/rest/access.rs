@@ -1,4 +1,4 @@
-//! Logins, users, keys and MQTT users (LINK-SPEC A-1…A-4, D-4, SECURITY A1, A2, A9).
+//! Logins, users, keys and MQTT users (A-1…A-4, D-4, A1, A2, A9).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The API over TLS (SECURITY A2).
+//! The API over TLS (A2).
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Links in both dialects (LINK-SPEC 4.2, 4.3, 4.4).
+//! Links in both dialects (docs/link-protocol.md#rest).
 
 use std::thread;
 

@@ -1,4 +1,4 @@
-//! Refusals of link bodies, in the peer's words (LINK-SPEC ).
+//! Refusals of link bodies, in the peer's words.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! What every endpoint refuses in the same way (LINK-SPEC 4.1, A-3, SECURITY A1, A2).
+//! What every endpoint refuses in the same way (A-3, A1, A2).
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
 //! `--netns`: the whole run in a network namespace of its own, where the kernel may lose packets and
-//! no port is ever in use (T2).
+//! no port is ever in use.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;

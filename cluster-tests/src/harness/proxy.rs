@@ -1,5 +1,5 @@
 //! A TCP proxy for one directed pair of processes, with faults that switch at once for all of its
-//! connections (CHAOS menu N1–N6): whoever dials reaches the target through it and nothing else.
+//! connections (N1–N6): whoever dials reaches the target through it and nothing else.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

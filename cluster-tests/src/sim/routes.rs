@@ -2,7 +2,7 @@
 //! twice, replicas that lag or start from a snapshot.
 //!
 //! Claimed: equal index means equal digest, whichever way a replica came there; in the end the table
-//! is exactly what the nodes want (CHAOS P5, P9).
+//! is exactly what the nodes want (P5, P9).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

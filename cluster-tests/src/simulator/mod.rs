@@ -1,4 +1,4 @@
-//! A remote cluster that behaves like one of the releases of EMQX (LINK-SPEC 8.2), in both roles.
+//! A remote cluster that behaves like one of the releases of EMQX, in both roles.
 //!
 //! [`Upstream`] is what our links connect to: a minimal MQTT 5 server that answers handshakes, keeps
 //! routes and takes forwarded messages. [`Downstream`] connects to a node of ours, introduces itself,

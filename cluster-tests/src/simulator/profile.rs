@@ -1,4 +1,4 @@
-//! What differs between releases (the table of LINK-SPEC 8.2).
+//! What differs between releases.
 
 use spanmq_link_protocol::message::{MessageRecord, Qos, RouteKey};
 

@@ -1,5 +1,5 @@
 //! SIGKILL at random moments under load: nothing acknowledged is lost, QoS 2 is never doubled,
-//! the order of each publisher and QoS is kept (CHAOS §1).
+//! the order of each publisher and QoS is kept (docs/guarantees.md).
 //!
 //! `SPANMQ_KILLS` says how often each of the nodes dies (8, so that CI stays short), `SPANMQ_SEED` repeats a run.
 

@@ -38,7 +38,7 @@ fn left_behind(name: &str) -> anyhow::Result<(Cluster, usize, [usize; 2])> {
     Ok((cluster, leader, [other, away]))
 }
 
-// CHAOS N8, P9
+// N8, P9
 #[test]
 fn a_member_that_dies_while_it_installs_a_snapshot_starts_again() -> anyhow::Result<()> {
     let (mut cluster, _, [_, away]) = left_behind("dies-installing")?;
@@ -57,7 +57,7 @@ fn a_member_that_dies_while_it_installs_a_snapshot_starts_again() -> anyhow::Res
     agree(&cluster.nodes.iter().collect::<Vec<_>>())
 }
 
-// CHAOS R12, R11, R13
+// R12, R11, R13
 #[test]
 fn a_member_that_missed_the_log_or_lost_it_comes_back_by_a_snapshot() -> anyhow::Result<()> {
     let (mut cluster, leader, [other, away]) = left_behind("behind")?;
@@ -93,7 +93,7 @@ fn a_member_that_missed_the_log_or_lost_it_comes_back_by_a_snapshot() -> anyhow:
     agree(&cluster.nodes.iter().collect::<Vec<_>>())
 }
 
-// CHAOS R9
+// R9
 #[test]
 fn a_leader_that_wakes_up_answers_with_nothing_old() -> anyhow::Result<()> {
     // Otherwise it goes by its last known view when it gets no lease within a second.

@@ -29,7 +29,7 @@ fn alike(dir: &Path) -> anyhow::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-// CHAOS J8, J4
+// J8, J4
 #[test]
 fn nodes_with_the_same_flags_become_one_cluster_on_one_word_and_never_a_second()
 -> anyhow::Result<()> {
@@ -176,7 +176,7 @@ fn a_removed_member_may_make_a_cluster_of_its_own_with_the_same_name() -> anyhow
     Ok(())
 }
 
-// CHAOS J1
+// J1
 #[test]
 fn nodes_started_at_once_find_each_other_also_when_the_first_is_slow() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -210,7 +210,7 @@ fn nodes_started_at_once_find_each_other_also_when_the_first_is_slow() -> anyhow
     })
 }
 
-// CHAOS J2, J6
+// J2, J6
 #[test]
 fn two_clusters_of_one_name_stay_two_whatever_is_said() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;

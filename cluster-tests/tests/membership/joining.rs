@@ -27,7 +27,7 @@ fn joiner(
     Node::new(&dir.join(format!("n{number}")), options)
 }
 
-// CHAOS J3
+// J3
 #[test]
 fn a_node_whose_seed_dies_in_the_middle_ends_in_or_out() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -84,7 +84,7 @@ fn a_node_whose_seed_dies_in_the_middle_ends_in_or_out() -> anyhow::Result<()> {
     Ok(())
 }
 
-// CHAOS J3: T0 found that it waited for ever.
+// J3: T0 found that it waited for ever.
 #[test]
 fn a_node_that_is_removed_before_its_log_comes_ends() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;

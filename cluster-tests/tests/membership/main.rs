@@ -1,4 +1,4 @@
-//! Forming, changing and saving a cluster of real nodes: the scenarios J and R of CHAOS §8 that are
+//! Forming, changing and saving a cluster of real nodes: the scenarios J and R of docs/chaos.md that are
 //! about members. J6 is in `cluster.rs`.
 
 use std::path::Path;
@@ -60,7 +60,7 @@ fn write(node: &Node, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All nodes have applied the same, and agree on what that led to (CHAOS P9).
+/// All nodes have applied the same, and agree on what that led to (P9).
 fn agree(nodes: &[&Node]) -> anyhow::Result<()> {
     eventually(SETTLE, || {
         let states = nodes.iter().map(|node| debug_state(node)).collect::<Result<Vec<_>, _>>()?;

@@ -6,7 +6,7 @@ use cluster_tests::harness::{Cluster, command, eventually, on_node};
 
 use crate::{SETTLE, healthy, leader_and_others, members, name, node, refused, wipe};
 
-// CHAOS J5
+// J5
 #[test]
 fn members_leave_with_their_clients_told_until_one_is_left() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("shrinks", 3)?;
@@ -35,7 +35,7 @@ fn members_leave_with_their_clients_told_until_one_is_left() -> anyhow::Result<(
     Client::simple(cluster.nodes[last].mqtt_port(), "e").map(drop)
 }
 
-// CHAOS J5, J7
+// J5, J7
 #[test]
 fn the_last_of_three_goes_on_alone_when_told_to_and_only_then() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("last", 3)?;

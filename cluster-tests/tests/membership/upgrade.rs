@@ -1,5 +1,5 @@
-//! What a release has stored, later ones read: data folders of earlier releases are kept as they were
-//! (ARCHITECTURE §5). Each holds a Raft log with a snapshot, a session journal and the buffer of a link.
+//! What a release has stored, later ones read: data folders of earlier releases are kept as they were.
+//! Each holds a Raft log with a snapshot, a session journal and the buffer of a link.
 //!
 //! `UPDATE=1` adds the folder of the present version. The folder of a release is never made anew.
 

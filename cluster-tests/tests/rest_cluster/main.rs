@@ -1,5 +1,5 @@
 //! The REST API of a real cluster of three, through each of its nodes, with a node dead and with the
-//! leader paused (issue "one REST API, one config, one CLI").
+//! leader paused.
 
 mod endpoints;
 
@@ -30,7 +30,7 @@ fn leader_and_others(cluster: &Cluster) -> anyhow::Result<(&Node, Vec<&Node>)> {
     Ok((found.context("the leader is no node of ours")?, others))
 }
 
-/// The paths of EMQX's link API, as its scripts call them (LINK-SPEC 4.2).
+/// The paths of EMQX's link API, as its scripts call them (docs/link-protocol.md#rest).
 fn emqx_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     let path = format!("/cluster/links/link/{name}");
     let made = write.post("/cluster/links", &link(name))?.expect(201)?;
@@ -49,7 +49,7 @@ fn emqx_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The paths of the user guide (LINK-SPEC 4.3).
+/// The paths of the user guide (docs/link-protocol.md#rest).
 fn guide_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     let path = format!("/cluster/links/{name}");
     write.put("/cluster/links", &link(name))?.expect(201)?;

@@ -55,7 +55,7 @@ fn the_fields_of_a_link() -> anyhow::Result<()> {
     })
 }
 
-// 通过配置文件配置集群连接: the guide's example, with an address of this machine (1.4)
+// 通过配置文件配置集群连接: the guide's example, with an address of this machine (docs/configuration.md)
 #[test]
 fn links_in_the_configuration_file() -> anyhow::Result<()> {
     paragraph(|pair| {
@@ -98,7 +98,7 @@ fn each_link_has_a_remote_name_of_its_own() -> anyhow::Result<()> {
     })
 }
 
-// 启用和禁用连接: on one side, and what the other side then shows (1.6)
+// 启用和禁用连接: on one side, and what the other side then shows (docs/linking.md)
 #[test]
 fn a_link_disabled_on_one_side() -> anyhow::Result<()> {
     paragraph(|pair| {
@@ -137,7 +137,7 @@ fn a_link_disabled_on_one_side() -> anyhow::Result<()> {
     })
 }
 
-// 始终确保两边的连接都被禁用 (1.6)
+// 始终确保两边的连接都被禁用 (docs/linking.md)
 #[test]
 fn a_link_disabled_on_both_sides() -> anyhow::Result<()> {
     paragraph(|pair| {
@@ -200,7 +200,7 @@ fn the_client_id_prefix() -> anyhow::Result<()> {
     })
 }
 
-// 远程集群必须能够认证这些连接 (C-9, R-6, 8.1-12)
+// 远程集群必须能够认证这些连接 (C-9, R-6)
 #[test]
 fn user_name_and_password() -> anyhow::Result<()> {
     const WRONG: &str = "a-wrong-password-of-clink";
@@ -240,7 +240,7 @@ fn user_name_and_password() -> anyhow::Result<()> {
     })
 }
 
-// ACL规则: the guide's line is enough, and without it the link names the line to add (A-6, 8.1-9)
+// ACL规则: the guide's line is enough, and without it the link names the line to add
 #[test]
 fn the_acl_rule() -> anyhow::Result<()> {
     paragraph(|pair| {
@@ -260,7 +260,7 @@ fn the_acl_rule() -> anyhow::Result<()> {
     })
 }
 
-// 基本 REST API 操作, 检索集群连接状态, 检索集群连接指标 (4.3, R-10, R-11)
+// 基本 REST API 操作, 检索集群连接状态, 检索集群连接指标 (docs/link-protocol.md#rest, R-10, R-11)
 #[test]
 fn the_rest_operations_state_and_metrics() -> anyhow::Result<()> {
     paragraph(|pair| {

@@ -1,5 +1,5 @@
 //! 集群连接支持 TLS 连接 and 双向 TLS 认证: both paragraphs, and what is said when it does not work
-//! (LINK-SPEC 1.2, C-10).
+//! (docs/linking.md, C-10).
 
 use cluster_tests::harness::links::{change_link, create_link, link_becomes, running};
 use serde_json::json;
@@ -67,7 +67,7 @@ fn tls_with_an_expired_certificate() -> anyhow::Result<()> {
         let ssl = json!({ "enable": true, "cacertfile": pair.authority.pem() });
         create_link(east, &pair.to_west(json!({ "server": server, "ssl": ssl })))?;
         link_becomes(east, WEST, |link| link["reason"]["code"] == "tls_expired")?;
-        // Without verification it works, with a warning (0.1).
+        // Without verification it works, with a warning.
         create_link(&pair.west, &pair.to_east(json!({})))?;
         let ssl = json!({ "enable": true, "verify": "verify_none" });
         let changed = change_link(east, WEST, &json!({ "ssl": ssl }))?;

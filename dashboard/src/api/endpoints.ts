@@ -1,4 +1,4 @@
-/** Every call of the dashboard, by name. Link names are percent-encoded (LINK-SPEC 4). */
+/** Every call of the dashboard, by name. Link names are percent-encoded (docs/openapi.json). */
 import { call } from "./client";
 import type {
   About,

@@ -1,5 +1,5 @@
 /**
- * Bodies of the REST API as the dashboard reads them (LINK-SPEC 4).
+ * Bodies of the REST API as the dashboard reads them (docs/openapi.json).
  * Fields that not every server version sends are optional: a missing one is shown as "–".
  */
 

@@ -1,4 +1,4 @@
-/** The answer of a connection test, as the stages that everybody sees (LINK-SPEC 4.4). */
+/** The answer of a connection test, as the stages that everybody sees. */
 import type { Reason, TestReport } from "../api/types";
 
 /** Name and TLS are stages only where the server names them. */

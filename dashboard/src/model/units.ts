@@ -1,4 +1,4 @@
-/** Durations and sizes as the configuration writes them (LINK-SPEC 1.1), and as people read them. */
+/** Durations and sizes as the configuration writes them (docs/linking.md), and as people read them. */
 
 export const DURATION_UNITS = ["ms", "s", "m", "h", "d"] as const;
 export type DurationUnit = (typeof DURATION_UNITS)[number];

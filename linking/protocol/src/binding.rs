@@ -1,4 +1,4 @@
-//! Who may speak for a remote's name (A-7, K4, LINK-SPEC 0.1 "Identity").
+//! Who may speak for a remote's name (A-7, K4).
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -1,6 +1,6 @@
 //! The window of message ids that were delivered lately (W-44).
 //!
-//! An id is recorded after its delivery is durable (LINK-SPEC 0.1), so a message whose delivery
+//! An id is recorded after its delivery is durable, so a message whose delivery
 //! failed may come again.
 
 use hashbrown::HashSet;

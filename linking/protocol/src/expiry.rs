@@ -1,4 +1,4 @@
-//! When a remote's actor is gone (W-14 with the hold rule of LINK-SPEC 0.1).
+//! When a remote's actor is gone (W-14).
 //!
 //! Runs on the leader, by the monotonic time of receipt. Decides which actors expire, which old
 //! routes of a restarted actor are swept, and when a remote's routes are only held. The state

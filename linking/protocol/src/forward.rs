@@ -1,4 +1,4 @@
-//! One forwarding connection: what is sent when, what an answer means (2.6).
+//! One forwarding connection: what is sent when, what an answer means (docs/link-protocol.md#forwarding).
 //!
 //! Decides the in-flight window, the order of first sends and of re-sends, the meaning of reason
 //! codes (W-33), the watchdog (C-13) and reconnects. The buffer is the source of truth; the shell
@@ -24,7 +24,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// Pause between two attempts before jitter: with +10 % still below 1 s (LINK-SPEC 0.1).
+/// Pause between two attempts before jitter: with +10 % still below 1 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(900);
 /// Shortest patience of the watchdog (C-13).
 pub const WATCHDOG_MIN: Duration = Duration::from_secs(30);

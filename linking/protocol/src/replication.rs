@@ -23,7 +23,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::time::Duration;
 
-/// Heartbeat period (2.9), also the age of the last acknowledged traffic that forces a bootstrap.
+/// Heartbeat period, also the age of the last acknowledged traffic that forces a bootstrap.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// TCP, TLS, CONNECT and CONNACK together (W-5).
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 pub const BATCH_ACK_LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two attempts before jitter, from start to start: with +10 % still below 5 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(4_500);
-/// Default of `links.resync_interval` (8.2).
+/// Default of `links.resync_interval`.
 pub const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
 /// Keys that may wait for the remote; past this the actor starts over (W-23).
 pub const PENDING_KEYS_MAX: usize = 1_000_000;

@@ -1,4 +1,4 @@
-//! When the next attempt starts, and whether a failure is worth a loud log line (W-26, 0.1).
+//! When the next attempt starts, and whether a failure is worth a loud log line (W-26).
 //! Shared by the replication actor and the forwarding connections.
 
 use crate::reason::{Reason, ReasonWord};

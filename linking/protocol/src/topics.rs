@@ -1,4 +1,4 @@
-//! The control topics of a link (2.1): how they are written, how they are read.
+//! The control topics of a link (W-1): how they are written, how they are read.
 
 /// Everything below this prefix belongs to links; no local subscriber ever sees route or msg.
 pub const PREFIX: &str = "$LINK/cluster/";

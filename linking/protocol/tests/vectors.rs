@@ -1,5 +1,5 @@
-//! Payloads recorded from a real EMQX 5.10.3, and the vectors of LINK-SPEC 2.8: we read them all,
-//! and what we write means the same.
+//! Payloads recorded from a real EMQX 5.10.3, and the vectors of `tests/data/spec-2.8.txt`: we read
+//! them all, and what we write means the same.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 mod support;

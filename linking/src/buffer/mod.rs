@@ -1,4 +1,4 @@
-//! Messages that wait for one remote, on this node (LINK-SPEC 0.1 "Buffers").
+//! Messages that wait for one remote, on this node.
 //!
 //! One queue in the order of publishing, one cursor per forwarding connection: a publisher's lane
 //! belongs to exactly one connection, so its order is kept (W-31), and changing the number of

@@ -1,4 +1,4 @@
-//! The TCP connection of a link, with the options of its `tcp_opts` (1.1).
+//! The TCP connection of a link, with the options of its `tcp_opts` (docs/linking.md).
 
 use std::io;
 use std::net::SocketAddr;

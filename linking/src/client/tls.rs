@@ -1,4 +1,4 @@
-//! The TLS side of a link (LINK-SPEC 1.2): files are read at each connection, so that renewed
+//! The TLS side of a link (docs/linking.md): files are read at each connection, so that renewed
 //! certificates count from the next one on.
 
 use std::sync::Arc;

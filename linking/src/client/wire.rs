@@ -127,7 +127,7 @@ pub(crate) fn lose<A: Connected>(actor: &mut A, ctx: &mut Context<A>, reason: Re
     actor.on_lost(reason, ctx);
 }
 
-/// Pings, and gives the connection up after 1.5 × keep-alive without a packet (LINK-SPEC 2.9).
+/// Pings, and gives the connection up after 1.5 × keep-alive without a packet.
 fn watch<A: Connected>(_: &mut A, ctx: &mut Context<A>, attempt: u64) {
     ctx.run_later(PING_PERIOD, move |actor, ctx| {
         let wire = actor.wire();

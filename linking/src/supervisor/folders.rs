@@ -95,7 +95,7 @@ impl LinkSupervisor {
         }
     }
 
-    /// Disabling and deleting lose the buffer, as documented (1.5).
+    /// Disabling and deleting lose the buffer, as documented (C-15).
     pub(super) fn drop_buffer(&mut self, state: &LinkState, name: &str) {
         self.common.registry.dropped.lock().insert(name.to_owned());
         // Actors that still end hold it too: they must not touch the files of a later one.

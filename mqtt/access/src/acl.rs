@@ -1,4 +1,4 @@
-//! Rules about who may publish and subscribe where (LINK-SPEC A-5…A-7).
+//! Rules about who may publish and subscribe where (A-5…A-7).
 //!
 //! First matching rule wins. `$SYS/#` and `$LINK/#` are closed unless a rule that names them allows
 //! them: neither `{allow, all}` nor a placeholder nor `no_match = allow` opens them.
@@ -27,7 +27,7 @@ use rule::Rule;
 /// Longer files are refused.
 const FILE_BYTES_MAX: usize = 4 << 20;
 
-/// What only an explicit rule opens (A-7, SECURITY-REQUIREMENTS A4).
+/// What only an explicit rule opens (A-7, A4).
 const RESERVED: [&str; 2] = ["$SYS/#", "$LINK/#"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl Acl {
     /// Parses the text of a rule file; `file` appears in errors and decisions. No match: deny.
     ///
     /// # Errors
-    /// [`AclError`] at the first fault, and for a file without rules (SECURITY-REQUIREMENTS A8).
+    /// [`AclError`] at the first fault, and for a file without rules (A8).
     pub fn parse(file: &str, text: &str) -> Result<Self, AclError> {
         let file: Arc<str> = file.into();
         if text.len() > FILE_BYTES_MAX {
@@ -137,7 +137,7 @@ impl Acl {
     }
 
     /// Decides one request. A shared subscription is decided by its inner filter
-    /// (SECURITY-REQUIREMENTS A5), whether it comes as `$share/G/F` or as `F`.
+    /// (A5), whether it comes as `$share/G/F` or as `F`.
     pub fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
         match action {
             Action::Publish { .. } => match spanmq_topic::check_name(topic) {

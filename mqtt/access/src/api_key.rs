@@ -1,4 +1,4 @@
-//! Keys of the management API (LINK-SPEC A-4).
+//! Keys of the management API.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,8 +1,7 @@
 //! Who may connect and do what: users, password hashes, acl.conf, JWT, HTTP formats. Pure.
 //!
-//! Rule numbers (`A-…`) are those of the cluster linking contract; A3–A9 without a dash are rows of
-//! the security requirements. This crate decides; reading files, drawing salts and keeping the
-//! CPU-heavy password checks off the workers is for the callers.
+//! Rule ids are defined in docs/security.md. This crate decides; reading files, drawing salts and
+//! keeping the CPU-heavy password checks off the workers is for the callers.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod acl;

@@ -1,4 +1,4 @@
-//! A text that must not be seen (SECURITY-REQUIREMENTS A9).
+//! A text that must not be seen (A9).
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Slows down whoever tries passwords (SECURITY A2). Pure: time comes in as an argument.
+//! Slows down whoever tries passwords (A2). Pure: time comes in as an argument.
 //!
 //! Failures count per (name, address) and per address. Beyond some free ones each failure doubles a
 //! pause, up to a minute. The table is bounded; its oldest entry goes first.

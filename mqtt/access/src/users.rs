@@ -1,4 +1,4 @@
-//! The built-in user database (LINK-SPEC A-8): who is who, and with which password.
+//! The built-in user database: who is who, and with which password.
 
 mod digest;
 mod hash;

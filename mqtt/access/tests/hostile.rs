@@ -1,4 +1,4 @@
-//! Hostile files: any text gives an answer, never a panic (SECURITY-REQUIREMENTS A8).
+//! Hostile files: any text gives an answer, never a panic (A8).
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;

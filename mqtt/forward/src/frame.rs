@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// Version of the frames below; the first byte of each.
 const VERSION: u8 = 1;
-/// Largest frame, in bytes; the cluster port's own cap (SECURITY-REQUIREMENTS C3).
+/// Largest frame, in bytes; the cluster port's own cap (C3).
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// One message for another node.

@@ -1,4 +1,4 @@
-//! Messages to other nodes of the cluster (ARCHITECTURE §3 step 5, §4 "acknowledged means kept").
+//! Messages to other nodes of the cluster (docs/ARCHITECTURE.md).
 //!
 //! Decides when a message to a peer counts as held, what is sent again after a broken wire, what
 //! goes to the spool on disk, what gives way when the queue is full, and which repeats a receiver drops.

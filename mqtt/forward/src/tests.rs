@@ -211,7 +211,7 @@ fn for_group(byte: u8) -> Item {
     Item { plain: false, groups: vec![("g".into(), "t".into())], ..item(byte) }
 }
 
-// ARCHITECTURE §4, shared groups
+// docs/guarantees.md, shared groups
 #[test]
 fn what_another_node_can_take_does_not_wait_for_a_peer_that_is_away() {
     let now = Instant::now();

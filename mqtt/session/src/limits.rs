@@ -17,7 +17,7 @@ pub enum Overflow {
     DropOldest,
 }
 
-/// All limits on topics, sessions, retained messages and output (L6–L9 of the security page).
+/// All limits on topics, sessions, retained messages and output (L6–L9).
 ///
 /// Every hit is counted by its reason. Bytes of queues are [`crate::Message::weight`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

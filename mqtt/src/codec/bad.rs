@@ -9,7 +9,7 @@ pub(crate) enum BadPacket {
     /// Readable, but forbidden here (0x82).
     #[error("protocol error: {0}")]
     Protocol(&'static str),
-    /// The fixed header announces more than the limit allows (SECURITY-REQUIREMENTS L1, 0x95).
+    /// The fixed header announces more than the limit allows (L1, 0x95).
     #[error("packet of {announced} bytes exceeds the limit of {limit}")]
     TooLarge { announced: u32, limit: u32 },
     /// The topic of a PUBLISH or will has wildcards, is empty or too long (0x90).

@@ -36,7 +36,7 @@ impl Frame {
 /// Reads the fixed header; `None` while it is incomplete.
 ///
 /// # Errors
-/// [`BadPacket::TooLarge`] before a byte of the body is waited for (SECURITY-REQUIREMENTS L1).
+/// [`BadPacket::TooLarge`] before a byte of the body is waited for (L1).
 pub(crate) fn cut(bytes: &[u8], limit: u32) -> Result<Option<Frame>, BadPacket> {
     let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
     let Some((remaining, len)) = varint(rest)? else { return Ok(None) };

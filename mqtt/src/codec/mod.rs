@@ -1,7 +1,7 @@
 //! Bytes to packets and back. Every type of ntex-mqtt stays inside this module.
 //!
 //! Decides what a well-formed packet is; what a packet *means* is decided elsewhere. A frame is
-//! cut by its fixed header (limit checked first, SECURITY-REQUIREMENTS L1), checked byte by byte,
+//! cut by its fixed header (limit checked first, L1), checked byte by byte,
 //! and only then given to the library.
 
 mod bad;

@@ -39,7 +39,7 @@ pub(crate) struct Subscribe {
     pub(crate) filters: Vec<(String, SubscriptionOptions)>,
 }
 
-/// A password: never printed (SECURITY-REQUIREMENTS A9).
+/// A password: never printed (A9).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Password(pub(crate) Bytes);
 

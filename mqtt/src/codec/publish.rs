@@ -61,7 +61,7 @@ impl<'a> PublishProperties<'a> {
 /// Parses the body of a PUBLISH (MQTT 5.0 §3.3).
 ///
 /// # Errors
-/// Everything SECURITY-REQUIREMENTS L3 names for PUBLISH.
+/// A malformed PUBLISH (L3).
 pub(crate) fn parse(version: Version, first: u8, body: &[u8]) -> Result<PublishIn<'_>, BadPacket> {
     let (dup, qos, retain) = (first & 0x08 != 0, first >> 1 & 3, first & 1 != 0);
     if qos == 3 {

@@ -1,4 +1,4 @@
-//! The session store: a journal of persistent sessions in segment files (CHAOS §1, durability).
+//! The session store: a journal of persistent sessions in segment files (docs/guarantees.md).
 //!
 //! One thread writes; each round appends everything that waits with one `write(2)` and, if asked
 //! for, one sync. A message is written once, however many sessions want it. What is needed no more

@@ -1,4 +1,4 @@
-//! The control topics of cluster links (LINK-SPEC W-1…W-3, W-24, W-25): taken out after
+//! The control topics of cluster links (W-1…W-3, W-24, W-25): taken out after
 //! authorisation and before anything else could see them.
 
 use std::sync::Arc;

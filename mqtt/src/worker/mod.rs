@@ -2,7 +2,7 @@
 //!
 //! A turn of its loop parses everything that was read, routes it, and collects what goes to
 //! sockets, other workers, peers, links, the store and Raft; [`Worker::flush`] hands each of them
-//! one batch at the end of the turn (PERFORMANCE.md, the three rules).
+//! one batch at the end of the turn.
 
 mod choice;
 pub(crate) mod close;

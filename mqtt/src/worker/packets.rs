@@ -38,7 +38,7 @@ pub(crate) enum Step {
 }
 
 impl Worker {
-    /// Handles every whole packet in the read buffer (PERFORMANCE.md, first rule).
+    /// Handles every whole packet in the read buffer.
     pub(crate) fn on_bytes(&mut self, key: SlotKey, number: u64, buf: &mut BytesMut) -> Step {
         self.begin();
         let now = self.now;

@@ -1,4 +1,4 @@
-//! QoS 1/2 messages without a lease (ARCHITECTURE §4): the view may miss a subscription made
+//! QoS 1/2 messages without a lease (docs/guarantees.md): the view may miss a subscription made
 //! elsewhere, so they are matched again when the lease is back, or after a second as
 //! `cluster.minority` says. A node that has a majority and is only slow does not go by an old view: it
 //! knows that there is a newer one.

@@ -292,7 +292,7 @@ impl Worker {
     }
 }
 
-/// What came over a link goes on over another one only by transit (ARCHITECTURE §9).
+/// What came over a link goes on over another one only by transit (docs/ARCHITECTURE.md).
 fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::forwarded-again", |_| true);

@@ -1,5 +1,5 @@
 //! SUBSCRIBE and UNSUBSCRIBE: each filter is checked alone, and SUBACK leaves when the routes are
-//! visible (ARCHITECTURE §4, subscribe visibility).
+//! visible (docs/guarantees.md, subscribe visibility).
 
 use std::num::NonZeroU16;
 
@@ -186,7 +186,7 @@ impl Worker {
     }
 
     /// Subscriptions of persistent sessions are in the directory, so that another node can take
-    /// them over (ARCHITECTURE §4).
+    /// them over (docs/guarantees.md).
     pub(super) fn store_subscriptions(&mut self, key: SlotKey, changes: Vec<SubscriptionChange>) {
         if changes.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! Matching and intersection of topic filters (LINK-SPEC T-2, T-3), on plain text.
+//! Matching and intersection of topic filters (T-2, T-3), on plain text.
 //!
 //! Nothing here checks validity; on invalid text the answers are defined but meaningless.
 

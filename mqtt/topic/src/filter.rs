@@ -1,4 +1,4 @@
-//! Topic filters: the pattern of a plain subscription or a route (LINK-SPEC T-1).
+//! Topic filters: the pattern of a plain subscription or a route (T-1).
 
 use crate::algebra::matches;
 use crate::limits::TEXT_BYTES_MAX;
@@ -34,7 +34,7 @@ pub enum BadFilter {
 }
 
 impl BadFilter {
-    /// The machine word of LINK-SPEC C-6, C-8 and T-1.
+    /// The machine word of C-6, C-8 and T-1.
     pub fn cause(&self) -> &'static str {
         match self {
             Self::Empty => "empty_topic",

@@ -1,4 +1,4 @@
-//! Limits on topics that an operator may tighten (SECURITY-REQUIREMENTS L6).
+//! Limits on topics that an operator may tighten (L6).
 
 /// What MQTT itself allows (a two-byte length).
 pub const TEXT_BYTES_MAX: usize = 65_535;

@@ -15,7 +15,7 @@ pub enum BadTopic {
 }
 
 impl BadTopic {
-    /// The machine word of LINK-SPEC C-6.
+    /// The machine word of C-6.
     pub fn cause(&self) -> &'static str {
         match self {
             Self::Empty => "empty_topic",

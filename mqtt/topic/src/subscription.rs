@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::filter::{BadFilter, TopicFilter};
 use crate::limits::TEXT_BYTES_MAX;
 
-/// The group that `$queue/F` stands for (LINK-SPEC 2.5). No `$share/G/F` can be told apart from it
-/// when G is literally `$queue`; both are the same group, as in the peer.
+/// The group that `$queue/F` stands for (docs/link-protocol.md#routes). No `$share/G/F` can be told
+/// apart from it when G is literally `$queue`; both are the same group, as in the peer.
 pub const QUEUE_GROUP: &str = "$queue";
 
 /// A filter whose messages go to one member of a group.

@@ -1,4 +1,4 @@
-//! Lists of filters without redundant members (LINK-SPEC T-4, T-5).
+//! Lists of filters without redundant members (T-4, T-5).
 
 use crate::algebra::{intersect, is_subset};
 use crate::filter::TopicFilter;

@@ -1,4 +1,4 @@
-//! The properties named at the end of LINK-SPEC section 3, and the tables against naive ones.
+//! The properties of T-1…T-7, and the tables against naive ones.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeMap;

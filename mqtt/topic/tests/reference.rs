@@ -1,4 +1,4 @@
-//! The tables and vectors of LINK-SPEC section 3, as data.
+//! The tables and vectors of T-1…T-7, as data.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::collections::BTreeSet;

@@ -13,7 +13,7 @@ use crate::error::{Problem, Warning, closest};
 use crate::model::{Config, LinkSeed};
 use crate::origin::{KeyPath, Origin};
 
-/// Checks every link (LINK-SPEC 1.1); relative certificate paths count from `base`.
+/// Checks every link (docs/linking.md); relative certificate paths count from `base`.
 pub(crate) fn links(
     config: &mut Config,
     base: &Path,

@@ -1,4 +1,4 @@
-//! Environment variables to values (LINK-SPEC 1.4, D-1).
+//! Environment variables to values (docs/configuration.md, D-1).
 //!
 //! `SPANMQ_A__B` sets the key `a.b`; list elements count from 1. Text that begins with `{`, `[` or
 //! `"` is HOCON, any other text is the value itself: a password with `#` or `$` needs no quotes.

@@ -126,7 +126,7 @@ impl fmt::Display for NodeName {
 pub struct ClusterName(String);
 
 impl ClusterName {
-    /// Checks and takes a cluster name (LINK-SPEC C-2).
+    /// Checks and takes a cluster name (C-2).
     ///
     /// # Errors
     /// The sentence that tells what a cluster name looks like.

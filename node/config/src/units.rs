@@ -1,4 +1,4 @@
-//! Durations and sizes as text. They are read as links read them (LINK-SPEC 1.1); here they are also
+//! Durations and sizes as text. They are read as links read them (docs/linking.md); here they are also
 //! written in the shortest form.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the server says of a link's fields, in people's form: it comes as JSON text (LINK-SPEC R-1).
+//! What the server says of a link's fields, in people's form: it comes as JSON text.
 
 use serde_json::Value;
 

@@ -34,7 +34,7 @@ impl Access {
     ///
     /// # Errors
     /// The keys whose files are wrong, with file, line and what it is; the node must not start then
-    /// (SECURITY A8).
+    /// (A8).
     pub(crate) fn load(config: &Config) -> Result<Arc<Self>, Vec<(KeyPath, anyhow::Error)>> {
         let stats = ChainStats::default();
         match (Logins::load(config, &stats), Rules::load(config)) {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use spanmq_raft::{Role, Status};
 
-/// Everything that CHAOS P9 and P10 compare.
+/// Everything that P9 and P10 compare.
 pub(super) fn state(status: &Status) -> Value {
     let role = match status.role {
         Role::Leader => "leader",

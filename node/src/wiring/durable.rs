@@ -1,5 +1,5 @@
 //! What the persistent sessions of the whole cluster want, for those who tell remotes of it
-//! (LINK-SPEC W-12): the directory as it is, then each change as soon as it is applied here.
+//! (W-12): the directory as it is, then each change as soon as it is applied here.
 
 use std::collections::HashMap;
 use std::future::Future;

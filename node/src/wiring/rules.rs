@@ -160,7 +160,7 @@ fn dev_rules() -> Acl {
     Acl::parse("--dev", DEV_RULES).unwrap_or_else(|_| Acl::without_rules(Permission::Allow))
 }
 
-/// Rules that somebody wrote but nobody here understands allow nothing (SECURITY A3).
+/// Rules that somebody wrote but nobody here understands allow nothing (A3).
 fn nothing() -> Acl {
     let rule = "{deny, all}.";
     Acl::parse(ClusterRules::FILE, rule).unwrap_or_else(|_| Acl::without_rules(Permission::Deny))

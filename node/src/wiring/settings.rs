@@ -25,7 +25,7 @@ use spanmq_session::{Limits, Overflow, QoS, SharedStrategy};
 
 use super::listeners;
 
-/// Descriptors kept for files, peers and the API (SECURITY L4).
+/// Descriptors kept for files, peers and the API (L4).
 const DESCRIPTORS_RESERVED: u64 = 256;
 
 pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {

@@ -14,7 +14,7 @@ pub struct NodeInfo {
     /// `host:port` of its cluster port.
     pub addr: String,
     /// Made with the data directory; the same id with another instance is a wiped node
-    /// (CHAOS J4).
+    /// (J4).
     pub instance: [u8; 16],
 }
 

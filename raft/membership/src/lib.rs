@@ -1,4 +1,4 @@
-//! How a node comes to a cluster, and whom a cluster lets in (CHAOS P10, J1–J8).
+//! How a node comes to a cluster, and whom a cluster lets in (P10, J1–J8).
 //!
 //! Decides who is let in and who votes, by which steps that comes about, when a node that asks gives up,
 //! whether one may found a cluster, and what a restart goes on with. Leaves the network, the disk, the clock and Raft to the

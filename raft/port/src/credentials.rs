@@ -255,7 +255,7 @@ fn read_private(dir: &Path, name: &str) -> Result<String, CaError> {
     read(dir, name)
 }
 
-/// SECURITY A8: told, not refused, because some platforms mount secrets this way.
+/// A8: told, not refused, because some platforms mount secrets this way.
 fn warn_if_readable_by_others(path: &Path) {
     use std::os::unix::fs::PermissionsExt;
     if let Ok(meta) = fs::metadata(path)

@@ -11,7 +11,7 @@ use crate::error::FrameError;
 
 /// The version byte of every frame.
 pub const FRAME_VERSION: u8 = 1;
-/// No frame is longer (SECURITY C3); checked before memory is set aside for it.
+/// No frame is longer (C3); checked before memory is set aside for it.
 pub const FRAME_BYTES_MAX: u32 = 16 * 1024 * 1024;
 /// Before the handshake ended a stranger may not make us hold more than this.
 pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: u32 = 64 * 1024;

@@ -57,7 +57,7 @@ macro_rules! random_id {
 }
 
 random_id!(
-    /// Made once by `--init`; two clusters of one name differ in it (SECURITY C2).
+    /// Made once by `--init`; two clusters of one name differ in it (C2).
     ClusterId
 );
 random_id!(

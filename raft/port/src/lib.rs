@@ -4,9 +4,9 @@
 //! text between `--dev` nodes on loopback), whether the other side is who we think (the
 //! handshake), how frames look, when a silent connection is dead, and when to dial again.
 //! What it leaves to others: what the requests mean, what is sent again after a loss, and
-//! whether a member is *alive* (that is the leases' and Raft's matter, ARCHITECTURE §5).
+//! whether a member is *alive* (that is the leases' and Raft's matter).
 //!
-//! Invariants: no opcode is served before the handshake ended (SECURITY C1); a frame's length
+//! Invariants: no opcode is served before the handshake ended (C1); a frame's length
 //! is checked before memory is set aside for it (C3); every queue is bounded in items and bytes;
 //! raft, query and each wire are sockets of their own, so that a flood on one delays no other.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]

@@ -1,4 +1,4 @@
-//! SECURITY C1–C3: who is not let in, and that nothing was served to them.
+//! C1–C3: who is not let in, and that nothing was served to them.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod common;

@@ -35,7 +35,7 @@ pub enum SegmentError {
 
 impl SegmentError {
     /// Whether the disk (or quota) is full: refuse writes, keep serving reads, try again later
-    /// (CHAOS.md P11).
+    /// (P11).
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::Io { source, .. } if matches!(
             source.kind(),

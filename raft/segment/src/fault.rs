@@ -1,4 +1,4 @@
-//! Where tests and fail points make the disk fail (CHAOS.md N11).
+//! Where tests and fail points make the disk fail (N11).
 
 use std::{io, path::Path, sync::Arc};
 

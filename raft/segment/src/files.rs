@@ -9,7 +9,7 @@ use std::{
 
 use crate::{SegmentError, fault::Faults, fault::WriteFault};
 
-/// Creates `dir` and its parents with mode 0700 (SECURITY-REQUIREMENTS A8); an existing one stays
+/// Creates `dir` and its parents with mode 0700 (A8); an existing one stays
 /// as it is.
 ///
 /// # Errors

@@ -4,7 +4,7 @@
 //! sequence numbers; the name of a file is the sequence of its first record. One writer appends,
 //! any number of [`SegmentReader`]s read at the same time without waiting for its syncs.
 //!
-//! What is promised (CHAOS.md P11, N8, N11–N13):
+//! What is promised (P11, N8, N11–N13):
 //! - a batch is one `write(2)`; a batch that fails leaves the log as it was;
 //! - what [`SegmentLog::sync`] answered for is there after a power loss;
 //! - a tail that a crash tore before it was synced is cut when the log is opened, with a report;

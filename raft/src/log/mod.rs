@@ -1,8 +1,8 @@
 //! The Raft log on disk: entries in segments, and four small marks beside them.
 //!
-//! What is decided here: when something is durable (always before openraft hears of it; CHAOS §1),
-//! what a full disk does (writes wait, reads go on; P11), and when the log may not be trusted
-//! (a synced entry is gone, an entry cannot be read back: the node stops, openraft issue 1795).
+//! What is decided here: when something is durable (always before openraft hears of it;
+//! docs/guarantees.md), what a full disk does (writes wait, reads go on; P11), and when the log may not
+//! be trusted (a synced entry is gone, an entry cannot be read back: the node stops, openraft issue 1795).
 //!
 //! ```text
 //! raft/log/*.seg   entries, sequence = log index

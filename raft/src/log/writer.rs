@@ -198,7 +198,7 @@ impl Running {
     }
 
     /// Does `work`; on a full disk again and again, because refusing would stop Raft for good,
-    /// while a node that only waits goes on when space returns (CHAOS P11).
+    /// while a node that only waits goes on when space returns (P11).
     fn persistently(
         &mut self,
         what: &'static str,

@@ -1,4 +1,4 @@
-//! Takes a snapshot: pointers under the lock, bytes outside of it (ARCHITECTURE §9).
+//! Takes a snapshot: pointers under the lock, bytes outside of it.
 
 use std::{sync::Arc, time::Duration};
 

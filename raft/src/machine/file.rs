@@ -6,7 +6,7 @@
 //! ```
 //! Numbers are little-endian; the checksum covers kind, length and body. The end record holds the
 //! number of chunks, so a file that was cut off at a record is noticed. A file gets its name only
-//! when it is whole and synced (SECURITY C3).
+//! when it is whole and synced (C3).
 
 use std::{
     fs::{File, OpenOptions},

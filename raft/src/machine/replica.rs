@@ -64,7 +64,7 @@ impl Replica {
         self.events.subscribe()
     }
 
-    /// The last applied entry and the digest there, read together (CHAOS P9).
+    /// The last applied entry and the digest there, read together (P9).
     pub(crate) fn digest(&self) -> (Option<LogId>, Digest) {
         let inner = self.inner.read();
         (inner.applied, inner.state.digest())

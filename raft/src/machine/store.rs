@@ -23,7 +23,7 @@ use crate::{
     types::{Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig},
 };
 
-/// No snapshot is longer (SECURITY C3).
+/// No snapshot is longer (C3).
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
 
 /// Changes that wait to be shown to readers, unless one entry has more: of an entry they see all or
@@ -144,7 +144,7 @@ impl StateMachine {
         self.changes.view.shrink_to(SHOWN_AT_ONCE);
     }
 
-    /// Skipping an entry would make this node's state differ from the others' (CHAOS P9).
+    /// Skipping an entry would make this node's state differ from the others' (P9).
     fn check_version(&self, id: LogId, batch: &Batch) -> Result<(), StorageError> {
         if batch.is_supported() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Applies 1,000,000 routes in batches of 1,000 and prints rates and bytes (PERFORMANCE `route`).
+//! Applies 1,000,000 routes in batches of 1,000 and prints rates and bytes (docs/benchmarks.md).
 //!
 //! `cargo run --release -p spanmq-state --example apply_routes`
 #![allow(clippy::print_stdout)]

@@ -81,7 +81,7 @@ pub enum Event {
         /// The connection's epoch.
         epoch: Epoch,
     },
-    /// A persistent session's subscriptions changed (`ps-routes-v1`, LINK-SPEC W-12). The present
+    /// A persistent session's subscriptions changed (`ps-routes-v1`, W-12). The present
     /// set is in the state.
     PersistentSubscribed {
         /// Client id.
@@ -108,7 +108,7 @@ pub enum Event {
         /// The present message's revision.
         revision: Option<Revision>,
     },
-    /// A user, key or rule changed (SECURITY A7: revoked rights end existing subscriptions).
+    /// A user, key or rule changed (A7: revoked rights end existing subscriptions).
     Access {
         /// Table.
         kind: AccessKind,

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 
 use crate::command::{Applied, Batch};
 
-/// Largest encoded batch or snapshot record accepted (the frame cap of SECURITY C3).
+/// Largest encoded batch or snapshot record accepted (the frame cap of C3).
 pub const ENCODED_MAX: usize = 16 << 20;
 
 /// Why bytes are no batch, reply or record.

@@ -2,7 +2,7 @@
 //!
 //! Whatever needs a time or a random value carries it, put there by the proposer: `apply` has
 //! neither. A command names one filter, one client id or one link, so that the state can later be
-//! split into several groups (ARCHITECTURE §7).
+//! split into several groups.
 
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +68,7 @@ impl Batch {
     }
 
     /// Whether this build can apply the batch. A node that meets a newer one in its log must stop:
-    /// skipping it would let its state differ from the others' (CHAOS P9). Proposers prevent this
+    /// skipping it would let its state differ from the others' (P9). Proposers prevent this
     /// by looking at the cluster's feature level first.
     #[must_use]
     pub fn is_supported(&self) -> bool {

@@ -1,4 +1,4 @@
-//! A digest of the state that is cheap at each applied index (CHAOS P9).
+//! A digest of the state that is cheap at each applied index (P9).
 //!
 //! Each entry has a 64-bit hash; a shard's digest is the wrapping sum of its entries' hashes, so it
 //! follows a change in constant time and does not depend on the order of entries. The hash is fixed

@@ -1,5 +1,5 @@
 //! Tables cut into shards behind `Arc`s: a snapshot clones 64 pointers, and a write to a shared
-//! shard copies that shard only (ARCHITECTURE §9: a big state cloned under its lock stalls apply).
+//! shard copies that shard only (a big state cloned under its lock stalls apply).
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -159,7 +159,7 @@ impl State {
         self.applied
     }
 
-    /// Equal states have equal digests, and different ones practically never (CHAOS P9). The index
+    /// Equal states have equal digests, and different ones practically never (P9). The index
     /// is not part of it. Costs a microsecond or two, whatever the size.
     #[must_use]
     pub fn digest(&self) -> Digest {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub type NodeId = u64;
 
 /// One ownership of one client id. Grows with each claim, so that a late write of an earlier owner
-/// can be told from a write of the present one (ARCHITECTURE §4, "one session per client id").
+/// can be told from a write of the present one (docs/guarantees.md).
 pub type Epoch = u64;
 
 /// Number of a run of a node or of a remote actor; older runs are void.
@@ -33,7 +33,7 @@ impl SecretText {
         Self(text.into())
     }
 
-    /// The text itself; keep it out of logs and answers (SECURITY A9).
+    /// The text itself; keep it out of logs and answers (A9).
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0

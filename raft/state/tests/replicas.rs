@@ -1,4 +1,4 @@
-//! Replicas that apply the same log end the same, whatever happens to them on the way (CHAOS P9).
+//! Replicas that apply the same log end the same, whatever happens to them on the way (P9).
 #![allow(clippy::unwrap_used)]
 
 mod common;

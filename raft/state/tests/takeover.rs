@@ -1,5 +1,5 @@
 //! The take-over protocol under random schedules: three nodes with lagging views of the directory,
-//! crashes, and a client that connects anywhere at any time (ARCHITECTURE §4, CHAOS T0 and R7).
+//! crashes, and a client that connects anywhere at any time (docs/guarantees.md, T0 and R7).
 //!
 //! What a node does here is what the broker shell has to do:
 //! - it learns of its own claim, and of others', when *it* applies the entry;

@@ -176,7 +176,7 @@ pub async fn ready(nodes: &[&RaftNode]) {
     }
 }
 
-/// All nodes have applied the same, and agree on what that led to (CHAOS P9).
+/// All nodes have applied the same, and agree on what that led to (P9).
 pub async fn agree(nodes: &[&RaftNode]) {
     eventually("the nodes agree", async || {
         let seen: Vec<_> = nodes.iter().map(|node| node.status()).collect();

@@ -27,7 +27,7 @@ pub(super) fn check(history: &[Event]) -> (Vec<Violation>, Counts) {
     let overview = Overview::of(history);
     let mut counts = outcomes(history, &overview);
     let mut found = Vec::new();
-    // A remote learns of a subscription later than its SUBACK (LINK-SPEC 0.1): what crosses is
+    // A remote learns of a subscription later than its SUBACK: what crosses is
     // claimed from the beginning of the load on, when all routes have been learnt.
     let linked_from = phase(history, "load").unwrap_or(0);
     for (name, session) in &overview.sessions {

@@ -164,7 +164,7 @@ impl<'a> Session<'a> {
     }
 
     /// A session that is taken over while its owner may be out of reach gets what that one held
-    /// later, as a late batch in its own order, and QoS 2 may repeat (ARCHITECTURE §4). A CONNECT
+    /// later, as a late batch in its own order, and QoS 2 may repeat (docs/guarantees.md). A CONNECT
     /// without answer may have moved it too.
     fn moved(&mut self, event: &'a Event, faults: &[(u64, u64)]) {
         let left = self.disconnects.last().copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! The nemesis menu (CHAOS §4) as data.
+//! The nemesis menu (docs/chaos.md) as data.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Fixed scenarios of CHAOS §8 that need no luck: each is a story with one end, run in order on
+//! Fixed scenarios of docs/chaos.md that need no luck: each is a story with one end, run in order on
 //! clusters that they share. docs/chaos.md tells which others are ordinary tests.
 
 mod homes;

@@ -16,7 +16,7 @@ use crate::chaos::run::slowness;
 use crate::client::{Client, Connect};
 use crate::harness::{on_node, within};
 
-/// CHAOS R8.
+/// R8.
 const SERVES_AGAIN: Duration = Duration::from_secs(15);
 /// Between two messages of a publisher that has time.
 const PACE: Duration = Duration::from_millis(20);

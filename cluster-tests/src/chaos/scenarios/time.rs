@@ -1,4 +1,4 @@
-//! The wall clock is wrong for a while (CHAOS R16), or was in the run before; or the machine sleeps.
+//! The wall clock is wrong for a while (R16), or was in the run before; or the machine sleeps.
 
 use std::fs;
 use std::path::Path;

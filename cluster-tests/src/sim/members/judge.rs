@@ -14,7 +14,7 @@ const BEAT_MS: u64 = 150;
 const ROUNDS: usize = 3;
 
 impl World {
-    /// CHAOS P10.
+    /// P10.
     pub(super) fn check(&mut self) -> Result<(), String> {
         let mut living = BTreeSet::new();
         for node in &self.nodes {

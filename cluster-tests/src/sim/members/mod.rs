@@ -1,7 +1,7 @@
 //! Nodes that are told to make or to join a cluster, while they die, lose disks and messages.
 //!
 //! The decisions are those of `spanmq-membership` and the handshake of `spanmq-port`; their order is
-//! that of `raft/src/formation.rs` and `founding.rs`. Claimed (CHAOS P10):
+//! that of `raft/src/formation.rs` and `founding.rs`. Claimed (P10):
 //! - nodes that were named to each other never make two clusters, also with a true `--alone`;
 //! - the second cluster of a first node that starts with `--init` and has lost its disk ends when a
 //!   member of the first reaches it;

@@ -1,4 +1,4 @@
-//! What a change of a link means for what is running (1.5, C-12, C-15).
+//! What a change of a link means for what is running (C-12, C-15).
 
 use super::LinkConfig;
 

@@ -1,4 +1,4 @@
-//! Reading typed fields out of a JSON object, every violation collected (1.1, R-1).
+//! Reading typed fields out of a JSON object, every violation collected (docs/linking.md, R-1).
 
 use super::{ByteSize, DurationOrInfinity, Span, ValidationError};
 use serde_json::{Map, Value, json};

@@ -1,4 +1,4 @@
-//! One link, checked (1.1).
+//! One link, checked (docs/linking.md).
 
 use super::{
     BufferConfig, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Span, SslConfig, TcpOpts,

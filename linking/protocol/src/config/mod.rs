@@ -1,4 +1,5 @@
-//! Link configuration: from JSON to checked values and back (LINK-SPEC section 1, R-1, R-4, R-6).
+//! Link configuration: from JSON to checked values and back (docs/link-protocol.md#configuration, R-1,
+//!
 //!
 //! Decides what a valid link is, what its defaults are, how errors read, and what a change means
 //! for a running link. Leaves files, certificates on disk and storage to the shells.

@@ -1,4 +1,4 @@
-//! From a JSON object to a [`LinkConfig`], all violations collected (1.1…1.3).
+//! From a JSON object to a [`LinkConfig`], all violations collected (docs/linking.md).
 
 use super::fields::Fields;
 use super::redact::{drop_redacted, keep_stored_secrets};
@@ -365,7 +365,7 @@ fn read_resource_opts(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) ->
     let defaults = ResourceOpts::default();
     let health_check_interval = read_health_check_interval(fields);
     read_legacy_limits(fields, buffer);
-    // Deprecated: accepted and ignored (1.3).
+    // Deprecated: accepted and ignored (docs/linking.md).
     fields.value("auto_restart_interval");
     fields.value("enable_queue");
     ResourceOpts {
@@ -423,7 +423,7 @@ fn read_health_check_interval(fields: &mut Fields<'_, '_>) -> Option<Span> {
     health_check_interval
 }
 
-/// The limits of the buffer under the names of the reference (LINK-SPEC 0.1).
+/// The limits of the buffer under the names of the reference.
 fn read_legacy_limits(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
     for name in ["request_timeout", "request_ttl"] {
         if let Some(age) = fields.span_or_infinity(name) {

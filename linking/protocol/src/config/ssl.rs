@@ -1,4 +1,4 @@
-//! TLS of the client side of a link (1.2).
+//! TLS of the client side of a link (docs/linking.md).
 
 use super::Secret;
 use serde_json::{Map, Value, json};
@@ -25,7 +25,7 @@ pub struct SslConfig {
     pub versions: Vec<TlsVersion>,
     /// Protocol names offered in the handshake. Default: none.
     pub alpn: Vec<String>,
-    /// Accepted, stored and ignored (1.2); only what differs from the default.
+    /// Accepted, stored and ignored (docs/linking.md); only what differs from the default.
     pub ignored: Map<String, Value>,
 }
 

@@ -1,4 +1,4 @@
-//! Socket options, health checks and buffers (1.1 `tcp_opts`, 1.3, LINK-SPEC 0.1 "Buffers").
+//! Socket options, health checks and buffers (docs/linking.md).
 
 use super::{ByteSize, DurationOrInfinity, Span};
 
@@ -18,7 +18,7 @@ pub struct TcpOpts {
 }
 
 impl TcpOpts {
-    /// Fields that are set and have no effect here; `active_n` is one that nobody misses (1.1).
+    /// Fields that are set and have no effect here; `active_n` is one that nobody misses (docs/linking.md).
     pub(super) fn ignored(&self) -> Vec<&'static str> {
         let set = [("buffer", self.buffer.is_some()), ("delay_send", self.delay_send.is_some())];
         set.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
@@ -81,7 +81,7 @@ pub enum HopBufferMode {
     VolatileOffload,
 }
 
-/// Messages that wait for the remote, per link and node (LINK-SPEC 0.1).
+/// Messages that wait for the remote, per link and node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BufferConfig {
     /// Default: disk.

@@ -1,4 +1,4 @@
-//! What is allowed, but probably not meant (C-5, C-11, 1.2, K1).
+//! What is allowed, but probably not meant (C-5, C-11, docs/linking.md, K1).
 
 use super::{DurationOrInfinity, LinkConfig, Scheme, TcpOpts, Verify};
 use serde::Serialize;

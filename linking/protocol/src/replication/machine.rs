@@ -1,4 +1,4 @@
-//! The state machine of one replication actor (table at the end of LINK-SPEC 2.4).
+//! The state machine of one replication actor (docs/link-protocol.md).
 
 mod changes;
 

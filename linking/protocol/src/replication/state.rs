@@ -1,4 +1,4 @@
-//! Where a replication actor stands, and until when (table at the end of LINK-SPEC 2.4).
+//! Where a replication actor stands, and until when (docs/link-protocol.md).
 
 use super::PacketToken;
 use super::bootstrap::Bootstrap;

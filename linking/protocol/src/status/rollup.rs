@@ -1,4 +1,4 @@
-//! States of one link: what a node says, and what that means for the cluster (R-5, R-10, 0.1).
+//! States of one link: what a node says, and what that means for the cluster.
 
 use crate::forward::ConnectionState;
 use crate::mqtt::SessionReport;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub enum Dialect {
     /// the forwarding pool alone decides.
     Emqx,
-    /// R-10, with LINK-SPEC 0.1: `running` also needs replication to be online.
+    /// `running` also needs replication to be online.
     Guide,
 }
 

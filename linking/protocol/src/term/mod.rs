@@ -1,4 +1,4 @@
-//! Erlang external term format, the part that cluster links use (LINK-SPEC 2.7).
+//! Erlang external term format, the part that cluster links use (docs/link-protocol.md#encoding).
 //!
 //! Decides what bytes of a stranger become a [`Term`], within [`DecodeLimits`], and how our own
 //! payloads are written. Leaves the meaning of terms to [`crate::message`].
@@ -30,7 +30,7 @@ pub use compress::{compress_when_smaller, unwrap_payload};
 pub use decode::{Decoded, decode};
 pub use encode::Encoder;
 
-/// Bounds of one decode (SECURITY-REQUIREMENTS K2, K3).
+/// Bounds of one decode (K2, K3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DecodeLimits {
     /// Deepest nesting of tuples, lists and maps. Default: 16.

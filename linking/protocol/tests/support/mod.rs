@@ -8,7 +8,7 @@ pub(crate) fn recorded() -> Value {
     serde_json::from_str(include_str!("../data/emqx-5.10.3.json")).unwrap()
 }
 
-/// (title, bytes) of each vector of LINK-SPEC 2.8.
+/// (title, bytes) of each vector of `tests/data/spec-2.8.txt`.
 pub(crate) fn spec_vectors() -> Vec<(String, Vec<u8>)> {
     let lines: Vec<&str> = include_str!("../data/spec-2.8.txt").lines().collect();
     lines.chunks(2).map(|pair| (pair[0].to_owned(), hex(pair[1]))).collect()

@@ -1,4 +1,4 @@
-//! Terms → rules: the grammar of LINK-SPEC A-5.
+//! Terms → rules: the grammar of A-5.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
 //! Why a rule file was refused. A refused file means no start and no reload, never "allow all"
-//! (SECURITY-REQUIREMENTS A8).
+//! (A8).
 
 use std::fmt;
 use std::sync::Arc;

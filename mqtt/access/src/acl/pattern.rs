@@ -132,7 +132,7 @@ impl TopicPattern {
     }
 
     /// The filter for this client; None when a value is missing or could widen the rule
-    /// (SECURITY-REQUIREMENTS A6).
+    /// (A6).
     fn fill(&self, client: &ClientInfo) -> Option<Cow<'_, str>> {
         if let [Piece::Text(text)] = self.pieces.as_slice() {
             return Some(Cow::Borrowed(text));

@@ -1,4 +1,4 @@
-//! What rules decide, by rule number of LINK-SPEC section 6 and row of SECURITY-REQUIREMENTS.
+//! What rules decide, by rule number of docs/security.md.
 
 use std::collections::BTreeMap;
 

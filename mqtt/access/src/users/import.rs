@@ -1,4 +1,4 @@
-//! Users from a CSV or JSON file (LINK-SPEC A-8). A fault stops the import at its line; nothing of
+//! Users from a CSV or JSON file. A fault stops the import at its line; nothing of
 //! the file is quoted in errors, since a shifted column would put a password there.
 
 use std::collections::BTreeSet;

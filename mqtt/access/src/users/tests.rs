@@ -1,4 +1,4 @@
-//! The database, its hashes and its imports, by rule number of LINK-SPEC section 6.
+//! The database, its hashes and its imports, by rule number of docs/security.md.
 
 use super::*;
 

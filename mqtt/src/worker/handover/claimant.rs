@@ -1,6 +1,6 @@
-//! A session moves here from another node without missing or repeating a message (ARCHITECTURE §4,
-//! "one session per client id"). The steps are those of `worker::moving`, with fences in the place
-//! of barriers: a fence of each node, behind all that it has routed, comes to one node.
+//! A session moves here from another node without missing or repeating a message (docs/guarantees.md).
+//! The steps are those of `worker::moving`, with fences in the place of barriers: a fence of each node,
+//! behind all that it has routed, comes to one node.
 //!
 //! 1. The former owner closes the connection and notes which messages the session still gets.
 //! 2. Fences to this node: a message that was sent to both nodes and comes here from now on is

@@ -1,5 +1,4 @@
-//! What still comes here for sessions that other nodes have taken over (ARCHITECTURE §4, "one
-//! session per client id").
+//! What still comes here for sessions that other nodes have taken over (docs/guarantees.md).
 //!
 //! A session moves behind fences: what its former node gets after them, the new one gets too. A
 //! node that cannot reach the former one lets no fence pass; it holds what it has acknowledged for

@@ -39,7 +39,7 @@ choice! {
 }
 
 choice! {
-    /// What the bootstrap file holds (LINK-SPEC A-8).
+    /// What the bootstrap file holds.
     pub enum BootstrapType {
         Plain = "plain",
         Hash = "hash",
@@ -144,7 +144,7 @@ settings! {
 }
 
 settings! {
-    /// How passwords are stored (LINK-SPEC A-8).
+    /// How passwords are stored.
     pub struct HashAlgorithm {
         /// argon2id, pbkdf2, bcrypt, sha512, sha256, sha, md5 or plain.
         "name" => name: HashName = HashName::Sha256,
@@ -190,7 +190,7 @@ settings! {
     pub struct AuthorizationConfig {
         /// Rule files and HTTP services, asked in this order.
         "sources" => sources: Vec<AclSource> = vec![],
-        /// The answer when no rule matches (D-5).
+        /// The answer when no rule matches.
         "no_match" => no_match: NoMatch = NoMatch::Deny,
         /// ignore = silence, disconnect = DISCONNECT 0x87.
         "deny_action" => deny_action: DenyAction = DenyAction::Ignore,
@@ -210,7 +210,7 @@ settings! {
         "type" => kind: AclSourceType = AclSourceType::File,
         /// Off = skipped.
         "enable" => enable: bool = true,
-        /// The rule file (LINK-SPEC A-5).
+        /// The rule file.
         "path" => path: Option<PathBuf> = None,
         /// HTTP: address of the service; path and query may contain placeholders.
         "url" => url: Option<String> = None,
@@ -234,7 +234,7 @@ settings! {
 settings! {
     /// Keys of the management API.
     pub struct ApiKeyConfig {
-        /// File with `key:secret[:role]` lines, read at each start and reload (LINK-SPEC A-4).
+        /// File with `key:secret[:role]` lines, read at each start and reload.
         "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
     }
 }

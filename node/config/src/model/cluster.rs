@@ -11,7 +11,7 @@ use crate::types::{BindAddr, ClusterName, HostPort};
 use spanmq_link_protocol::config::Secret;
 
 choice! {
-    /// When a SUBACK goes out (ARCHITECTURE.md §4).
+    /// When a SUBACK goes out.
     pub enum SubscribeVisibility {
         /// When every member with a lease knows the subscription.
         Cluster = "cluster",
@@ -21,7 +21,7 @@ choice! {
 }
 
 choice! {
-    /// What a node without quorum does with QoS 1/2 (ARCHITECTURE.md §4).
+    /// What a node without quorum does with QoS 1/2.
     pub enum MinorityMode {
         /// Acknowledges when all targets of the last known view are held.
         Available = "available",
@@ -31,7 +31,7 @@ choice! {
 }
 
 choice! {
-    /// What the truth about links is (LINK-SPEC 0.1).
+    /// What the truth about links is.
     pub enum LinksSource {
         /// The replicated list; the file only seeds it.
         Runtime = "runtime",
@@ -71,7 +71,7 @@ settings! {
         /// start makes the list that of this node's file, so all members need the same one, and
         /// changes over REST are refused (409).
         "links_source" => links_source: LinksSource = LinksSource::Runtime,
-        /// Links to other clusters (LINK-SPEC 1.1).
+        /// Links to other clusters.
         "links" => links: LinkSeeds = LinkSeeds::default(),
     }
 }
@@ -117,12 +117,12 @@ settings! {
 settings! {
     /// Behaviour common to all links.
     pub struct LinksConfig {
-        /// How long the routes of a silent remote are kept; 0s = EMQX's way (LINK-SPEC 0.1).
+        /// How long the routes of a silent remote are kept; 0s = EMQX's way.
         "route_hold" => route_hold: Duration = Duration::from_secs(86_400),
         /// Pause between full route syncs with remotes that need them, and between comparisons of
         /// retained messages (`retained = sync`); 0s = off.
         "resync_interval" => resync_interval: Duration = Duration::from_secs(600),
-        /// Silence after which a remote's actor counts as gone (LINK-SPEC W-14).
+        /// Silence after which a remote's actor counts as gone.
         "actor_ttl" => actor_ttl: Duration = Duration::from_secs(30)
             => Duration::from_millis(100)..=Duration::from_secs(86_400),
         /// Pause between two looks of the leader for dead actors.

@@ -19,9 +19,9 @@ settings! {
         "token_expired_time" => token_expired_time: Duration = Duration::from_secs(3_600),
         /// Name of the first user.
         "default_username" => default_username: String = "admin".into(),
-        /// Password of the first user, literal or `file://PATH`; absent = a random one, printed once (D-4).
+        /// Password of the first user, literal or `file://PATH`; absent = a random one, printed once.
         "default_password" => default_password: Option<Secret> = None,
-        /// Largest request body (SECURITY A2).
+        /// Largest request body.
         "max_body_size" => max_body_size: ByteSize = ByteSize(1 << 20),
         /// Login by OpenID Connect, beside passwords; the same on every node.
         "oidc" => oidc: Option<OidcSettings> = None,
@@ -65,7 +65,7 @@ settings! {
 }
 
 settings! {
-    /// Plain HTTP; on loopback, unless `insecure` is set (SECURITY A2).
+    /// Plain HTTP; on loopback, unless `insecure` is set.
     pub struct HttpListener {
         /// Off = not opened.
         "enable" => enable: bool = true,

@@ -1,4 +1,4 @@
-//! Limits that protect the node (SECURITY-REQUIREMENTS L4–L10).
+//! Limits that protect the node (L4–L10).
 
 use std::time::Duration;
 
@@ -48,11 +48,11 @@ settings! {
         "session_expiry" => session_expiry: Duration = Duration::from_secs(7 * 86_400),
         /// Longest message expiry; longer ones are cut to this.
         "message_expiry" => message_expiry: Duration = Duration::from_secs(7 * 86_400),
-        /// Unsent bytes per connection; then QoS 0 is dropped, then the client (SECURITY L9).
+        /// Unsent bytes per connection; then QoS 0 is dropped, then the client.
         "output_buffer_bytes" => output_buffer: ByteSize = ByteSize(1 << 20),
         /// Memory for the node; infinity = that of the machine or container.
         "memory_bytes" => memory: OrInfinity<ByteSize> = OrInfinity::Infinity,
-        /// Percent of that memory above which new work is refused (SECURITY L10).
+        /// Percent of that memory above which new work is refused.
         "memory_high_percent" => memory_high_percent: u8 = 75 => 1..=100,
         /// Bytes of messages waiting for an unreachable member, in memory and, for QoS 1/2, on disk;
         /// then its sessions with the most of them lose the oldest (session_overflow).

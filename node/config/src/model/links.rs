@@ -11,7 +11,7 @@ use crate::setting::{Effective, Reader, Setting};
 
 const TLS_FILES: [&str; 3] = ["cacertfile", "certfile", "keyfile"];
 
-/// The links of the file, in order. They seed the replicated list (LINK-SPEC 0.1).
+/// The links of the file, in order. They seed the replicated list.
 #[derive(Clone, PartialEq, Default)]
 pub struct LinkSeeds {
     seeds: Vec<LinkSeed>,

@@ -25,7 +25,7 @@ use crate::setting::Scalar;
 use crate::types::{HostPort, NodeName};
 
 choice! {
-    /// What an acknowledgement survives (CHAOS.md §1).
+    /// What an acknowledgement survives.
     pub enum Durability {
         /// Nothing is written; a message dies with its node.
         Memory = "memory",

@@ -30,10 +30,10 @@ choice! {
 settings! {
     /// Rules of the MQTT protocol and of sessions.
     pub struct MqttConfig {
-        /// Time until the CONNECT must have come (SECURITY L2).
+        /// Time until the CONNECT must have come.
         "idle_timeout" => idle_timeout: Duration = Duration::from_secs(5)
             => Duration::from_millis(100)..=Duration::from_secs(600),
-        /// Largest packet, checked on its fixed header (SECURITY L1).
+        /// Largest packet, checked on its fixed header.
         "max_packet_size" => max_packet_size: ByteSize = ByteSize(1 << 20)
             => ByteSize(64)..=ByteSize(1 << 28),
         /// User name from the client's certificate, on listeners with `verify = verify_peer`: its
@@ -50,7 +50,7 @@ settings! {
         "max_qos_allowed" => max_qos_allowed: u8 = 2 => 0..=2,
         /// Unacknowledged QoS 1/2 messages per session and direction, also the Receive Maximum.
         "max_inflight" => max_inflight: u16 = 32 => 1..=65_535,
-        /// Messages that wait in memory per session (SECURITY L8); 0 = no limit.
+        /// Messages that wait in memory per session; 0 = no limit.
         "max_mqueue_len" => max_mqueue_len: OrInfinity<u32> = OrInfinity::Finite(1_000),
         /// Whether QoS 0 messages wait for a client that is away.
         "mqueue_store_qos0" => mqueue_store_qos0: bool = true,

@@ -1,4 +1,4 @@
-//! A disk that refuses writes and syncs leaves a consistent log (CHAOS.md P11, N11).
+//! A disk that refuses writes and syncs leaves a consistent log (P11, N11).
 
 use std::{
     io,

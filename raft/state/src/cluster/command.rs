@@ -12,10 +12,10 @@ use crate::types::{Incarnation, NodeId, Revision};
 pub struct Member {
     /// Raft's number of the node.
     pub id: NodeId,
-    /// `NAME@HOST`; also the actor name towards remotes (LINK-SPEC W-10).
+    /// `NAME@HOST`; also the actor name towards remotes (W-10).
     pub name: Arc<str>,
     /// Made once when the data directory is created. The same id with another value is a wiped or
-    /// copied node and is refused (SECURITY C2, CHAOS J4).
+    /// copied node and is refused (C2, J4).
     pub disk_id: u128,
     /// Grows with each start of the node.
     pub incarnation: Incarnation,
@@ -34,15 +34,15 @@ pub struct Member {
 /// Caps that `apply` itself keeps, so they are replicated too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Learnt routes per link. Default 2,000,000 (SECURITY K6).
+    /// Learnt routes per link. Default 2,000,000 (K6).
     pub remote_routes_max: u64,
-    /// Actors per link. Default 256 (SECURITY K6); never above 256.
+    /// Actors per link. Default 256 (K6); never above 256.
     pub remote_actors_max: u32,
-    /// Retained messages. Default 1,000,000 (SECURITY L8).
+    /// Retained messages. Default 1,000,000 (L8).
     pub retained_count_max: u64,
-    /// Bytes of retained messages with their topics. Default 1 GiB (SECURITY L8).
+    /// Bytes of retained messages with their topics. Default 1 GiB (L8).
     pub retained_bytes_max: u64,
-    /// Bytes of one retained message. Default 1 MiB (SECURITY L1, L8).
+    /// Bytes of one retained message. Default 1 MiB (L1, L8).
     pub retained_message_max: u64,
     /// Links. Default 1,000.
     pub links_max: u32,
@@ -71,7 +71,7 @@ pub enum ClusterCommand {
     Found {
         /// Random, made by `--init`.
         cluster_id: u128,
-        /// `cluster.name`, fixed for ever (LINK-SPEC 0, C-3).
+        /// `cluster.name`, fixed for ever (C-3).
         name: Arc<str>,
     },
     /// Adds a node or refreshes what is known of it.
@@ -95,7 +95,7 @@ pub enum ClusterCommand {
         /// Never goes down.
         level: u32,
     },
-    /// The cluster goes on from one member under a new id, because its majority was lost (CHAOS J5).
+    /// The cluster goes on from one member under a new id, because its majority was lost (J5).
     /// Feature level 1.
     Refound {
         /// Random, made by the recovery.
@@ -120,7 +120,7 @@ pub enum ClusterReply {
     },
     /// Equal to what was there; nothing changed.
     Unchanged,
-    /// The cluster exists already (CHAOS J2, P10).
+    /// The cluster exists already (J2, P10).
     AlreadyFounded {
         /// Its id.
         cluster_id: u128,
@@ -130,7 +130,7 @@ pub enum ClusterReply {
         /// That member.
         by: NodeId,
     },
-    /// The id belongs to another data directory; remove that member first (CHAOS J4).
+    /// The id belongs to another data directory; remove that member first (J4).
     IdTaken,
     /// A later run of that node is known already.
     StaleIncarnation {

@@ -9,7 +9,7 @@ use crate::types::{Revision, SecretText};
 /// One link as proposed. `linking/protocol` has validated it; the state reads only the key fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSpec {
-    /// The remote cluster's name; the key, immutable (LINK-SPEC C-1, C-4).
+    /// The remote cluster's name; the key, immutable (C-1, C-4).
     pub name: Arc<str>,
     /// As configured.
     pub server: Arc<str>,
@@ -23,7 +23,7 @@ pub struct LinkSpec {
     pub counter: u64,
 }
 
-/// Changes of the link list. Revisions make REST writes linearizable (CHAOS P6).
+/// Changes of the link list. Revisions make REST writes linearizable (P6).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkCommand {
     /// Appends a link.
@@ -49,7 +49,7 @@ pub enum LinkCommand {
         /// Refuse unless this is the present revision of the list.
         expected: Option<Revision>,
     },
-    /// Enables or disables (LINK-SPEC 1.6).
+    /// Enables or disables (docs/linking.md).
     SetEnabled {
         /// Which.
         name: Arc<str>,
@@ -75,7 +75,7 @@ pub enum LinkReply {
         /// The link's hidden counter; 0 after a delete or replacement.
         counter: u64,
     },
-    /// Equal to what was there; revision and counter stay (LINK-SPEC 1.5, last row).
+    /// Equal to what was there; revision and counter stay (C-15).
     Unchanged {
         /// The present revision.
         revision: Revision,

@@ -1,5 +1,5 @@
 //! The link list: configurations in order of creation, a revision each, and the hidden counters
-//! that outlive their links (LINK-SPEC C-12).
+//! that outlive their links (C-12).
 
 pub(crate) mod command;
 #[cfg(test)]
@@ -235,7 +235,7 @@ impl Links {
         Ok(LinkReply::Done { revision, counter })
     }
 
-    /// A pause is not in the table of LINK-SPEC 1.5: actors go on, so the counter stays.
+    /// A pause is not a change (C-12): actors go on, so the counter stays.
     fn set_paused(
         &mut self,
         context: &LinkContext<'_>,
@@ -268,7 +268,7 @@ impl Links {
     }
 
     /// The raft index, or one more than the last one when a batch changes several links: a revision
-    /// has one value (CHAOS P6).
+    /// has one value (P6).
     fn next_revision(&mut self, context: &LinkContext<'_>) -> Revision {
         self.revision = context.index.max(self.revision.saturating_add(1));
         self.revision

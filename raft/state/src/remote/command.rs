@@ -9,20 +9,20 @@ use crate::types::{Incarnation, Millis};
 /// One run of one actor of a remote.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ActorRef {
-    /// Actor name, scoped to the peer (SECURITY K4).
+    /// Actor name, scoped to the peer (K4).
     pub actor: Arc<str>,
     /// Its run.
     pub incarnation: Incarnation,
 }
 
-/// One operation of a remote's actor (LINK-SPEC W-15).
+/// One operation of a remote's actor (W-15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RemoteOp {
     /// The actor holds the entry; no-op if it does already.
     Add {
         /// What the remote wants.
         filter: Arc<str>,
-        /// Where it comes from; opaque (2.5).
+        /// Where it comes from; opaque (docs/link-protocol.md#routes).
         id: Arc<str>,
     },
     /// The actor holds the entry no more; no-op if it does not.
@@ -60,7 +60,7 @@ pub enum RemoteCommand {
         ops: Vec<RemoteOp>,
     },
     /// The bootstrap of this run has gone quiet: routes of earlier runs that were not added again
-    /// go (LINK-SPEC 0.1, outages).
+    /// go.
     Sweep {
         /// Remote cluster.
         peer: Arc<str>,
@@ -98,8 +98,7 @@ pub enum RemoteCommand {
         /// Remote cluster.
         peer: Arc<str>,
     },
-    /// As `ActorInit`, by somebody who may speak for the remote only as long as nobody else does
-    /// (LINK-SPEC 0.1 "Identity").
+    /// As `ActorInit`, by somebody who may speak for the remote only as long as nobody else does.
     ActorInitBy {
         /// Remote cluster.
         peer: Arc<str>,

@@ -1,4 +1,4 @@
-//! What remote clusters want from us, as their actors reported it (LINK-SPEC W-13…W-16, 0.1).
+//! What remote clusters want from us, as their actors reported it (W-13…W-16).
 //!
 //! Here stands which run of an actor counts and which routes it holds. Who may speak for a remote,
 //! when an actor is silent and when a bootstrap has ended are decided outside, with a clock.
@@ -340,7 +340,7 @@ impl Remotes {
         done(0, known.routes(), 0)
     }
 
-    /// The link list has changed: only routes of enabled links are matched (LINK-SPEC 1.6).
+    /// The link list has changed: only routes of enabled links are matched (docs/linking.md).
     pub(crate) fn link_changed(&self, links: &Links, name: &Arc<str>, changes: &mut Changes) {
         if let Some(peer) = self.peers.get(name) {
             let matched = links.get(name).is_some_and(|link| link.enable);
@@ -353,7 +353,7 @@ impl Remotes {
 /// K6; slots leave room for two per actor.
 const ACTORS_MAX: u32 = 256;
 
-/// A higher incarnation: what the actor holds becomes stale (LINK-SPEC 0.1, W-13 row 3).
+/// A higher incarnation: what the actor holds becomes stale (W-13).
 fn start_run(peer: &mut Peer, name: &Arc<str>, incarnation: Incarnation) {
     let fresh = peer.free_slot();
     let Some(actor) = peer.actors.get_mut(name) else { return };

@@ -1,4 +1,4 @@
-//! What one remote cluster has told us: its actors, and the routes they hold (LINK-SPEC W-15).
+//! What one remote cluster has told us: its actors, and the routes they hold (W-15).
 //!
 //! Each actor run has a slot; an entry is a set of slots. When an actor comes with a higher
 //! incarnation it gets a fresh slot and the old one is kept as its *stale* slot, so marking its old
@@ -53,7 +53,7 @@ pub struct Peer {
 pub struct LearntRoute {
     /// What the remote wants.
     pub filter: Arc<str>,
-    /// Where it comes from (2.5).
+    /// Where it comes from (docs/link-protocol.md#routes).
     pub id: Arc<str>,
     /// Who holds it.
     pub actors: Vec<Arc<str>>,
@@ -87,14 +87,13 @@ impl Peer {
         self.actors.iter()
     }
 
-    /// Since when all actors are silent; the routes are kept, marked stale (LINK-SPEC 0.1).
+    /// Since when all actors are silent; the routes are kept, marked stale.
     #[must_use]
     pub fn held_since_ms(&self) -> Option<Millis> {
         self.held_since_ms
     }
 
-    /// Who holds the remote's name: who spoke for it, as long as any of its actors lives (LINK-SPEC
-    /// 0.1 "Identity").
+    /// Who holds the remote's name: who spoke for it, as long as any of its actors lives.
     #[must_use]
     pub fn holder(&self) -> Option<&Arc<str>> {
         self.principal.as_ref().filter(|_| self.lives())

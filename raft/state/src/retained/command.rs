@@ -63,14 +63,14 @@ pub enum RetainedReply {
         /// Messages removed or replaced.
         replaced: u32,
     },
-    /// Over the count or byte cap (SECURITY L8); the topic's old value stays.
+    /// Over the count or byte cap (L8); the topic's old value stays.
     Full {
         /// Messages held.
         count: u64,
         /// Bytes held.
         bytes: u64,
     },
-    /// The message alone is over its cap (SECURITY L8).
+    /// The message alone is over its cap (L8).
     TooLarge {
         /// The cap.
         limit: u64,

@@ -1,4 +1,4 @@
-//! Retained messages: one per topic, with caps on count and bytes (SECURITY L8).
+//! Retained messages: one per topic, with caps on count and bytes (L8).
 
 pub(crate) mod command;
 mod stamps;

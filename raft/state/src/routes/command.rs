@@ -38,7 +38,7 @@ pub enum RouteCommand {
     },
     /// The node's lease has ended: its routes go. Until it replaces its set, its batches are
     /// refused with [`RouteReply::NeedReplace`], so a node that comes back cannot have lost routes
-    /// (CHAOS P5).
+    /// (P5).
     NodeGone {
         /// Whose.
         node: NodeId,

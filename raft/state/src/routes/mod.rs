@@ -2,7 +2,7 @@
 //!
 //! A node speaks for itself, in batches that carry its incarnation. After its routes were collected
 //! (`NodeGone`) its batches are refused until it has sent its full set, so nothing can get lost
-//! between a collection and a return (CHAOS P5).
+//! between a collection and a return (P5).
 
 pub(crate) mod command;
 pub(crate) mod entry;

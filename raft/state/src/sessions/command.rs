@@ -18,11 +18,11 @@ pub struct Holder {
 /// The will of one connection, as far as another node needs it to publish it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Will {
-    /// Where it goes; authorised again when published (SECURITY A6).
+    /// Where it goes; authorised again when published (A6).
     pub topic: Arc<str>,
     /// Will delay interval; 0 = at once.
     pub delay_s: u32,
-    /// The encoded message; ≤ 64 KiB, which `mqtt` checks (SECURITY L8).
+    /// The encoded message; ≤ 64 KiB, which `mqtt` checks (L8).
     pub message: Opaque,
 }
 
@@ -79,7 +79,7 @@ pub enum SessionCommand {
         node: NodeId,
         /// Whether to discard what is there.
         clean_start: bool,
-        /// Who it authenticated as; must equal the session's (SECURITY A6).
+        /// Who it authenticated as; must equal the session's (A6).
         principal: Arc<str>,
         /// Session expiry after the connection ends; `u32::MAX` = never.
         expiry_s: u32,
@@ -183,7 +183,7 @@ pub enum SessionReply {
         /// Of the session that goes on.
         subscriptions: Vec<Subscription>,
     },
-    /// The session belongs to another principal (SECURITY A6). Nothing changed.
+    /// The session belongs to another principal (A6). Nothing changed.
     PrincipalDiffers,
     /// Applied.
     Done,

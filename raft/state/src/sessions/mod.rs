@@ -1,6 +1,6 @@
 //! The session directory: who owns a client id, and what another node needs to take it over when
-//! the owner is dead (ARCHITECTURE §4, "one session per client id", "a dead owner does not hold its
-//! clients"). The sessions' content is not here; it lives with the owner, fenced by the epoch.
+//! the owner is dead (docs/guarantees.md). The sessions' content is not here; it lives with the owner,
+//! fenced by the epoch.
 //!
 //! A take-over is two entries. `Claim` gives out a new epoch and freezes the old owner: from then on
 //! it may not change the session, but still has it. `Installed` makes the claimant the owner. A

@@ -17,7 +17,7 @@ pub const NEVER_EXPIRES: u32 = u32::MAX;
 /// What all nodes know about one client id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
-    /// Who owns the client id (SECURITY A6).
+    /// Who owns the client id (A6).
     pub principal: Arc<str>,
     /// The last installed owner: it has the state.
     pub owner: Holder,
@@ -61,7 +61,7 @@ pub struct PendingWill {
     pub due_at_ms: Millis,
     /// What.
     pub will: Will,
-    /// Whose rights apply (SECURITY A6).
+    /// Whose rights apply (A6).
     pub principal: Arc<str>,
 }
 

@@ -1,4 +1,4 @@
-//! Reads a snapshot from bytes that may be cut anywhere and come from anyone (SECURITY C3).
+//! Reads a snapshot from bytes that may be cut anywhere and come from anyone (C3).
 
 use crate::codec::{self, CodecError};
 use crate::digest::Digest;

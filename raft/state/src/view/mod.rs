@@ -1,7 +1,7 @@
 //! The publishers' view: topic → nodes, shared groups and links that want it.
 //!
 //! Two copies of one table behind `left-right`: the apply thread writes one while readers match in
-//! the other, and no reader ever waits (ARCHITECTURE §3: match once, no locks). Routes and learnt
+//! the other, and no reader ever waits (docs/ARCHITECTURE.md: match once, no locks). Routes and learnt
 //! routes share the table, as the question is the same. What a filter maps to is 24 bytes; the sets
 //! of nodes themselves are shared with the state.
 

@@ -1,4 +1,4 @@
-//! What a change does (1.5), and what is warned about.
+//! What a change does (C-15), and what is warned about.
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Filters of many levels and several `+`, compared by sums instead of by text.
 //!
 //! 100,000 filters of random `+` and literals stay open nearly to their end, and then each text
-//! costs a cache miss and a mispredicted branch for every `+` (SECURITY-REQUIREMENTS L6). Instead
+//! costs a cache miss and a mispredicted branch for every `+` (L6). Instead
 //! each such filter has the mask of its literal levels and the sum of their keyed hashes. A name
 //! has the sums of each group of eight levels, for each of the 256 masks of that group; a filter adds
 //! up what its own mask selects of each group and compares once.

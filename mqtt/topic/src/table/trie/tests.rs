@@ -54,7 +54,7 @@ fn a_node_with_one_filter_left_becomes_a_leaf_again() {
     assert_eq!(found(&trie, "a/b/c/x"), [1]);
 }
 
-/// SECURITY-REQUIREMENTS L6: many paths are open at once, most of them wider than one batch.
+/// L6: many paths are open at once, most of them wider than one batch.
 #[test]
 fn a_thousand_hostile_filters_are_all_found() {
     let mut trie = WildTrie::default();
