@@ -333,7 +333,7 @@ impl BrokerHandle {
         workers[(lane % workers.len() as u64) as usize].clone()
     }
 
-    fn all_workers(&self) -> Vec<Mailbox<Mail>> {
+    pub(crate) fn all_workers(&self) -> Vec<Mailbox<Mail>> {
         self.each().iter().flat_map(|it| it.shared().workers.clone()).collect()
     }
 

@@ -237,6 +237,13 @@ async fn admit(
             shared.metrics.connects_left.inc();
             None
         }
+        // The home is moving. A client that is hung up on tries again, where some give up when refused.
+        Err(Refusal { code: 0x88, .. })
+            if shared.is_stopping() && (shared.gateway_to.is_some() || shared.is_replicated()) =>
+        {
+            opened.io.close();
+            None
+        }
         Err(Refusal { code, why, told }) => {
             if let Some(suppressed) = shared.complaints.turn() {
                 let (listener, peer) = (&opened.listener.config.name, opened.peer);

@@ -16,6 +16,7 @@ use crate::ports::{Client, ProposeError};
 use crate::roll::tell_again;
 use crate::shared::{Shared, wall_ms};
 use crate::worker::handover::forget;
+use crate::worker::slot::Slot;
 use crate::worker::{Presence, WorkerCell, ask};
 
 const NOT_AUTHORIZED: u8 = 0x87;
@@ -189,12 +190,26 @@ impl BrokerHandle {
 
     /// The sessions here with their epochs, to be compared with the directory.
     pub async fn held_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
-        self.ask_all(|worker| worker.held()).await
+        self.epochs(|slot| slot.buffer.is_none()).await
     }
 
     /// Sessions of an earlier run whose clients have not come back yet, with their epochs. Those that
     /// the directory does not know have ended meanwhile, and are to be forgotten.
     pub async fn recovered_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
-        self.ask_all(|worker| worker.recovered()).await
+        self.epochs(|slot| slot.recovered && slot.conn.is_none()).await
+    }
+
+    async fn epochs(&self, wanted: fn(&Slot) -> bool) -> Vec<(Arc<str>, Epoch)> {
+        let mut all = Vec::new();
+        for mailbox in &self.all_workers() {
+            let mut page = 0;
+            while let Some(Some(some)) =
+                ask(mailbox, move |worker| worker.epochs(page, wanted)).await
+            {
+                all.extend(some);
+                page += 1;
+            }
+        }
+        all
     }
 }

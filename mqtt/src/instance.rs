@@ -26,7 +26,7 @@ use crate::worker::{self, Worker, WorkerCell, ask};
 /// How long a node that stops waits until the wills of its clients are out.
 const WILLS_LIMIT: Duration = Duration::from_secs(1);
 /// Freeing the memory of a large journal waits until the clients are back.
-const FREE_AFTER: Duration = Duration::from_secs(2);
+const FREE_AFTER: Duration = Duration::from_secs(4);
 /// Worker sets are 64 bits wide.
 const WORKERS_MAX: usize = 64;
 

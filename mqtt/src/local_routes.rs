@@ -29,6 +29,8 @@ use crate::view::{Members, View, ViewOp, ViewReader, ViewWriter, WorkerSet, view
 const CHANGES_PER_COMMAND: usize = 4_096;
 /// Routes in one part of the full set: about a millisecond of work for each member.
 const ROUTES_PER_PART: usize = 1_024;
+/// A long announcement waits so long for the clients that reconnect. The routes of the last run count meanwhile.
+const CLIENTS_FIRST: Duration = Duration::from_millis(200);
 /// Pause before the full set is announced again after a failure.
 const ANNOUNCE_RETRY: Duration = Duration::from_secs(1);
 
@@ -232,6 +234,8 @@ pub(crate) struct LocalRoutes {
     workers: Vec<Mailbox<Mail>>,
     /// Batches that the first announcement answers.
     recovered: Vec<(u16, u64)>,
+    /// How many changes they have.
+    recovered_changes: usize,
 }
 
 impl LocalRoutes {
@@ -243,6 +247,7 @@ impl LocalRoutes {
             visibility: shared.config.subscribe_visibility,
             workers: shared.workers.clone(),
             recovered: Vec::new(),
+            recovered_changes: 0,
         }
     }
 
@@ -251,6 +256,8 @@ impl LocalRoutes {
     pub(crate) fn recover(&mut self) {
         let mut recovered = Vec::new();
         self.routes.applied.take(&mut recovered);
+        self.recovered_changes +=
+            recovered.iter().map(|applied| applied.changes.len()).sum::<usize>();
         self.recovered.extend(recovered.into_iter().flat_map(|applied| applied.waiting));
     }
 
@@ -273,7 +280,8 @@ impl LocalRoutes {
         };
         let answering = answering.run(answers);
         tokio::task::spawn_local(Vital::of("the task that answers subscribers", answering));
-        let mut announcing = self.announce();
+        let is_long = self.recovered_changes > 8 * ROUTES_PER_PART;
+        let mut announcing = if is_long { announce_after(CLIENTS_FIRST) } else { self.announce() };
         let recovered =
             Applied { changes: Vec::new(), waiting: std::mem::take(&mut self.recovered) };
         let mut waiting = Waiting { late: vec![recovered], asking: Vec::new() };
@@ -332,10 +340,7 @@ impl LocalRoutes {
                     let refused = Box::pin(async { Err(ProposeError::NoQuorum) });
                     let _ = answer.send(InFlight { replies: Some(refused), waiting });
                 }
-                Announcing::Waiting(Box::pin(async {
-                    tokio::time::sleep(ANNOUNCE_RETRY).await;
-                    Announced::TryAgain
-                }))
+                announce_after(ANNOUNCE_RETRY)
             }
             Announced::TryAgain => self.announce(),
         }
@@ -391,6 +396,13 @@ impl LocalRoutes {
         };
         (0..parts).map(part).collect()
     }
+}
+
+fn announce_after(pause: Duration) -> Announcing {
+    Announcing::Waiting(Box::pin(async move {
+        tokio::time::sleep(pause).await;
+        Announced::TryAgain
+    }))
 }
 
 fn shared_change(filter: &SharedFilter, members: u32) -> RouteChange {

@@ -93,7 +93,7 @@ metrics! {
     home_copies_missing: Gauge,
     /// Times that this node took over a home whose server had failed or restarted.
     home_takeovers: Counter,
-/// Times that this node began to serve a home with a standby that was ready, as in a planned move.
+/// Times that this node began to serve a home whose sessions it had built in advance.
 home_standbys_used: Counter,
     /// Bytes of session journals sent to copies on other nodes.
     home_bytes_copied: Counter,

@@ -1,7 +1,7 @@
 //! Planned moves, for which the next server prepares while the last one goes on.
 
 use anyhow::ensure;
-use cluster_tests::client::{Client, Connect};
+use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
 use serde_json::json;
 
@@ -77,6 +77,25 @@ fn a_drain_that_is_cancelled_leaves_no_standby_and_the_next_one_works() -> anyho
     hold(&cluster, "off")?;
     until(other, "n1", is_elsewhere)?;
     collect(other, "s", 0..3)
+}
+
+#[test]
+fn a_connect_that_waits_while_the_home_returns_is_not_refused() -> anyhow::Result<()> {
+    let cluster = Cluster::start("returns", 3)?;
+    let (server, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    absent(server, "s")?;
+    server.rest().post(&drain_path(server), &json!({}))?.expect(200)?;
+    until(other, "n1", is_elsewhere)?;
+    fail_point(server, "homes::standby", "return")?;
+    server.rest().delete(&drain_path(server))?.expect(200)?;
+    let connect = Connect::new("s").persistent();
+    let (mut client, _) = Client::connect(server.mqtt_port(), &connect)?;
+    fail_point(server, "homes::serve", "sleep(1000)")?;
+    fail_point(server, "homes::standby", "off")?;
+    client.expect_close(PATIENCE)?;
+    let answer = Client::try_connect(server.mqtt_port(), &connect).map(|(_, packet)| packet);
+    ensure!(matches!(answer, Err(_) | Ok(Packet::ConnAck { code: 0, .. })), "{answer:?}");
+    collect(server, "s", 0..0)
 }
 
 #[test]

@@ -229,13 +229,13 @@ impl Journal {
         }
     }
 
-    /// Leaves the files to whoever goes on with them as a copy. They need not wait while the index is freed.
-    pub(super) fn finish(mut self, waiting: impl Sized) {
+    /// Leaves the files to whoever goes on with them as a copy. Yields the index, which takes a while to free.
+    pub(super) fn finish(mut self) -> Index {
         if !self.home.is_replicated() {
             self.close();
         }
         *self.home.files.lock() = Some(self.log);
-        drop(waiting);
+        self.index
     }
 
     /// Reads messages back.

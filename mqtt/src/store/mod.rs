@@ -201,7 +201,7 @@ fn aside(dir: &Path) -> PathBuf {
 /// Stops the thread, with everything written, when dropped.
 pub(crate) struct StoreThread {
     handle: StoreHandle,
-    thread: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle<index::Index>>,
 }
 
 impl Drop for StoreThread {
@@ -239,7 +239,7 @@ pub(crate) fn open(
         let (queue, workers) = (handle.0.clone(), workers.to_vec());
         move || {
             let _vital = Vital("the writer of the session journal");
-            run(journal, &queue, &workers);
+            run(journal, &queue, &workers)
         }
     });
     let thread = thread.map_err(StoreError::Thread)?;
@@ -277,7 +277,7 @@ fn take_out(
 }
 
 /// The body of the thread.
-fn run(mut journal: Journal, queue: &Queue, workers: &[Mailbox<Mail>]) {
+fn run(mut journal: Journal, queue: &Queue, workers: &[Mailbox<Mail>]) -> index::Index {
     let mut requests = Vec::new();
     loop {
         *queue.busy_since.lock() = None;
@@ -310,7 +310,7 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Mailbox<Mail>]) {
         }
         journal.clean();
         if stop.is_some() {
-            return journal.finish(stop);
+            return journal.finish();
         }
     }
 }

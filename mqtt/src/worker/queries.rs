@@ -34,17 +34,14 @@ impl Wanted {
 }
 
 impl Worker {
-    /// Sessions that live here with their epochs; not those that are still on their way.
-    pub(crate) fn held(&self) -> Vec<(Arc<str>, Epoch)> {
-        let here = self.slots.iter().map(|(_, slot)| slot).filter(|slot| slot.buffer.is_none());
-        here.map(|slot| (slot.client.client_id.clone(), slot.session.meta().epoch)).collect()
-    }
-
-    /// Sessions of an earlier run whose clients have not come back yet.
-    pub(crate) fn recovered(&self) -> Vec<(Arc<str>, Epoch)> {
-        let waiting = self.slots.iter().map(|(_, slot)| slot).filter(|slot| slot.recovered);
-        let waiting = waiting.filter(|slot| slot.conn.is_none());
-        waiting.map(|slot| (slot.client.client_id.clone(), slot.session.meta().epoch)).collect()
+    /// One page of the sessions that are `wanted`, with their epochs; none behind the last page.
+    pub(crate) fn epochs(
+        &self,
+        page: usize,
+        wanted: fn(&Slot) -> bool,
+    ) -> Option<Vec<(Arc<str>, Epoch)>> {
+        let slots = self.slots.page(page)?.filter(|slot| wanted(slot));
+        Some(slots.map(|slot| (slot.client.client_id.clone(), slot.session.meta().epoch)).collect())
     }
 
     /// Those of `keys` that are here.

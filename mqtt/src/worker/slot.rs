@@ -301,6 +301,11 @@ impl Slots {
         entry.slot.as_ref().map(|_| SlotKey { index, generation: entry.generation })
     }
 
+    /// So few that a pass over them holds up no client.
+    pub(crate) fn page(&self, page: usize) -> Option<impl Iterator<Item = &Slot>> {
+        Some(self.entries.chunks(1_024).nth(page)?.iter().filter_map(|entry| entry.slot.as_deref()))
+    }
+
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot> {
         self.entries.iter_mut().filter_map(|entry| entry.slot.as_deref_mut())
     }

@@ -151,6 +151,10 @@ impl Duty {
         if self.waits_for_its_node(&home) && !homes.is_up(home.id) {
             return;
         }
+        if rank == 0 && is_fit && home.in_sync.contains(&own.copy) && !homes.is_up(home.server) {
+            // If the server was also the leader, the sessions are built during the election.
+            self.copy.preparation.want(home.epoch + 1);
+        }
         holders.remove(rank);
         self.try_to_take_over(&home, &holders).await;
     }

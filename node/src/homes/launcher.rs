@@ -127,7 +127,7 @@ impl Launcher {
             planned.inherited.get_or_init(|| attached.map(|(id, epoch, _)| (id, epoch)).collect());
         }
         let broker = blocking(move || standby.serve()).await?;
-        gateway.into_iter().for_each(|gateway| self.retire(gateway));
+        gateway.into_iter().for_each(|gateway| self.retire(gateway, Duration::ZERO));
         Ok(self.open(planned, broker, is_in_step).await)
     }
 
@@ -143,9 +143,12 @@ impl Launcher {
     }
 
     /// Lets an instance end in the background.
-    pub(super) fn retire(&self, broker: BrokerHandle) {
+    pub(super) fn retire(&self, broker: BrokerHandle, after: Duration) {
         let retiring = self.retiring.subscribe();
         self.runtime.spawn(async move {
+            if !after.is_zero() {
+                tokio::time::sleep(after).await;
+            }
             broker.stop(RETIRE_LIMIT).await;
             drop(retiring);
         });

@@ -24,6 +24,9 @@ const STUCK_AFTER: Duration = Duration::from_secs(3);
 const DISK_LIMIT: Duration = Duration::from_secs(5);
 /// How long a hand-over waits for wills, and for the last records to be confirmed.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
+/// Freeing so many sessions keeps a core busy, so it waits until the move is over.
+const MANY_SESSIONS: u64 = 10_000;
+const FREE_AFTER: Duration = Duration::from_secs(1);
 
 /// Why an epoch ends.
 enum End {
@@ -169,7 +172,8 @@ impl Duty {
             serving.flush().await;
         }
         served.fence.raise();
-        homes.launcher.retire(served.broker);
+        let is_large = homes.raft.state().sessions().persistent_in(self.id) >= MANY_SESSIONS;
+        homes.launcher.retire(served.broker, if is_large { FREE_AFTER } else { Duration::ZERO });
     }
 }
 

@@ -29,6 +29,8 @@ const ROUND: Duration = Duration::from_millis(5);
 const ROUNDS_MAX: u32 = 10;
 /// A smaller copy is read in a moment. A busy home with short queues stays below this, so its mirrors only write.
 const READ_AHEAD_FROM: u64 = 64 << 20;
+/// Reading waits so long after a move, while clients reconnect.
+const AFTER_A_MOVE: Duration = Duration::from_secs(3);
 /// Pause between two reads of a larger one.
 const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
 
@@ -47,6 +49,8 @@ pub(super) struct Preparation {
 impl Preparation {
     /// Waits for the round that is under way. Call it once the copy is lent, so that no other begins.
     pub(super) fn take(&self) -> Option<Prepared> {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("homes::serve");
         *self.wanted.lock() = None;
         let standby = self.standby.lock().take();
         self.ready.send_replace(None);
@@ -57,9 +61,14 @@ impl Preparation {
         self.wanted.lock().filter(|(_, at)| at.elapsed() < WANTED_FOR).map(|(epoch, _)| epoch)
     }
 
-    async fn request(&self, epoch: u64) -> bool {
+    /// Starts the standby, or keeps it for longer.
+    pub(super) fn want(&self, epoch: u64) {
         *self.wanted.lock() = Some((epoch, Instant::now()));
         self.asked.notify_one();
+    }
+
+    async fn request(&self, epoch: u64) -> bool {
+        self.want(epoch);
         let mut ready = self.ready.subscribe();
         tokio::time::timeout(READY_LIMIT, ready.wait_for(|it| *it == Some(epoch))).await.is_ok()
     }
@@ -90,9 +99,14 @@ impl Homes {
 
     /// Runs for as long as this node has the copy.
     pub(super) async fn read_ahead(self: Arc<Self>, home: NodeId, copy: Arc<JournalCopy>) {
-        let mut pause = READ_AHEAD_EVERY;
+        let (mut pause, mut way) = (READ_AHEAD_EVERY, self.ways.way(home));
         while self.copies.lock().contains_key(&home) && !self.is_stopping() {
             let _ = tokio::time::timeout(pause, copy.preparation.asked.notified()).await;
+            let before = std::mem::replace(&mut way, self.ways.way(home));
+            if before != way && copy.preparation.wanted().is_none() {
+                pause = AFTER_A_MOVE;
+                continue;
+            }
             let (homes, copy) = (self.clone(), copy.clone());
             pause = blocking(move || {
                 homes.read_on(home, &copy).unwrap_or_else(|error| {

@@ -18,6 +18,8 @@ use crate::wards::Wards;
 
 /// Pause before a cluster without a quorum is asked again which sessions have ended.
 const BARRIER_RETRY: Duration = Duration::from_secs(2);
+/// A home that has just moved first takes its clients back.
+const COMPARE_AFTER: Duration = Duration::from_millis(500);
 
 /// One instance of the broker with the home that it serves.
 #[derive(Clone)]
@@ -35,9 +37,17 @@ impl Keeper {
     /// already, because it has followed a server that was.
     pub(crate) async fn follow(self, lost_after: Duration, is_in_step: bool, wards: &Wards) {
         // Events since then are for the first run of the task; a later one compares anew.
-        let mut first = (!is_in_step).then(|| self.raft.events());
-        if first.is_some() {
+        let mut first = Some(self.raft.events());
+        if is_in_step {
+            let keeper = self.clone();
+            self.spawn(async move {
+                tokio::time::sleep(COMPARE_AFTER).await;
+                keeper.compare().await;
+                keeper.forget_ended().await;
+            });
+        } else {
             self.compare().await;
+            self.forget_ended_later();
         }
         self.keep(wards, "session directory", move |it| it.run(first.take()));
         self.keep(wards, "sessions that left", |it| handover::settle(it.raft, it.home, it.broker));
@@ -62,12 +72,12 @@ impl Keeper {
     }
 
     async fn run(self, events: Option<broadcast::Receiver<AppliedEvents>>) {
-        self.forget_ended_later();
         let mut events = match events {
             Some(events) => events,
             None => {
                 let events = self.raft.events();
                 self.compare().await;
+                self.forget_ended_later();
                 events
             }
         };

@@ -295,7 +295,7 @@ impl Plan {
 /// What no plan claims, each with its reason (docs/guarantees.md).
 fn not_claimed() -> Vec<Excuse> {
     let taken_over = "the late batch of an owner that was out of reach may repeat what the new one \
-                      has delivered (ARCHITECTURE §4)";
+                      has delivered";
     let restarted = "the receiver of a peer queue keeps its place in memory only: what was under \
                      way when a node died may come twice";
     let excuse = |promise, contains: &str, reason: &str| Excuse {

@@ -64,10 +64,8 @@ pub(crate) async fn take_from_node(
     let (me, peers) = (shared.ports.identity.node, &shared.ports.peers);
     let frozen = peers.freeze(previous, client_id.clone(), epoch).await;
     let frozen = frozen.and_then(|bytes| readable(decode_export(&bytes, Instant::now())));
-    let subscriptions: Subscriptions = match &frozen {
-        Some(export) => subscriptions_of(export),
-        None => claimed.subscriptions.iter().filter_map(from_stored).collect(),
-    };
+    let known = || claimed.subscriptions.iter().filter_map(from_stored).collect();
+    let subscriptions = frozen.as_ref().map_or_else(known, subscriptions_of);
     if frozen.is_some() {
         fence_all(shared, me).await;
         // Ends only with the worker.
