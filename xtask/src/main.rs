@@ -45,7 +45,7 @@ enum Task {
     },
     /// Debian packages, rpms and tarballs of a static binary.
     Package(package::Args),
-    /// Crate edges, file and function sizes, forbidden words.
+    /// Crate edges, module cycles, rule ids, file and function sizes, forbidden words.
     Tidy {
         /// Writes today's sizes into the ratchet instead of comparing with it.
         #[arg(long)]
