@@ -228,7 +228,10 @@ pub(crate) async fn accept(
             }
         };
         shared.metrics.accepted.inc();
-        gate.room(&shared.config.connections, &shared.metrics).await;
+        // With a service, a connection is pending only until its CONNECT is read, so room comes soon.
+        if shared.ports.authenticate.uses_services() {
+            gate.room(&shared.config.connections, &shared.metrics).await;
+        }
         if shared.is_stopping() {
             continue;
         }

@@ -71,34 +71,6 @@ fn fault(plan: &mut Plan, for_ms: u64, fault: Fault) {
 /// All mutants.
 pub static MUTANTS: [Mutant; 19] = [
     Mutant {
-        name: "ack-before-copies",
-        bug: "a publish is acknowledged before the mirrors have it",
-        on: None,
-        actions: "return",
-        found_by: FoundBy::Scenario("H1"),
-    },
-    Mutant {
-        name: "old-server-answers",
-        bug: "a deposed server acknowledges what was waiting for its mirrors",
-        on: None,
-        actions: "return",
-        found_by: FoundBy::Scenario("H1"),
-    },
-    Mutant {
-        name: "purged-early",
-        bug: "old records go before those that replace them are confirmed",
-        on: None,
-        actions: "return",
-        found_by: FoundBy::Scenario("H2"),
-    },
-    Mutant {
-        name: "lost-tail-counts",
-        bug: "a copy that was opened again counts as complete",
-        on: None,
-        actions: "return",
-        found_by: FoundBy::Scenario("H3"),
-    },
-    Mutant {
         name: "ack-before-write",
         bug: "a publish is acknowledged before the session journal is written",
         on: None,
@@ -239,5 +211,33 @@ pub static MUTANTS: [Mutant; 19] = [
         found_by: FoundBy::Plan(&[Promise::Health], |plan| {
             fault(plan, 3_000, Fault::Storm { clients: 500 })
         }),
+    },
+    Mutant {
+        name: "ack-before-copies",
+        bug: "a publish is acknowledged before the mirrors have it",
+        on: None,
+        actions: "return",
+        found_by: FoundBy::Scenario("H1"),
+    },
+    Mutant {
+        name: "old-server-answers",
+        bug: "a deposed server acknowledges what was waiting for its mirrors",
+        on: None,
+        actions: "return",
+        found_by: FoundBy::Scenario("H1"),
+    },
+    Mutant {
+        name: "purged-early",
+        bug: "old records go before those that replace them are confirmed",
+        on: None,
+        actions: "return",
+        found_by: FoundBy::Scenario("H2"),
+    },
+    Mutant {
+        name: "lost-tail-counts",
+        bug: "a copy that was opened again counts as complete",
+        on: None,
+        actions: "return",
+        found_by: FoundBy::Scenario("H3"),
     },
 ];

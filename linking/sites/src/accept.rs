@@ -27,7 +27,7 @@ pub enum NotAcceptable {
     #[error("this cluster issued the invitation; accept it at the site")]
     Own,
     #[error(
-        "link {0} exists and does not come from this hub; delete it, or choose another name with `spanmq link accept --name`"
+        "link {0} exists and does not come from this hub; delete it, or choose another name with `spanmq link accept TOKEN --name NAME`"
     )]
     NameTaken(String),
     #[error(

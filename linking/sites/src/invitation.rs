@@ -27,9 +27,13 @@ pub struct Invitation {
 /// Why a text is not a token. No variant repeats the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
-    #[error("an invitation begins with {PREFIX}; create one at the hub with `spanmq link invite`")]
+    #[error(
+        "an invitation begins with {PREFIX}; create one at the hub with `spanmq link invite NAME --topic FILTER`"
+    )]
     Prefix,
-    #[error("this token adds a node to a cluster; a site needs one from `spanmq link invite`")]
+    #[error(
+        "this token adds a node to a cluster; a site needs one from `spanmq link invite NAME --topic FILTER`"
+    )]
     JoinToken,
     #[error("the invitation is from a newer version of SpanMQ; upgrade this site")]
     Version,

@@ -51,8 +51,8 @@ impl Preparation {
     pub(super) fn take(&self) -> Option<Prepared> {
         #[cfg(feature = "testing")]
         fail::fail_point!("homes::serve");
-        *self.wanted.lock() = None;
         let standby = self.standby.lock().take();
+        *self.wanted.lock() = None;
         self.ready.send_replace(None);
         standby.map(|(prepared, _)| prepared)
     }
@@ -128,15 +128,13 @@ impl Homes {
     fn read_on(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Duration> {
         let (preparation, began) = (&copy.preparation, Instant::now());
         let mut standby = preparation.standby.lock();
-        let Some(journal) = copy.journal() else { return Ok(READ_AHEAD_EVERY) };
-        let wanted = preparation.wanted();
-
-        if standby
-            .take_if(|(it, _)| wanted.is_none_or(|epoch| !it.is_for(epoch, &journal)))
-            .is_some()
-        {
+        let (journal, wanted) = (copy.journal(), preparation.wanted());
+        // Without a journal the copy is closed, or has just been lent for this standby.
+        let fits = |it: &Prepared, epoch| journal.as_ref().is_none_or(|of| it.is_for(epoch, of));
+        if standby.take_if(|(it, _)| !wanted.is_some_and(|epoch| fits(it, epoch))).is_some() {
             preparation.ready.send_replace(None);
         }
+        let Some(journal) = journal else { return Ok(READ_AHEAD_EVERY) };
         let Some(epoch) = wanted else {
             if copy.bytes() < READ_AHEAD_FROM {
                 copy.forget_journal();

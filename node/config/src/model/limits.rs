@@ -18,7 +18,7 @@ settings! {
     pub struct LimitsConfig {
         /// Connections over all listeners; infinity = descriptor limit − 256.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
-        /// Connections that have not yet been authenticated. Further ones wait in the backlog, and are
+        /// Connections that have not yet been authenticated. With HTTP or JWT logins, further ones wait in the backlog, and are
         /// refused once the limit has been reached for 5 s.
         "pending_connections" => pending_connections: u32 = 4_096 => 1..=u32::MAX,
         /// Connections from one address.
