@@ -1,6 +1,5 @@
 //! One running link and its surroundings, as its tasks share them.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -49,7 +48,7 @@ impl Place {
         let name = self.link.name.as_str();
         self.common.ports.publish.deliver(
             name.into(),
-            BuildHasherDefault::<DefaultHasher>::new().hash_one(name),
+            spanmq_queue::lane_of(name),
             records,
             Box::new(|all| drop(tell.send(all))),
         );

@@ -293,7 +293,7 @@ fn launcher(
         fsync: config.durability == Durability::LocalFsync,
         bytes_max: usize::try_from(config.limits.peer_spool.0).unwrap_or(usize::MAX),
         overflow: match config.limits.session_overflow {
-            SessionOverflow::DropOldest => Overflow::MakeRoom,
+            SessionOverflow::DropOldest => Overflow::DropOldest,
             SessionOverflow::DropNewest => Overflow::Refuse,
         },
     };

@@ -16,6 +16,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-text", 0),
     ("spanmq-tls", 0),
     ("spanmq-topic", 0),
+    ("spanmq-queue", 0),
     ("spanmq-session", 1),
     ("spanmq-access", 1),
     ("spanmq-forward", 1),
@@ -52,6 +53,7 @@ const PURE: &[&str] = &[
     "spanmq-config",
     "spanmq-replica",
     "spanmq-sites",
+    "spanmq-queue",
 ];
 
 /// What a pure crate must not depend on, directly.

@@ -7,14 +7,12 @@
 //! *Invariants*: items leave in sequence order; a re-send starts at the oldest unacknowledged item;
 //! an item is settled exactly once; the window is never larger than the remote allows.
 
-mod dispatch;
 mod machine;
 mod pace;
 #[cfg(test)]
 mod tests;
 pub(crate) mod window;
 
-pub use dispatch::{Lanes, lane_hash};
 pub use machine::{Forwarder, payload_max};
 pub use pace::{LATE, Pace};
 

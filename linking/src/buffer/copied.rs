@@ -3,6 +3,7 @@
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use spanmq_link_protocol::config::BufferMode;
+use spanmq_queue::Admission;
 
 use super::record::Head;
 use super::{Append, Appended, LinkBuffer};
@@ -74,8 +75,7 @@ fn records(mut bytes: Bytes) -> impl Iterator<Item = Append> {
 impl LinkBuffer {
     /// `was_dropped`: an earlier buffer of this link was dropped while this process ran.
     pub(crate) fn progress(&mut self, was_dropped: bool) -> BufferProgress {
-        let oldest = self.entries.oldest(true).and_then(|(_, entry)| entry.record);
-        let done = oldest.unwrap_or_else(|| self.log.as_ref().map_or(0, |log| log.next()));
+        let done = self.oldest_record();
         BufferProgress { run: self.run, done, inherited: (!was_dropped).then_some(self.inherited) }
     }
 
@@ -87,7 +87,8 @@ impl LinkBuffer {
         copies: &mut Vec<CopiedBatch>,
     ) -> Option<usize> {
         let bytes = batches.iter().map(Bytes::len).sum();
-        if self.stats.messages > 0 && self.is_full(bytes, self.config.mode == BufferMode::Disk) {
+        let admission = self.admission(bytes, self.config.mode == BufferMode::Disk);
+        if self.queue.first().is_some() && admission != Admission::Fits {
             return None;
         }
         let (outcomes, _) =

@@ -1,33 +1,32 @@
 //! Messages that wait for one remote, on this node.
 //!
-//! One queue in the order of publishing, one cursor per forwarding connection: a publisher's lane
-//! belongs to exactly one connection, so its order is kept (W-31), and changing the number of
-//! connections only deals the lanes out again (C-15). Messages of QoS 1 and 2 are in a segment
-//! log before they are acknowledged, unless the mode is `memory`; QoS 0 lives in memory.
+//! An outbound [`Queue`] with the limits, expiry and replay rate of a link. Messages of QoS 1 and 2 are
+//! in its [`Spool`] before they are acknowledged, unless the mode is `memory`. QoS 0 stays in memory.
 //!
 //! *Limits*: bytes in memory and on disk, age, by the link's `buffer`; what is dropped is counted
 //! by reason.
 
 mod copied;
-mod entries;
+
 mod record;
 mod stats;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use spanmq_link_protocol::config::{BufferConfig, BufferMode, Overflow};
 use spanmq_link_protocol::forward::{Item, LATE, Pace};
 use spanmq_link_protocol::message::Qos;
-use spanmq_segment::{SegmentError, SegmentLog, SegmentOptions};
+use spanmq_queue::{Admission, Queue, Tier, Usage};
+use spanmq_segment::{Replayed, SegmentError, Spool};
 
 pub use copied::{BufferProgress, CopiedBatch};
-use entries::Entries;
+
+use record::Entry;
 pub(crate) use record::{Append, Appends, Head};
-use record::{Entry, MARK, Record};
 pub(crate) use stats::BufferStats;
 
 /// Settled messages on disk between two marks: at most so many are sent twice after a kill -9, which
@@ -56,14 +55,11 @@ pub(crate) struct LinkBuffer {
     /// Every append is on disk, not only with the operating system (`durability = local-fsync`).
     fsync: bool,
     config: BufferConfig,
-    log: Option<SegmentLog>,
+    spool: Option<Spool>,
     /// Names this opening of the log, which ended before record `inherited` then.
     run: u64,
     inherited: u64,
-    /// In order of publishing.
-    entries: Entries,
-    /// By forwarding connection: not fetched yet, in order.
-    queues: Vec<VecDeque<u64>>,
+    queue: Queue<Entry>,
     /// Grows when the lanes are dealt out again; connections of before get nothing more.
     generation: u64,
     next: u64,
@@ -73,7 +69,7 @@ pub(crate) struct LinkBuffer {
     settled_since_mark: u32,
     marked_at: Instant,
     pace: Pace,
-    volatile_bytes: u64,
+
     /// Payloads kept in memory although they are on disk.
     cached_bytes: u64,
     stats: BufferStats,
@@ -95,13 +91,12 @@ impl LinkBuffer {
             fsync,
             generation: 0,
             dropped_on_the_way: HashSet::new(),
-            volatile_bytes: 0,
+
             cached_bytes: 0,
-            log: None,
+            spool: None,
             run: rand::random(),
             inherited: 0,
-            entries: Entries::default(),
-            queues: vec![VecDeque::new(); connections.max(1)],
+            queue: Queue::new(connections),
             next: 1,
             settled_since_mark: 0,
             marked_at: Instant::now(),
@@ -110,42 +105,26 @@ impl LinkBuffer {
             config,
         };
         if buffer.config.mode == BufferMode::Disk || dir.exists() {
-            buffer.open_log()?;
+            buffer.open_spool()?;
         }
         Ok(buffer)
     }
 
-    fn open_log(&mut self) -> Result<(), SegmentError> {
-        let (log, report) = SegmentLog::open(&self.dir, SegmentOptions::default())?;
-        if let Some(tail) = report.torn {
-            tracing::warn!(?tail, dir = %self.dir.display(), "link buffer ended in a torn record");
-        }
-        self.restore(log)
-    }
-
-    fn restore(&mut self, log: SegmentLog) -> Result<(), SegmentError> {
-        for record in log.iter_from(log.first()) {
-            let (number, bytes) = record?;
-            if bytes.is_empty() {
-                // A record that was lost to damage; `spanmq repair` left its place.
-                continue;
-            }
-            match Record::read(bytes.into()) {
-                Some(Record::Message(entry)) => {
-                    self.insert(Entry { record: Some(number), ..entry })
-                }
-                Some(Record::Mark { below }) => self.forget_below(below),
+    fn open_spool(&mut self) -> Result<(), SegmentError> {
+        let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
+            Replayed::Message(number, bytes) => match Entry::read(number, bytes.into()) {
+                Some(entry) => _ = self.insert(entry),
                 None => tracing::warn!(number, "link buffer holds a record of another version"),
-            }
-        }
-        self.inherited = log.next();
-        self.log = Some(log);
-        self.deal(self.queues.len());
+            },
+            Replayed::DoneBefore(record) => self.forget_below(record),
+        })?;
+        self.inherited = spool.end();
+        self.spool = Some(spool);
         Ok(())
     }
 
     fn forget_below(&mut self, below: u64) {
-        while let Some((sequence, entry)) = self.entries.oldest(true)
+        while let Some((sequence, entry)) = self.queue.oldest(Tier::Disk)
             && entry.record < Some(below)
         {
             self.remove(sequence);
@@ -155,16 +134,9 @@ impl LinkBuffer {
     /// Deals all lanes out again to `connections`; everything counts as not fetched. Gives the
     /// generation that the new connections name.
     pub(crate) fn deal(&mut self, connections: usize) -> u64 {
-        self.queues = vec![VecDeque::new(); connections.max(1)];
+        self.queue.rewind(connections);
         self.dropped_on_the_way.clear();
         self.generation += 1;
-        for (sequence, entry) in self.entries.iter_mut() {
-            entry.fetched = false;
-            let queue = lane_of(entry.head.lane, self.queues.len());
-            if let Some(queue) = self.queues.get_mut(queue) {
-                queue.push_back(sequence);
-            }
-        }
         self.generation
     }
 
@@ -172,8 +144,8 @@ impl LinkBuffer {
     pub(crate) fn configure(&mut self, config: BufferConfig) {
         self.config = config;
         if self.config.mode == BufferMode::Disk
-            && self.log.is_none()
-            && let Err(error) = self.open_log()
+            && self.spool.is_none()
+            && let Err(error) = self.open_spool()
         {
             let error = &error as &dyn std::error::Error;
             tracing::error!(error, dir = %self.dir.display(), "a link buffer cannot go to disk");
@@ -182,19 +154,16 @@ impl LinkBuffer {
 
     /// Lets go of files and messages; returns the counters, the messages counted as dropped.
     pub(crate) fn close(&mut self) -> BufferStats {
-        self.log = None;
+        self.spool = None;
         self.generation += 1;
-        self.stats.dropped_other += self.stats.messages;
-        self.entries.clear();
-        self.queues.iter_mut().for_each(VecDeque::clear);
-        let counters = std::mem::take(&mut self.stats);
-        BufferStats { messages: 0, bytes: 0, disk_bytes: 0, oldest_at_ms: None, ..counters }
+        self.stats.dropped_other += self.queue.total().messages as u64;
+        self.queue = Queue::new(1);
+        std::mem::take(&mut self.stats)
     }
 
     /// Counters begin anew; gauges stay.
     pub(crate) fn reset(&mut self) {
-        let BufferStats { messages, bytes, disk_bytes, .. } = self.stats;
-        self.stats = BufferStats { messages, bytes, disk_bytes, ..BufferStats::default() };
+        self.stats = BufferStats::default();
     }
 
     /// Appends in order; one write for the whole batch. Gives the outcome of each and the
@@ -221,11 +190,10 @@ impl LinkBuffer {
         let mut wake = Vec::new();
         self.pace.came(Instant::now(), accepted.len(), self.config.replay_rate);
         for entry in accepted {
-            let queue = lane_of(entry.head.lane, self.queues.len());
-            if !wake.contains(&queue) {
-                wake.push(queue);
+            let connection = self.insert(entry);
+            if !wake.contains(&connection) {
+                wake.push(connection);
             }
-            self.insert(entry);
         }
         (outcomes, wake)
     }
@@ -234,31 +202,43 @@ impl LinkBuffer {
     fn admit(&mut self, append: Append) -> Result<Entry, Appended> {
         let on_disk = self.config.mode == BufferMode::Disk && append.head.qos != Qos::AtMostOnce;
         let size = append.record.len();
-        while self.is_full(size, on_disk) {
-            let oldest = self.entries.oldest(on_disk).map(|(sequence, _)| sequence);
-            match (self.config.overflow, oldest) {
-                (Overflow::DropOldest, Some(oldest)) => self.drop_for_room(oldest),
-                (Overflow::RejectQos1, _) if append.head.qos != Qos::AtMostOnce => {
+        loop {
+            match self.admission(size, on_disk) {
+                Admission::Fits => break,
+                Admission::Evict(oldest) => self.drop_for_room(oldest),
+                Admission::Full
+                    if self.config.overflow == Overflow::RejectQos1
+                        && append.head.qos != Qos::AtMostOnce =>
+                {
                     self.stats.rejected += 1;
                     return Err(Appended::Rejected);
                 }
-                _ => {
+                Admission::Full => {
                     self.stats.dropped_queue_full += 1;
                     return Err(Appended::Dropped);
                 }
             }
         }
         let Append { head, record } = append;
-        Ok(Entry { head, size, bytes: Some(record), record: None, fetched: false })
+        Ok(Entry { head, size, bytes: Some(record), record: None })
     }
 
-    fn is_full(&self, size: usize, on_disk: bool) -> bool {
-        let size = size as u64;
-        if on_disk {
-            self.stats.disk_bytes + size > self.config.disk_max_bytes.as_bytes()
+    fn admission(&mut self, size: usize, on_disk: bool) -> Admission {
+        let (tier, bytes) = if on_disk {
+            (Tier::Disk, self.config.disk_max_bytes.as_bytes())
         } else {
-            self.volatile_bytes + size > self.memory_share()
-        }
+            (Tier::Memory, self.memory_share())
+        };
+        let overflow = match self.config.overflow {
+            Overflow::DropOldest => spanmq_queue::Overflow::DropOldest,
+            Overflow::DropNewest | Overflow::RejectQos1 => spanmq_queue::Overflow::Refuse,
+        };
+        self.queue.admit(
+            size,
+            tier,
+            Usage { messages: usize::MAX, bytes: bytes as usize },
+            overflow,
+        )
     }
 
     /// In mode `disk` half of the memory holds copies of what is on disk, so that a flood of QoS 0
@@ -269,7 +249,7 @@ impl LinkBuffer {
     }
 
     fn drop_for_room(&mut self, sequence: u64) {
-        if self.entries.get(sequence).is_some_and(|entry| entry.fetched) {
+        if self.queue.is_sent(sequence) {
             self.dropped_on_the_way.insert(sequence);
         }
         self.stats.dropped_queue_full += 1;
@@ -283,7 +263,7 @@ impl LinkBuffer {
         entries: &mut [Entry],
         copies: Option<&mut Vec<CopiedBatch>>,
     ) -> Result<(), SegmentError> {
-        let (Some(log), BufferMode::Disk) = (&mut self.log, self.config.mode) else {
+        let (Some(spool), BufferMode::Disk) = (&mut self.spool, self.config.mode) else {
             return Ok(());
         };
         let durable = |e: &Entry| e.head.qos != Qos::AtMostOnce;
@@ -292,10 +272,7 @@ impl LinkBuffer {
         if records.is_empty() {
             return Ok(());
         }
-        let first = log.append_batch(&records)?;
-        if self.fsync {
-            log.sync()?;
-        }
+        let first = spool.append(&records)?;
         if let Some(copies) = copies {
             copies.extend(copied::batches(self.run, first, &records));
         }
@@ -305,50 +282,36 @@ impl LinkBuffer {
         Ok(())
     }
 
-    fn insert(&mut self, mut entry: Entry) {
-        let size = entry.size as u64;
-        self.stats.messages += 1;
-        self.stats.bytes += size;
+    /// Returns the connection that sends it.
+    fn insert(&mut self, mut entry: Entry) -> usize {
         if entry.record.is_some() {
-            self.stats.disk_bytes += size;
-            if self.cached_bytes + size > self.config.memory_max_bytes.as_bytes() / 2 {
+            let cached = self.cached_bytes + entry.size as u64;
+            if cached > self.config.memory_max_bytes.as_bytes() / 2 {
                 entry.bytes = None;
             } else {
-                self.cached_bytes += size;
+                self.cached_bytes = cached;
             }
-        } else {
-            self.volatile_bytes += size;
         }
-        let queue = lane_of(entry.head.lane, self.queues.len());
-        if let Some(queue) = self.queues.get_mut(queue) {
-            queue.push_back(self.next);
-        }
-        self.entries.push(self.next, entry);
         self.next += 1;
+        self.queue.push(self.next - 1, entry)
     }
 
-    /// True: it was on disk too.
+    /// Returns whether it was on disk.
     fn remove(&mut self, sequence: u64) -> bool {
-        let Some(entry) = self.entries.remove(sequence) else { return false };
-        let size = entry.size as u64;
-        self.stats.messages -= 1;
-        self.stats.bytes -= size;
-        if entry.record.is_none() {
-            self.volatile_bytes -= size;
+        let Some(Entry { record: Some(_), bytes, .. }) = self.queue.remove(sequence) else {
             return false;
-        }
-        self.stats.disk_bytes -= size;
-        self.cached_bytes -= if entry.bytes.is_some() { size } else { 0 };
+        };
+        self.cached_bytes -= bytes.map_or(0, |bytes| bytes.len() as u64);
         true
     }
 
-    /// Up to `count` messages that connection `queue` of `generation` has not fetched yet, fewer when they
+    /// Up to `count` messages that `connection` of `generation` has not fetched yet, fewer when they
     /// are large: what a connection has fetched is in memory, whatever the remote reads. None: what has
     /// waited goes on a little later.
     pub(crate) fn fetch(
         &mut self,
         generation: u64,
-        queue: usize,
+        connection: usize,
         count: usize,
         now: Instant,
     ) -> Option<Vec<Item>> {
@@ -365,17 +328,16 @@ impl LinkBuffer {
             has_waited(entry) && entry.head.ends_ms(max_age).is_none_or(|ends| ends > now_ms)
         };
         // Where the oldest has not waited, none has.
-        let any_has = self.entries.first().is_some_and(has_waited);
+        let any_has = self.queue.first().is_some_and(has_waited);
         while items.len() < count && bytes < FETCHED_BYTES_MAX {
-            let Some(queue) = self.queues.get_mut(queue) else { break };
-            let Some(sequence) = queue.front().copied() else { break };
+            let Some(sequence) = self.queue.next_unsent(connection) else { break };
             if any_has
-                && self.entries.get(sequence).is_some_and(is_paced)
+                && self.queue.get(sequence).is_some_and(is_paced)
                 && !self.pace.lets_out(now, self.config.replay_rate)
             {
                 return Some(items).filter(|items| !items.is_empty());
             }
-            queue.pop_front();
+            self.queue.mark_sent(connection);
             match self.item(sequence, now, now_ms) {
                 Some(item) => {
                     bytes += item.payload.len();
@@ -388,13 +350,11 @@ impl LinkBuffer {
     }
 
     fn item(&mut self, sequence: u64, now: Instant, now_ms: u64) -> Option<Item> {
-        let entry = self.entries.get_mut(sequence)?;
-        entry.fetched = true;
-        let entry = &*entry;
+        let entry = self.queue.get(sequence)?;
         let head = entry.head;
         let payload = match &entry.bytes {
             Some(record) => head.payload(record),
-            None => match self.log.as_ref()?.read(entry.record?) {
+            None => match self.spool.as_ref()?.read(entry.record?) {
                 Ok(Some(record)) => head.payload(&record.into()),
                 Ok(None) => return None,
                 Err(error) => {
@@ -428,56 +388,53 @@ impl LinkBuffer {
 
     /// One mark for all that was settled since the last, when it is time for it.
     fn mark(&mut self) {
-        let is_due = || self.stats.disk_bytes == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
+        let is_due =
+            || self.queue.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
         if self.settled_since_mark >= SETTLED_PER_MARK || (self.settled_since_mark > 0 && is_due())
         {
-            self.trim_log();
+            self.trim_spool();
         }
     }
 
     /// The mark for the rest; called every second, and at the end.
     pub(crate) fn rest(&mut self) {
         if self.settled_since_mark > 0 {
-            self.trim_log();
+            self.trim_spool();
         }
     }
 
     /// The node stops: whatever is missing of the files at the next start is damage.
     pub(crate) fn finish(&mut self) {
         self.rest();
-        if let Some(Err(error)) = self.log.as_mut().map(SegmentLog::close) {
-            let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, dir = %self.dir.display(), "the end of a link buffer could not be noted");
+        if let Some(spool) = &mut self.spool {
+            spool.close();
         }
     }
 
     /// Marks what is done and frees the files that hold nothing else.
-    fn trim_log(&mut self) {
+    fn trim_spool(&mut self) {
         (self.settled_since_mark, self.marked_at) = (0, Instant::now());
-        let Some(log) = &mut self.log else { return };
-        let oldest = self.entries.oldest(true).and_then(|(_, entry)| entry.record);
-        let below = oldest.unwrap_or_else(|| log.next());
-        if below <= log.first() {
-            return;
+        let oldest = self.oldest_record();
+        if let Some(spool) = &mut self.spool {
+            spool.trim(oldest);
         }
-        let mut mark = vec![MARK];
-        mark.extend_from_slice(&below.to_be_bytes());
-        let trimmed = log.append(&mark).and_then(|_| log.purge_before(below));
-        if let Err(error) = trimmed {
-            let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, "a link buffer cannot be trimmed; messages may be sent twice");
-        }
+    }
+
+    /// All records before this one are done.
+    fn oldest_record(&mut self) -> u64 {
+        let oldest = self.queue.oldest(Tier::Disk).and_then(|(_, entry)| entry.record);
+        oldest.unwrap_or_else(|| self.spool.as_ref().map_or(0, Spool::end))
     }
 
     pub(crate) fn stats(&self) -> BufferStats {
-        let oldest_at_ms = self.entries.first().map(|entry| entry.head.at_ms);
-        BufferStats { oldest_at_ms, ..self.stats }
+        BufferStats {
+            messages: self.queue.total().messages as u64,
+            bytes: self.queue.total().bytes as u64,
+            disk_bytes: self.queue.usage(Tier::Disk).bytes as u64,
+            oldest_at_ms: self.queue.first().map(|entry| entry.head.at_ms),
+            ..self.stats
+        }
     }
-}
-
-/// The connection that serves a lane.
-fn lane_of(lane: u64, connections: usize) -> usize {
-    usize::try_from(lane % connections.max(1) as u64).unwrap_or(0)
 }
 
 pub(crate) fn now_ms() -> u64 {

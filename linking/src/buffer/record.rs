@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_link_protocol::message::Qos;
+use spanmq_queue::{Queued, Tier};
 
 /// First byte of a record: version 1, a message.
 const MESSAGE: u8 = 0x11;
-/// First byte of a record: version 1, a mark that everything before a record is done.
-pub(super) const MARK: u8 = 0x12;
 /// First byte of a record: version 1, a message that expires.
 const EXPIRING: u8 = 0x13;
 /// Kind, lane, QoS, wall-clock milliseconds.
@@ -133,29 +132,27 @@ pub(super) struct Entry {
     pub(super) bytes: Option<Bytes>,
     /// Its record in the log, if it has one.
     pub(super) record: Option<u64>,
-    /// A connection has it; it may be on its way to the remote.
-    pub(super) fetched: bool,
 }
 
-/// A record of the log, read back.
-pub(super) enum Record {
-    Message(Entry),
-    Mark { below: u64 },
+impl Entry {
+    /// None: written by a newer version.
+    pub(super) fn read(record: u64, bytes: Bytes) -> Option<Self> {
+        let (kind @ (&MESSAGE | &EXPIRING), rest) = bytes.split_first()? else { return None };
+        let head = Head::read(*kind, rest)?;
+        Some(Self { head, size: bytes.len(), bytes: Some(bytes), record: Some(record) })
+    }
 }
 
-impl Record {
-    pub(super) fn read(bytes: Bytes) -> Option<Self> {
-        let (kind, rest) = bytes.split_first()?;
-        match *kind {
-            MESSAGE | EXPIRING => Some(Self::Message(Entry {
-                head: Head::read(*kind, rest)?,
-                size: bytes.len(),
-                bytes: Some(bytes.clone()),
-                record: None,
-                fetched: false,
-            })),
-            MARK => rest.first_chunk().map(|b| Self::Mark { below: u64::from_be_bytes(*b) }),
-            _ => None,
-        }
+impl Queued for Entry {
+    fn size(&self) -> usize {
+        self.size
+    }
+
+    fn lane(&self) -> u64 {
+        self.head.lane
+    }
+
+    fn tier(&self) -> Tier {
+        if self.record.is_some() { Tier::Disk } else { Tier::Memory }
     }
 }

@@ -21,4 +21,5 @@ mod tests;
 pub use event::{AWAY, BUSY, Command, Event};
 pub use frame::{BadFrame, Frame, Item, Outcome};
 pub use receiver::{Received, Receiver};
-pub use sender::{Limits, Overflow, Sender, Stats, first_sequence};
+pub use sender::{Limits, Sender, Stats, first_sequence};
+pub use spanmq_queue::Overflow;

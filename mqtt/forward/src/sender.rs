@@ -3,21 +3,15 @@
 mod full;
 mod spooling;
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+
+use spanmq_queue::{Admission, Overflow, Queue, Queued, Tier, Usage};
 
 use crate::event::{BUSY, Command, Event};
 use crate::frame::{Item, Outcome};
 
-/// What a full queue does with one message more.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overflow {
-    /// It refuses it (0x97).
-    Refuse,
-    /// It takes it. Who has the most in the queue loses his oldest ([`crate::room`]) a moment before it
-    /// is full; where too much comes at once for that, the oldest of all goes.
-    MakeRoom,
-}
+/// A peer has one connection for messages.
+const WIRE: usize = 0;
 
 /// Bounds of one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +29,8 @@ pub struct Limits {
     pub patience_of_links: Duration,
     /// Pause after an answer [`BUSY`]. Default: 500 ms.
     pub pause: Duration,
-    /// Default: make room.
+    /// Default: drop the oldest. Shortly before the queue is full, the sessions with the most in it lose
+    /// theirs ([`crate::room`]), so the oldest of all goes only in a burst.
     pub overflow: Overflow,
 }
 
@@ -48,7 +43,7 @@ impl Default for Limits {
             patience: Duration::from_millis(500),
             patience_of_links: Duration::from_secs(5),
             pause: Duration::from_millis(500),
-            overflow: Overflow::MakeRoom,
+            overflow: Overflow::DropOldest,
         }
     }
 }
@@ -96,10 +91,9 @@ enum SpoolState {
 pub struct Sender<T> {
     limits: Limits,
     next: u64,
-    /// In order of sequence; answered ones are gone.
-    entries: VecDeque<Entry<T>>,
-    /// Sequence numbers below this one were sent on the present wire.
-    sent_below: u64,
+    queue: Queue<Entry<T>>,
+    /// No publisher waits for an entry before this one, which saves walking a long queue.
+    first_awaited: u64,
     up: bool,
     /// Since when a wire that was there has been down.
     down_since: Option<Instant>,
@@ -110,6 +104,20 @@ pub struct Sender<T> {
     /// See [`Sender::set_replicated`].
     replicated: bool,
     stats: Stats,
+}
+
+impl<T> Queued for Entry<T> {
+    fn size(&self) -> usize {
+        self.item.message.len()
+    }
+
+    fn lane(&self) -> u64 {
+        self.item.lane
+    }
+
+    fn tier(&self) -> Tier {
+        Tier::Memory
+    }
 }
 
 impl<T> Entry<T> {
@@ -140,8 +148,8 @@ impl<T> Sender<T> {
         Self {
             limits,
             next: first,
-            entries: VecDeque::new(),
-            sent_below: first,
+            queue: Queue::new(1),
+            first_awaited: first,
             up: false,
             down_since: None,
             busy_until: None,
@@ -155,19 +163,21 @@ impl<T> Sender<T> {
     pub fn restore(&mut self, now: Instant, items: Vec<Item>) {
         for item in items {
             self.next = self.next.max(item.sequence + 1);
-            self.count(&item, true);
+
             self.stats.spooled += 1;
-            self.entries.push_back(Entry {
-                item,
-                token: None,
-                since: now,
-                spool: SpoolState::Held,
-                elsewhere: false,
-                has_time: false,
-                leaves: false,
-            });
+            self.queue.push(
+                item.sequence,
+                Entry {
+                    item,
+                    token: None,
+                    since: now,
+                    spool: SpoolState::Held,
+                    elsewhere: false,
+                    has_time: false,
+                    leaves: false,
+                },
+            );
         }
-        self.sent_below = self.entries.front().map_or(self.next, |e| e.item.sequence);
     }
 
     /// The number of the next item.
@@ -179,7 +189,8 @@ impl<T> Sender<T> {
     /// Numbers of this moment.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        self.stats
+        let Usage { messages, bytes } = self.queue.total();
+        Stats { waiting: messages, waiting_bytes: bytes, ..self.stats }
     }
 
     /// Moves on and says what to do. [`Event::Append`] only queues: call [`Sender::flush`] at the
@@ -202,7 +213,7 @@ impl<T> Sender<T> {
                 self.down_since = Some(now);
                 if self.replicated {
                     // The next server cannot know which of them were delivered.
-                    let sent_below = self.sent_below;
+                    let sent_below = self.sent_below();
                     self.drop_qos_0(|entry| entry.item.sequence < sent_below);
                 }
             }
@@ -240,7 +251,7 @@ impl<T> Sender<T> {
         let gone = |since| now.saturating_duration_since(since) >= patience;
         let is_away = !self.up && (self.stats.spooled > 0 || self.down_since.is_some_and(gone));
         if (is_away || self.busy_until.is_some()) && !self.replicated {
-            self.spool_through(self.entries.len(), &mut out);
+            self.spool_through(u64::MAX, &mut out);
         }
         self.make_room(&mut out);
         out
@@ -248,51 +259,56 @@ impl<T> Sender<T> {
 
     /// Everything that is not answered, from the oldest on; the peer knows repeats.
     fn send_again(&mut self, out: &mut Vec<Command<T>>) {
-        let first = self.entries.front().map_or(self.next, |e| e.item.sequence);
-        let again = self.entries.iter().filter(|e| e.item.sequence < self.sent_below);
+        let again = self.queue.iter_from(0).take_while(|e| e.item.sequence < self.sent_below());
         self.stats.resent += again.count() as u64;
-        (self.sent_below, self.busy_until) = (first, None);
+        self.queue.rewind(1);
+        self.busy_until = None;
         self.flush_into(out);
     }
 
     fn append(&mut self, mut entry: Entry<T>, out: &mut Vec<Command<T>>) {
-        while !self.has_room(entry.item.message.len()) {
-            let gives_way = self.limits.overflow == Overflow::MakeRoom && !self.replicated;
-            let oldest = self.entries.front().filter(|_| gives_way).map(|e| e.item.sequence);
-            let Some(oldest) = oldest else {
-                self.stats.refused_full += 1;
-                let code = if self.replicated { BUSY } else { 0x97 };
-                out.extend(entry.token.map(|token| Command::Done(token, Outcome::Refused(code))));
-                return;
-            };
-            self.stats.dropped_full += 1;
-            self.end(oldest, Outcome::Refused(0x97), out);
+        let limit = Usage { messages: self.limits.items_max, bytes: self.limits.bytes_max };
+        loop {
+            match self.queue.admit(entry.size(), Tier::Memory, limit, self.overflow()) {
+                Admission::Fits => break,
+                Admission::Evict(oldest) => self.evict(oldest, out),
+                Admission::Full => {
+                    self.stats.refused_full += 1;
+                    let code = if self.replicated { BUSY } else { 0x97 };
+                    out.extend(
+                        entry.token.map(|token| Command::Done(token, Outcome::Refused(code))),
+                    );
+                    return;
+                }
+            }
         }
         entry.item.sequence = self.next;
         entry.item.acknowledged = entry.token.is_some();
         self.next += 1;
-        self.count(&entry.item, true);
-        self.entries.push_back(entry);
+        self.queue.push(entry.item.sequence, entry);
     }
 
-    fn count(&mut self, item: &Item, comes: bool) {
-        let stats = &mut self.stats;
-        if comes {
-            stats.waiting += 1;
-            stats.waiting_bytes += item.message.len();
-        } else {
-            stats.waiting -= 1;
-            stats.waiting_bytes -= item.message.len();
-        }
+    /// Entries before this one were sent on the present wire.
+    fn sent_below(&self) -> u64 {
+        self.queue.next_unsent(WIRE).unwrap_or(self.next)
+    }
+
+    /// The sequence numbers of some entries from `first` on.
+    fn select(&self, first: u64, which: impl Fn(&Entry<T>) -> bool) -> Vec<u64> {
+        self.queue.iter_from(first).filter(|e| which(e)).map(|e| e.item.sequence).collect()
     }
 
     fn flush_into(&mut self, out: &mut Vec<Command<T>>) {
         if !self.up || self.busy_until.is_some() {
             return;
         }
-        let start = self.entries.partition_point(|e| e.item.sequence < self.sent_below);
+
         let (mut frame, mut bytes) = (Vec::new(), 0);
-        for entry in self.entries.range(start..).filter(|entry| !entry.leaves) {
+        while let Some(sequence) = self.queue.next_unsent(WIRE) {
+            self.queue.mark_sent(WIRE);
+            let Some(entry) = self.queue.get(sequence).filter(|entry| !entry.leaves) else {
+                continue;
+            };
             let size = entry.item.message.len() + 64;
             if bytes + size > self.limits.frame_bytes_max && !frame.is_empty() {
                 out.push(Command::Send(std::mem::take(&mut frame)));
@@ -304,16 +320,12 @@ impl<T> Sender<T> {
         if !frame.is_empty() {
             out.push(Command::Send(frame));
         }
-        self.sent_below = self.next;
     }
 
     fn answers(&mut self, now: Instant, outcomes: Vec<(u64, Outcome)>, out: &mut Vec<Command<T>>) {
         let mut homeless = Vec::new();
         for (sequence, outcome) in outcomes {
-            let Ok(at) = self.entries.binary_search_by_key(&sequence, |e| e.item.sequence) else {
-                continue;
-            };
-            let Some(entry) = self.entries.get_mut(at).filter(|entry| !entry.leaves) else {
+            let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.leaves) else {
                 continue;
             };
             if outcome == Outcome::Refused(BUSY) && !entry.elsewhere {
@@ -329,27 +341,28 @@ impl<T> Sender<T> {
             out.push(Command::ChooseAgain(homeless));
         }
         if self.busy_until.is_some() {
-            self.spool_through(self.entries.len(), out);
+            self.spool_through(u64::MAX, out);
         }
     }
 
-    /// An item is not this queue's any more.
+    /// Removes an entry, tells its publisher, and lets the spool forget it.
     fn end(&mut self, sequence: u64, outcome: Outcome, out: &mut Vec<Command<T>>) {
-        let found = self.entries.binary_search_by_key(&sequence, |e| e.item.sequence);
-        let Some(mut entry) = found.ok().and_then(|at| self.entries.remove(at)) else { return };
-        self.count(&entry.item, false);
-        if let Some(token) = entry.token.take() {
-            out.push(Command::Done(token, outcome));
-        }
-        if entry.spool != SpoolState::Not {
-            self.stats.spooled -= usize::from(entry.spool == SpoolState::Held);
+        if self.remove(sequence, outcome, out) {
             self.forget(sequence, out);
         }
     }
 
+    /// Removes an entry and tells its publisher. Returns whether the spool may have it.
+    fn remove(&mut self, sequence: u64, outcome: Outcome, out: &mut Vec<Command<T>>) -> bool {
+        let Some(entry) = self.queue.remove(sequence) else { return false };
+        out.extend(entry.token.map(|token| Command::Done(token, outcome)));
+        self.stats.spooled -= usize::from(entry.spool == SpoolState::Held);
+        entry.spool != SpoolState::Not
+    }
+
     /// The spool may drop all that lies before the oldest entry that still needs it.
     fn forget(&mut self, answered: u64, out: &mut Vec<Command<T>>) {
-        let oldest = self.entries.iter().find(|e| e.spool != SpoolState::Not);
+        let oldest = self.queue.iter_from(0).find(|e| e.spool != SpoolState::Not);
         let upto = oldest.map_or(answered, |e| e.item.sequence - 1);
         match out.last_mut() {
             Some(Command::Forget(last)) => *last = (*last).max(upto),
@@ -358,40 +371,30 @@ impl<T> Sender<T> {
     }
 
     fn drop_qos_0(&mut self, which: impl Fn(&Entry<T>) -> bool) {
-        let stats = &mut self.stats;
-        self.entries.retain(|entry| {
-            let keep = entry.item.acknowledged || !which(entry);
-            if !keep {
-                stats.waiting -= 1;
-                stats.waiting_bytes -= entry.item.message.len();
-                stats.dropped_away += 1;
-            }
-            keep
-        });
+        for sequence in self.select(0, |entry| !entry.item.acknowledged && which(entry)) {
+            self.queue.remove(sequence);
+            self.stats.dropped_away += 1;
+        }
     }
 
     /// The peer is gone for good (removed from the cluster): everything is answered, and what was held
     /// for members of shared groups goes to others.
     pub fn abandon(&mut self) -> Vec<Command<T>> {
         self.up = false;
-        let (last, before) = (self.next.saturating_sub(1), self.entries.len());
         let (mut out, mut homeless) = (Vec::new(), Vec::new());
-        for mut entry in std::mem::take(&mut self.entries) {
-            if entry.is_promised_to_a_group() {
-                homeless.extend((!entry.leaves).then(|| entry.item.clone()));
-                entry.leaves = true;
-                self.entries.push_back(entry);
-                continue;
-            }
-            self.count(&entry.item, false);
-            self.stats.spooled -= usize::from(entry.spool == SpoolState::Held);
-            out.extend(entry.token.map(|token| Command::Done(token, Outcome::NoSubscribers)));
+        let ended = self.select(0, |entry| !entry.is_promised_to_a_group());
+        for sequence in &ended {
+            self.remove(*sequence, Outcome::NoSubscribers, &mut out);
+        }
+        for entry in self.queue.iter_mut_from(0).filter(|entry| !entry.leaves) {
+            entry.leaves = true;
+            homeless.push(entry.item.clone());
         }
         if !homeless.is_empty() {
             out.push(Command::ChooseAgain(homeless));
         }
-        if self.entries.len() < before {
-            self.forget(last, &mut out);
+        if !ended.is_empty() {
+            self.forget(self.next - 1, &mut out);
         }
         out
     }

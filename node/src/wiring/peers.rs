@@ -28,7 +28,7 @@ use spanmq_state::NodeId;
 use tokio::sync::{mpsc, oneshot};
 
 use super::carry::Carriers;
-use super::spool::{Opened, Spool};
+use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
 use super::ways::{Lane, Way, Ways};
 use super::{Slot, regroup};
@@ -98,7 +98,7 @@ impl PeerPort {
         let mut opened = HashMap::new();
         let left = std::fs::read_dir(&spools).into_iter().flatten().flatten();
         for node in left.filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
-            opened.insert(node, Spool::open(spool_dir(&spools, node), fsync)?);
+            opened.insert(node, PeerSpool::open(spool_dir(&spools, node), fsync)?);
         }
         let left: Vec<NodeId> = opened.keys().copied().collect();
         let carriers = Carriers::new(ways.clone(), wards.clone());
@@ -439,7 +439,8 @@ async fn open_spool(common: &Common, node: NodeId) -> Opened {
     }
     let (dir, fsync) = (spool_dir(&common.spools, node), common.fsync);
     let opening = tokio::task::spawn_blocking(move || {
-        Spool::open(dir.clone(), fsync).unwrap_or_else(|error| Spool::unread(dir, fsync, &error))
+        PeerSpool::open(dir.clone(), fsync)
+            .unwrap_or_else(|error| PeerSpool::unread(dir, fsync, &error))
     });
     match opening.await {
         Ok(opened) => opened,

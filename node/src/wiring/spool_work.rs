@@ -6,7 +6,7 @@ use spanmq_segment::SegmentError;
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinHandle;
 
-use super::spool::Spool;
+use super::spool::PeerSpool;
 
 /// What is to be done with a spool.
 pub(super) enum Work {
@@ -32,7 +32,7 @@ pub(super) struct Written {
 
 /// A spool whose files nobody else has open.
 struct Held {
-    spool: Spool,
+    spool: PeerSpool,
     _turn: OwnedMutexGuard<()>,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct SpoolWork {
 
 impl SpoolWork {
     /// `turn` is given up when the files are closed, also behind a queue that has panicked.
-    pub(super) fn new(spool: Spool, turn: OwnedMutexGuard<()>) -> Self {
+    pub(super) fn new(spool: PeerSpool, turn: OwnedMutexGuard<()>) -> Self {
         let records = spool.records();
         let held = Some(Box::new(Held { spool, _turn: turn }));
         Self { held, round: None, waiting: Vec::new(), records }
@@ -126,7 +126,7 @@ fn perform<E>(works: Vec<Work>, mut one: impl FnMut(Work) -> Result<(), E>) -> V
     written
 }
 
-impl Spool {
+impl PeerSpool {
     fn perform(&mut self, work: Work) -> Result<(), SegmentError> {
         match work {
             Work::Append { stream, items } => self.append(stream, &items).inspect_err(|error| {
@@ -172,7 +172,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("2");
         let turn = std::sync::Arc::new(tokio::sync::Mutex::new(()));
-        let spool = Spool::open(dir.clone(), false).unwrap().spool;
+        let spool = PeerSpool::open(dir.clone(), false).unwrap().spool;
         let mut work = SpoolWork::new(spool, turn.clone().lock_owned().await);
         (1..=3).for_each(|sequence| work.add(append(sequence)));
         work.add(Work::Forget(2));
@@ -185,7 +185,7 @@ mod tests {
         drop(work);
         // Whoever comes next waits until the files are closed.
         let _turn = turn.lock().await;
-        let held = Spool::open(dir, false).unwrap().held;
+        let held = PeerSpool::open(dir, false).unwrap().held;
         assert_eq!(held.last().map(|item| item.sequence), Some(3));
     }
 }

@@ -27,6 +27,7 @@ mod reader;
 mod record;
 mod salvage;
 mod scan;
+mod spool;
 mod vital;
 
 pub use closed::NAME as CLOSED;
@@ -38,6 +39,7 @@ pub use options::{SegmentOptions, Verify};
 pub use reader::{Records, SegmentReader};
 pub use salvage::{Damage, Inspection, inspect, salvage};
 pub use scan::{OpenReport, TornTail};
+pub use spool::{Replayed, Spool};
 pub use vital::Vital;
 
 #[cfg(test)]

@@ -158,34 +158,6 @@ impl ReasonWord {
         Self::ALL.iter().copied().find(|known| known.as_str() == word)
     }
 
-    /// The reason behind a CONNACK refusal.
-    pub const fn from_connack(code: u8) -> ReasonWord {
-        match code {
-            0x84 | 0x01 => ReasonWord::PeerNotMqtt5,
-            0x85 | 0x02 => ReasonWord::ClientIdRefused,
-            0x86 | 0x04 | 0x8c => ReasonWord::LoginRefused,
-            0x87 | 0x05 => ReasonWord::LoginRefused,
-            0x88 | 0x89 | 0x03 => ReasonWord::ServerBusy,
-            0x8a => ReasonWord::Banned,
-            0x97 | 0x9f => ReasonWord::QuotaExceeded,
-            _ => ReasonWord::ConnectRefused,
-        }
-    }
-
-    /// The reason behind a DISCONNECT from the remote.
-    pub const fn from_disconnect(code: u8) -> ReasonWord {
-        match code {
-            0x81..=0x83 => ReasonWord::RemoteProtocolError,
-            0x87 => ReasonWord::AclDenied,
-            0x88 | 0x89 | 0x8b => ReasonWord::ServerBusy,
-            0x8d => ReasonWord::KeepAliveTimeout,
-            0x8e => ReasonWord::ClientIdConflict,
-            0x95 => ReasonWord::PacketTooLarge,
-            0x97 | 0x9f | 0x96 => ReasonWord::QuotaExceeded,
-            _ => ReasonWord::SessionEnded,
-        }
-    }
-
     /// The reason behind an acknowledgement of 0x80 or more.
     pub const fn from_ack(code: u8) -> ReasonWord {
         match code {

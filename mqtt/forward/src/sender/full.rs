@@ -1,44 +1,40 @@
 //! What happens when the queue is full.
 
-use std::collections::VecDeque;
-
 use super::{Limits, Overflow, Sender, SpoolState};
 use crate::event::Command;
 use crate::frame::{Item, Outcome};
 
 impl<T> Sender<T> {
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.stats.waiting < self.limits.items_max
-            && self.stats.waiting_bytes + bytes <= self.limits.bytes_max
+    /// With copies nothing in the queue is acknowledged yet, so publishers are refused and try again.
+    pub(super) fn overflow(&self) -> Overflow {
+        if self.replicated { Overflow::Refuse } else { self.limits.overflow }
+    }
+
+    pub(super) fn evict(&mut self, sequence: u64, out: &mut Vec<Command<T>>) {
+        self.stats.dropped_full += 1;
+        self.end(sequence, Outcome::Refused(0x97), out);
     }
 
     /// Asks what is to give way when less than an eighth of the queue is free.
     pub(super) fn make_room(&mut self, out: &mut Vec<Command<T>>) {
-        let Limits { items_max, bytes_max, overflow, .. } = self.limits;
-        let is_short = self.stats.waiting > items_max - items_max.div_ceil(8)
-            || self.stats.waiting_bytes > bytes_max - bytes_max.div_ceil(8);
-        if is_short && !self.making_room && overflow == Overflow::MakeRoom && !self.replicated {
+        let Limits { items_max, bytes_max, .. } = self.limits;
+        let is_short = self.stats().waiting > items_max - items_max.div_ceil(8)
+            || self.stats().waiting_bytes > bytes_max - bytes_max.div_ceil(8);
+        if is_short && !self.making_room && self.overflow() == Overflow::DropOldest {
             self.making_room = true;
-            out.push(Command::MakeRoom(self.entries.iter().map(|e| e.item.clone()).collect()));
+            out.push(Command::MakeRoom(self.queue.iter_from(0).map(|e| e.item.clone()).collect()));
         }
     }
 
     /// Whoever waits hears that a queue is full, which is no refusal where the oldest gives way, and
     /// lets another member of a group have the message.
     pub(super) fn give_way(&mut self, sequences: &[u64], out: &mut Vec<Command<T>>) {
-        let mut kept = VecDeque::with_capacity(self.entries.len());
-        for mut entry in std::mem::take(&mut self.entries) {
-            if entry.leaves || sequences.binary_search(&entry.item.sequence).is_err() {
-                kept.push_back(entry);
-                continue;
+        for &sequence in sequences {
+            if self.queue.get(sequence).is_some_and(|entry| !entry.leaves) {
+                self.stats.dropped_full += 1;
+                self.remove(sequence, Outcome::Refused(0x97), out);
             }
-            self.count(&entry.item, false);
-            self.stats.dropped_full += 1;
-            self.stats.spooled -= usize::from(entry.spool == SpoolState::Held);
-            let token = entry.token.take();
-            out.extend(token.map(|token| Command::Done(token, Outcome::Refused(0x97))));
         }
-        self.entries = kept;
         if let Some(last) = sequences.last() {
             self.forget(*last, out);
         }
@@ -46,7 +42,7 @@ impl<T> Sender<T> {
 
     /// What the spool has to hold still, in order.
     pub fn spooled_items(&self) -> impl Iterator<Item = &Item> {
-        let spooled = self.entries.iter().filter(|entry| entry.spool != SpoolState::Not);
+        let spooled = self.queue.iter_from(0).filter(|entry| entry.spool != SpoolState::Not);
         spooled.map(|entry| &entry.item)
     }
 
@@ -54,7 +50,7 @@ impl<T> Sender<T> {
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
         let Limits { items_max, bytes_max, .. } = self.limits;
-        self.stats.waiting <= items_max / 2 && self.stats.waiting_bytes <= bytes_max / 2
+        self.stats().waiting <= items_max / 2 && self.stats().waiting_bytes <= bytes_max / 2
     }
 }
 

@@ -1,0 +1,201 @@
+//! Entries by sequence number, and which of them each connection has yet to send.
+
+use std::collections::VecDeque;
+
+/// Empty slots that are not worth a compaction.
+const SPARE: usize = 1_024;
+
+/// Which limit an entry counts against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tier {
+    /// Its payload has to stay in memory.
+    Memory,
+    /// Its payload can be read from the spool.
+    Disk,
+}
+
+/// How much a tier holds, or may hold.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Entries.
+    pub messages: usize,
+    /// Their sizes together.
+    pub bytes: usize,
+}
+
+/// What the queue knows of an entry. None of it may change while the entry is queued.
+pub trait Queued {
+    /// In bytes.
+    fn size(&self) -> usize;
+    /// Entries of one lane stay in order.
+    fn lane(&self) -> u64;
+    /// Which limit it counts against.
+    fn tier(&self) -> Tier;
+}
+
+/// Entries arrive in order and mostly leave in order, so a sequence number is nearly always an index. A
+/// tree lookup would cost as much as sending the message.
+#[derive(Debug)]
+pub struct Queue<E> {
+    /// By sequence number; the first slot is never empty.
+    slots: VecDeque<(u64, Option<E>)>,
+    /// By connection, in order. The first of each is queued; later ones may have been removed.
+    unsent: Vec<VecDeque<u64>>,
+    /// By tier.
+    usage: [Usage; 2],
+    /// By tier: no entry has a lower sequence number.
+    oldest: [u64; 2],
+}
+
+impl<E: Queued> Queue<E> {
+    /// An empty queue, served by at least one connection.
+    #[must_use]
+    pub fn new(connections: usize) -> Self {
+        let unsent = vec![VecDeque::new(); connections.max(1)];
+        Self { slots: VecDeque::new(), unsent, usage: Default::default(), oldest: [0; 2] }
+    }
+
+    /// Appends an entry and returns the connection that sends it. `sequence` is higher than all before.
+    pub fn push(&mut self, sequence: u64, entry: E) -> usize {
+        let usage = &mut self.usage[entry.tier() as usize];
+        usage.messages += 1;
+        usage.bytes += entry.size();
+        let connection = self.connection_of(&entry);
+        self.unsent[connection].push_back(sequence);
+        self.slots.push_back((sequence, Some(entry)));
+        connection
+    }
+
+    /// Takes an entry out, whether it was sent or not.
+    pub fn remove(&mut self, sequence: u64) -> Option<E> {
+        let index = self.index_of(sequence)?;
+        let entry = self.slots[index].1.take()?;
+        let usage = &mut self.usage[entry.tier() as usize];
+        usage.messages -= 1;
+        usage.bytes -= entry.size();
+        let connection = self.connection_of(&entry);
+        if self.next_unsent(connection) == Some(sequence) {
+            self.mark_sent(connection);
+        }
+        while self.slots.pop_front_if(|(_, entry)| entry.is_none()).is_some() {}
+        let live = self.total().messages;
+        if self.slots.len() > 2 * live + SPARE || self.slots.capacity() > 8 * (live + SPARE) {
+            self.compact();
+        }
+        Some(entry)
+    }
+
+    fn compact(&mut self) {
+        self.slots.retain(|(_, entry)| entry.is_some());
+        self.slots.shrink_to(2 * self.slots.len());
+        let mut unsent = std::mem::take(&mut self.unsent);
+        for sequences in &mut unsent {
+            sequences.retain(|sequence| self.get(*sequence).is_some());
+            sequences.shrink_to(2 * sequences.len());
+        }
+        self.unsent = unsent;
+    }
+
+    /// What `connection` sends next.
+    #[must_use]
+    pub fn next_unsent(&self, connection: usize) -> Option<u64> {
+        self.unsent.get(connection)?.front().copied()
+    }
+
+    /// Moves `connection` past [`Queue::next_unsent`].
+    pub fn mark_sent(&mut self, connection: usize) {
+        while self.unsent.get_mut(connection).and_then(VecDeque::pop_front).is_some()
+            && self.next_unsent(connection).is_some_and(|next| self.get(next).is_none())
+        {}
+    }
+
+    /// Whether the entry is queued, and was sent since the last [`Queue::rewind`].
+    #[must_use]
+    pub fn is_sent(&self, sequence: u64) -> bool {
+        let next = self.get(sequence).map(|entry| self.next_unsent(self.connection_of(entry)));
+        next.is_some_and(|next| next.is_none_or(|next| sequence < next))
+    }
+
+    /// Starts over with `connections` new connections: everything is sent again, oldest first (C-15).
+    pub fn rewind(&mut self, connections: usize) {
+        self.unsent = vec![VecDeque::new(); connections.max(1)];
+        for (sequence, entry) in &self.slots {
+            if let Some(connection) = entry.as_ref().map(|entry| self.connection_of(entry)) {
+                self.unsent[connection].push_back(*sequence);
+            }
+        }
+    }
+
+    /// What one tier holds.
+    #[must_use]
+    pub fn usage(&self, tier: Tier) -> Usage {
+        self.usage[tier as usize]
+    }
+
+    /// What both tiers hold.
+    #[must_use]
+    pub fn total(&self) -> Usage {
+        let [memory, disk] = self.usage;
+        Usage { messages: memory.messages + disk.messages, bytes: memory.bytes + disk.bytes }
+    }
+
+    /// The entry with this sequence number.
+    #[must_use]
+    pub fn get(&self, sequence: u64) -> Option<&E> {
+        self.slots[self.index_of(sequence)?].1.as_ref()
+    }
+
+    /// As [`Queue::get`].
+    pub fn get_mut(&mut self, sequence: u64) -> Option<&mut E> {
+        self.index_of(sequence).and_then(|index| self.slots[index].1.as_mut())
+    }
+
+    /// The oldest entry.
+    #[must_use]
+    pub fn first(&self) -> Option<&E> {
+        self.slots.front()?.1.as_ref()
+    }
+
+    /// The oldest entry of a tier, with its sequence number.
+    pub fn oldest(&mut self, tier: Tier) -> Option<(u64, &E)> {
+        for (sequence, entry) in self.slots.range(self.start_of(self.oldest[tier as usize])..) {
+            self.oldest[tier as usize] = *sequence;
+            if let Some(entry) = entry.as_ref().filter(|entry| entry.tier() == tier) {
+                return Some((*sequence, entry));
+            }
+        }
+        None
+    }
+
+    /// The entries from `sequence` on, in order.
+    pub fn iter_from(&self, sequence: u64) -> impl DoubleEndedIterator<Item = &E> {
+        self.slots.range(self.start_of(sequence)..).filter_map(|(_, entry)| entry.as_ref())
+    }
+
+    /// As [`Queue::iter_from`].
+    pub fn iter_mut_from(&mut self, sequence: u64) -> impl Iterator<Item = &mut E> {
+        self.slots.range_mut(self.start_of(sequence)..).filter_map(|(_, entry)| entry.as_mut())
+    }
+
+    fn connection_of(&self, entry: &E) -> usize {
+        (entry.lane() % self.unsent.len() as u64) as usize
+    }
+
+    fn start_of(&self, sequence: u64) -> usize {
+        self.slots.partition_point(|(found, _)| *found < sequence)
+    }
+
+    fn index_of(&self, sequence: u64) -> Option<usize> {
+        // Right unless there is a gap between the two.
+        let guess = usize::try_from(sequence.checked_sub(self.slots.front()?.0)?).ok()?;
+        if self.slots.get(guess).is_some_and(|(found, _)| *found == sequence) {
+            return Some(guess);
+        }
+        self.slots.binary_search_by_key(&sequence, |(found, _)| *found).ok()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn capacity(&self) -> usize {
+        self.slots.capacity() + self.unsent.iter().map(VecDeque::capacity).sum::<usize>()
+    }
+}

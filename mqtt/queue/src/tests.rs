@@ -1,0 +1,114 @@
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+
+use crate::{Admission, Overflow, Queue, Queued, Tier, Usage, lane_of};
+
+/// Lane and tier of a message of ten bytes.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Message(u64, Tier);
+
+impl Queued for Message {
+    fn size(&self) -> usize {
+        10
+    }
+    fn lane(&self) -> u64 {
+        self.0
+    }
+    fn tier(&self) -> Tier {
+        self.1
+    }
+}
+
+fn filled(count: u64) -> Queue<Message> {
+    let mut queue = Queue::new(1);
+    for sequence in 0..count {
+        queue.push(sequence, Message(0, Tier::Memory));
+    }
+    queue
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    /// The model is a tree of (message, whether it was sent).
+    #[test]
+    fn all_that_is_held_is_found_in_order(
+        steps in prop::collection::vec((0_u8..7, 0_u64..5_000), 1..200),
+        burst in 1_usize..100,
+    ) {
+        let (mut queue, mut tree, mut next, mut connections) = (Queue::new(2), BTreeMap::new(), 0, 2);
+        for (step, number) in steps {
+            match step {
+                0..3 => for _ in 0..burst {
+                    let message = Message(next / 3, if step == 0 { Tier::Disk } else { Tier::Memory });
+                    queue.push(next, message);
+                    tree.insert(next, (message, false));
+                    next += 1;
+                },
+                3..5 => for _ in 0..burst {
+                    let Some((&held, _)) = tree.range(number % (next + 1)..).next() else { break };
+                    prop_assert_eq!(queue.remove(held), tree.remove(&held).map(|it| it.0));
+                },
+                5 => {
+                    let connection = number % connections;
+                    let unsent = tree.iter_mut().filter(|(_, it)| !it.1 && it.0.0 % connections == connection);
+                    for (sequence, (_, is_sent)) in unsent.take(burst) {
+                        prop_assert_eq!(queue.next_unsent(connection as usize), Some(*sequence));
+                        queue.mark_sent(connection as usize);
+                        *is_sent = true;
+                    }
+                }
+                _ => {
+                    connections = number % 4 + 1;
+                    queue.rewind(connections as usize);
+                    tree.values_mut().for_each(|it| it.1 = false);
+                }
+            }
+            let some = number % (next + 1);
+            prop_assert_eq!(queue.get(some).map(|it| (*it, queue.is_sent(some))), tree.get(&some).copied());
+            prop_assert_eq!(queue.first(), tree.values().next().map(|it| &it.0));
+            prop_assert_eq!(queue.total(), Usage { messages: tree.len(), bytes: 10 * tree.len() });
+            for tier in [Tier::Memory, Tier::Disk] {
+                let oldest = tree.iter().find(|(_, it)| it.0.1 == tier);
+                prop_assert_eq!(queue.oldest(tier).map(|it| it.0), oldest.map(|it| *it.0));
+            }
+        }
+        prop_assert!(queue.iter_from(0).eq(tree.values().map(|it| &it.0)));
+    }
+}
+
+#[test]
+fn what_left_takes_no_memory() {
+    let mut queue = filled(100_000);
+    // The oldest stays, like that of a connection that waits for its remote.
+    assert!((1..100_000).all(|sequence| queue.remove(sequence).is_some()));
+    assert!(queue.capacity() < 20_000, "{}", queue.capacity());
+    assert_eq!(queue.next_unsent(0), Some(0));
+}
+
+#[test]
+fn a_full_queue_that_nobody_reads_does_not_grow() {
+    let (mut queue, limit) = (filled(10), Usage { messages: 10, bytes: usize::MAX });
+    for sequence in 10..100_000 {
+        let admission = queue.admit(10, Tier::Memory, limit, Overflow::DropOldest);
+        assert_eq!(admission, Admission::Evict(sequence - 10));
+        queue.remove(sequence - 10);
+        queue.push(sequence, Message(0, Tier::Memory));
+    }
+    assert!(queue.capacity() < 100, "{}", queue.capacity());
+}
+
+#[test]
+fn a_message_larger_than_the_queue_evicts_nothing_and_each_tier_has_its_own_limit() {
+    let (mut queue, limit) = (filled(10), Usage { messages: usize::MAX, bytes: 100 });
+    assert_eq!(queue.admit(101, Tier::Memory, limit, Overflow::DropOldest), Admission::Full);
+    assert_eq!(queue.admit(100, Tier::Memory, limit, Overflow::DropOldest), Admission::Evict(0));
+    assert_eq!(queue.admit(1, Tier::Memory, limit, Overflow::Refuse), Admission::Full);
+    assert_eq!(queue.admit(100, Tier::Disk, limit, Overflow::Refuse), Admission::Fits);
+}
+
+// W-31
+#[test]
+fn a_client_has_the_lane_that_released_versions_have_stored() {
+    assert_eq!(lane_of("client-1"), 0x1a8e7764e5e898d7);
+}

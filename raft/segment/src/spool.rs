@@ -1,0 +1,109 @@
+//! The files of an outbound queue, for a peer or a link (decision 20).
+//!
+//! A spool is a segment log of messages and marks. A mark is the byte `0x12` and a big-endian record
+//! number, and says that all records before that one are done. No message may begin with this byte.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+
+use crate::{SegmentError, SegmentLog, SegmentOptions};
+
+const MARK: u8 = 0x12;
+
+/// What [`Spool::open`] finds, in the order in which it was written.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Replayed {
+    /// A record number and its message.
+    Message(u64, Vec<u8>),
+    /// The messages before this record number are done.
+    DoneBefore(u64),
+}
+
+/// Messages on disk, until their destination has them.
+#[derive(Debug)]
+pub struct Spool {
+    dir: PathBuf,
+    log: SegmentLog,
+    /// Appends survive a power loss (`durability = local+fsync`).
+    fsync: bool,
+}
+
+impl Spool {
+    /// Opens or creates the spool in `dir`, and replays it.
+    ///
+    /// # Errors
+    /// The files cannot be used. Damage is reported and left as it is.
+    pub fn open(
+        dir: &Path,
+        fsync: bool,
+        mut replay: impl FnMut(Replayed),
+    ) -> Result<Self, SegmentError> {
+        let (log, report) = SegmentLog::open(dir, SegmentOptions::default())?;
+        if let Some(tail) = report.torn {
+            tracing::warn!(?tail, dir = %dir.display(), "a spool ended in a torn record");
+        }
+        for record in log.iter_from(log.first()) {
+            let (number, bytes) = record?;
+            match bytes.split_first().map(|(kind, rest)| (*kind, rest.first_chunk())) {
+                // `spanmq repair` leaves an empty record for a damaged one.
+                None => {}
+                Some((MARK, Some(done))) => replay(Replayed::DoneBefore(u64::from_be_bytes(*done))),
+                Some(_) => replay(Replayed::Message(number, bytes)),
+            }
+        }
+        Ok(Self { dir: dir.to_owned(), log, fsync })
+    }
+
+    /// The number that the next record gets.
+    pub fn end(&self) -> u64 {
+        self.log.next()
+    }
+
+    /// Appends messages in one write, and returns the record number of the first.
+    ///
+    /// # Errors
+    /// The disk failed: none of them may be acknowledged.
+    pub fn append(&mut self, messages: &[impl AsRef<[u8]>]) -> Result<u64, SegmentError> {
+        let first = self.log.append_batch(messages)?;
+        if self.fsync {
+            self.log.sync()?;
+        }
+        Ok(first)
+    }
+
+    /// The message in a record, unless it was trimmed.
+    ///
+    /// # Errors
+    /// As [`SegmentLog::read`].
+    pub fn read(&self, record: u64) -> Result<Option<Vec<u8>>, SegmentError> {
+        self.log.read(record)
+    }
+
+    /// Marks the records before `oldest` as done, and deletes the files that hold nothing else. It also
+    /// deletes them when the disk is too full for the mark.
+    pub fn trim(&mut self, oldest: u64) {
+        if oldest > self.log.first() {
+            let marked = self.log.append(&[&[MARK][..], &oldest.to_be_bytes()].concat());
+            let trimmed = marked.and(self.log.purge_before(oldest));
+            self.warn(trimmed, "a spool cannot be trimmed; messages may be sent twice");
+        }
+    }
+
+    /// Deletes all records. This costs more than [`Spool::trim`], and frees the newest file too.
+    pub fn clear(&mut self) {
+        let cleared = self.log.reset(self.end());
+        self.warn(cleared, "a spool cannot be cleared; messages may be sent twice");
+    }
+
+    /// Records a clean stop: anything missing at the next start is damage, not a torn tail.
+    pub fn close(&mut self) {
+        let closed = self.log.close();
+        self.warn(closed, "the end of a spool could not be noted");
+    }
+
+    fn warn(&self, result: Result<(), SegmentError>, what: &str) {
+        if let Err(error) = result {
+            tracing::warn!(error = &error as &dyn Error, dir = %self.dir.display(), "{what}");
+        }
+    }
+}
