@@ -28,9 +28,6 @@ struct Args {
 enum Task {
     /// Every test that needs only Rust: builds the node first, then runs the test suite.
     Test {
-        /// What fails runs once more by itself, and is named at the end; up to three tests.
-        #[arg(long)]
-        retry: bool,
         /// Passed on to `cargo test`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
@@ -61,7 +58,7 @@ enum Task {
 
 fn main() -> anyhow::Result<()> {
     match Args::parse().task {
-        Task::Test { retry, args } => suite::run(&args, retry),
+        Task::Test { args } => suite::run(&args),
         Task::Ci => ci::run(),
         Task::Cost { update } => cost::run(update),
         Task::Package(args) => package::run(&args),
