@@ -25,7 +25,7 @@ pub(crate) struct Checked {
 pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
     // Every TLS user in this process takes ring; a second installation is refused and harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let loaded = load(inputs, crate::text_file::read)?;
+    let loaded = load(inputs, spanmq_text::read)?;
     let (access, mut wrong) = match Access::load(&loaded.config) {
         Ok(access) => (Some(access), vec![]),
         Err(wrong) => (None, wrong),

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_access::{ApiKeyLine, Role, Secret};
 use spanmq_api::ports::BoxFuture;
 use spanmq_api::{ApiConfig, InitCluster, JoinCluster, WaitingNode, serve_waiting};
+use spanmq_cli::BootstrapKey;
 use spanmq_config::Config;
 use spanmq_mqtt::ServerCertificate;
 use spanmq_port::JoinToken;
@@ -24,31 +25,6 @@ const PATIENCE: Duration = Duration::from_millis(500);
 const JOIN_TIMEOUT_S: u64 = 60;
 const KEY: &str = "data-folder";
 
-/// How `spanmq cluster init --data-dir` reaches a node that waits: whoever can read the data folder
-/// owns the node.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WayIn {
-    pub(crate) api: String,
-    pub(crate) key: String,
-    pub(crate) secret: String,
-}
-
-impl WayIn {
-    fn path(data_dir: &Path) -> PathBuf {
-        data_dir.join("waiting.json")
-    }
-
-    /// # Errors
-    /// When no node waits there.
-    pub(crate) fn read(data_dir: &Path) -> anyhow::Result<Self> {
-        let path = Self::path(data_dir);
-        let text = std::fs::read(&path).with_context(|| {
-            format!("{}: no node with this data folder waits for a cluster", path.display())
-        })?;
-        Ok(serde_json::from_slice(&text)?)
-    }
-}
-
 /// Waits until the node belongs to its cluster and knows its state; gives the settings of the API,
 /// which keeps the ports on which the waiting node was asked.
 ///
@@ -60,7 +36,7 @@ pub(crate) async fn until_member(
     https: Option<Arc<ServerCertificate>>,
 ) -> anyhow::Result<ApiConfig> {
     let mut api = settings::api(config, https)?;
-    let path = WayIn::path(&config.node.data_dir);
+    let path = BootstrapKey::path(&config.node.data_dir);
     // One that a killed process has left names a secret that nobody takes any more.
     let _ = std::fs::remove_file(&path);
     let mut ready = std::pin::pin!(raft.ready());
@@ -86,8 +62,8 @@ pub(crate) async fn until_member(
         (None, Some(https)) => format!("https://{}", reachable(https)),
         (None, None) => String::new(),
     };
-    let way_in = WayIn { api: address.clone(), key: KEY.to_owned(), secret };
-    if let Err(error) = spanmq_segment::replace_file(&path, &serde_json::to_vec(&way_in)?) {
+    let bootstrap_key = BootstrapKey { api: address.clone(), key: KEY.to_owned(), secret };
+    if let Err(error) = spanmq_segment::replace_file(&path, &serde_json::to_vec(&bootstrap_key)?) {
         let error = &error as &dyn std::error::Error;
         tracing::error!(error, "`spanmq cluster init --data-dir DIR` does not find this node");
     }

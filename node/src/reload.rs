@@ -85,7 +85,7 @@ impl Reload {
 
 /// Reads everything and hands it on; none when the configuration or its rules are of no use.
 fn follow(inputs: &Inputs, followers: &Followers) -> Option<Loaded> {
-    let loaded = match load(inputs, crate::text_file::read) {
+    let loaded = match load(inputs, spanmq_text::read) {
         Ok(loaded) => loaded,
         Err(errors) => {
             for error in &errors.errors {

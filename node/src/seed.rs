@@ -1,6 +1,6 @@
 //! What the configuration puts into the replicated state when a node starts.
 
-pub(crate) mod invitation;
+mod invitation;
 mod keys;
 
 use std::io::Write;

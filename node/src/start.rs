@@ -65,7 +65,7 @@ pub(crate) fn run(
         }
     }
     // A damaged token is reported now, not after the wait for a cluster.
-    crate::seed::invitation::from_environment()?;
+    spanmq_cli::link_token::from_environment()?;
     preflight::memory();
     preflight::ports(&config)?;
     let data_dir = config.node.data_dir.clone();

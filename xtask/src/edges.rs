@@ -1,4 +1,4 @@
-//! The arrows between our crates: `node → api → mqtt, raft, linking → pure crates → mqtt/topic`.
+//! The arrows between our crates: `node → api, cli → mqtt, raft, linking → pure crates → mqtt/topic`.
 //!
 //! A crate may use what stands in a lower layer; the three shells of the middle never use each
 //! other, and pure crates know neither runtimes nor sockets.
@@ -33,11 +33,13 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-raft", 3),
     ("spanmq-linking", 3),
     ("spanmq-api", 4),
-    ("spanmq", 5),
-    ("cluster-tests", 6),
-    ("spanmq-bench", 6),
-    ("spanmq-cost", 6),
-    ("xtask", 7),
+    ("spanmq-cli", 4),
+    ("spanmq-demo", 5),
+    ("spanmq", 6),
+    ("cluster-tests", 7),
+    ("spanmq-bench", 7),
+    ("spanmq-cost", 7),
+    ("xtask", 8),
 ];
 
 /// Pure crates: no runtime, no sockets, no TLS.

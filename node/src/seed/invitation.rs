@@ -2,31 +2,13 @@
 //! unreachable. A refusal shows in the status of the link.
 
 use anyhow::Context as _;
+use spanmq_cli::link_token::{VARIABLE, from_environment};
 use spanmq_raft::RaftNode;
 use spanmq_sites::{Acceptance, Invitation};
 use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
 use spanmq_state::{Command, Reply};
 
 use crate::wiring::api::spec;
-
-pub(crate) const VARIABLE: &str = "SPANMQ_LINK_TOKEN";
-
-/// The variable holds a token, or `file://PATH` of one.
-///
-/// # Errors
-/// The file cannot be read, or the text is not a token.
-pub(crate) fn from_environment() -> anyhow::Result<Option<Invitation>> {
-    let value = std::env::var_os(VARIABLE).unwrap_or_default();
-    let value = value.to_string_lossy();
-    let token = match value.trim().strip_prefix("file://") {
-        Some(path) => spanmq_text::read(std::path::Path::new(path))
-            .with_context(|| format!("{VARIABLE}: {path} cannot be read"))?,
-        // Compose files pass on unset variables as empty ones.
-        None if value.trim().is_empty() => return Ok(None),
-        None => value.into_owned(),
-    };
-    Invitation::parse(&token).map(Some).context(VARIABLE)
-}
 
 /// A conflict with the stored links is logged: it must not keep the site from serving its clients.
 pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> {

@@ -1,0 +1,53 @@
+//! The homes in `spanmq cluster status`.
+
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use serde::Deserialize;
+use serde_json::Value;
+use spanmq_api_model::{HomeCopy, HomeInfo, HomeState};
+
+fn read(homes: &Value) -> Vec<HomeInfo> {
+    Vec::deserialize(homes).unwrap_or_default()
+}
+
+/// Whether the next node may be restarted. A home that cannot have copies yet, as during an upgrade,
+/// gains nothing by waiting.
+pub(crate) fn are_settled(homes: &Value) -> bool {
+    read(homes).iter().all(|home| match home.state {
+        HomeState::Ok => true,
+        HomeState::Degraded => home.copies.iter().all(|copy| copy.in_sync),
+        HomeState::Copying | HomeState::Unavailable => false,
+    })
+}
+
+/// Nothing for a single node that is well.
+pub(crate) fn table(homes: &Value) -> String {
+    let homes = read(homes);
+    if homes.len() < 2 && homes.iter().all(|home| home.state == HomeState::Ok) {
+        return String::new();
+    }
+    let mut table = Table::new();
+    table.load_preset(NOTHING).set_header(["SESSIONS OF", "SERVED BY", "STATE", "COPIES"]);
+    let mut advice = String::new();
+    for home in homes {
+        let copies: Vec<_> = home.copies.iter().map(copy).collect();
+        advice.extend(home.advice.map(|text| format!("{}: {text}\n", home.home)));
+        table.add_row([
+            home.home,
+            home.server,
+            format!("{:?}", home.state).to_lowercase(),
+            copies.join(", "),
+        ]);
+    }
+    format!("\n{}\n{advice}", table.trim_fmt())
+}
+
+fn copy(copy: &HomeCopy) -> String {
+    let zone = copy.zone.as_ref().map(|zone| format!(" [{zone}]")).unwrap_or_default();
+    let state = match copy {
+        HomeCopy { problem: Some(_), .. } => " (failed)".to_owned(),
+        HomeCopy { in_sync: true, .. } => String::new(),
+        _ => format!(" ({:.0} %)", (copy.progress * 100.0).floor()),
+    };
+    format!("{}{zone}{state}", copy.node)
+}

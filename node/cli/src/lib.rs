@@ -1,0 +1,194 @@
+//! The command line of `spanmq`: its arguments, and every command but `start` and `demo`.
+//!
+//! `commands` has one module per command, with its help and its examples.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
+
+mod acl;
+mod advice;
+mod ask;
+mod backup;
+mod backup_file;
+mod bootstrap_key;
+mod client;
+mod clients;
+mod cluster;
+mod cluster_drain;
+mod cluster_form;
+mod cluster_homes;
+mod completions;
+mod config;
+mod config_import;
+mod context;
+mod contexts;
+mod demo;
+mod doctor;
+mod doctor_checks;
+mod examples;
+mod exit;
+mod faults;
+mod https;
+mod keys;
+mod link;
+mod link_apply;
+mod link_both;
+mod link_plan;
+mod link_run;
+mod link_sites;
+pub mod link_token;
+mod link_watch;
+mod man;
+mod mqtt;
+mod out;
+mod progress;
+mod publish;
+mod remote;
+mod repair;
+mod retained;
+mod routes;
+mod rows;
+mod start;
+mod subs;
+mod subscribe;
+mod trust;
+mod users;
+mod version;
+mod yaml;
+
+use clap::{CommandFactory as _, FromArgMatches as _};
+use spanmq_config::{ConfigErrors, Inputs, Loaded};
+
+use acl::{AclArgs, run_acl};
+use backup::{BackupArgs, RestoreArgs, run_backup, run_restore};
+pub use bootstrap_key::BootstrapKey;
+pub use client::Failure;
+use clients::{ClientsArgs, run_clients};
+use cluster::{ClusterArgs, run_cluster};
+use completions::{CompletionsArgs, run_completions};
+use config::{ConfigArgs, run_config};
+use context::{ContextArgs, run_context};
+pub use demo::DemoArgs;
+use doctor::{DoctorArgs, run_doctor};
+pub use exit::Exit;
+use keys::{KeysArgs, run_keys};
+use link::LinkArgs;
+use link_run::run_link;
+use man::{ManArgs, run_man};
+pub use mqtt::Connection as MqttConnection;
+pub use out::fail;
+use publish::{PubArgs, run_pub};
+use repair::{RepairArgs, run_repair};
+use retained::{RetainedArgs, run_retained};
+use routes::{RoutesArgs, run_routes};
+pub use start::{StartArgs, report};
+use subs::{SubsArgs, run_subs};
+use subscribe::{SubArgs, run_sub};
+use users::{UsersArgs, run_users};
+use version::{VersionArgs, run_version};
+
+/// A clustered MQTT broker whose heart is cluster linking.
+#[derive(Debug, clap::Parser)]
+#[command(name = "spanmq", version, after_help = exit::HELP, max_term_width = 100)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    Start(Box<StartArgs>),
+    Demo(DemoArgs),
+    Cluster(Box<ClusterArgs>),
+    Link(Box<LinkArgs>),
+    Clients(Box<ClientsArgs>),
+    Subs(Box<SubsArgs>),
+    Routes(Box<RoutesArgs>),
+    Retained(Box<RetainedArgs>),
+    Pub(Box<PubArgs>),
+    Sub(Box<SubArgs>),
+    Users(Box<UsersArgs>),
+    Keys(Box<KeysArgs>),
+    Acl(Box<AclArgs>),
+    Config(ConfigArgs),
+    Context(Box<ContextArgs>),
+    Backup(Box<BackupArgs>),
+    Restore(Box<RestoreArgs>),
+    Doctor(Box<DoctorArgs>),
+    Repair(RepairArgs),
+    Completions(CompletionsArgs),
+    Man(ManArgs),
+    Version(VersionArgs),
+}
+
+/// Loads a configuration and the files that it names, exactly as a start does.
+pub type CheckConfig = fn(&Inputs) -> Result<Loaded, ConfigErrors>;
+
+/// What the binary contributes to the commands.
+pub struct Program {
+    /// Runs a node.
+    pub start: fn(StartArgs) -> Exit,
+    pub check: CheckConfig,
+    /// Runs the demo. True: no acknowledged message was lost.
+    pub demo: fn(&DemoArgs) -> anyhow::Result<bool>,
+}
+
+/// Runs the command line of this process. Help and usage errors end the process.
+pub fn run(program: &Program) -> Exit {
+    let matches = examples::complete(Cli::command()).get_matches();
+    match Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
+        Command::Start(args) => (program.start)(*args),
+        Command::Demo(args) => match (program.demo)(&args) {
+            Ok(true) => Exit::Ok,
+            Ok(false) => Exit::Failed,
+            Err(error) => fail(format!("{error:#}")),
+        },
+        Command::Cluster(args) => run_cluster(&args),
+        Command::Config(args) => run_config(&args, program.check),
+        Command::Link(args) => run_link(&args),
+        Command::Clients(args) => run_clients(&args),
+        Command::Subs(args) => run_subs(&args),
+        Command::Routes(args) => run_routes(&args),
+        Command::Retained(args) => run_retained(&args),
+        Command::Pub(args) => run_pub(&args),
+        Command::Sub(args) => run_sub(&args),
+        Command::Users(args) => run_users(&args),
+        Command::Keys(args) => run_keys(&args),
+        Command::Acl(args) => run_acl(&args),
+        Command::Context(args) => run_context(&args),
+        Command::Backup(args) => run_backup(&args),
+        Command::Restore(args) => run_restore(&args),
+        Command::Doctor(args) => run_doctor(&args, program.check),
+        Command::Repair(args) => run_repair(&args),
+        Command::Completions(args) => run_completions(&args),
+        Command::Man(args) => run_man(&args),
+        Command::Version(args) => run_version(&args),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[test]
+    fn the_command_tree_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_shows_examples() {
+        fn visit(command: &clap::Command, path: &str) {
+            let path = format!("{path} {}", command.get_name());
+            let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(examples.contains("Examples:\n  "), "{path} has no examples");
+            assert!(command.get_about().is_some(), "{path} says nothing about itself");
+            command.get_subcommands().for_each(|sub| visit(sub, &path));
+        }
+        visit(&examples::complete(Cli::command()), "");
+    }
+
+    #[test]
+    fn wrong_usage_exits_with_2() {
+        let error = Cli::try_parse_from(["spanmq", "start", "--no-such"]).unwrap_err();
+        assert_eq!(error.exit_code(), i32::from(Exit::Usage.code()));
+    }
+}

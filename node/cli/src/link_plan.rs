@@ -1,0 +1,221 @@
+//! What `link apply` would do: wanted links against those that are there. Pure.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
+
+/// Fields that a link may lack; their going is a change too.
+const OPTIONAL: [&str; 9] = [
+    "username",
+    "password",
+    "tcp_opts",
+    "inbound",
+    "protocol",
+    "local_prefix",
+    "remote_prefix",
+    "retained",
+    "transit",
+];
+/// Counts on its own.
+const COUNTER: &str = "ps_actor_incarnation";
+
+/// A link of the file: as it is written, and as it is understood.
+#[derive(Debug)]
+pub(crate) struct Wanted {
+    pub(crate) body: Value,
+    pub(crate) link: LinkConfig,
+}
+
+/// What happens to one link.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    Delete {
+        name: String,
+        revision: u64,
+    },
+    Update {
+        name: String,
+        revision: u64,
+        fields: Vec<String>,
+    },
+    Create {
+        name: String,
+    },
+    Unchanged {
+        name: String,
+    },
+    /// It is not in the file, and stays.
+    Extra {
+        name: String,
+    },
+}
+
+impl Step {
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Delete { name, .. }
+            | Self::Update { name, .. }
+            | Self::Create { name }
+            | Self::Unchanged { name }
+            | Self::Extra { name } => name,
+        }
+    }
+
+    pub(crate) fn word(&self) -> &'static str {
+        match self {
+            Self::Delete { .. } => "delete",
+            Self::Update { .. } => "update",
+            Self::Create { .. } => "create",
+            Self::Unchanged { .. } => "unchanged",
+            Self::Extra { .. } => "not in the file",
+        }
+    }
+
+    pub(crate) fn changes(&self) -> bool {
+        !matches!(self, Self::Unchanged { .. } | Self::Extra { .. })
+    }
+}
+
+/// The steps in the order in which they are taken: who goes makes room for who comes.
+///
+/// A password in clear cannot be compared with the stored one; `set_secrets` sends links that have
+/// one in any case.
+pub(crate) fn plan(
+    wanted: &[Wanted],
+    present: &[Value],
+    prune: bool,
+    set_secrets: bool,
+) -> Vec<Step> {
+    let name_of = |link: &Value| link["name"].as_str().unwrap_or_default().to_owned();
+    let revision_of = |link: &Value| link["revision"].as_u64().unwrap_or(0);
+    let names: BTreeSet<&str> = wanted.iter().map(|wanted| wanted.link.name.as_str()).collect();
+    let mut steps = Vec::new();
+    for link in present.iter().filter(|link| !names.contains(name_of(link).as_str())) {
+        let (name, revision) = (name_of(link), revision_of(link));
+        steps.push(if prune { Step::Delete { name, revision } } else { Step::Extra { name } });
+    }
+    for Wanted { body, link } in wanted {
+        let name = link.name.clone();
+        let step = match present.iter().find(|present| name_of(present) == name) {
+            None => Step::Create { name },
+            Some(present) => {
+                let fields = differing(body, link, present, set_secrets);
+                match fields.is_empty() {
+                    true => Step::Unchanged { name },
+                    false => Step::Update { name, revision: revision_of(present), fields },
+                }
+            }
+        };
+        steps.push(step);
+    }
+    // Stable: the order of the file within each kind.
+    steps.sort_by_key(|step| match step {
+        Step::Delete { .. } => 0,
+        Step::Update { .. } => 1,
+        Step::Create { .. } => 2,
+        Step::Unchanged { .. } | Step::Extra { .. } => 3,
+    });
+    steps
+}
+
+fn differing(body: &Value, link: &LinkConfig, present: &Value, set_secrets: bool) -> Vec<String> {
+    let mut want = link.to_json(Reveal::Redacted);
+    keep_marks(&mut want, body, present);
+    let names = want.as_object().into_iter().flat_map(|fields| fields.keys().map(String::as_str));
+    let names: BTreeSet<&str> = names.chain(OPTIONAL).filter(|name| *name != COUNTER).collect();
+    let differs =
+        |name: &&str| want[*name] != present[*name] || (set_secrets && holds_secret(&want[*name]));
+    names.into_iter().filter(differs).map(str::to_owned).collect()
+}
+
+/// A file that was made of what a node shows has marks for secrets: they stand for what is stored.
+fn keep_marks(want: &mut Value, body: &Value, present: &Value) {
+    let (Some(body), Value::Object(want)) = (body.as_object(), want) else { return };
+    for (name, given) in body {
+        match (want.get_mut(name), present.get(name)) {
+            (None, Some(there)) if given == REDACTED => {
+                want.insert(name.clone(), there.clone());
+            }
+            (Some(want), Some(there)) => keep_marks(want, given, there),
+            _ => {}
+        }
+    }
+}
+
+fn holds_secret(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text == REDACTED,
+        Value::Object(fields) => fields.values().any(holds_secret),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+    use spanmq_link_protocol::config::{ParseContext, parse_create};
+
+    fn wanted(name: &str, more: Value) -> Wanted {
+        let mut body = json!({ "name": name, "server": "h:1883", "topics": ["t/#"] });
+        for (field, value) in more.as_object().unwrap() {
+            body[field] = value.clone();
+        }
+        let link = parse_create(&body, ParseContext { local_cluster: "here" }).unwrap();
+        Wanted { body, link }
+    }
+
+    fn present(wanted: &Wanted, revision: u64) -> Value {
+        let mut view = wanted.link.to_json(Reveal::Redacted);
+        view["revision"] = json!(revision);
+        view["status"] = json!("running");
+        view["ps_actor_incarnation"] = json!(9);
+        view
+    }
+
+    #[test]
+    fn what_is_equal_stays_and_what_differs_names_its_fields() {
+        let (a, b) = (wanted("a", json!({})), wanted("b", json!({ "username": "u" })));
+        let there = [present(&a, 3), present(&wanted("b", json!({ "pool_size": 3 })), 4)];
+        let steps = plan(&[a, b, wanted("c", json!({}))], &there, false, false);
+        let fields = vec!["pool_size".to_owned(), "username".to_owned()];
+        assert_eq!(
+            steps,
+            [
+                Step::Update { name: "b".into(), revision: 4, fields },
+                Step::Create { name: "c".into() },
+                Step::Unchanged { name: "a".into() },
+            ]
+        );
+    }
+
+    #[test]
+    fn only_prune_deletes_what_the_file_does_not_name() {
+        let there = [present(&wanted("old", json!({})), 7)];
+        let stays = plan(&[], &there, false, false);
+        assert_eq!(stays, [Step::Extra { name: "old".into() }]);
+        assert!(!stays[0].changes());
+        let goes = plan(&[wanted("new", json!({}))], &there, true, false);
+        assert_eq!(goes[0], Step::Delete { name: "old".into(), revision: 7 });
+        assert_eq!(goes[1], Step::Create { name: "new".into() });
+    }
+
+    #[test]
+    fn a_file_made_of_what_a_node_shows_changes_nothing() {
+        let ssl = json!({ "enable": true, "keyfile": "k", "password": "of the key" });
+        let secrets = json!({ "username": "u", "password": "p", "ssl": ssl });
+        let there = [present(&wanted("a", secrets), 1)];
+        let shown = wanted("a", there[0].clone());
+        assert_eq!(plan(&[shown], &there, false, false), [Step::Unchanged { name: "a".into() }]);
+    }
+
+    #[test]
+    fn a_password_is_sent_again_only_when_asked_for() {
+        let make = || wanted("a", json!({ "username": "u", "password": "p" }));
+        let there = [present(&make(), 1)];
+        assert!(!plan(&[make()], &there, false, false)[0].changes());
+        let again = plan(&[make()], &there, false, true);
+        assert!(matches!(&again[0], Step::Update { fields, .. } if fields == &["password"]));
+    }
+}

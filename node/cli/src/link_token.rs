@@ -1,0 +1,23 @@
+//! The invitation in `SPANMQ_LINK_TOKEN`, for `spanmq start` and `spanmq link accept`.
+
+use anyhow::Context as _;
+use spanmq_sites::Invitation;
+
+pub const VARIABLE: &str = "SPANMQ_LINK_TOKEN";
+
+/// The variable holds a token, or `file://PATH` of one.
+///
+/// # Errors
+/// The file cannot be read, or the text is not a token.
+pub fn from_environment() -> anyhow::Result<Option<Invitation>> {
+    let value = std::env::var_os(VARIABLE).unwrap_or_default();
+    let value = value.to_string_lossy();
+    let token = match value.trim().strip_prefix("file://") {
+        Some(path) => spanmq_text::read(std::path::Path::new(path))
+            .with_context(|| format!("{VARIABLE}: {path} cannot be read"))?,
+        // Compose files pass on unset variables as empty ones.
+        None if value.trim().is_empty() => return Ok(None),
+        None => value.into_owned(),
+    };
+    Invitation::parse(&token).map(Some).context(VARIABLE)
+}

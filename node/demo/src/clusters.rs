@@ -1,0 +1,211 @@
+//! Two clusters of three nodes, and the links between them.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::Context;
+use serde_json::json;
+
+use crate::cables::Cables;
+use crate::node::{Addresses, DemoNode};
+use crate::patience::Patience;
+use crate::rest::Rest;
+
+pub(crate) const NAMES: [&str; 2] = ["us-east", "eu-west"];
+pub(crate) const NODES: usize = 3;
+/// What crosses the link, both ways.
+const TOPICS: [&str; 1] = ["fleet/#"];
+/// Rules of both clusters: links may link, everybody may do everything else.
+const ACL: &str = "\
+{allow, {clientid, {re, \"^clink-\"}}, all, [\"$LINK/#\"]}.
+{allow, all, all, [\"#\"]}.
+";
+
+/// A node: its cluster and its place there, both from 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) cluster: usize,
+    pub(crate) node: usize,
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "n{} of {}", self.node + 1, NAMES[self.cluster])
+    }
+}
+
+/// Ports and login, for those who want to look.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Layout {
+    pub(crate) mqtt: [[u16; NODES]; 2],
+    pub(crate) api: [[u16; NODES]; 2],
+    /// Of the user `admin`, and of the API key `demo`.
+    pub(crate) password: String,
+}
+
+impl std::fmt::Display for Layout {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        for ((name, mqtt), api) in NAMES.iter().zip(&self.mqtt).zip(&self.api) {
+            let [a, b, c] = mqtt;
+            writeln!(f, "  {name}  MQTT ports {a} {b} {c}, web UI http://127.0.0.1:{}", api[0])?;
+        }
+        writeln!(f, "  user admin or API key demo, password {}", self.password)
+    }
+}
+
+/// What us-east knows of eu-west's wishes, by the node that is asked.
+fn routes_path() -> String {
+    format!("/cluster/links/link/{}/routes", NAMES[1])
+}
+
+/// Both clusters; dropping them ends the processes and removes the folder.
+pub(crate) struct Clusters {
+    nodes: Vec<Vec<DemoNode>>,
+    cables: Cables,
+    password: String,
+    patience: Patience,
+    // Dropped last: the nodes' folders lie in it.
+    dir: tempfile::TempDir,
+}
+
+impl Clusters {
+    /// Nothing runs yet.
+    pub(crate) fn new(patience: Patience) -> anyhow::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("spanmq-demo-").tempdir();
+        let dir = dir.context("no temporary folder can be made")?;
+        let password = format!("demo-{:08x}", rand::random::<u32>());
+        let folder = dir.path();
+        fs::write(folder.join("keys"), format!("demo:{password}\n"))?;
+        fs::write(folder.join("acl.conf"), ACL)?;
+        let config = format!(
+            "authorization {{ sources = [{{type = file, path = \"acl.conf\"}}], no_match = deny }}\n\
+             api_key.bootstrap_file = \"keys\"\n\
+             dashboard.default_password = \"{password}\"\n"
+        );
+        fs::write(folder.join("spanmq.conf"), config)?;
+        let cluster = |name| -> Vec<DemoNode> {
+            (1..=NODES).map(|n| DemoNode::new(folder, name, n)).collect()
+        };
+        let nodes = NAMES.into_iter().map(cluster).collect();
+        Ok(Self { nodes, cables: Cables::new()?, password, patience, dir })
+    }
+
+    /// The first node of each cluster, then all others at once.
+    pub(crate) fn start(&mut self) -> anyhow::Result<Layout> {
+        for cluster in &mut self.nodes {
+            cluster[0].spawn()?;
+        }
+        for cluster in &mut self.nodes {
+            let seed = cluster[0].wait_ready(&self.patience)?.cluster.clone();
+            for node in &mut cluster[1..] {
+                node.join = Some(seed.clone());
+                node.spawn()?;
+            }
+        }
+        for node in self.nodes.iter_mut().flatten() {
+            node.wait_ready(&self.patience)?;
+        }
+        Ok(self.layout())
+    }
+
+    fn layout(&self) -> Layout {
+        let port = |cluster: usize, node: usize, of: fn(&Addresses) -> u16| {
+            self.nodes[cluster][node].addresses.as_ref().map_or(0, of)
+        };
+        let ports = |of: fn(&Addresses) -> u16| [0, 1].map(|c| [0, 1, 2].map(|n| port(c, n, of)));
+        Layout {
+            mqtt: ports(Addresses::mqtt_port),
+            api: ports(|a| a.api.port()),
+            password: self.password.clone(),
+        }
+    }
+
+    /// Links the clusters both ways, over cables that can be cut.
+    ///
+    /// A half that finds no counterpart is refused and tries again seconds later. So that of eu-west,
+    /// whose wishes the first message waits for, begins when all of us-east knows the other one; and
+    /// that one is not waited for, so that it is not refused for long either.
+    pub(crate) fn link(&self, layout: &Layout) -> anyhow::Result<()> {
+        std::thread::scope(|scope| {
+            let there = scope.spawn(|| self.half_link(layout, 0));
+            for node in 0..NODES {
+                let rest = Rest::new(layout, Place { cluster: 0, node });
+                self.patience.until("the link is not known everywhere", || {
+                    let known = there.is_finished() || rest.get(&routes_path()).is_ok();
+                    Ok(known.then_some(()))
+                })?;
+            }
+            self.half_link(layout, 1)?;
+            there.join().map_err(|_| anyhow::anyhow!("a link was not made"))?
+        })
+    }
+
+    fn half_link(&self, layout: &Layout, local: usize) -> anyhow::Result<()> {
+        let remote = 1 - local;
+        let mut servers = Vec::new();
+        for port in layout.mqtt[remote] {
+            servers.push(format!("127.0.0.1:{}", self.cables.lay(port)?));
+        }
+        let body = json!({
+            "name": NAMES[remote],
+            "server": servers.join(","),
+            "clientid": format!("clink-{}-", NAMES[local]),
+            "topics": TOPICS,
+            "pool_size": 2,
+            "inbound": { "clientid_prefix": format!("clink-{}-", NAMES[remote]) },
+        });
+        let rest = Rest::new(layout, Place { cluster: local, node: 0 });
+        let (status, answer) = rest.post("/cluster/links", &body)?;
+        anyhow::ensure!(status == 201, "the link was refused: {answer}");
+        Ok(())
+    }
+
+    /// Waits until each node of us-east knows `count` filters that eu-west wants: what is published
+    /// earlier need not cross.
+    pub(crate) fn wait_for_routes(&self, layout: &Layout, count: usize) -> anyhow::Result<()> {
+        for node in 0..NODES {
+            let rest = Rest::new(layout, Place { cluster: 0, node });
+            self.patience.until("the subscriptions are not known to the other side", || {
+                let learnt = rest.get(&routes_path())?["learnt"].take();
+                let filters = learnt.as_array().into_iter().flatten();
+                let filters: BTreeSet<_> = filters.map(|route| route["topic"].as_str()).collect();
+                Ok((filters.len() >= count).then_some(()))
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn kill(&mut self, place: Place) {
+        self.nodes[place.cluster][place.node].kill();
+    }
+
+    pub(crate) fn restart(&mut self, place: Place) -> anyhow::Result<()> {
+        let node = &mut self.nodes[place.cluster][place.node];
+        if !node.is_running() {
+            node.spawn()?;
+        }
+        node.wait_ready(&self.patience)?;
+        Ok(())
+    }
+
+    /// Those that do not run.
+    pub(crate) fn killed(&self) -> Vec<Place> {
+        let all = (0..NAMES.len()).flat_map(|c| (0..NODES).map(move |n| (c, n)));
+        let all = all.map(|(cluster, node)| Place { cluster, node });
+        all.filter(|place| !self.nodes[place.cluster][place.node].is_running()).collect()
+    }
+
+    pub(crate) fn cut(&self, cut: bool) {
+        self.cables.cut(cut);
+    }
+
+    /// Ends all nodes and removes everything that was made.
+    ///
+    /// # Errors
+    /// When something is left behind, and where.
+    pub(crate) fn remove(mut self) -> anyhow::Result<()> {
+        self.nodes.clear();
+        let path = self.dir.path().to_owned();
+        self.dir.close().with_context(|| format!("{} cannot be removed", path.display()))
+    }
+}

@@ -1,0 +1,146 @@
+//! Which messages were sent, acknowledged and have arrived. "Lost" and "duplicated" are counted
+//! here, without a guess: every message has a number.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// An acknowledged message that has not crossed after this time is overdue.
+const OVERDUE: Duration = Duration::from_secs(10);
+
+/// Device, and number of its message.
+pub(crate) type Key = (u8, u64);
+
+/// Numbers that were seen, from 0; those without a gap take no memory.
+#[derive(Debug, Default)]
+struct Seen {
+    below: u64,
+    above: BTreeSet<u64>,
+}
+
+impl Seen {
+    /// Whether it is new.
+    fn insert(&mut self, number: u64) -> bool {
+        if number < self.below || !self.above.insert(number) {
+            return false;
+        }
+        while self.above.remove(&self.below) {
+            self.below += 1;
+        }
+        true
+    }
+
+    fn contains(&self, number: u64) -> bool {
+        number < self.below || self.above.contains(&number)
+    }
+}
+
+/// What is shown of it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Numbers {
+    pub(crate) published: u64,
+    pub(crate) acknowledged: u64,
+    /// Different messages that have arrived.
+    pub(crate) crossed: u64,
+    /// Arrivals of what had arrived before.
+    pub(crate) duplicated: u64,
+    /// Acknowledged, and not there yet.
+    pub(crate) waiting: u64,
+    /// Those of them that wait for longer than ten seconds.
+    pub(crate) overdue: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    numbers: Numbers,
+    acknowledged: BTreeMap<u8, Seen>,
+    arrived: BTreeMap<u8, Seen>,
+    waiting: BTreeMap<Key, Instant>,
+    latencies: Vec<Duration>,
+}
+
+impl Ledger {
+    pub(crate) fn published(&mut self) {
+        self.numbers.published += 1;
+    }
+
+    /// The node has taken the message over; from now on it must not get lost.
+    pub(crate) fn acknowledged(&mut self, now: Instant, key: Key) {
+        let (device, number) = key;
+        if !self.acknowledged.entry(device).or_default().insert(number) {
+            return;
+        }
+        self.numbers.acknowledged += 1;
+        if !self.arrived.get(&device).is_some_and(|seen| seen.contains(number)) {
+            self.waiting.insert(key, now);
+        }
+    }
+
+    pub(crate) fn arrived(&mut self, key: Key, latency: Duration) {
+        let (device, number) = key;
+        if !self.arrived.entry(device).or_default().insert(number) {
+            self.numbers.duplicated += 1;
+            return;
+        }
+        self.numbers.crossed += 1;
+        self.waiting.remove(&key);
+        self.latencies.push(latency);
+    }
+
+    pub(crate) fn numbers(&self, now: Instant) -> Numbers {
+        let late = |since: &&Instant| now.saturating_duration_since(**since) > OVERDUE;
+        Numbers {
+            waiting: self.waiting.len() as u64,
+            overdue: self.waiting.values().filter(late).count() as u64,
+            ..self.numbers
+        }
+    }
+
+    /// How long messages took since the last call.
+    pub(crate) fn take_latencies(&mut self) -> Vec<Duration> {
+        std::mem::take(&mut self.latencies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LATENCY: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn a_message_waits_from_its_acknowledgement_until_it_arrives() {
+        let (mut ledger, t0) = (Ledger::default(), Instant::now());
+        ledger.published();
+        ledger.published();
+        ledger.acknowledged(t0, (1, 0));
+        ledger.acknowledged(t0, (1, 1));
+        ledger.arrived((1, 1), LATENCY);
+        let numbers = ledger.numbers(t0);
+        assert_eq!((numbers.waiting, numbers.overdue, numbers.crossed), (1, 0, 1));
+        assert_eq!(ledger.numbers(t0 + OVERDUE * 2).overdue, 1);
+        ledger.arrived((1, 0), LATENCY);
+        assert_eq!(ledger.numbers(t0 + OVERDUE * 2).waiting, 0);
+    }
+
+    #[test]
+    fn what_arrives_before_its_acknowledgement_never_waits() {
+        let mut ledger = Ledger::default();
+        ledger.arrived((0, 0), LATENCY);
+        ledger.acknowledged(Instant::now(), (0, 0));
+        assert_eq!(ledger.numbers(Instant::now()).waiting, 0);
+        assert_eq!(ledger.take_latencies(), [LATENCY]);
+        assert!(ledger.take_latencies().is_empty());
+    }
+
+    #[test]
+    fn a_second_arrival_is_a_duplicate_and_no_second_crossing() {
+        let mut ledger = Ledger::default();
+        for number in [3, 0, 3, 1, 2, 0, 2] {
+            ledger.arrived((0, number), LATENCY);
+        }
+        ledger.arrived((1, 0), LATENCY);
+        let numbers = ledger.numbers(Instant::now());
+        assert_eq!((numbers.crossed, numbers.duplicated), (5, 3));
+        assert!(ledger.arrived[&0].above.is_empty());
+    }
+}

@@ -1,0 +1,127 @@
+use super::*;
+
+pub(crate) fn running(now: Instant) -> Model {
+    let mut model = Model::new(now);
+    let layout = Layout {
+        mqtt: [[1, 2, 3], [4, 5, 6]],
+        api: [[7, 8, 9], [10, 11, 12]],
+        password: "p".into(),
+    };
+    assert_eq!(model.handle(now, Event::News(News::Formed(layout))), None);
+    assert_eq!(model.handle(now, Event::News(News::Ready)), None);
+    model
+}
+
+const N1: Place = Place { cluster: 1, node: 0 };
+const N2: Place = Place { cluster: 1, node: 1 };
+
+fn numbers(published: u64, crossed: u64) -> Numbers {
+    Numbers { published, acknowledged: published, crossed, ..Numbers::default() }
+}
+
+#[test]
+fn a_node_is_killed_once_and_started_again_once() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    assert_eq!(model.handle(t0, Event::Key(Key::Restart)), None);
+    model.handle(t0, Event::Key(Key::Down));
+    let kill = Some(Command::Order(Order::Kill(N2)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Kill)), kill);
+    model.handle(t0, Event::News(News::Killed(N2)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Kill)), None);
+    // The selection has moved on: the dead node is found all the same.
+    model.handle(t0, Event::Key(Key::Up));
+    let restart = Some(Command::Order(Order::Restart(N2)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Restart)), restart);
+    assert_eq!(model.handle(t0, Event::Key(Key::Restart)), None);
+    model.handle(t0, Event::News(News::Away(N2, "its port is taken".into())));
+    assert!(model.lines.back().unwrap().1.contains("its port is taken"));
+    assert_eq!(model.handle(t0, Event::Key(Key::Restart)), restart);
+}
+
+#[test]
+fn the_selection_stays_within_the_clusters() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    for key in [Key::Up, Key::Down, Key::Down, Key::Down, Key::OtherCluster] {
+        model.handle(t0, Event::Key(key));
+    }
+    assert_eq!(model.selected, Place { cluster: 0, node: 2 });
+}
+
+#[test]
+fn the_link_is_cut_and_healed_once_each() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    assert_eq!(model.handle(t0, Event::Key(Key::Heal)), None);
+    let cut = Some(Command::Order(Order::Cut(true)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Cut)), cut);
+    model.handle(t0, Event::News(News::Cut(true)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Cut)), None);
+    let heal = Some(Command::Order(Order::Cut(false)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Heal)), heal);
+}
+
+#[test]
+fn quitting_waits_for_the_traffic_and_the_second_time_for_nothing() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    let finish = Some(Command::Order(Order::Finish { thorough: false }));
+    assert_eq!(model.handle(t0, Event::Key(Key::Quit)), finish);
+    assert_eq!(model.handle(t0, Event::Signal), Some(Command::End));
+    let mut early = Model::new(t0);
+    assert_eq!(early.handle(t0, Event::Signal), Some(Command::End));
+}
+
+#[test]
+fn what_is_overdue_is_lost_only_when_nothing_is_broken() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    let overdue = Numbers { waiting: 5, overdue: 5, ..numbers(10, 5) };
+    model.handle(t0, Event::News(News::Killed(N1)));
+    let later = t0 + SETTLED * 3;
+    model.handle(later, Event::Counted(overdue, Vec::new()));
+    assert_eq!(model.lost(later), 0);
+    model.handle(later, Event::News(News::Back(N1)));
+    assert_eq!(model.lost(later + SETTLED / 2), 0);
+    assert_eq!(model.lost(later + SETTLED * 2), 5);
+}
+
+#[test]
+fn rates_are_those_of_a_second_and_latencies_those_of_a_few() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    let ms = Duration::from_millis;
+    let slow = vec![ms(500)];
+    model.handle(t0, Event::Counted(numbers(0, 0), slow));
+    model.handle(t0 + ms(500), Event::Counted(numbers(90, 80), (1..=100).map(ms).collect()));
+    assert!(model.rates.is_empty());
+    assert_eq!(model.percentiles(), Some([ms(51), ms(100)]));
+    model.handle(t0 + ms(2_000), Event::Counted(numbers(400, 300), Vec::new()));
+    assert_eq!(model.rates, [(200, 150)]);
+    model.handle(t0 + LATENCY_WINDOW * 3, Event::Counted(numbers(400, 300), Vec::new()));
+    assert_eq!(model.percentiles(), None);
+}
+
+#[test]
+fn only_a_thorough_end_calls_what_is_missing_lost() {
+    let t0 = Instant::now();
+    for thorough in [false, true] {
+        let mut model = running(t0);
+        model.leave(thorough);
+        model.handle(t0, Event::Counted(Numbers { waiting: 3, ..numbers(9, 6) }, Vec::new()));
+        let (good, text) = model.verdict();
+        assert_eq!((good, text.contains("NOT")), (!thorough, thorough), "{text}");
+        model.handle(t0, Event::Counted(numbers(9, 9), Vec::new()));
+        assert!(model.verdict().0 && model.verdict().1.contains("nothing"));
+    }
+}
+
+#[test]
+fn the_dashboard_is_that_of_a_node_that_runs() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    model.handle(t0, Event::News(News::Killed(N1)));
+    let browse = model.handle(t0, Event::Key(Key::Dashboard));
+    assert_eq!(browse, Some(Command::Browse("http://127.0.0.1:11".into())));
+}

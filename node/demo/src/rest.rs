@@ -1,0 +1,61 @@
+//! Questions to the management API of a cluster, by whichever node answers.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+use crate::clusters::{Layout, Place};
+
+/// Nodes that ask each other wait for 5 s.
+const LIMIT: Duration = Duration::from_secs(6);
+
+pub(crate) struct Rest {
+    agent: ureq::Agent,
+    authorization: String,
+    ports: Vec<u16>,
+}
+
+impl Rest {
+    /// Asks this node first, then the others of its cluster.
+    pub(crate) fn new(layout: &Layout, first: Place) -> Self {
+        let login = STANDARD.encode(format!("demo:{}", layout.password));
+        let agent = ureq::Agent::config_builder()
+            .timeout_global(Some(LIMIT))
+            // The nodes are on this machine, whatever proxy the environment names.
+            .proxy(None)
+            .http_status_as_error(false)
+            .build()
+            .into();
+        let mut ports = layout.api[first.cluster].to_vec();
+        ports.rotate_left(first.node);
+        Self { agent, authorization: format!("Basic {login}"), ports }
+    }
+
+    /// The first answer that a node gives.
+    pub(crate) fn get(&self, path: &str) -> anyhow::Result<Value> {
+        let mut failure = anyhow::anyhow!("no node");
+        for port in &self.ports {
+            let url = format!("http://127.0.0.1:{port}/api/v5{path}");
+            let request = self.agent.get(url).header("authorization", &self.authorization);
+            match request.call() {
+                Ok(mut response) => {
+                    let status = response.status();
+                    anyhow::ensure!(status.is_success(), "{path}: {status}");
+                    return Ok(response.body_mut().read_json()?);
+                }
+                Err(error) => failure = error.into(),
+            }
+        }
+        Err(failure)
+    }
+
+    /// Status and text, from the first node.
+    pub(crate) fn post(&self, path: &str, body: &Value) -> anyhow::Result<(u16, String)> {
+        let url = format!("http://127.0.0.1:{}/api/v5{path}", self.ports[0]);
+        let request = self.agent.post(url).header("authorization", &self.authorization);
+        let mut response = request.send_json(body)?;
+        Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
+    }
+}

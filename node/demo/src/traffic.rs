@@ -1,0 +1,262 @@
+//! Trucks that publish in us-east, services that listen in eu-west, one for each truck. Their
+//! sessions last, and who loses its node goes on at the next one: a killed node must not cost a
+//! message.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::Context;
+use parking_lot::Mutex;
+use rumqttc::v5::mqttbytes::QoS;
+use rumqttc::v5::mqttbytes::v5::{
+    Filter, Packet, PubAck, PubAckReason, Publish, Subscribe, SubscribeReasonCode,
+};
+
+use crate::ledger::Ledger;
+use crate::patience::Patience;
+use spanmq_cli::{Failure, MqttConnection};
+
+/// Trucks, and services.
+pub(crate) const CLIENTS: u8 = 3;
+/// Sessions outlive every pause of a demo, in seconds.
+const SESSION_EXPIRY: u32 = 3_600;
+/// Unacknowledged messages of one truck.
+const OPEN_MAX: usize = 32;
+/// How soon a client tries the next node.
+const NEXT_NODE: Duration = Duration::from_millis(50);
+/// How often a waiting client looks whether it should end.
+const LOOK: Duration = Duration::from_millis(100);
+
+struct Shared {
+    ledger: Arc<Mutex<Ledger>>,
+    publishing: AtomicBool,
+    running: AtomicBool,
+}
+
+impl Shared {
+    fn is_publishing(&self) -> bool {
+        self.publishing.load(Ordering::Relaxed)
+    }
+
+    fn is_running(&self) -> bool {
+        self.running.load(Ordering::Relaxed)
+    }
+}
+
+/// All clients. Dropping it ends them.
+pub(crate) struct Traffic {
+    shared: Arc<Shared>,
+    trucks: Vec<JoinHandle<()>>,
+    services: Vec<JoinHandle<()>>,
+}
+
+impl Traffic {
+    /// Lets the services subscribe at the nodes with these MQTT ports.
+    pub(crate) fn listen(ports: &[u16], ledger: Arc<Mutex<Ledger>>) -> anyhow::Result<Self> {
+        let (publishing, running) = (AtomicBool::new(true), AtomicBool::new(true));
+        let shared = Arc::new(Shared { ledger, publishing, running });
+        let mut traffic = Self { shared, trucks: Vec::new(), services: Vec::new() };
+        for number in 0..CLIENTS {
+            let (shared, ports) = (traffic.shared.clone(), ports.to_vec());
+            traffic.services.push(spawn("service", move || serve(&shared, &ports, number))?);
+        }
+        Ok(traffic)
+    }
+
+    /// Lets the trucks publish, `rate` messages a second in all.
+    pub(crate) fn publish(&mut self, ports: &[u16], rate: u32) -> anyhow::Result<()> {
+        let pause = Duration::from_secs(1) * u32::from(CLIENTS) / rate;
+        for number in 0..CLIENTS {
+            let (shared, ports) = (self.shared.clone(), ports.to_vec());
+            let truck = Truck { number, pause, ..Truck::default() };
+            self.trucks.push(spawn("truck", move || truck.drive(&shared, &ports))?);
+        }
+        Ok(())
+    }
+
+    /// Stops publishing and waits until everything acknowledged has arrived, at most `limit`, and not
+    /// when the demo is to end at once.
+    pub(crate) fn finish(&self, limit: Duration, patience: &Patience) {
+        self.shared.publishing.store(false, Ordering::Relaxed);
+        let start = Instant::now();
+        let is_open = || {
+            let waiting = self.shared.ledger.lock().numbers(Instant::now()).waiting;
+            waiting > 0 || self.trucks.iter().any(|truck| !truck.is_finished())
+        };
+        while is_open() && start.elapsed() < limit && !patience.is_over() {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+impl Drop for Traffic {
+    fn drop(&mut self) {
+        self.shared.running.store(false, Ordering::Relaxed);
+        for thread in self.trucks.drain(..).chain(self.services.drain(..)) {
+            let _ = thread.join();
+        }
+    }
+}
+
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> anyhow::Result<JoinHandle<()>> {
+    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(body);
+    thread.context("the system refuses a thread")
+}
+
+fn micros() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// A message that the broker has not taken over yet.
+struct Open {
+    id: u16,
+    number: u64,
+    payload: String,
+}
+
+#[derive(Default)]
+struct Truck {
+    number: u8,
+    pause: Duration,
+    next: u64,
+    last_id: u16,
+    /// In the order of sending.
+    open: Vec<Open>,
+    /// Numbers that the broker has refused: they are sent again.
+    refused: VecDeque<u64>,
+}
+
+impl Truck {
+    fn drive(mut self, shared: &Shared, ports: &[u16]) {
+        let id = format!("truck-{}", self.number);
+        for node in usize::from(self.number).. {
+            let done = !shared.is_publishing() && self.open.is_empty() && self.refused.is_empty();
+            if done || !shared.is_running() {
+                return;
+            }
+            let connection = MqttConnection::resume(ports[node % ports.len()], &id, SESSION_EXPIRY);
+            // Whatever ends a connection: the next node may do better.
+            if connection.and_then(|c| self.work(shared, c)).is_err() {
+                std::thread::sleep(NEXT_NODE);
+            }
+        }
+    }
+
+    fn work(&mut self, shared: &Shared, mut connection: MqttConnection) -> Result<(), Failure> {
+        for open in &self.open {
+            connection.send(&self.packet(open, connection.session_present))?;
+        }
+        let open_max = OPEN_MAX.min(usize::from(connection.receive_max));
+        let mut due = Instant::now();
+        while shared.is_running() {
+            let publishing = shared.is_publishing() || !self.refused.is_empty();
+            if !publishing && self.open.is_empty() {
+                return connection.close();
+            }
+            while publishing && self.open.len() < open_max && Instant::now() >= due {
+                let open = self.compose(shared);
+                let packet = self.packet(&open, false);
+                self.open.push(open);
+                connection.send(&packet)?;
+                // Who was held up does not catch up.
+                due = (due + self.pause).max(Instant::now().checked_sub(LOOK).unwrap_or(due));
+            }
+            let look = Instant::now() + LOOK;
+            let until = if self.open.len() < open_max { due.min(look) } else { look };
+            if let Some(Packet::PubAck(ack)) = connection.receive(Some(until))? {
+                self.settle(shared, &ack);
+            }
+        }
+        connection.close()
+    }
+
+    fn compose(&mut self, shared: &Shared) -> Open {
+        let number = self.refused.pop_front().unwrap_or_else(|| {
+            shared.ledger.lock().published();
+            self.next += 1;
+            self.next - 1
+        });
+        loop {
+            self.last_id = self.last_id.checked_add(1).unwrap_or(1);
+            if self.open.iter().all(|open| open.id != self.last_id) {
+                break;
+            }
+        }
+        let payload = format!("{} {number} {}", self.number, micros());
+        Open { id: self.last_id, number, payload }
+    }
+
+    fn packet(&self, open: &Open, repeated: bool) -> Packet {
+        let topic = format!("fleet/truck-{}/position", self.number);
+        let mut publish = Publish::new(topic, QoS::AtLeastOnce, open.payload.clone(), None);
+        (publish.pkid, publish.dup) = (open.id, repeated);
+        Packet::Publish(publish)
+    }
+
+    fn settle(&mut self, shared: &Shared, ack: &PubAck) {
+        let Some(place) = self.open.iter().position(|open| open.id == ack.pkid) else { return };
+        let open = self.open.remove(place);
+        match ack.reason {
+            PubAckReason::Success | PubAckReason::NoMatchingSubscribers => {
+                let key = (self.number, open.number);
+                shared.ledger.lock().acknowledged(Instant::now(), key);
+            }
+            _ => self.refused.push_back(open.number),
+        }
+    }
+}
+
+fn serve(shared: &Shared, ports: &[u16], number: u8) {
+    let id = format!("service-{number}");
+    let mut subscribed = false;
+    for node in usize::from(number).. {
+        if !shared.is_running() {
+            return;
+        }
+        let connection = MqttConnection::resume(ports[node % ports.len()], &id, SESSION_EXPIRY);
+        if connection.and_then(|c| listen(shared, c, number, &mut subscribed)).is_err() {
+            std::thread::sleep(NEXT_NODE);
+        }
+    }
+}
+
+fn listen(
+    shared: &Shared,
+    mut connection: MqttConnection,
+    number: u8,
+    subscribed: &mut bool,
+) -> Result<(), Failure> {
+    if !(*subscribed && connection.session_present) {
+        let filter = Filter::new(format!("fleet/truck-{number}/#"), QoS::AtLeastOnce);
+        let mut subscribe = Subscribe::new_many([filter], None);
+        subscribe.pkid = 1;
+        connection.send(&Packet::Subscribe(subscribe))?;
+    }
+    while shared.is_running() {
+        match connection.receive(Some(Instant::now() + LOOK))? {
+            Some(Packet::SubAck(ack)) => {
+                *subscribed = matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]);
+            }
+            Some(Packet::Publish(publish)) => {
+                arrived(shared, &publish.payload);
+                connection.send(&Packet::PubAck(PubAck::new(publish.pkid, None)))?;
+            }
+            _ => {}
+        }
+    }
+    connection.close()
+}
+
+fn arrived(shared: &Shared, payload: &[u8]) {
+    let text = String::from_utf8_lossy(payload);
+    let mut words = text.split(' ');
+    let mut word = || words.next().and_then(|word| word.parse::<u64>().ok());
+    let (Some(device), Some(number), Some(sent)) = (word(), word(), word()) else { return };
+    let key = (u8::try_from(device).unwrap_or(u8::MAX), number);
+    let latency = Duration::from_micros(micros().saturating_sub(sent));
+    shared.ledger.lock().arrived(key, latency);
+}
