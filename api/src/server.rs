@@ -8,6 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 use actix_web::dev::ServerHandle;
 use actix_web::middleware::{NormalizePath, TrailingSlash, from_fn};
 use actix_web::{App, HttpServer, web};
+use spanmq_supervisor::restarting;
 use tokio::sync::Semaphore;
 
 use crate::access::{LocalLogins, Oidc, OidcConfig, Passwords};
@@ -162,8 +163,13 @@ pub(crate) use listen;
 pub fn serve(config: ApiConfig, node: Arc<dyn Node>) -> std::io::Result<Api> {
     let (body_bytes_max, listening) = (config.body_bytes_max, config.clone());
     let freshness = Arc::<Freshness>::default();
-    actix_web::rt::spawn(stale::watch(freshness.clone(), node.clone()));
-    actix_web::rt::spawn(crate::history::record(Arc::downgrade(&node)));
+    let (watched, member, sampled) = (freshness.clone(), node.clone(), Arc::downgrade(&node));
+    actix_web::rt::spawn(restarting("API freshness", move || {
+        stale::watch(watched.clone(), member.clone())
+    }));
+    actix_web::rt::spawn(restarting("metrics history", move || {
+        crate::history::record(sampled.clone())
+    }));
     let shared = web::Data::new(Shared {
         console: Console::default(),
         oidc: config.oidc.clone().map(Oidc::new),

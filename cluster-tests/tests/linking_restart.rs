@@ -370,7 +370,7 @@ fn a_node_that_has_lost_a_vital_part_of_its_links_ends_and_its_links_go_on() -> 
     subscriber.subscribe("g/#", 1)?;
     for (point, end) in [
         ("link-store::round", "the writer of the link buffers has panicked; the node ends"),
-        ("links::watch", "the thread of the links has lost its supervisor; the node ends"),
+        ("links::watch", "the thread of the links has lost its reconciler; the node ends"),
     ] {
         routes_learnt(node, "b", 1)?;
         let mut publisher = Client::simple(node.mqtt_port(), "pub")?;

@@ -10,8 +10,8 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 
 use crate::ports::Leader;
+use crate::reconciler::{Doubted, Reconciler};
 use crate::registry::{LinkState, Registry};
-use crate::supervisor::{Doubted, LinkSupervisor};
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Links that introduce themselves anew in one period; the others have their turn in the next ones.
@@ -21,14 +21,14 @@ const ASKED_MAX: usize = 20;
 pub(crate) async fn run(
     registry: Arc<Registry>,
     leader: Arc<dyn Leader>,
-    supervisor: Addr<LinkSupervisor>,
+    reconciler: Addr<Reconciler>,
 ) {
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let asking = registry.all().into_iter().filter_map(|state| look(&state, &*leader));
-        asking.take(ASKED_MAX).for_each(|link| supervisor.do_send(Doubted(link)));
+        asking.take(ASKED_MAX).for_each(|link| reconciler.do_send(Doubted(link)));
     }
 }
 

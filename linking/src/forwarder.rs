@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message, Supervised};
+use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
 use hashbrown::HashMap;
 use ntex_mqtt::v5::codec::ConnectAck;
 use parking_lot::Mutex;
@@ -322,12 +322,6 @@ impl Actor for ForwardActor {
         }
         self.step(Event::Tick, ctx);
         self.step(Event::Available, ctx);
-    }
-}
-
-impl Supervised for ForwardActor {
-    fn restarting(&mut self, _: &mut Context<Self>) {
-        *self = Self::new(self.parts.clone());
     }
 }
 

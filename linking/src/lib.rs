@@ -1,7 +1,7 @@
 //! Link actors, the MQTT client to the remote cluster, buffers on disk.
 //!
 //! The decisions are in `linking/protocol`; here they are performed: one replication actor and
-//! `pool_size` forwarding actors per link (`supervisor`), inbound messages where they were read
+//! `pool_size` forwarding actors per link (`reconciler`), inbound messages where they were read
 //! (`inbound`) and a task for each connection that tells routes (`upstream`), one thread that appends to buffers (`store`), and on the leader the watch over
 //! learnt actors (`keeper`). A link with `protocol = mqtt` has one actor instead (`mqtt_link`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
@@ -28,11 +28,11 @@ mod place;
 pub mod ports;
 mod probe;
 mod rates;
+mod reconciler;
 mod registry;
 mod replicator;
 mod retained;
 mod store;
-mod supervisor;
 mod throttle;
 mod timer;
 mod upstream;
@@ -61,23 +61,21 @@ use spanmq_link_protocol::expiry::ExpirySettings;
 use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
-use spanmq_segment::Vital;
+use spanmq_supervisor::{Critical, Supervisor};
 
 use beats::Beats;
 use incarnation::Incarnations;
 use keeper::Keeper;
 use ports::Ports;
+use reconciler::{Common, Configure, Heard, Reconciler, StopAll};
 use registry::Registry;
 use store::Store;
-use supervisor::{Common, Configure, Heard, LinkSupervisor, StopAll};
 use throttle::Throttle;
 use upstream::Upstream;
 
 /// How often a caller that waits for a pool looks again.
 const SETTLE_PERIOD: Duration = Duration::from_millis(20);
-/// Pause before a task that has panicked begins anew.
-const RESTART_PAUSE: Duration = Duration::from_millis(500);
-/// How often it is seen whether the supervisor of the links lives.
+/// How often it is seen whether the reconciler of the links lives.
 const LIFE_PERIOD: Duration = Duration::from_secs(1);
 
 /// What linking is started with.
@@ -110,7 +108,7 @@ pub struct Linking {
     store: Arc<Store>,
     keeper: Arc<Keeper>,
     beats: Arc<Beats>,
-    supervisor: Addr<LinkSupervisor>,
+    reconciler: Addr<Reconciler>,
     runtime: tokio::runtime::Handle,
     actor_ttl: Duration,
 }
@@ -177,14 +175,14 @@ impl Linking {
         };
         let keeper = Keeper::new(config.expiry, ports.clone());
         let watch = keeper.clone();
-        keep(&runtime, "watch over remote actors", move || watch.clone().run());
+        let supervisor = Supervisor::new(runtime.clone());
+        supervisor.spawn("watch over remote actors", move || watch.clone().run());
         let (links, node) = ((registry.clone(), ports.clone()), config.node_id);
-        keep(&runtime, "alarms of links", move || {
-            alarms::run(links.0.clone(), links.1.clone(), node)
-        });
-        let supervisor = start_actors(common)?;
-        let parts = (registry.clone(), ports.leader.clone(), supervisor.clone());
-        keep(&runtime, "checkups of links", move || {
+        supervisor
+            .spawn("alarms of links", move || alarms::run(links.0.clone(), links.1.clone(), node));
+        let reconciler = start_actors(common)?;
+        let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
+        supervisor.spawn("checkups of links", move || {
             checks::run(parts.0.clone(), parts.1.clone(), parts.2.clone())
         });
         let beats = Arc::new(Beats::default());
@@ -198,7 +196,7 @@ impl Linking {
                 config.packet_bytes_max,
             ),
             store,
-            supervisor,
+            reconciler,
             registry,
             keeper,
             beats,
@@ -209,13 +207,13 @@ impl Linking {
 
     /// The replicated list of links, whole, whenever it has changed.
     pub fn configure(&self, links: Vec<LinkEntry>) {
-        self.supervisor.do_send(Configure(links));
+        self.reconciler.do_send(Configure(links));
     }
 
     /// The first list: afterwards the buffers of its links are open, or cannot be.
     pub async fn begin(&self, links: Vec<LinkEntry>) {
         // An actor that has gone is stopping; nothing is left to wait for.
-        if self.supervisor.send(Configure(links)).await.is_ok() {
+        if self.reconciler.send(Configure(links)).await.is_ok() {
             while self.registry.all().iter().any(|state| state.is_opening()) {
                 tokio::time::sleep(SETTLE_PERIOD).await;
             }
@@ -225,7 +223,7 @@ impl Linking {
     /// An actor of `remote` has introduced itself to a node of this cluster. If the remote refused
     /// ours until now, they try again at once: most links are made on one side first.
     pub fn remote_spoke(&self, remote: Arc<str>) {
-        self.supervisor.do_send(Heard(remote));
+        self.reconciler.do_send(Heard(remote));
     }
 
     /// Appends messages to the buffers of their links; never waits for a remote or a disk.
@@ -406,7 +404,7 @@ impl Linking {
     /// Tries a configuration step by step, at most for ten seconds, and leaves nothing behind but an
     /// actor without routes that the remote forgets after its TTL.
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
-        let asked = self.supervisor.send(probe::Probe(config)).await;
+        let asked = self.reconciler.send(probe::Probe(config)).await;
         asked.unwrap_or_else(|_| ProbeReport::stopped())
     }
 
@@ -421,39 +419,24 @@ impl Linking {
 
     /// Closes all connections to remotes.
     pub async fn stop(&self) {
-        let _ = self.supervisor.send(StopAll).await;
+        let _ = self.reconciler.send(StopAll).await;
     }
 }
 
-/// Runs a task until it ends by itself; one that has panicked begins anew.
-fn keep<W: Future<Output = ()> + Send + 'static>(
-    runtime: &tokio::runtime::Handle,
-    name: &'static str,
-    make: impl Fn() -> W + Send + 'static,
-) {
-    let handle = runtime.clone();
-    runtime.spawn(async move {
-        while handle.spawn(make()).await.is_err_and(|error| error.is_panic()) {
-            tracing::error!(task = name, "a task of the links panicked; it starts again");
-            tokio::time::sleep(RESTART_PAUSE).await;
-        }
-    });
-}
-
 /// The thread of the link actors: an ntex system, because their MQTT clients need its driver. It ends
-/// the process when their supervisor is gone: nothing would follow the list of links any more.
-fn start_actors(common: Common) -> std::io::Result<Addr<LinkSupervisor>> {
+/// the process when their reconciler is gone: nothing would follow the list of links any more.
+fn start_actors(common: Common) -> std::io::Result<Addr<Reconciler>> {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("links-0".into()).spawn(move || {
         let system = ntex_rt::System::build().name("links").disable_signals();
-        let vital = Vital("the thread of the links");
+        let critical = Critical("the thread of the links");
         system.build(ntex_net::DefaultRuntime).block_on(async move {
-            let supervisor = LinkSupervisor::new(common).start();
-            let _ = sender.send(supervisor.clone());
-            while supervisor.connected() {
+            let reconciler = Reconciler::new(common).start();
+            let _ = sender.send(reconciler.clone());
+            while reconciler.connected() {
                 tokio::time::sleep(LIFE_PERIOD).await;
             }
-            vital.end("has lost its supervisor");
+            critical.end("has lost its reconciler");
         });
     })?;
     receiver

@@ -9,8 +9,8 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
 use crate::client::ordinary::Login;
 use crate::ports::Delivered;
+use crate::reconciler::Common;
 use crate::registry::LinkState;
-use crate::supervisor::Common;
 
 pub(crate) struct Place {
     pub(crate) common: Common,

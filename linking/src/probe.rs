@@ -17,7 +17,7 @@ use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
 use crate::client::{ConnectSpec, Failed, Incoming, Link, Outgoing, Stage, millis, open, packets};
-use crate::supervisor::LinkSupervisor;
+use crate::reconciler::Reconciler;
 
 /// Never more.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
@@ -62,7 +62,7 @@ impl ProbeReport {
 #[rtype(result = "ProbeReport")]
 pub(crate) struct Probe(pub(crate) Arc<LinkConfig>);
 
-impl Handler<Probe> for LinkSupervisor {
+impl Handler<Probe> for Reconciler {
     type Result = ResponseFuture<ProbeReport>;
 
     fn handle(&mut self, Probe(link): Probe, _: &mut Self::Context) -> Self::Result {

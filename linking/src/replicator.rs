@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::fut::wrap_stream;
-use actix::{Actor, ActorStreamExt, AsyncContext, Context, Handler, Message, Supervised};
+use actix::{Actor, ActorStreamExt, AsyncContext, Context, Handler, Message};
 use futures_util::{StreamExt, stream};
 use ntex_mqtt::v5::codec::ConnectAck;
 use spanmq_link_protocol::config::LinkConfig;
@@ -311,12 +311,6 @@ impl Actor for Replicator {
         let reason = reason.cloned();
         self.show(phase, reason);
         self.step(Event::Tick, ctx);
-    }
-}
-
-impl Supervised for Replicator {
-    fn restarting(&mut self, _: &mut Context<Self>) {
-        *self = Self::new(self.parts.clone());
     }
 }
 

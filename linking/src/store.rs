@@ -10,7 +10,7 @@ use spanmq_link_protocol::config::DispatchStrategy;
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::{MessageRecord, Qos};
-use spanmq_segment::Vital;
+use spanmq_supervisor::Critical;
 
 use crate::buffer::{Append, Appended, Appends, CopiedBatch, Head, now_ms};
 use crate::forwarder::Wake;
@@ -141,7 +141,7 @@ impl Store {
         let jobs = Arc::<Jobs>::default();
         let taken = jobs.clone();
         std::thread::Builder::new().name("link-store".into()).spawn(move || {
-            let _vital = Vital("the writer of the link buffers");
+            let _critical = Critical("the writer of the link buffers");
             run(&registry, &taken);
         })?;
         Ok(Self(jobs))

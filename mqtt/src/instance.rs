@@ -7,9 +7,9 @@ use std::time::Duration;
 use ntex_net::DefaultRuntime;
 use ntex_rt::{Arbiter, System};
 use parking_lot::Mutex;
-use spanmq_segment::Vital;
 use spanmq_session::Limits;
 use spanmq_state::NodeId;
+use spanmq_supervisor::Critical;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::broker::{BoundListener, StartError};
@@ -158,7 +158,7 @@ impl Starting {
         let thread = std::thread::Builder::new().name("mqtt-sys".into()).spawn({
             let shared = shared.clone();
             move || {
-                let _vital = Vital("the main thread of MQTT");
+                let _critical = Critical("the main thread of MQTT");
                 run_system(shared, listeners, told);
             }
         });
@@ -270,10 +270,10 @@ fn run_system(
         }
         if shared.gateway_to.is_none() {
             routes.recover();
-            tokio::task::spawn_local(Vital::of("the task that tells routes", routes.run()));
+            tokio::task::spawn_local(Critical::of("the task that tells routes", routes.run()));
         }
         for listener in listeners {
-            tokio::task::spawn_local(Vital::of(
+            tokio::task::spawn_local(Critical::of(
                 "the task that accepts clients",
                 listener.run(shared.clone()),
             ));
@@ -313,7 +313,7 @@ impl WorkerThreads {
             let (give, shares) = mpsc::channel(1);
             arbiter.handle().spawn(async move {
                 let worker = Worker::new(id as u16, shared, reader);
-                tokio::task::spawn_local(Vital::of("a worker", recover_and_run(worker, shares)));
+                tokio::task::spawn_local(Critical::of("a worker", recover_and_run(worker, shares)));
             });
             (arbiter, give)
         };

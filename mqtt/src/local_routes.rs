@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use left_right::ReadHandleFactory;
 use parking_lot::Mutex;
-use spanmq_segment::Vital;
 use spanmq_state::command::{RouteChange, RouteCommand, RouteReply};
 use spanmq_state::{Command, Reply};
+use spanmq_supervisor::Critical;
 use spanmq_topic::{SharedFilter, TopicFilter};
 use tokio::sync::{Notify, mpsc, oneshot};
 
@@ -279,7 +279,7 @@ impl LocalRoutes {
             forgotten,
         };
         let answering = answering.run(answers);
-        tokio::task::spawn_local(Vital::of("the task that answers subscribers", answering));
+        tokio::task::spawn_local(Critical::of("the task that answers subscribers", answering));
         let is_long = self.recovered_changes > 8 * ROUTES_PER_PART;
         let mut announcing = if is_long { announce_after(CLIENTS_FIRST) } else { self.announce() };
         let recovered =

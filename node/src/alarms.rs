@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_mqtt::metrics::{Counter, Metrics};
+use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_raft::RaftNode;
 use spanmq_state::Command;
 use spanmq_state::command::AlarmCommand;
+use spanmq_supervisor::Supervisor;
 
-use crate::wards::Wards;
 use crate::wiring::access::Access;
 use crate::wiring::peers::PeerPort;
 use crate::wiring::records::now_ms;
@@ -46,7 +46,6 @@ struct Sources {
     metrics: Arc<Metrics>,
     peers: Arc<PeerPort>,
     broker: BrokerHandle,
-    restarts: Arc<Counter>,
     access: Arc<Access>,
 }
 
@@ -128,7 +127,7 @@ const LIMITS: [Limit; 9] = [
         name: "part_restarted",
         message: "a part of the node panicked and was started again: please report what the log \
                   says above `panicked`",
-        sign: Sign::Hits(|of| of.restarts.get()),
+        sign: Sign::Hits(|_| spanmq_supervisor::restarts()),
     },
 ];
 
@@ -184,14 +183,14 @@ pub(crate) fn watch(
     broker: &BrokerHandle,
     peers: Arc<PeerPort>,
     access: Arc<Access>,
-    wards: &Wards,
+    supervisor: &Supervisor,
 ) {
     let raft = raft.clone();
-    let (broker, restarts) = (broker.clone(), wards.restarts());
+    let broker = broker.clone();
     let metrics = broker.metrics();
-    let sources = Sources { raft: raft.clone(), metrics, peers, broker, restarts, access };
+    let sources = Sources { raft: raft.clone(), metrics, peers, broker, access };
     let sources = Arc::new(sources);
-    wards.keep("alarms", move || look(raft.clone(), sources.clone()));
+    supervisor.spawn("alarms", move || look(raft.clone(), sources.clone()));
 }
 
 async fn look(raft: RaftNode, sources: Arc<Sources>) {

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::AlarmCommand;
 use spanmq_state::{Command, NodeId};
+use spanmq_supervisor::Supervisor;
 
 use crate::homes::Homes;
-use crate::wards::Wards;
 use crate::wiring::records::now_ms;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -64,11 +64,11 @@ impl Away {
 }
 
 /// Watches until the node stops.
-pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, wards: &Wards) {
+pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor) {
     let node = raft.clone();
-    wards.keep("members away", move || look_around(node.clone(), UNREACHABLE, silent));
+    supervisor.spawn("members away", move || look_around(node.clone(), UNREACHABLE, silent));
     let (node, homes) = (raft.clone(), homes.clone());
-    wards.keep("copies away", move || {
+    supervisor.spawn("copies away", move || {
         let homes = homes.clone();
         look_around(node.clone(), COPIES_MISSING, move |_| homes.short_of_copies())
     });

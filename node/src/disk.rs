@@ -17,9 +17,8 @@ use spanmq_api::ports::OwnAlarm;
 use spanmq_config::Config;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{RaftNode, StartError};
-use spanmq_segment::Vital;
+use spanmq_supervisor::{Critical, Supervisor};
 
-use crate::wards::Wards;
 use crate::wiring::{records::now_ms, settings};
 
 /// How often the disk is looked at.
@@ -83,11 +82,16 @@ impl Disk {
     }
 
     /// Looks until the node stops, and ends it when its folder is gone.
-    pub(crate) fn watch(dir: &Path, raft: &RaftNode, broker: &BrokerHandle, wards: &Wards) -> Self {
+    pub(crate) fn watch(
+        dir: &Path,
+        raft: &RaftNode,
+        broker: &BrokerHandle,
+        supervisor: &Supervisor,
+    ) -> Self {
         let disk = Self::default();
         let folder = Arc::new(Folder::of(dir));
         let (raft, broker, kept) = (raft.clone(), broker.clone(), disk.clone());
-        wards.keep("disk", move || {
+        supervisor.spawn("disk", move || {
             let (raft, broker, kept) = (raft.clone(), broker.clone(), kept.clone());
             let folder = folder.clone();
             async move {
@@ -127,7 +131,7 @@ impl Folder {
         };
         if is_gone {
             let folder = self.dir.display();
-            Vital("the node")
+            Critical("the node")
                 .end(&format!("has lost its data folder {folder}, which was removed or replaced"));
         }
         statvfs(&self.dir).ok().map(|stat| stat.blocks_available() * stat.fragment_size())
@@ -152,7 +156,7 @@ pub(crate) fn private_dir(dir: &Path) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Whatever else keeps it from starting.
-pub(crate) async fn start_raft(config: &Config, wards: &Wards) -> anyhow::Result<RaftNode> {
+pub(crate) async fn start_raft(config: &Config) -> anyhow::Result<RaftNode> {
     let dir = &config.node.data_dir;
     let free = statvfs(dir).ok().map(|stat| stat.blocks_available() * stat.fragment_size());
     if free.is_some_and(|free| free < RESERVE as u64)
@@ -165,7 +169,7 @@ pub(crate) async fn start_raft(config: &Config, wards: &Wards) -> anyhow::Result
     }
     let mut told = false;
     loop {
-        match RaftNode::start(wards.of_raft(settings::raft(config)?)) {
+        match RaftNode::start(settings::raft(config)?) {
             Err(error) if is_no_space(&error) => {
                 if !std::mem::replace(&mut told, true) {
                     let error = &error as &dyn Error;

@@ -2,12 +2,10 @@
 //! its cluster may have no majority. Who asks meanwhile is told so, where the API will be.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use serde::{Deserialize, Serialize};
 use spanmq_access::{ApiKeyLine, Role, Secret};
 use spanmq_api::ports::BoxFuture;
 use spanmq_api::{ApiConfig, InitCluster, JoinCluster, WaitingNode, serve_waiting};

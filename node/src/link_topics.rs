@@ -8,19 +8,18 @@ use std::time::{Duration, Instant};
 use spanmq_api::link_values;
 use spanmq_api::ports::Node;
 use spanmq_mqtt::BrokerHandle;
-
-use crate::wards::Wards;
+use spanmq_supervisor::Supervisor;
 
 /// How often states are looked at.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Publishes until the runtime ends.
-pub(crate) fn publish(node: Arc<dyn Node>, broker: BrokerHandle, wards: &Wards) {
+pub(crate) fn publish(node: Arc<dyn Node>, broker: BrokerHandle, supervisor: &Supervisor) {
     let interval = broker.sys_interval();
     if interval.is_zero() {
         return;
     }
-    wards.keep("topics of links", move || run(node.clone(), broker.clone(), interval));
+    supervisor.spawn("topics of links", move || run(node.clone(), broker.clone(), interval));
 }
 
 async fn run(node: Arc<dyn Node>, broker: BrokerHandle, interval: Duration) {

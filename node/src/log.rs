@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_config::{Config, LogFormatter, LogLevel};
+use spanmq_supervisor::Supervisor;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
     Layer as _,
@@ -76,17 +77,20 @@ impl Log {
     /// Says when lines were lost.
     pub(crate) fn watch(&self, runtime: &tokio::runtime::Handle) {
         let Some(lost) = self.lost.clone() else { return };
-        runtime.spawn(async move {
-            let mut told = 0;
-            loop {
-                tokio::time::sleep(LOOK).await;
-                let lines = lost.dropped_lines();
-                if lines > told {
-                    tracing::warn!(
-                        lines = lines - told,
-                        "log lines were lost: whatever takes standard error is too slow"
-                    );
-                    told = lines;
+        Supervisor::new(runtime.clone()).spawn("lost log lines", move || {
+            let lost = lost.clone();
+            async move {
+                let mut told = 0;
+                loop {
+                    tokio::time::sleep(LOOK).await;
+                    let lines = lost.dropped_lines();
+                    if lines > told {
+                        tracing::warn!(
+                            lines = lines - told,
+                            "log lines were lost: whatever takes standard error is too slow"
+                        );
+                        told = lines;
+                    }
                 }
             }
         });

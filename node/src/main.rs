@@ -15,7 +15,6 @@ mod seed;
 mod service;
 mod start;
 mod upkeep;
-mod wards;
 mod watch;
 mod wiring;
 

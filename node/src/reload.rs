@@ -8,6 +8,7 @@ use std::sync::Arc;
 use spanmq_config::{Config, Effective, Inputs, Loaded, load};
 use spanmq_mqtt::{BrokerHandle, ServerCertificate};
 use spanmq_raft::RaftNode;
+use spanmq_supervisor::restarting;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::seed::seed_keys;
@@ -59,27 +60,29 @@ impl Followers {
 impl Reload {
     /// Waits for SIGHUP, again and again.
     pub(crate) fn on_hangup(self, followers: Followers) {
-        actix_rt::spawn(async move {
-            let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
-            while hangup.recv().await.is_some() {
-                let (inputs, raft) = (self.inputs.clone(), followers.raft.clone());
-                let followers = followers.clone();
-                // The disk may be slow.
-                let read = tokio::task::spawn_blocking(move || follow(&inputs, &followers)).await;
-                if let Ok(Some(loaded)) = read {
-                    (self.set_level)(&loaded.config);
-                    let keys = changed(&self.effective, &loaded.effective);
-                    if !keys.is_empty() {
-                        let keys = keys.join(", ");
-                        tracing::warn!(keys, "these settings count from the next start only");
-                    }
-                    if let Err(error) = seed_keys(&raft, &loaded.config).await {
-                        let error = format!("{error:#}");
-                        tracing::error!(error, "the API keys of the file were not reloaded");
-                    }
+        actix_rt::spawn(async move { restarting("reload", || self.run(&followers)).await });
+    }
+
+    async fn run(&self, followers: &Followers) {
+        let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
+        while hangup.recv().await.is_some() {
+            let (inputs, raft) = (self.inputs.clone(), followers.raft.clone());
+            let followers = followers.clone();
+            // The disk may be slow.
+            let read = tokio::task::spawn_blocking(move || follow(&inputs, &followers)).await;
+            if let Ok(Some(loaded)) = read {
+                (self.set_level)(&loaded.config);
+                let keys = changed(&self.effective, &loaded.effective);
+                if !keys.is_empty() {
+                    let keys = keys.join(", ");
+                    tracing::warn!(keys, "these settings count from the next start only");
+                }
+                if let Err(error) = seed_keys(&raft, &loaded.config).await {
+                    let error = format!("{error:#}");
+                    tracing::error!(error, "the API keys of the file were not reloaded");
                 }
             }
-        });
+        }
     }
 }
 

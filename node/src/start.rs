@@ -16,6 +16,7 @@ use spanmq_linking::{Beat, Linking};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{Phase, RaftNode};
 use spanmq_state::Event;
+use spanmq_supervisor::Supervisor;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -25,7 +26,6 @@ use crate::homes::{Homes, Launcher};
 use crate::log::Log;
 use crate::reload::{Followers, Reload};
 use crate::seed::{first_administrator, put_limits, seed};
-use crate::wards::Wards;
 use crate::wiring::access::{Access, AccessPort};
 use crate::wiring::api::{Alone, ApiPort, QUESTION};
 use crate::wiring::durable::DurableHub;
@@ -141,33 +141,34 @@ impl Node {
         runtime: tokio::runtime::Handle,
         dashboard_dir: Option<PathBuf>,
     ) -> anyhow::Result<Self> {
-        let wards = Wards::start(runtime.clone());
-        let raft = disk::start_raft(&config, &wards).await?;
+        let supervisor = Supervisor::new(runtime.clone());
+        let raft = disk::start_raft(&config).await?;
         let broker_slot: Slot<BrokerHandle> = Slot::default();
         let linking_slot: Slot<Arc<Linking>> = Slot::default();
         handover::serve(&raft, &broker_slot);
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
         let api = forming::until_member(&raft, &config, https.clone()).await?;
-        watch::keep_clock(&config, &wards);
+        watch::keep_clock(&config, &supervisor);
         let name: Arc<str> = config.node.name.as_str().into();
         let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
         let access_port = AccessPort { access: access.clone(), raft: raft.clone() };
         // Before the first client.
         access.rules.follow(spanmq_api::ClusterRules::find(&raft.state()));
-        let launcher = launcher(&config, &runtime, &broker_slot, &wards, &link_port, access_port)?;
+        let launcher =
+            launcher(&config, &runtime, &broker_slot, &supervisor, &link_port, access_port)?;
         let peers = launcher.peers.clone();
         let homes = Homes::start(&config, launcher).await?;
         let broker = homes.broker.clone();
         broker_slot.set(broker.clone());
         reload.on_hangup(Followers::new(&raft, &access, &broker, https.clone()));
-        watch::follow_rules(&raft, &access, &broker, &wards);
+        watch::follow_rules(&raft, &access, &broker, &supervisor);
 
-        let linking = start_linking(&config, &raft, &homes, &runtime, &wards)?;
+        let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
         linking_slot.set(linking.clone());
-        follow_links(&raft, &linking, link_port, &config, &wards);
-        follow_remotes(&raft, &linking, &wards);
-        report_beats(&raft, &linking, config.links.actor_ttl, &wards);
+        follow_links(&raft, &linking, link_port, &config, &supervisor);
+        follow_remotes(&raft, &linking, &supervisor);
+        report_beats(&raft, &linking, config.links.actor_ttl, &supervisor);
 
         let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
         let port = Arc::new(ApiPort {
@@ -182,16 +183,16 @@ impl Node {
             alone: Alone::default(),
             history: Arc::default(),
             certificates: crate::wiring::certificates::Certificates::new(&config, https),
-            disk: Disk::watch(&config.node.data_dir, &raft, &broker, &wards),
+            disk: Disk::watch(&config.node.data_dir, &raft, &broker, &supervisor),
         });
         serve_questions(&raft, port.clone());
         seed(&raft, &config).await?;
         put_limits(&raft, &config).await;
         first_administrator(&port, &config).await?;
-        alarms::watch(&raft, &broker, peers, port.access.clone(), &wards);
-        away::watch(&raft, &homes, &wards);
-        upkeep::start(&raft, &broker, &port, &config, &wards);
-        link_topics::publish(port.clone(), broker.clone(), &wards);
+        alarms::watch(&raft, &broker, peers, port.access.clone(), &supervisor);
+        away::watch(&raft, &homes, &supervisor);
+        upkeep::start(&raft, &broker, &port, &config, &supervisor);
+        link_topics::publish(port.clone(), broker.clone(), &supervisor);
         let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, port)
             .context("the API cannot listen where `dashboard.listeners` says")?;
         Ok(Self { config, raft, broker, linking, homes, audit, api })
@@ -278,7 +279,7 @@ fn launcher(
     config: &Config,
     runtime: &tokio::runtime::Handle,
     broker: &Slot<BrokerHandle>,
-    wards: &Wards,
+    supervisor: &Supervisor,
     links: &Arc<LinkPort>,
     access: AccessPort,
 ) -> anyhow::Result<Launcher> {
@@ -289,7 +290,7 @@ fn launcher(
         ways: ways.clone(),
         runtime: runtime.clone(),
         broker: broker.clone(),
-        wards: wards.clone(),
+        supervisor: supervisor.clone(),
         fsync: config.durability == Durability::LocalFsync,
         bytes_max: usize::try_from(config.limits.peer_spool.0).unwrap_or(usize::MAX),
         overflow: match config.limits.session_overflow {
@@ -306,7 +307,7 @@ fn launcher(
         access: Arc::new(access),
         lost_after: config.cluster.lost_after,
         runtime: runtime.clone(),
-        wards: wards.clone(),
+        supervisor: supervisor.clone(),
         retiring: Default::default(),
     })
 }
@@ -325,19 +326,19 @@ fn follow_links(
     linking: &Arc<Linking>,
     port: Arc<LinkPort>,
     config: &Config,
-    wards: &Wards,
+    supervisor: &Supervisor,
 ) {
     let (raft, linking) = (raft.clone(), linking.clone());
     let cluster: Arc<str> = config.cluster.name.as_str().into();
-    wards.keep("link list", move || {
+    supervisor.spawn("link list", move || {
         link_list(raft.clone(), linking.clone(), port.clone(), cluster.clone())
     });
 }
 
 /// Tells linking of remotes that introduce themselves, to whichever node.
-fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, wards: &Wards) {
+fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, supervisor: &Supervisor) {
     let (raft, linking) = (raft.clone(), linking.clone());
-    wards.keep("remotes", move || remotes(raft.clone(), linking.clone()));
+    supervisor.spawn("remotes", move || remotes(raft.clone(), linking.clone()));
 }
 
 async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
@@ -390,7 +391,12 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
 }
 
 /// Sends what was heard of remote actors to the leader, all actors together.
-fn report_beats(raft: &RaftNode, linking: &Arc<Linking>, actor_ttl: Duration, wards: &Wards) {
+fn report_beats(
+    raft: &RaftNode,
+    linking: &Arc<Linking>,
+    actor_ttl: Duration,
+    supervisor: &Supervisor,
+) {
     // Two reports must fit between a heartbeat and the end of the actor's time.
     let period = BEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
@@ -401,8 +407,9 @@ fn report_beats(raft: &RaftNode, linking: &Arc<Linking>, actor_ttl: Duration, wa
         async { Ok(bytes::Bytes::new()) }
     });
     let (raft, linking) = (raft.clone(), linking.clone());
-    wards
-        .keep("heartbeats of remotes", move || gather_beats(raft.clone(), linking.clone(), period));
+    supervisor.spawn("heartbeats of remotes", move || {
+        gather_beats(raft.clone(), linking.clone(), period)
+    });
 }
 
 async fn gather_beats(raft: RaftNode, linking: Arc<Linking>, period: Duration) {
@@ -466,12 +473,12 @@ fn start_linking(
     raft: &RaftNode,
     homes: &Arc<Homes>,
     runtime: &tokio::runtime::Handle,
-    wards: &Wards,
+    supervisor: &Supervisor,
 ) -> anyhow::Result<Arc<Linking>> {
     let ports = Arc::new(LinkingPorts {
         broker: homes.broker.clone(),
         raft: raft.clone(),
-        durable: DurableHub::start(raft, wards),
+        durable: DurableHub::start(raft, supervisor),
         node: config.node.name.as_str().into(),
     });
     let settings = settings::linking(config, raft.id(), crate::wiring::border::signature(raft));

@@ -17,9 +17,9 @@ use spanmq_session::codec::decode_message;
 use spanmq_session::{Message, MessageId};
 use spanmq_state::command::{RetainedCommand, SessionCommand, WillFate};
 use spanmq_state::{Command, Epoch, NodeId};
+use spanmq_supervisor::Supervisor;
 use tokio::sync::oneshot;
 
-use crate::wards::Wards;
 use crate::wiring::api::ApiPort;
 use crate::wiring::countdown::{self, Key};
 use crate::wiring::lost_clients;
@@ -43,11 +43,11 @@ pub(crate) fn start(
     broker: &BrokerHandle,
     port: &Arc<ApiPort>,
     config: &Config,
-    wards: &Wards,
+    supervisor: &Supervisor,
 ) {
     let clear_interval = config.retainer.msg_clear_interval;
     let retained = raft.clone();
-    wards.keep("expiry of retained messages", move || {
+    supervisor.spawn("expiry of retained messages", move || {
         let retained = retained.clone();
         async move {
             loop {
@@ -58,7 +58,7 @@ pub(crate) fn start(
     });
     let (raft, broker, port) = (raft.clone(), broker.clone(), port.clone());
     let lost_after = config.cluster.lost_after;
-    wards.keep("upkeep", move || {
+    supervisor.spawn("upkeep", move || {
         Upkeep {
             raft: raft.clone(),
             broker: broker.clone(),

@@ -12,8 +12,8 @@ use spanmq_config::Config;
 use spanmq_mqtt::config::MemoryGauge;
 use spanmq_mqtt::{BrokerHandle, KeptClock};
 use spanmq_raft::RaftNode;
+use spanmq_supervisor::{Supervisor, restarting};
 
-use crate::wards::Wards;
 use crate::wiring::access::Access;
 
 /// Between two looks at a state that changes all the time.
@@ -31,14 +31,14 @@ pub(crate) fn follow_rules(
     raft: &RaftNode,
     access: &Arc<Access>,
     broker: &BrokerHandle,
-    wards: &Wards,
+    supervisor: &Supervisor,
 ) {
     let keys = access.clone();
-    wards.keep("JWKS", move || keys.clone().refresh_keys());
+    supervisor.spawn("JWKS", move || keys.clone().refresh_keys());
     let (hub, sessions) = (raft.clone(), broker.clone());
-    wards.keep("sites", move || crate::wiring::sites::sweep(hub.clone(), sessions.clone()));
+    supervisor.spawn("sites", move || crate::wiring::sites::sweep(hub.clone(), sessions.clone()));
     let (raft, access, broker) = (raft.clone(), access.clone(), broker.clone());
-    wards.keep("access rules", move || rules(raft.clone(), access.clone(), broker.clone()));
+    supervisor.spawn("access rules", move || rules(raft.clone(), access.clone(), broker.clone()));
 }
 
 async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
@@ -58,9 +58,9 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
 }
 
 /// The time by which sessions end goes on from the run before.
-pub(crate) fn keep_clock(config: &Config, wards: &Wards) {
+pub(crate) fn keep_clock(config: &Config, supervisor: &Supervisor) {
     let clock = Arc::new(Mutex::new(KeptClock::resume(config.node.data_dir.join("clock"))));
-    wards.keep("clock", move || {
+    supervisor.spawn("clock", move || {
         let clock = clock.clone();
         async move {
             loop {
@@ -80,18 +80,21 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
         return;
     };
     let mark = total / 100 * u64::from(limits.memory_high_percent);
-    actix_rt::spawn(async move {
-        loop {
-            actix_rt::time::sleep(MEMORY_PERIOD).await;
-            let Some(used) = resident_memory() else { continue };
-            let was_high = gauge.is_high();
-            let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };
-            if high != was_high {
-                tracing::warn!(used, mark, high, "memory crossed its mark");
+    actix_rt::spawn(restarting("memory", move || {
+        let gauge = gauge.clone();
+        async move {
+            loop {
+                actix_rt::time::sleep(MEMORY_PERIOD).await;
+                let Some(used) = resident_memory() else { continue };
+                let was_high = gauge.is_high();
+                let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };
+                if high != was_high {
+                    tracing::warn!(used, mark, high, "memory crossed its mark");
+                }
+                gauge.set(high);
             }
-            gauge.set(high);
         }
-    });
+    }));
 }
 
 /// Of the container, else of the machine; none where neither can be read.

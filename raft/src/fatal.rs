@@ -42,7 +42,7 @@ impl FatalHook {
 impl Default for FatalHook {
     /// Exits at once. Nothing is flushed: whatever was promised is on disk already.
     fn default() -> Self {
-        Self::new(|_| std::process::exit(70))
+        Self::new(|_| std::process::exit(spanmq_supervisor::FATAL_EXIT_CODE))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
     RaftOptions,
     core::{Core, Phase},
     formation::{self, FormationError},
-    founding, guard,
+    founding,
     identity::DataDir,
     leader::{self, LeaderError, LeaderRequest},
     leading,
@@ -33,6 +33,7 @@ use crate::{
     propose::{self, HANDED_OVER_MAX, Proposal, ProposeError, Proposed},
     start::{self, StartError},
     status::{self, Status},
+    tasks,
     types::NodeId,
 };
 
@@ -123,8 +124,8 @@ impl RaftNode {
             };
         let (proposals, queue) = mpsc::channel(HANDED_OVER_MAX);
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
-        guard::keep(&handle, &core, "proposals", move |core| propose::gather(core, queue.clone()));
-        guard::keep_all(&handle, &core);
+        tasks::spawn(&handle, &core, "proposals", move |core| propose::gather(core, queue.clone()));
+        tasks::spawn_all(&handle, &core);
         handle.spawn(formation::form(core.clone()));
         let runtime = Mutex::new(Some(runtime));
         Ok(Self(Arc::new(Inner { core, views, proposals, handle, runtime })))

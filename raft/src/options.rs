@@ -6,7 +6,7 @@ use spanmq_port::{ClusterSecret, Credentials, DialMap, JoinToken, PortTuning};
 
 use spanmq_state::command::FEATURES;
 
-use crate::{batcher::BatchLimits, fatal::FatalHook, guard::Keeper};
+use crate::{batcher::BatchLimits, fatal::FatalHook};
 
 /// How a node with an empty data directory comes to its cluster. A directory that belongs to a
 /// cluster is started as it is; the flags are then ignored with a notice (J6).
@@ -105,8 +105,6 @@ pub struct RaftOptions {
     pub batch: BatchLimits,
     /// What ends the process when going on would be wrong.
     pub on_fatal: FatalHook,
-    /// What keeps the tasks of the control group alive. Default: a loop for each.
-    pub keeper: Keeper,
 }
 
 impl RaftOptions {
@@ -139,7 +137,6 @@ impl RaftOptions {
             propose_timeout: Duration::from_secs(5),
             batch: BatchLimits::default(),
             on_fatal: FatalHook::default(),
-            keeper: Keeper::default(),
         }
     }
 

@@ -13,6 +13,7 @@ use serde_json::Value;
 /// Crate → layer. An arrow must lead from a higher layer to a lower one.
 const LAYERS: &[(&str, u8)] = &[
     ("spanmq-clock", 0),
+    ("spanmq-supervisor", 0),
     ("spanmq-text", 0),
     ("spanmq-tls", 0),
     ("spanmq-topic", 0),

@@ -25,8 +25,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use spanmq_segment::Vital;
 use spanmq_session::{Limits, Message, MessageId};
+use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
 
 use crate::config::{Durability, StoreConfig};
@@ -238,7 +238,7 @@ pub(crate) fn open(
     let thread = std::thread::Builder::new().name("store".into()).spawn({
         let (queue, workers) = (handle.0.clone(), workers.to_vec());
         move || {
-            let _vital = Vital("the writer of the session journal");
+            let _critical = Critical("the writer of the session journal");
             run(journal, &queue, &workers)
         }
     });

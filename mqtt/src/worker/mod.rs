@@ -44,9 +44,9 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use spanmq_clock::Instant;
-use spanmq_segment::Vital;
 use spanmq_session::{JournalOp, MatchedOptions, Outgoing, Share};
 use spanmq_state::SharedGroup;
+use spanmq_supervisor::Critical;
 use spanmq_topic::SharedFilter;
 use tokio::sync::oneshot;
 
@@ -280,8 +280,8 @@ pub(crate) async fn run(worker: WorkerCell) {
     crate::transport::keep_pages();
     let flusher = worker.borrow().flusher.clone();
     let (turns, ticks) = (flush_turns(worker.clone(), flusher), timers::tick(worker.clone()));
-    tokio::task::spawn_local(Vital::of("a worker's end of turns", turns));
-    tokio::task::spawn_local(Vital::of("a worker's clock", ticks));
+    tokio::task::spawn_local(Critical::of("a worker's end of turns", turns));
+    tokio::task::spawn_local(Critical::of("a worker's clock", ticks));
     let (mailbox, shared) = {
         let worker = worker.borrow();
         (worker.shared.workers[usize::from(worker.id)].clone(), worker.shared.clone())

@@ -8,11 +8,11 @@ use spanmq_mqtt::ports::{Identity, Ports};
 use spanmq_mqtt::{Broker, BrokerHandle, HomeJournal, Role, Standby};
 use spanmq_raft::RaftNode;
 use spanmq_state::{Home, NodeId};
+use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::{RETURN_LIMIT, blocking};
-use crate::wards::Wards;
 use crate::wiring::access::AccessPort;
 use crate::wiring::broker::RaftPort;
 use crate::wiring::directory::Keeper;
@@ -38,7 +38,7 @@ pub(crate) struct Launcher {
     pub(crate) access: Arc<AccessPort>,
     pub(crate) lost_after: Duration,
     pub(crate) runtime: Handle,
-    pub(crate) wards: Wards,
+    pub(crate) supervisor: Supervisor,
     /// Each instance that is still ending holds a receiver.
     pub(crate) retiring: watch::Sender<()>,
 }
@@ -185,7 +185,7 @@ impl Launcher {
             Served { broker: broker.clone(), fence: fence.clone(), inboxes: Arc::default() };
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
         Keeper { raft, home, broker, fence, runtime }
-            .follow(self.lost_after, is_in_step, &self.wards)
+            .follow(self.lost_after, is_in_step, &self.supervisor)
             .await;
         self.ways.served.send_modify(|all| drop(all.insert(home, served.clone())));
         served

@@ -55,7 +55,7 @@ impl Homes {
             let (asked, link) = (asked.clone(), Arc::from(String::from_utf8_lossy(&link)));
             async move { Ok(json(&asked.progress_here(link).await)) }
         });
-        self.launcher.wards.keep("copies of link buffers", move || copies.clone().follow());
+        self.launcher.supervisor.spawn("copies of link buffers", move || copies.clone().follow());
     }
 
     pub(super) fn has_links(&self) -> bool {

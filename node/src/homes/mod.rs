@@ -26,9 +26,9 @@ use spanmq_config::{Config, Durability};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_port::{PeerId, WireHandler, WireInbound};
 use spanmq_raft::RaftNode;
-use spanmq_segment::Vital;
 use spanmq_state::command::{ClusterCommand, ClusterReply};
 use spanmq_state::{Command, Home, NodeId, Reply};
+use spanmq_supervisor::Critical;
 
 use self::copy::JournalCopy;
 use self::duty::Duty;
@@ -107,7 +107,7 @@ impl Homes {
 
     /// Publishers wait for these tasks, so a panic in one ends the node.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.launcher.runtime.spawn(Vital::of("a task of the session homes", task));
+        self.launcher.runtime.spawn(Critical::of("a task of the session homes", task));
     }
 
     /// Starts a task for each home in the register, and for each copy on disk.

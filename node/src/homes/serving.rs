@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use spanmq_mqtt::HomeJournal;
 use spanmq_replica::{Candidate, History, hand_over, place};
-use spanmq_segment::Vital;
 use spanmq_state::{Home, NodeId};
+use spanmq_supervisor::Critical;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::duty::Duty;
@@ -164,7 +164,7 @@ impl Duty {
         if self.id == homes.raft.id() {
             let accepts_after = if homes.is_stopping() { Duration::MAX } else { Duration::ZERO };
             if let Err(error) = homes.launcher.gateway(&homes.broker, accepts_after).await {
-                Vital("the node").end(&format!("has nothing behind its listeners: {error:#}"));
+                Critical("the node").end(&format!("has nothing behind its listeners: {error:#}"));
             }
         }
         served.broker.release(handing_over.map_or(Duration::ZERO, |_| FLUSH_LIMIT)).await;
@@ -268,7 +268,7 @@ impl Serving {
         }
         for node in nodes {
             let stream =
-                || Vital::of("the stream of a session journal", self.feeds.clone().feed(*node));
+                || Critical::of("the stream of a session journal", self.feeds.clone().feed(*node));
             self.streams.entry(*node).or_insert_with(|| tokio::spawn(stream()));
         }
     }

@@ -4,7 +4,7 @@
 use anyhow::Context as _;
 use spanmq_cli::link_token::{VARIABLE, from_environment};
 use spanmq_raft::RaftNode;
-use spanmq_sites::{Acceptance, Invitation};
+use spanmq_sites::Acceptance;
 use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
 use spanmq_state::{Command, Reply};
 

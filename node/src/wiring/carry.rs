@@ -13,11 +13,11 @@ use spanmq_port::{Pipe, Pipes, WireInbound, serve_pipes};
 use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
 use spanmq_state::command::CARRIED_LEVEL;
+use spanmq_supervisor::Supervisor;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 
 use super::ways::{Lane, Ways};
-use crate::wards::Wards;
 
 /// Pause before it is looked again whether a node is a member.
 const MEMBER_PAUSE: Duration = Duration::from_secs(1);
@@ -47,13 +47,13 @@ pub(super) fn node_of(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<N
 /// The wires to other homes, each from its first client on.
 pub(super) struct Carriers {
     ways: Arc<Ways>,
-    wards: Wards,
+    supervisor: Supervisor,
     wires: Mutex<HashMap<NodeId, watch::Receiver<Option<Pipes>>>>,
 }
 
 impl Carriers {
-    pub(super) fn new(ways: Arc<Ways>, wards: Wards) -> Self {
-        Self { ways, wards, wires: Mutex::default() }
+    pub(super) fn new(ways: Arc<Ways>, supervisor: Supervisor) -> Self {
+        Self { ways, supervisor, wires: Mutex::default() }
     }
 
     fn wire(&self, home: NodeId) -> watch::Receiver<Option<Pipes>> {
@@ -61,7 +61,7 @@ impl Carriers {
         let wire = wires.entry(home).or_insert_with(|| {
             let (wire, taken) = watch::channel(None);
             let ways = self.ways.clone();
-            self.wards.keep(format!("clients of node {home}"), move || {
+            self.supervisor.spawn(format!("clients of node {home}"), move || {
                 keep(ways.clone(), home, wire.clone())
             });
             taken

@@ -8,13 +8,13 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{AppliedEvents, RaftNode};
 use spanmq_state::command::Holder;
 use spanmq_state::{Event, NodeId};
+use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::task::coop::consume_budget;
 
 use super::handover::{self, orphan};
 use super::{Fence, roll, wills};
-use crate::wards::Wards;
 
 /// Pause before a cluster without a quorum is asked again which sessions have ended.
 const BARRIER_RETRY: Duration = Duration::from_secs(2);
@@ -35,7 +35,12 @@ impl Keeper {
     /// Keeps the instance in step with the directory until it is fenced. The first round is done when this
     /// returns, so that no client finds a session that belongs to another home; unless it `is_in_step`
     /// already, because it has followed a server that was.
-    pub(crate) async fn follow(self, lost_after: Duration, is_in_step: bool, wards: &Wards) {
+    pub(crate) async fn follow(
+        self,
+        lost_after: Duration,
+        is_in_step: bool,
+        supervisor: &Supervisor,
+    ) {
         // Events since then are for the first run of the task; a later one compares anew.
         let mut first = Some(self.raft.events());
         if is_in_step {
@@ -49,22 +54,24 @@ impl Keeper {
             self.compare().await;
             self.forget_ended_later();
         }
-        self.keep(wards, "session directory", move |it| it.run(first.take()));
-        self.keep(wards, "sessions that left", |it| handover::settle(it.raft, it.home, it.broker));
-        self.keep(wards, "late messages", |it| handover::give_on(it.raft, it.broker));
-        self.keep(wards, "roll call", move |it| {
+        self.keep(supervisor, "session directory", move |it| it.run(first.take()));
+        self.keep(supervisor, "sessions that left", |it| {
+            handover::settle(it.raft, it.home, it.broker)
+        });
+        self.keep(supervisor, "late messages", |it| handover::give_on(it.raft, it.broker));
+        self.keep(supervisor, "roll call", move |it| {
             roll::follow(it.raft, it.home, it.broker, lost_after)
         });
     }
 
     fn keep<W: Future<Output = ()> + Send + 'static>(
         &self,
-        wards: &Wards,
+        supervisor: &Supervisor,
         name: &str,
         mut make: impl FnMut(Self) -> W + Send + 'static,
     ) {
         let keeper = self.clone();
-        wards.keep(name, move || keeper.fence.clone().guard(make(keeper.clone())));
+        supervisor.spawn(name, move || keeper.fence.clone().guard(make(keeper.clone())));
     }
 
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {

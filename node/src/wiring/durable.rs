@@ -10,10 +10,9 @@ use parking_lot::Mutex;
 use spanmq_linking::ports::{DurableEvent, DurableStream, DurableSubscription};
 use spanmq_raft::RaftNode;
 use spanmq_state::Event;
+use spanmq_supervisor::Supervisor;
 use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
-
-use crate::wards::Wards;
 
 /// Sessions looked at in one go; writers of the state wait so long.
 const PAGE: usize = 4_096;
@@ -39,10 +38,10 @@ struct Pending {
 }
 
 impl DurableHub {
-    pub(crate) fn start(raft: &RaftNode, wards: &Wards) -> Arc<Self> {
+    pub(crate) fn start(raft: &RaftNode, supervisor: &Supervisor) -> Arc<Self> {
         let hub = Arc::new(Self { raft: raft.clone(), streams: Mutex::default() });
         let followed = hub.clone();
-        wards.keep("persistent subscriptions", move || followed.clone().run());
+        supervisor.spawn("persistent subscriptions", move || followed.clone().run());
         hub
     }
 

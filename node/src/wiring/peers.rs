@@ -25,6 +25,7 @@ use spanmq_segment::SegmentError;
 use spanmq_session::codec::encode_message;
 use spanmq_session::{Origin, QoS};
 use spanmq_state::NodeId;
+use spanmq_supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
 
 use super::carry::Carriers;
@@ -32,7 +33,6 @@ use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
 use super::ways::{Lane, Way, Ways};
 use super::{Slot, regroup};
-use crate::wards::Wards;
 
 /// Batches that wait for the task of a peer; each is one turn of one worker.
 const BATCHES_WAITING_MAX: usize = 4_096;
@@ -47,7 +47,7 @@ const TICK: Duration = Duration::from_millis(100);
 pub(crate) struct PeerPort {
     common: Arc<Common>,
     runtime: tokio::runtime::Handle,
-    wards: Wards,
+    supervisor: Supervisor,
     queues: Mutex<HashMap<NodeId, mpsc::Sender<Batch>>>,
     carriers: Carriers,
 }
@@ -79,7 +79,7 @@ pub(crate) struct Parts {
     pub(crate) runtime: tokio::runtime::Handle,
     /// There are messages to be routed again only when it is set.
     pub(crate) broker: Slot<BrokerHandle>,
-    pub(crate) wards: Wards,
+    pub(crate) supervisor: Supervisor,
     /// What is spooled is synced before it is answered (`durability = local+fsync`).
     pub(crate) fsync: bool,
     /// Bytes of one queue.
@@ -93,7 +93,7 @@ impl PeerPort {
     /// # Errors
     /// [`SegmentError`]: one of them cannot be read, and it may hold what was acknowledged.
     pub(crate) fn new(parts: Parts, data_dir: &Path) -> Result<Arc<Self>, SegmentError> {
-        let Parts { raft, ways, runtime, broker, wards, fsync, bytes_max, overflow } = parts;
+        let Parts { raft, ways, runtime, broker, supervisor, fsync, bytes_max, overflow } = parts;
         let spools = data_dir.join("peers");
         let mut opened = HashMap::new();
         let left = std::fs::read_dir(&spools).into_iter().flatten().flatten();
@@ -101,7 +101,7 @@ impl PeerPort {
             opened.insert(node, PeerSpool::open(spool_dir(&spools, node), fsync)?);
         }
         let left: Vec<NodeId> = opened.keys().copied().collect();
-        let carriers = Carriers::new(ways.clone(), wards.clone());
+        let carriers = Carriers::new(ways.clone(), supervisor.clone());
         let common = Common {
             raft,
             ways,
@@ -114,7 +114,7 @@ impl PeerPort {
             opened: Mutex::new(opened),
         };
         let (common, queues) = (Arc::new(common), Mutex::new(HashMap::new()));
-        let port = Arc::new(Self { common, runtime, wards, queues, carriers });
+        let port = Arc::new(Self { common, runtime, supervisor, queues, carriers });
         left.into_iter().for_each(|node| drop(port.queue(node)));
         Ok(port)
     }
@@ -136,7 +136,7 @@ impl PeerPort {
             let (common, next) = (self.common.clone(), Arc::<AtomicU64>::default());
             let batches = Arc::new(tokio::sync::Mutex::new(batches));
             let files = Arc::<tokio::sync::Mutex<()>>::default();
-            self.wards.keep(format!("queue for node {node}"), move || {
+            self.supervisor.spawn(format!("queue for node {node}"), move || {
                 let (batches, next, files) = (batches.clone(), next.clone(), files.clone());
                 PeerQueue::run(common.clone(), node, batches, next, files)
             });

@@ -11,8 +11,6 @@
 //! - damage anywhere else, and any behind [`SegmentLog::close`], is refused with the file, the offset
 //!   and what to do.
 //!
-//! Also [`Vital`], for those who write the logs: nobody must wait for one that is gone.
-//!
 //! What is left to others: what a record means, when to sync, how far to purge.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]
 
@@ -28,7 +26,6 @@ mod record;
 mod salvage;
 mod scan;
 mod spool;
-mod vital;
 
 pub use closed::NAME as CLOSED;
 pub use error::SegmentError;
@@ -40,7 +37,6 @@ pub use reader::{Records, SegmentReader};
 pub use salvage::{Damage, Inspection, inspect, salvage};
 pub use scan::{OpenReport, TornTail};
 pub use spool::{Replayed, Spool};
-pub use vital::Vital;
 
 #[cfg(test)]
 mod tests;

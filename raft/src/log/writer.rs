@@ -14,7 +14,8 @@ use std::{
 
 use openraft::storage::LogFlushed;
 use parking_lot::Mutex;
-use spanmq_segment::{SegmentError, SegmentLog, Vital};
+use spanmq_segment::{SegmentError, SegmentLog};
+use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
 
 use super::{marks, open::LogFiles, view::View};
@@ -117,7 +118,7 @@ pub(super) fn start(writer: Writer) -> io::Result<(SyncSender<Job>, Thread)> {
     let mut running =
         Running { writer, impatient: impatient.clone(), full: full.clone(), failed: None };
     let handle = std::thread::Builder::new().name("raft-log".into()).spawn(move || {
-        let _vital = Vital("the writer of the Raft log");
+        let _critical = Critical("the writer of the Raft log");
         running.run(&jobs);
     })?;
     Ok((sender, Thread { impatient, full, handle: Some(handle) }))

@@ -26,8 +26,9 @@ use crate::replicator::{Doubt, RemoteSpoke};
 use crate::store::Store;
 use crate::throttle::Throttle;
 use front::Front;
+use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 
-/// How often dead actors are looked for.
+/// How often pool sizes and buffers are checked.
 const WATCH: Duration = Duration::from_secs(1);
 /// Connections that a link takes by itself.
 const CONNECTIONS_MOST: u32 = 64;
@@ -62,7 +63,7 @@ struct Running {
     pool: Vec<Addr<ForwardActor>>,
 }
 
-pub(crate) struct LinkSupervisor {
+pub(crate) struct Reconciler {
     pub(crate) common: Common,
     running: HashMap<String, Running>,
     /// Links whose buffer's folder another thread opens or removes at present.
@@ -71,7 +72,7 @@ pub(crate) struct LinkSupervisor {
     address: Option<Addr<Self>>,
 }
 
-impl LinkSupervisor {
+impl Reconciler {
     pub(crate) fn new(common: Common) -> Self {
         let (running, busy) = (HashMap::new(), HashSet::new());
         Self { common, running, busy, address: None }
@@ -242,42 +243,39 @@ impl LinkSupervisor {
 
     /// An actor that panicked is gone; a new one rebuilds its state from the configuration, the
     /// buffer and the local subscriptions.
-    fn revive(&mut self) {
-        for name in self.running.keys().cloned().collect::<Vec<_>>() {
-            let (Some(running), Some(state)) =
-                (self.running.get(&name), self.common.registry.get(&name))
-            else {
-                continue;
-            };
-            let replication_died = running.front.has_died();
-            let pool_died = running.pool.iter().any(|actor| !actor.connected());
-            if replication_died || pool_died {
-                tracing::error!(link = %name, "a link actor died; it is started again");
-            }
-            if replication_died {
+    fn replace_dead_actors(&mut self) {
+        let dead = self.running.iter().filter_map(|(name, running)| {
+            let front = running.front.has_died();
+            let pool = running.pool.iter().any(|actor| !actor.connected());
+            (front || pool).then(|| (name.clone(), front, pool))
+        });
+        for (name, front, pool) in dead.collect::<Vec<_>>() {
+            let Some(state) = self.common.registry.get(&name) else { continue };
+            record_restart(&format!("link {name}"));
+            if front {
                 self.restart_replication(&state, &name);
             }
-            if pool_died {
+            if pool {
                 self.restart_pool(&state, &name);
             }
         }
     }
 }
 
-impl Actor for LinkSupervisor {
+impl Actor for Reconciler {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.address = Some(ctx.address());
-        ctx.run_interval(WATCH, |supervisor, _| {
+        ctx.run_interval(RESTART_PAUSE, |reconciler, _| reconciler.replace_dead_actors());
+        ctx.run_interval(WATCH, |reconciler, _| {
             #[cfg(feature = "testing")]
             fail::fail_point!("links::watch");
-            supervisor.revive();
-            supervisor.widen();
-            supervisor.watch_buffers();
+            reconciler.widen();
+            reconciler.watch_buffers();
         });
-        ctx.run_interval(SAMPLE, |supervisor, _| {
-            supervisor.common.registry.all().iter().for_each(|state| state.board.sample());
+        ctx.run_interval(SAMPLE, |reconciler, _| {
+            reconciler.common.registry.all().iter().for_each(|state| state.board.sample());
         });
     }
 }
@@ -301,7 +299,7 @@ fn is_followed(state: &LinkState, entry: &LinkEntry) -> bool {
 #[rtype(result = "()")]
 pub(crate) struct Configure(pub(crate) Vec<LinkEntry>);
 
-impl Handler<Configure> for LinkSupervisor {
+impl Handler<Configure> for Reconciler {
     type Result = ();
 
     fn handle(&mut self, Configure(wanted): Configure, _: &mut Context<Self>) {
@@ -314,7 +312,7 @@ impl Handler<Configure> for LinkSupervisor {
 #[rtype(result = "()")]
 pub(crate) struct Heard(pub(crate) Arc<str>);
 
-impl Handler<Heard> for LinkSupervisor {
+impl Handler<Heard> for Reconciler {
     type Result = ();
 
     fn handle(&mut self, Heard(remote): Heard, _: &mut Context<Self>) {
@@ -329,7 +327,7 @@ impl Handler<Heard> for LinkSupervisor {
 #[rtype(result = "()")]
 pub(crate) struct Doubted(pub(crate) String);
 
-impl Handler<Doubted> for LinkSupervisor {
+impl Handler<Doubted> for Reconciler {
     type Result = ();
 
     fn handle(&mut self, Doubted(link): Doubted, _: &mut Context<Self>) {
@@ -347,7 +345,7 @@ struct Folder {
     result: Result<Option<LinkBuffer>, SegmentError>,
 }
 
-impl Handler<Folder> for LinkSupervisor {
+impl Handler<Folder> for Reconciler {
     type Result = ();
 
     fn handle(&mut self, Folder { name, result }: Folder, _: &mut Context<Self>) {
@@ -360,7 +358,7 @@ impl Handler<Folder> for LinkSupervisor {
 #[rtype(result = "()")]
 pub(crate) struct StopAll;
 
-impl Handler<StopAll> for LinkSupervisor {
+impl Handler<StopAll> for Reconciler {
     type Result = ();
 
     fn handle(&mut self, _: StopAll, _: &mut Context<Self>) {

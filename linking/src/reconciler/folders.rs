@@ -9,11 +9,11 @@ use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_segment::SegmentError;
 
-use super::{Folder, LinkSupervisor};
+use super::{Folder, Reconciler};
 use crate::buffer::LinkBuffer;
 use crate::registry::LinkState;
 
-impl LinkSupervisor {
+impl Reconciler {
     /// Does something with the folder of a link's buffer beside the actors, which share a thread: a
     /// busy disk may take many seconds. One thing at a time per link; what is wanted meanwhile is
     /// seen when it is done.

@@ -1,0 +1,40 @@
+//! The long-running tasks of a member. Their state is in [`Core`], so they can be restarted.
+
+use std::sync::Arc;
+
+use spanmq_supervisor::Supervisor;
+use tokio::runtime::Handle;
+
+use crate::{
+    certificates, changing, collecting, core::Core, founding, joint, leading, levels, members,
+    place,
+};
+
+/// Runs `task` until it ends by itself, or the runtime does.
+pub(crate) fn spawn<F>(
+    runtime: &Handle,
+    core: &Arc<Core>,
+    name: &'static str,
+    task: impl Fn(Arc<Core>) -> F + Send + 'static,
+) where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let core = core.clone();
+    Supervisor::new(runtime.clone()).spawn(format!("raft: {name}"), move || task(core.clone()));
+}
+
+/// Starts the tasks that need nothing but the node.
+pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) {
+    spawn(runtime, core, "entries", joint::write_entries);
+    spawn(runtime, core, "members", members::follow_members);
+    spawn(runtime, core, "voters", changing::settle_voters);
+    spawn(runtime, core, "removal", members::notice_removal);
+    spawn(runtime, core, "older cluster", founding::hear_of_older);
+    spawn(runtime, core, "place", place::hold);
+    spawn(runtime, core, "levels", levels::follow);
+    spawn(runtime, core, "certificates", certificates::renew_in_time);
+    spawn(runtime, core, "leadership", leading::follow_leadership);
+    spawn(runtime, core, "confirmation", leading::confirm_leadership);
+    spawn(runtime, core, "lease", leading::keep_lease);
+    spawn(runtime, core, "collection", collecting::collect_dead);
+}
