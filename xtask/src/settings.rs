@@ -12,8 +12,8 @@ const MODEL: &str = "node/config/src/model/";
 const USERS: &str = "node/src/";
 /// Hold other settings, have one value only, or are used while the configuration is read: a name
 /// for the checks, a switch that the listeners' own iterator looks at.
-const NO_VALUES: [&str; 6] =
-    ["algorithm", "proxy_protocol_timeout", "tcp", "tcp_options", "ws", "wss"];
+const NO_VALUES: [&str; 7] =
+    ["algorithm", "insecure", "proxy_protocol_timeout", "tcp", "tcp_options", "ws", "wss"];
 
 /// # Errors
 /// Lists the fields that nobody reads.
