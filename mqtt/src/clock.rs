@@ -12,15 +12,16 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use mark::{Mark, Moment};
 use spanmq_clock::Instant;
+
+use self::mark::{Mark, Moment};
 
 /// Between two looks at the wall clock.
 const LOOK_MS: u64 = 1_000;
 /// One millisecond in so many is made up for.
 const SLEW: u64 = 10;
 /// A clock that is further off when a node starts was never right, and would be approached for weeks.
-const FAR_MS: u64 = 86_400_000;
+const OFFSET_MAX_MS: u64 = 86_400_000;
 
 struct Clock {
     begun: Instant,
@@ -37,25 +38,25 @@ static CLOCK: LazyLock<Clock> = LazyLock::new(|| Clock {
 });
 
 /// It shows what it would without the restart of the node.
-static WENT_ON: AtomicBool = AtomicBool::new(false);
+static RESUMED: AtomicBool = AtomicBool::new(false);
 
-/// Whether times that an earlier run of this node has noted can be compared with [`wall_ms`].
-pub(crate) fn went_on() -> bool {
-    WENT_ON.load(Ordering::Relaxed)
+/// Whether times that an earlier run of this node has noted can be compared with [`expiry_clock_ms`].
+pub(crate) fn was_resumed() -> bool {
+    RESUMED.load(Ordering::Relaxed)
 }
 
 /// Milliseconds since 1970, whatever somebody does to the wall clock.
-pub fn wall_ms() -> u64 {
+pub fn expiry_clock_ms() -> u64 {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::expiry-by-wall-clock", |_| spanmq_clock::wall_ms());
     CLOCK.now()
 }
 
-/// Milliseconds that [`wall_ms`] is ahead of the wall clock as it is set; negative behind.
+/// Milliseconds that [`expiry_clock_ms`] is ahead of the wall clock as it is set; negative behind.
 #[must_use]
 pub fn ahead_of_wall_ms() -> i64 {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-    signed(wall_ms()) - signed(spanmq_clock::wall_ms())
+    signed(expiry_clock_ms()) - signed(spanmq_clock::wall_ms())
 }
 
 /// The clock over restarts of this node.
@@ -74,7 +75,7 @@ impl KeptClock {
         if let Some(found) = found {
             let set = spanmq_clock::wall_ms();
             let (seconds, ahead) = (set.abs_diff(found) / 1_000, set > found);
-            if seconds * 1_000 > FAR_MS {
+            if seconds * 1_000 > OFFSET_MAX_MS {
                 tracing::warn!(
                     seconds,
                     ahead,
@@ -83,7 +84,7 @@ impl KeptClock {
                 );
             } else {
                 CLOCK.set(found);
-                WENT_ON.store(true, Ordering::Relaxed);
+                RESUMED.store(true, Ordering::Relaxed);
                 if seconds > 0 {
                     tracing::warn!(
                         seconds,
@@ -100,7 +101,7 @@ impl KeptClock {
     /// Leaves a mark for the next run, if the last one is not true any more. May wait for the disk.
     pub fn note(&mut self) {
         let Some(moment) = Moment::now() else { return };
-        let now = wall_ms();
+        let now = expiry_clock_ms();
         let shown = self.noted.as_ref().and_then(|mark| mark.shown_at(&moment));
         if shown.is_some_and(|shown| shown.abs_diff(now) < LOOK_MS) {
             return;
@@ -141,6 +142,14 @@ fn approach(base: u64, wanted: u64, passed_ms: u64) -> u64 {
     wanted.clamp(base.saturating_sub(most), base.saturating_add(most))
 }
 
+/// The time that logins expire by. Unlike the clock of sessions it follows corrections of the system
+/// clock, because the issuer sets an absolute time.
+#[must_use]
+pub fn unix_ms() -> u64 {
+    let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,7 +164,8 @@ mod tests {
 
     #[test]
     fn left_alone_it_is_the_wall_clock() {
-        let (before, now, after) = (spanmq_clock::wall_ms(), wall_ms(), spanmq_clock::wall_ms());
+        let (before, now, after) =
+            (spanmq_clock::wall_ms(), expiry_clock_ms(), spanmq_clock::wall_ms());
         assert!((before.saturating_sub(1_000)..=after + 1_000).contains(&now));
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_session::{Limits, SharedStrategy};
+use spanmq_state::SecretText;
 
-use crate::certificate::CertificateFiles;
 use crate::rules::ClientRules;
 
 /// Everything the broker is started with.
@@ -28,7 +28,7 @@ pub struct BrokerConfig {
     /// Pause between two rounds of `$SYS` messages; zero turns them off. Default: 60 s.
     pub sys_interval: Duration,
     /// Which client events are published. Default: none.
-    pub client_events: crate::ClientEvents,
+    pub client_events: ClientEvents,
     /// When a SUBACK may leave. Default: [`Visibility::Cluster`].
     pub subscribe_visibility: Visibility,
     /// What becomes of QoS 1/2 publishes without a lease. Default: [`Minority::Available`].
@@ -52,7 +52,7 @@ impl Default for BrokerConfig {
             connections: ConnectionLimits::default(),
             store: StoreConfig::default(),
             sys_interval: Duration::from_secs(60),
-            client_events: crate::ClientEvents::default(),
+            client_events: ClientEvents::default(),
             subscribe_visibility: Visibility::Cluster,
             minority: Minority::Available,
             orphans: Orphans::Resume,
@@ -323,4 +323,26 @@ pub struct StoreConfig {
     /// Bytes of messages that may be taken out of the journal of an earlier run when `durability` is
     /// `memory` now; with more the broker does not start. Default: any number.
     pub taken_out_max: Option<u64>,
+}
+
+/// Where the certificate of a server is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateFiles {
+    /// The certificate, with those of its issuers or without.
+    pub certificate: PathBuf,
+    /// Its key.
+    pub key: PathBuf,
+    /// Of the key, if it is encrypted.
+    pub password: Option<SecretText>,
+    /// Authorities that are trusted. The issuers that `certificate` lacks are taken from here.
+    pub authorities: Option<PathBuf>,
+}
+
+/// Which client events are published.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ClientEvents {
+    /// `…/connected`.
+    pub connected: bool,
+    /// `…/disconnected`.
+    pub disconnected: bool,
 }

@@ -23,14 +23,14 @@ impl<M> Clone for Mailbox<M> {
 
 #[derive(Debug)]
 struct Inner<M> {
-    waiting: Mutex<Waiting<M>>,
+    waiting: Mutex<Queue<M>>,
     arrived: Notify,
     messages: AtomicUsize,
     bytes: AtomicUsize,
 }
 
 #[derive(Debug)]
-struct Waiting<M> {
+struct Queue<M> {
     mail: Vec<M>,
     /// The worker has ended.
     closed: bool,
@@ -55,7 +55,7 @@ impl<M> Drop for Reader<M> {
 impl<M> Mailbox<M> {
     pub(crate) fn new() -> Self {
         Self(Arc::new(Inner {
-            waiting: Mutex::new(Waiting { mail: Vec::new(), closed: false }),
+            waiting: Mutex::new(Queue { mail: Vec::new(), closed: false }),
             arrived: Notify::new(),
             messages: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -110,6 +110,16 @@ impl<M> Mailbox<M> {
     /// Takes all that waits; `into` must be empty and keeps its memory.
     pub(crate) fn take(&self, into: &mut Vec<M>) {
         std::mem::swap(&mut self.0.waiting.lock().mail, into);
+    }
+}
+
+/// Sends one kind of mail, for the layers that do not know the others.
+pub(crate) type Recipient<T> = Arc<dyn Fn(T) + Send + Sync>;
+
+impl<M: Send + 'static> Mailbox<M> {
+    pub(crate) fn recipient<T: 'static>(&self, wrap: fn(T) -> M) -> Recipient<T> {
+        let mailbox = self.clone();
+        Arc::new(move |value| mailbox.send(wrap(value)))
     }
 }
 

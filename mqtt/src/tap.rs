@@ -15,12 +15,13 @@ use tokio::sync::oneshot;
 use crate::broker::BrokerHandle;
 use crate::codec::{self, Connect, Version, kind};
 use crate::config::{ListenerConfig, Transport};
-use crate::listener::ListenerState;
-use crate::mail::Mail;
+use crate::ids::random_u64;
+use crate::net::listener::ListenerState;
+use crate::net::socket;
+use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe};
-use crate::shared::{Shared, random_u64};
-use crate::socket;
-use crate::transport::Opened;
+use crate::worker::mail::Mail;
+use crate::worker::shared::Shared;
 
 /// Stands in the list of clients where others have their listener.
 const LISTENER: &str = "web-ui";
@@ -58,7 +59,11 @@ impl BrokerHandle {
         let pipe =
             TapPipe { request: subscribe(filter), closed: Some(closed), partial: Vec::new(), sink };
         if let Some(worker) = self.shared().workers.last() {
-            worker.send(Mail::Tap(Box::new(Opening { username: username.into(), peer, pipe })));
+            let opening = Opening { username: username.into(), peer, pipe };
+            worker.send(Mail::Spawn(Box::new(|cell| {
+                let opened = opening.open(&cell.borrow().shared);
+                crate::connection::spawn_tap(cell, opened);
+            })));
         }
         Tap { _open: open }
     }
@@ -118,7 +123,7 @@ impl Opening {
             has_auth_method: false,
         };
         let listener = Arc::new(ListenerState::new(config, None));
-        let io = socket::open_carried(
+        let io = socket::open_relayed(
             Box::new(pipe),
             listener.io_config.clone(),
             shared.metrics.clone(),

@@ -63,7 +63,7 @@ fn a_directory_that_is_told_later_knows_the_connection_until_it_ends() {
     let client = Client::v5(broker.address(), "c");
     let here = block_on(broker.handle.connected());
     assert_eq!(here, [("c".into(), spanmq_mqtt::UNCLAIMED)]);
-    block_on(broker.handle.still_here("c".into(), spanmq_mqtt::UNCLAIMED));
+    block_on(broker.handle.confirm_presence("c".into(), spanmq_mqtt::UNCLAIMED));
     assert!(broker.node.has_session("c"));
     drop(client);
     eventually("its session ends", || !broker.node.has_session("c"));

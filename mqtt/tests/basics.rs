@@ -197,7 +197,7 @@ fn what_a_member_of_a_group_did_not_acknowledge_goes_to_another() {
     assert_eq!(other.read_publish().payload, b"work");
 }
 
-// The clients are on different workers; a PINGRESP that comes after the turn of the SUBSCRIBE shows
+// The clients are on different workers; a PINGRESP that comes after the tick of the SUBSCRIBE shows
 // that it was read, and no more.
 #[test]
 fn a_subscription_is_seen_by_all_workers_when_the_turn_that_read_it_has_ended() {

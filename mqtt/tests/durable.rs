@@ -168,7 +168,7 @@ fn what_is_spilled_and_asked_for_at_once_is_not_lost() {
     let mut publisher = Client::v5(broker.address(), "pub");
     let (mut next, mut sent) = (0u32, 0u32);
     for _ in 0..400 {
-        // One write, so that the broker takes them in one turn.
+        // One write, so that the broker takes them in one tick.
         let mut burst = Vec::new();
         for _ in 0..8 {
             let id = u16::try_from(sent % 60_000 + 1).unwrap();

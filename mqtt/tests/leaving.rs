@@ -90,7 +90,7 @@ fn what_a_node_brings_for_a_session_that_left_follows_it_also_after_a_restart() 
     block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
     drop(broker);
     let broker = start(&node, dir.path());
-    assert_eq!(broker.handle.owing().0, [OWING].into());
+    assert_eq!(broker.handle.pending_sources().0, [OWING].into());
     let held = Arc::new(AtomicBool::new(false));
     let done = Done::new({
         let held = held.clone();
@@ -103,10 +103,13 @@ fn what_a_node_brings_for_a_session_that_left_follows_it_also_after_a_restart() 
     assert!(!held.load(Ordering::SeqCst), "its node keeps it until the session has it");
     broker.handle.followed("keeper", 1);
     eventually("it is held", || held.load(Ordering::SeqCst));
-    let (_, mark) = broker.handle.owing();
+    let (_, mark) = broker.handle.pending_sources();
     block_on(broker.handle.settled(OWING, mark));
     drop(broker);
-    assert!(start(&node, dir.path()).handle.owing().0.is_empty(), "everything has followed");
+    assert!(
+        start(&node, dir.path()).handle.pending_sources().0.is_empty(),
+        "everything has followed"
+    );
 }
 
 // Nobody knows any more what the new owner got: it may get it twice, but not never.

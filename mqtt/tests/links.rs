@@ -227,7 +227,7 @@ fn what_waits_for_room_in_a_group_is_not_held_when_its_last_member_leaves() {
     let (tell, told) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| tell.send(outcomes).unwrap());
     broker.handle.receive_peer(2, (0..4).map(forward).collect(), done);
-    // All of them are routed in the turn that writes the first.
+    // All of them are routed in the tick that writes the first.
     member.read_publish();
     drop(member);
     let outcomes = told.recv().unwrap().unwrap();

@@ -11,7 +11,7 @@ use spanmq_access::{Action, ClientInfo, Permission};
 use spanmq_api::ports::Node as _;
 use spanmq_config::Config;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
-use spanmq_mqtt::{BrokerHandle, Countdown, wall_ms};
+use spanmq_mqtt::{BrokerHandle, Countdown, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
 use spanmq_session::{Message, MessageId};
@@ -75,7 +75,7 @@ pub(crate) fn start(
 
 async fn clear_retained(raft: &RaftNode) {
     while raft.is_leader() {
-        let messages = raft.state().retained().due(wall_ms(), PORTION);
+        let messages = raft.state().retained().due(expiry_clock_ms(), PORTION);
         let count = messages.len();
         if count == 0 {
             return;
@@ -180,7 +180,7 @@ impl Upkeep {
         absent: &[NodeId],
         after: Option<&str>,
     ) -> (Option<Arc<str>>, Vec<Command>) {
-        let (state, at_ms) = (self.raft.state(), wall_ms());
+        let (state, at_ms) = (self.raft.state(), expiry_clock_ms());
         let page = state.sessions().page(after, PORTION);
         let last = page.last().map(|(client_id, _)| (*client_id).clone());
         let gone = page.into_iter().filter(|(_, session)| {
@@ -203,7 +203,7 @@ impl Upkeep {
 
     /// Ends sessions whose time is over and whose node has not done it.
     async fn end_sessions(&mut self) {
-        let at_ms = wall_ms();
+        let at_ms = expiry_clock_ms();
         let due: Vec<_> = {
             let state = self.raft.state();
             let sessions = state.sessions();
@@ -269,7 +269,7 @@ impl Upkeep {
         let now = Instant::now();
         let due: Vec<_> = {
             let state = self.raft.state();
-            let due = state.sessions().due_wills(wall_ms().saturating_sub(GRACE_MS), WILLS);
+            let due = state.sessions().due_wills(expiry_clock_ms().saturating_sub(GRACE_MS), WILLS);
             let due = due.into_iter().map(|(id, epoch, pending)| (pending.node, (id, epoch)));
             let is_late = |key: &Key| {
                 let since = self.waiting.get(key);
@@ -283,7 +283,7 @@ impl Upkeep {
     fn left_wills(&mut self, running: &HashSet<Key>) -> Vec<Left> {
         let alive = self.alive();
         let state = self.raft.state();
-        let due = state.sessions().due_wills(wall_ms().saturating_sub(GRACE_MS), WILLS);
+        let due = state.sessions().due_wills(expiry_clock_ms().saturating_sub(GRACE_MS), WILLS);
         let (now, seen) = (Instant::now(), std::mem::take(&mut self.waiting));
         let mut left = Vec::new();
         for (client_id, epoch, pending) in due {
@@ -360,7 +360,7 @@ fn decoded(client_id: &Arc<str>, epoch: Epoch, bytes: &[u8]) -> Option<Message> 
         .inspect_err(|error| tracing::error!(%error, %client_id, "a will cannot be read"));
     let mut message = found.ok()?;
     message.id = id_of(client_id, epoch);
-    message.timestamp_ms = wall_ms();
+    message.timestamp_ms = expiry_clock_ms();
     Some(message)
 }
 

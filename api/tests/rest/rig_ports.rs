@@ -10,7 +10,7 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_linking::ports as linking;
 use spanmq_mqtt::ports::{
     Action, Authenticate, Authenticated, Authorize, BoxFuture, Client, ControlPublish, Credentials,
-    Directory, Done, Forward, KnownSession, LeftWill, LinkClient, LinkForward, LinkIn, LinkOut,
+    Directory, Done, Forward, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill,
     Outcome, Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage, RetainedSource,
     Routes, RoutesReader, Verdict,
 };
@@ -140,7 +140,7 @@ impl Peers for BrokerPort {
         true
     }
 
-    fn former_wills(&self, _: Arc<str>, _: Epoch) -> BoxFuture<Vec<LeftWill>> {
+    fn former_wills(&self, _: Arc<str>, _: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
         Box::pin(async { Vec::new() })
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::acl::{Acl, BadClientAcl, Decision};
 use crate::client::{Action, ClientInfo};
 
-/// The serde form travels with a connection that is carried to another node.
+/// The serde form travels with a connection that is relayed to another node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "Source", into = "Source")]
 pub struct Grant {
@@ -83,24 +83,4 @@ pub struct Accepted {
     /// The `sub` claim of a token.
     pub subject: Option<String>,
     pub grant: Grant,
-}
-
-/// A boolean in the spellings that database-backed services produce.
-pub(crate) fn boolean(value: &Value) -> Option<bool> {
-    match plain(value).as_str() {
-        "true" | "1" => Some(true),
-        "false" | "0" => Some(false),
-        _ => None,
-    }
-}
-
-/// Unix seconds, also fractional or quoted, as milliseconds.
-pub(crate) fn timestamp_ms(value: &Value) -> Option<u64> {
-    let seconds = plain(value).parse::<f64>().ok().filter(|seconds| seconds.is_finite())?;
-    Some((seconds * 1_000.0) as u64)
-}
-
-/// A string without its quotes; anything else as JSON.
-pub(crate) fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -7,10 +7,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::Value;
 
+use self::key::Algorithm;
 use crate::acl::BadClientAcl;
-use crate::grant::{Accepted, Grant, boolean, plain, timestamp_ms};
+use crate::grant::{Accepted, Grant};
+use crate::json_value::{boolean, plain, timestamp_ms};
 use crate::template::{Stage, Template, UnknownPlaceholder, Values};
-use key::Algorithm;
+
 pub use key::{BadKey, KeySet};
 
 /// Why a token is refused. Nothing of the token is quoted.

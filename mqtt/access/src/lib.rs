@@ -6,17 +6,18 @@
 
 mod acl;
 mod api_key;
+mod check_queue;
 mod client;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grant;
 pub mod http;
+mod json_value;
 pub mod jwt;
 mod recent;
 mod secret;
 mod template;
 mod throttle;
-mod turns;
 mod users;
 mod verified;
 
@@ -24,14 +25,14 @@ pub use acl::{Acl, AclError, BadClientAcl, Cause, Decision, Permission, Place, i
 pub use api_key::{
     ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole, parse_api_keys,
 };
+pub use check_queue::{Asker, CheckQueue, Joined, Ticket, Who};
 pub use client::{Action, ClientInfo};
 pub use grant::{Accepted, Grant};
 pub use secret::Secret;
 pub use template::{Stage, UnknownPlaceholder, Values};
 pub use throttle::Throttle;
-pub use turns::{Asker, Joined, Ticket, Turns, Who};
 pub use users::{
-    BadHash, BadRecord, DigestName, Entry, HashScheme, ImportError, ImportKind, MacName,
+    BadHash, BadRecord, DigestName, HashScheme, ImportError, ImportKind, ImportedUser, MacName,
     PasswordHash, SaltPosition, Scratch, User, UserIdType, UserStore, import_csv, import_json,
     import_mosquitto,
 };

@@ -72,7 +72,7 @@ impl Throttle {
 }
 
 fn keys(name: &str, address: IpAddr) -> [(Key, u32); 2] {
-    // Names are a stranger's text: what is kept of them is bounded.
+    // Names are untrusted input: what is kept of them is bounded.
     let name: String = name.chars().take(64).collect();
     let address = network(address);
     [(Key { name: Some(name), address }, FREE), (Key { name: None, address }, FREE_PER_ADDRESS)]

@@ -12,7 +12,7 @@ pub(crate) struct AliasesOut {
     max: u16,
     /// Topic → alias − 1, the place in `used`.
     slots: HashMap<TopicName, u16>,
-    /// Who has the alias, and the turn of its last use.
+    /// Who has the alias, and the time of its last use.
     used: Vec<(TopicName, u64)>,
     turn: u64,
 }

@@ -8,7 +8,7 @@ use crate::{MessageId, QoS, SubscriptionIds};
 /// One message in the queue of one session, without the message: what the journal keeps for each
 /// session, while the body is kept once for all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct InboxEntry {
     /// Place in this session's order; grows, unique among what waits or is in flight.
     pub seq: u64,
     /// Which message.

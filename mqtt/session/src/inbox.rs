@@ -9,7 +9,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use spanmq_clock::Instant;
 
-use crate::{Entry, Limits, Message, MessageId, queued::Queued};
+use crate::{InboxEntry, Limits, Message, MessageId, queued::Queued};
 
 /// Capacity that an empty queue may keep.
 const IDLE_CAPACITY: usize = 64;
@@ -21,7 +21,7 @@ pub(crate) struct Inbox {
     qos0: VecDeque<Queued>,
     acked: VecDeque<Queued>,
     /// All later than `acked`: while there are any, new QoS 1 and 2 messages queue behind them.
-    spilled: VecDeque<Entry>,
+    spilled: VecDeque<InboxEntry>,
     /// How many at the front of `spilled` the store was asked for.
     loading: usize,
     bytes: u64,
@@ -46,7 +46,7 @@ impl Inbox {
         may_spill: bool,
         drop_oldest: bool,
         limits: &Limits,
-        mut evicted: impl FnMut(&Entry),
+        mut evicted: impl FnMut(&InboxEntry),
     ) -> Placement {
         if !queued.entry.qos.is_acknowledged() {
             return self.push_qos0(queued, drop_oldest, limits, evicted);
@@ -75,7 +75,7 @@ impl Inbox {
         queued: Queued,
         drop_oldest: bool,
         limits: &Limits,
-        mut evicted: impl FnMut(&Entry),
+        mut evicted: impl FnMut(&InboxEntry),
     ) -> Placement {
         while !self.fits(self.qos0.len(), queued.size(), limits) {
             let oldest = if drop_oldest { self.qos0.pop_front() } else { None };
@@ -91,7 +91,7 @@ impl Inbox {
 
     /// The QoS 1 or 2 message that waits longest. If the store is just loading it, its answer finds
     /// nobody who waits for it.
-    fn take_oldest(&mut self) -> Option<Entry> {
+    fn take_oldest(&mut self) -> Option<InboxEntry> {
         if let Some(oldest) = self.acked.pop_front() {
             self.bytes -= oldest.size();
             return Some(oldest.entry);
@@ -122,7 +122,7 @@ impl Inbox {
     }
 
     /// Drops the oldest QoS 0 messages until the bytes of one more fit.
-    fn make_room(&mut self, size: u64, limits: &Limits, mut evicted: impl FnMut(&Entry)) {
+    fn make_room(&mut self, size: u64, limits: &Limits, mut evicted: impl FnMut(&InboxEntry)) {
         while self.bytes.saturating_add(size) > limits.inbox_bytes_max {
             let Some(oldest) = self.qos0.pop_front() else { return };
             self.bytes -= oldest.size();
@@ -149,7 +149,7 @@ impl Inbox {
     /// above its limits: those are for new messages). Where nothing may be spilled, memory takes all
     /// that is at hand.
     pub(crate) fn restore(
-        entries: impl IntoIterator<Item = Entry>,
+        entries: impl IntoIterator<Item = InboxEntry>,
         limits: &Limits,
         mut find: impl FnMut(MessageId) -> Option<Arc<Message>>,
     ) -> Self {
@@ -185,7 +185,7 @@ impl Inbox {
         }
     }
 
-    pub(crate) fn put_spilled(&mut self, entry: Entry) {
+    pub(crate) fn put_spilled(&mut self, entry: InboxEntry) {
         self.spilled_bytes += u64::from(entry.size);
         self.spilled.push_back(entry);
     }
@@ -230,7 +230,11 @@ impl Inbox {
 
     /// Takes a loaded message; the entry of one that the store has lost comes back.
     /// What was not asked for is ignored.
-    pub(crate) fn load(&mut self, id: MessageId, message: Option<Arc<Message>>) -> Option<Entry> {
+    pub(crate) fn load(
+        &mut self,
+        id: MessageId,
+        message: Option<Arc<Message>>,
+    ) -> Option<InboxEntry> {
         if self.loading == 0 || self.spilled.front()?.message != id {
             return None;
         }
@@ -272,7 +276,7 @@ impl Inbox {
         &mut self,
         now: Instant,
         cap_s: Option<u32>,
-        mut expired: impl FnMut(&Entry),
+        mut expired: impl FnMut(&InboxEntry),
     ) {
         self.last_sweep = Some(now);
         self.retain(|queued| {
@@ -292,7 +296,7 @@ impl Inbox {
     }
 
     /// Entries of QoS 1 and 2 in order, in memory and in the store.
-    pub(crate) fn acked_entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn acked_entries(&self) -> impl Iterator<Item = &InboxEntry> {
         self.acked.iter().map(|queued| &queued.entry).chain(&self.spilled)
     }
 
@@ -307,7 +311,7 @@ impl Inbox {
     }
 
     /// QoS 0 entries in order.
-    pub(crate) fn qos0_entries(&self) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn qos0_entries(&self) -> impl Iterator<Item = &InboxEntry> {
         self.qos0.iter().map(|queued| &queued.entry)
     }
 

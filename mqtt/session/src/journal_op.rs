@@ -2,7 +2,7 @@ use serde::{Deserialize, Serialize};
 
 use spanmq_topic::Subscription;
 
-use crate::{Entry, MessageId, SessionMeta, SubscriptionOptions};
+use crate::{InboxEntry, MessageId, SessionMeta, SubscriptionOptions};
 
 /// One change to a persistent session that must survive a restart.
 ///
@@ -22,7 +22,7 @@ pub enum JournalOp {
     /// A subscription was removed.
     Unsubscribed(Subscription),
     /// A QoS 1 or 2 message waits; the store must hold its body.
-    Enqueued(Entry),
+    Enqueued(InboxEntry),
     /// It got a packet id and is about to be sent.
     InFlight {
         /// Which entry.

@@ -2,12 +2,12 @@ use std::{sync::Arc, time::Duration};
 
 use spanmq_clock::Instant;
 
-use crate::{Entry, Message};
+use crate::{InboxEntry, Message};
 
 /// An entry whose message is in memory.
 #[derive(Debug, Clone)]
 pub(crate) struct Queued {
-    pub(crate) entry: Entry,
+    pub(crate) entry: InboxEntry,
     pub(crate) message: Arc<Message>,
 }
 

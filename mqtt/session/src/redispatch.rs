@@ -4,7 +4,7 @@ use spanmq_topic::SharedFilter;
 
 use crate::{JournalOp, Message, QoS};
 
-/// A message that a member of a shared group gives back, to be picked again (MQTT 5.0 §4.8.2).
+/// A message that a member of a shared group leaves unacknowledged, to be picked again (MQTT 5.0 §4.8.2).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Redispatch {
     /// The group and its filter.

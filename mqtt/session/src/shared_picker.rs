@@ -7,7 +7,7 @@ use crate::{Message, SharedMember, SharedStrategy};
 pub struct SharedPicker {
     strategy: SharedStrategy,
     local_first: bool,
-    /// Turn of the round robin, or state of the random numbers.
+    /// Position of the round robin, or state of the random numbers.
     state: u64,
     sticky: Option<u64>,
 }

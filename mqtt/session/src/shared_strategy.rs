@@ -7,7 +7,7 @@ pub enum SharedStrategy {
     /// One after the other. Default.
     #[default]
     RoundRobin,
-    /// The same: a turn belongs to a group on one node in any case.
+    /// The same: a round robin belongs to a group on one node in any case.
     RoundRobinPerGroup,
     /// Any, with equal chances.
     Random,

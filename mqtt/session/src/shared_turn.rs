@@ -6,10 +6,10 @@ use crate::{Message, SharedStrategy};
 /// The members lie in a row: nodes by number, on a node workers by number, on a worker as they
 /// came. Everybody sees the same row, so that a hash leads to the same member from every node. A
 /// choice goes down in three steps, each by its share of the members: the node here
-/// ([`SharedTurn::node`]), its worker ([`SharedTurn::worker`]), the member in
+/// ([`SharedBalancer::node`]), its worker ([`SharedBalancer::worker`]), the member in
 /// [`SharedPicker`](crate::SharedPicker).
 #[derive(Debug, Clone)]
-pub struct SharedTurn {
+pub struct SharedBalancer {
     strategy: SharedStrategy,
     next: u64,
     /// Of the messages that other nodes picked this one for.
@@ -21,7 +21,7 @@ pub struct SharedTurn {
 /// A node or worker, and how many members it has.
 pub type Share = (u64, u32);
 
-impl SharedTurn {
+impl SharedBalancer {
     /// `seed`: where the round begins and what random numbers come from; nodes should differ.
     #[must_use]
     pub const fn new(strategy: SharedStrategy, seed: u64) -> Self {

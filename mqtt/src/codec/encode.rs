@@ -159,19 +159,19 @@ impl Encoder {
 
     /// DISCONNECT. What the packet has no room for in the size that the client takes is left out,
     /// the text first [MQTT-3.14.2-3]; a 3.1.1 client is just closed.
-    pub(crate) fn disconnect(self, goodbye: Goodbye<'_>, out: &mut BytePages) {
+    pub(crate) fn disconnect(self, disconnect: Disconnect<'_>, out: &mut BytePages) {
         if !self.version.is_v5() {
             return;
         }
-        let code = goodbye.code;
+        let code = disconnect.code;
         let code = code.try_into().unwrap_or(v5::DisconnectReasonCode::ImplementationSpecificError);
         let mut room = self.packet_max.unwrap_or(u32::MAX).saturating_sub(GOODBYE_BYTES);
         let mut fits = |text: &str| {
             let left = room.checked_sub(u32::try_from(text.len()).unwrap_or(u32::MAX));
             left.and_then(|left| left.checked_sub(3)).inspect(|left| room = *left).is_some()
         };
-        let reference = goodbye.reference.filter(|text| fits(text));
-        let reason = goodbye.reason.filter(|text| self.problem_info && fits(text));
+        let reference = disconnect.reference.filter(|text| fits(text));
+        let reason = disconnect.reason.filter(|text| self.problem_info && fits(text));
         let mut packet =
             v5::Disconnect::new(code).reason_string(reason.map(ByteString::from_static));
         packet.server_reference = reference.map(ByteString::from);
@@ -197,7 +197,7 @@ const GOODBYE_BYTES: u32 = 10;
 
 /// What a client is told when it is disconnected.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Goodbye<'a> {
+pub(crate) struct Disconnect<'a> {
     pub(crate) code: u8,
     pub(crate) reason: Option<&'static str>,
     /// Where to connect instead.
@@ -258,8 +258,8 @@ mod tests {
         pages.freeze().to_vec()
     }
 
-    fn goodbye(reason: Option<&'static str>) -> Goodbye<'static> {
-        Goodbye { code: 0x81, reason, reference: None }
+    fn disconnect(reason: Option<&'static str>) -> Disconnect<'static> {
+        Disconnect { code: 0x81, reason, reference: None }
     }
 
     #[test]
@@ -295,7 +295,8 @@ mod tests {
     fn a_text_that_makes_a_disconnect_too_large_is_left_out() {
         let disconnect = |packet_max| {
             let sized = |e: Encoder, out: &mut BytePages| {
-                Encoder { packet_max, ..e }.disconnect(goodbye(Some("twenty letters of it")), out);
+                Encoder { packet_max, ..e }
+                    .disconnect(disconnect(Some("twenty letters of it")), out);
             };
             written(Version::V5, sized).len()
         };
@@ -306,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_3_1_1_client_is_never_sent_a_disconnect() {
-        assert!(written(Version::V311, |e, out| e.disconnect(goodbye(None), out)).is_empty());
-        assert_eq!(written(Version::V5, |e, out| e.disconnect(goodbye(None), out))[0], 0xe0);
+        assert!(written(Version::V311, |e, out| e.disconnect(disconnect(None), out)).is_empty());
+        assert_eq!(written(Version::V5, |e, out| e.disconnect(disconnect(None), out))[0], 0xe0);
     }
 }

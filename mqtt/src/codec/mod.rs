@@ -19,7 +19,7 @@ mod reader;
 pub(crate) use bad::BadPacket;
 pub(crate) use check::greeting;
 pub(crate) use decode::{Frame, cut, decode};
-pub(crate) use encode::{ConnAck, Encoder, Goodbye};
+pub(crate) use encode::{ConnAck, Disconnect, Encoder};
 pub(crate) use packet::*;
 pub(crate) use publish::{PublishIn, PublishOut, parse as parse_publish, push_varint};
 

@@ -5,125 +5,15 @@ use spanmq_state::Command;
 use spanmq_state::command::{SessionCommand, WillFate};
 
 use super::Worker;
+use super::clients::Place;
+use super::close_reason::{Close, CloseReason};
 use super::flush::CommandWaiter;
-use super::packets::Step;
+use super::mail::SlotKey;
+use super::slot::Step;
 use super::timers::Due;
-use crate::clients::Place;
-use crate::codec::{BadPacket, Goodbye};
-use crate::directory::UNCLAIMED;
-use crate::drain::USE_ANOTHER_SERVER;
-use crate::mail::SlotKey;
-use crate::ports::Client;
-use crate::shared::wall_ms;
-
-/// What is counted when a connection ends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CloseReason {
-    /// The client said goodbye.
-    Disconnect,
-    /// The socket is gone.
-    Gone,
-    Protocol,
-    TooLarge,
-    KeepAlive,
-    Slow,
-    TakenOver,
-    Kicked,
-    /// Its token or HTTP login has expired.
-    Expired,
-    /// A message or subscription was refused, and the client's version has no word for it.
-    Untold,
-    Shutdown,
-}
-
-/// Why the broker ends a connection, and what the client is told.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Close {
-    /// Code of the DISCONNECT; `None`: nothing is sent.
-    pub(crate) code: Option<u8>,
-    pub(crate) text: &'static str,
-    pub(crate) reason: CloseReason,
-    pub(crate) cause: CloseCause,
-}
-
-impl Close {
-    fn new(code: Option<u8>, text: &'static str, reason: CloseReason, cause: CloseCause) -> Self {
-        Self { code, text, reason, cause }
-    }
-
-    pub(crate) fn code(code: u8, text: &'static str) -> Self {
-        Self::new(Some(code), text, CloseReason::Protocol, CloseCause::Broken)
-    }
-
-    pub(crate) fn protocol(text: &'static str) -> Self {
-        Self::code(0x82, text)
-    }
-
-    pub(crate) fn topic(text: &'static str) -> Self {
-        Self::code(0x90, text)
-    }
-
-    pub(crate) fn bad_packet(bad: BadPacket) -> Self {
-        tracing::debug!(error = %bad, "a packet was refused");
-        let (text, reason) = match bad {
-            BadPacket::Malformed(text) | BadPacket::Protocol(text) => (text, CloseReason::Protocol),
-            BadPacket::TooLarge { .. } => ("packet too large", CloseReason::TooLarge),
-            BadPacket::TopicName(text) | BadPacket::ClientId(text) => (text, CloseReason::Protocol),
-            _ => ("protocol error", CloseReason::Protocol),
-        };
-        Self::new(Some(bad.code()), text, reason, CloseCause::Broken)
-    }
-
-    /// Ends without a packet.
-    pub(crate) fn reason(reason: CloseReason) -> Self {
-        Self::new(None, "", reason, CloseCause::Broken)
-    }
-
-    pub(crate) fn keep_alive() -> Self {
-        Self::new(Some(0x8D), "keep alive", CloseReason::KeepAlive, CloseCause::Broken)
-    }
-
-    pub(crate) fn slow() -> Self {
-        Self::new(Some(0x97), "the client does not read", CloseReason::Slow, CloseCause::Broken)
-    }
-
-    pub(crate) fn taken_over(clean: bool) -> Self {
-        let cause = if clean { CloseCause::TakenOverClean } else { CloseCause::TakenOver };
-        Self::new(Some(0x8E), "taken over", CloseReason::TakenOver, cause)
-    }
-
-    pub(crate) fn kicked() -> Self {
-        Self::new(Some(0x98), "administrative", CloseReason::Kicked, CloseCause::Broken)
-    }
-
-    pub(crate) fn expired() -> Self {
-        Self::new(Some(0x87), "the login has expired", CloseReason::Expired, CloseCause::Broken)
-    }
-
-    pub(crate) fn untold(code: u8) -> Self {
-        let text = match code {
-            0x83 => "the cluster has no majority",
-            0x97 => "a queue, a disk or the memory is full",
-            _ => "it may have been lost on its way",
-        };
-        Self::new(Some(code), text, CloseReason::Untold, CloseCause::Broken)
-    }
-
-    pub(crate) fn elsewhere() -> Self {
-        let text = "maintenance";
-        Self::new(Some(USE_ANOTHER_SERVER), text, CloseReason::Shutdown, CloseCause::Broken)
-    }
-
-    pub(crate) fn shutdown() -> Self {
-        Self::new(Some(0x8B), "shutting down", CloseReason::Shutdown, CloseCause::Broken)
-    }
-}
-
-impl From<BadPacket> for Close {
-    fn from(bad: BadPacket) -> Self {
-        Self::bad_packet(bad)
-    }
-}
+use crate::clock::expiry_clock_ms;
+use crate::codec::Disconnect;
+use crate::ports::{Client, UNCLAIMED};
 
 /// A planted bug: something stays open behind each connection.
 #[cfg(feature = "mutants")]
@@ -168,9 +58,9 @@ impl Worker {
             let (encoder, text) = (conn.encoder, close.text);
             let text = Some(text).filter(|text| !text.is_empty());
             let reference = self.shared.drain.reference_for(code);
-            let goodbye = Goodbye { code, reason: text, reference: reference.as_deref() };
+            let disconnect = Disconnect { code, reason: text, reference: reference.as_deref() };
             // A gated output is dropped: the store may be the reason for closing.
-            drop(conn.io.with_write_buf(|out| encoder.disconnect(goodbye, out)));
+            drop(conn.io.with_write_buf(|out| encoder.disconnect(disconnect, out)));
         }
         conn.io.close();
         let client = slot.client.clone();
@@ -178,7 +68,7 @@ impl Worker {
             client_id = %client.client_id, reason = ?close.reason, text = close.text,
             "connection closed"
         );
-        self.complain(&client, close);
+        self.log_close(&client, close);
         self.count_close(close.reason);
         if conn.link.is_some() {
             self.shared.ports.link_in.closed(conn.number);
@@ -189,7 +79,7 @@ impl Worker {
         leak_descriptor();
         let Some(slot) = self.slots.get_mut(key) else { return Step::End };
         let expiry = slot.session.meta().expiry;
-        slot.session.disconnect(wall_ms(), &mut self.scratch.ops);
+        slot.session.disconnect(expiry_clock_ms(), &mut self.scratch.ops);
         slot.replays.clear();
         let verdict = slot.will.as_ref().map_or(WillVerdict::Discard, |will| {
             will.on_close(now, close.cause, expiry, &self.shared.limits)
@@ -200,7 +90,7 @@ impl Worker {
         self.set_online(key, false);
         // A clean start ends the session: nobody comes back for what it was picked for.
         if close.cause != CloseCause::TakenOver {
-            self.give_back_shared(key);
+            self.redeliver_shared(key);
         }
         let will = self.settle_will(key, verdict);
         if !moves {
@@ -211,16 +101,16 @@ impl Worker {
     }
 
     /// Tells the log whose connection ended for something that its owner can change.
-    fn complain(&self, client: &Client, close: Close) {
+    fn log_close(&self, client: &Client, close: Close) {
         let why = match close.reason {
             CloseReason::Protocol | CloseReason::TooLarge => "a client broke a rule and was closed",
-            CloseReason::Untold => {
+            CloseReason::V3Refusal => {
                 "a refusal that MQTT 3.1.1 cannot tell its client: it was closed"
             }
             CloseReason::Expired => "a client was disconnected",
             _ => return,
         };
-        if let Some(suppressed) = self.shared.complaints.turn() {
+        if let Some(suppressed) = self.shared.log_limit.allow() {
             let code = format_args!("{:#04x}", close.code.unwrap_or_default());
             tracing::warn!(
                 client_id = ?client.client_id, peer = ?client.peer, listener = %client.listener,
@@ -246,7 +136,7 @@ impl Worker {
             CloseReason::TakenOver => metrics.closed_taken_over.inc(),
             CloseReason::Expired => metrics.closed_expired.inc(),
             CloseReason::Kicked => metrics.closed_kicked.inc(),
-            CloseReason::Untold => metrics.closed_untold.inc(),
+            CloseReason::V3Refusal => metrics.closed_untold.inc(),
             CloseReason::Disconnect | CloseReason::Gone | CloseReason::Shutdown => {}
         }
     }
@@ -258,14 +148,14 @@ impl Worker {
         let command = SessionCommand::Detached {
             client_id: slot.client.client_id.clone(),
             epoch,
-            at_ms: wall_ms(),
+            at_ms: expiry_clock_ms(),
             expiry_s: expiry.interval(),
             will,
         };
         slot.ends_at = expiry.ends_at(self.now);
         let ends_at = slot.ends_at;
         if epoch != UNCLAIMED {
-            self.turn.command(Command::Session(command), CommandWaiter::Nobody);
+            self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
         }
         if !expiry.is_persistent() {
             self.forget(key);
@@ -303,9 +193,9 @@ impl Worker {
             client_id: slot.client.client_id.clone(),
             epoch: slot.session.meta().epoch,
             will,
-            at_ms: wall_ms(),
+            at_ms: expiry_clock_ms(),
         };
-        self.turn.command(Command::Session(command), CommandWaiter::Nobody);
+        self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
         self.forget(key);
     }
 
@@ -321,10 +211,10 @@ impl Worker {
         let slot = self.slots.remove(key)?;
         for (filter, _) in slot.session.subscriptions() {
             if slot.transient {
-                self.turn.subscribed(filter.clone(), false);
+                self.outbox.subscribed(filter.clone(), false);
             }
             if let Some(op) = self.table.remove(key.index, filter) {
-                self.turn.route(op);
+                self.outbox.route(op);
             }
         }
         let count = i64::try_from(slot.session.subscription_count()).unwrap_or(0);
@@ -336,7 +226,7 @@ impl Worker {
     }
 
     /// Ends connection and session after a panic: their state cannot be trusted.
-    pub(super) fn abolish(&mut self, key: SlotKey) {
+    pub(super) fn end_after_panic(&mut self, key: SlotKey) {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.take()) {
             conn.io.close();
             self.shared.metrics.clients.add(-1);
@@ -349,7 +239,7 @@ impl Worker {
         for (filter, _) in slot.session.subscriptions() {
             if let spanmq_topic::Subscription::Shared(shared) = filter {
                 let op = self.table.set_online(key.index, shared, online);
-                op.into_iter().for_each(|op| self.turn.route(op));
+                op.into_iter().for_each(|op| self.outbox.route(op));
             }
         }
     }

@@ -10,9 +10,9 @@ use spanmq_session::{
 };
 
 use super::Worker;
-use super::ticket::{Met, Owner};
+use super::mail::{Delivery, SlotKey};
+use super::ticket::{Matched, Owner};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
-use crate::mail::{Delivery, SlotKey};
 use crate::ports::Outcome;
 
 /// Bytes that one pump writes at most before the socket is looked at.
@@ -25,11 +25,11 @@ impl Worker {
     /// A batch from another worker of this node.
     pub(super) fn on_deliveries(&mut self, batch: Vec<Delivery>) {
         let bytes = batch.iter().map(|delivery| delivery.message.payload.len()).sum();
-        self.shared.workers[usize::from(self.id)].release(batch.len(), bytes);
+        self.mailbox().release(batch.len(), bytes);
         for Delivery { message, group, passed, ticket } in batch {
             let ticket = ticket.map(|address| self.tickets.open(Owner::Worker(address)));
             let met = match &group {
-                None => Met::of(self.deliver_plain(&message, ticket)),
+                None => Matched::of(self.deliver_plain(&message, ticket)),
                 Some(filter) => self.deliver_group(&message, filter, ticket, passed),
             };
             if let Some(ticket) = ticket {
@@ -100,9 +100,9 @@ impl Worker {
         }
         let slot = self.slots.at_mut(index)?;
         // A message for a shared group is one of its own, beside that for a plain subscription. It
-        // has one way only, so no copy of it follows a session; what comes again was given back.
+        // has one way only, so no copy of it follows a session; what comes again was redelivered.
         let plain = options.shared.is_none();
-        if plain && slot.got.as_ref().is_some_and(|got| got.contains(&message.id)) {
+        if plain && slot.seen.as_ref().is_some_and(|seen| seen.contains(&message.id)) {
             self.await_copies(ticket);
             return None;
         }
@@ -118,16 +118,18 @@ impl Worker {
         let client_id = slot.session.client_id();
         // Without a ticket it is a retained message, which each subscription gets anew.
         let is_journaled = || ticket.is_some() && self.shared.has_received(message.id, client_id);
-        if once && (self.recent.had(message.id, message.repeated, client_id) || is_journaled()) {
+        if once
+            && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
+        {
             self.await_copies(ticket);
             return None;
         }
         let delivered = slot.session.deliver(self.now, message, options, &mut self.scratch.ops);
         if once && !matches!(delivered, Delivered::Dropped(_)) {
-            self.recent.note(message.id, message.repeated, slot.session.client_id());
+            self.qos2_history.note(message.id, message.repeated, slot.session.client_id());
         }
-        if plain && slot.moving.is_some() && !matches!(delivered, Delivered::Dropped(_)) {
-            slot.note_got(message.id);
+        if plain && slot.frozen.is_some() && !matches!(delivered, Delivered::Dropped(_)) {
+            slot.note_seen(message.id);
         }
         self.after_offer(key, delivered, message, ticket)
     }
@@ -153,7 +155,7 @@ impl Worker {
             Delivered::Queued => {
                 if !slot.dirty && slot.conn.is_some() {
                     slot.dirty = true;
-                    self.turn.dirty(key);
+                    self.outbox.dirty(key);
                 }
             }
             Delivered::Spilled => {}
@@ -167,13 +169,13 @@ impl Worker {
         dropped
     }
 
-    /// Sees to it that the session is pumped at the end of the turn.
+    /// Sees to it that the session is pumped at the end of the tick.
     pub(crate) fn mark_dirty(&mut self, key: SlotKey) {
         if let Some(slot) = self.slots.get_mut(key)
             && !slot.dirty
         {
             slot.dirty = true;
-            self.turn.dirty(key);
+            self.outbox.dirty(key);
         }
     }
 
@@ -232,7 +234,7 @@ impl Worker {
                 }
             }
         });
-        // The turn is over and nothing more comes for this client: what was written leaves while it
+        // The tick is over and nothing more comes for this client: what was written leaves while it
         // is in the processor's cache. An error means that the socket is gone; its task knows.
         let _ = conn.io.send_buf();
         self.shared.metrics.messages_sent.add(sent);

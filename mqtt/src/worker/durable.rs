@@ -1,4 +1,4 @@
-//! What a turn wants written to the session store, and what waits until it is.
+//! What a tick wants written to the session store, and what waits until it is.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,20 +7,20 @@ use spanmq_session::{JournalOp, Message};
 use tokio::sync::oneshot;
 
 use super::Worker;
+use super::mail::SlotKey;
+use super::shared::Shared;
 use super::slot::Slot;
-use crate::mail::SlotKey;
 use crate::ports::{BUSY, Outcome};
-use crate::shared::Shared;
-use crate::store::{Records, StoreBatch, StoreHandle, Unwritten};
+use crate::session_store::{Records, StoreBatch, StoreHandle, Unwritten};
 
 /// Ops for which nobody waits go to the store with the next ones that somebody waits for, with the
-/// next tick of the clock, or once they are so many.
+/// next housekeeping pass, or once they are so many.
 const UNAWAITED_MAX: usize = 1_024;
 
 /// The store as one worker uses it. Without a store (durability `memory`) nothing waits.
-pub(super) struct StoreTurn {
+pub(super) struct StoreOutbox {
     handle: Option<StoreHandle>,
-    /// Number of the batch that this turn will send; batches are answered in order.
+    /// Number of the batch that this tick will send; batches are answered in order.
     batch: u64,
     /// The last batch that was answered.
     answered: u64,
@@ -33,7 +33,7 @@ pub(super) struct StoreTurn {
     waiters: Vec<(u64, oneshot::Sender<bool>)>,
 }
 
-impl StoreTurn {
+impl StoreOutbox {
     pub(super) fn new(shared: &Shared) -> Self {
         Self {
             handle: shared.store.clone(),
@@ -126,7 +126,7 @@ impl Worker {
         self.store.handle.is_some()
     }
 
-    /// Whether this turn has something for the store so far.
+    /// Whether this tick has something for the store so far.
     pub(super) fn has_records(&self) -> bool {
         !self.store.records.is_empty()
     }
@@ -141,7 +141,7 @@ impl Worker {
         self.store.answered == self.stored_last()
     }
 
-    /// Sends the turn's batch, if anybody waits for it or it has become long.
+    /// Sends the tick's batch, if anybody waits for it or it has become long.
     pub(super) fn send_store(&mut self) {
         if self.store.awaited || self.store.records.len() >= UNAWAITED_MAX {
             self.send_store_now();
@@ -149,7 +149,7 @@ impl Worker {
     }
 
     /// What nobody waits for has waited long enough.
-    pub(super) fn hurry_store(&mut self) {
+    pub(super) fn flush_unawaited(&mut self) {
         if !self.store.records.is_empty() {
             self.store.awaited = true;
             self.flusher.arm();
@@ -212,11 +212,11 @@ impl Worker {
         if ids.is_empty() {
             return;
         }
-        // What was spilled in this turn must be written before it is asked for.
+        // What was spilled in this tick must be written before it is asked for.
         self.send_store_now();
-        let mailbox = self.shared.workers[usize::from(self.id)].clone();
+        let mailbox = self.mailbox().clone();
         handle.load(ids, move |messages| {
-            mailbox.send(crate::mail::Mail::Task(Box::new(move |worker| {
+            mailbox.send(crate::worker::mail::Mail::Task(Box::new(move |worker| {
                 if let Some(slot) = worker.slots.get_mut(key) {
                     slot.session.loaded(messages, &mut worker.scratch.ops);
                     worker.journal(key);
@@ -236,7 +236,7 @@ impl Worker {
     }
 
     /// Removes a session that has left from the store: at once, as it may be back on another worker
-    /// before this turn ends.
+    /// before this tick ends.
     pub(crate) fn forget_in_store(&mut self, client_id: &Arc<str>) {
         if self.store.handle.is_some() {
             self.store.records.forget(client_id.clone());
@@ -250,7 +250,7 @@ impl Worker {
         self.when_stored()
     }
 
-    /// Waits until the store has written what this turn has collected so far; false: it could not.
+    /// Waits until the store has written what this tick has collected so far; false: it could not.
     pub(crate) fn when_stored(&mut self) -> oneshot::Receiver<bool> {
         let (tell, stored) = oneshot::channel();
         if self.store.records.is_empty() {

@@ -1,4 +1,4 @@
-//! The end of a turn: everything that was collected leaves in one batch per destination.
+//! The end of a tick: everything that was collected leaves in one batch per destination.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use spanmq_topic::Subscription;
 use tokio::sync::oneshot;
 
 use super::Worker;
-use super::moving::Barrier;
-use crate::interest::Subscribed;
-use crate::local_routes::{RouteBatch, RouteOp};
-use crate::mail::{Delivery, Mail, SlotKey};
+use super::barrier::Barrier;
+use super::mail::{Delivery, Mail, SlotKey};
 use crate::ports::{BUSY, BoxFuture, Done, Forward, LinkForward, Outcome, ProposeError};
+use crate::routing::interest::Subscribed;
+use crate::routing::node_routes::{RouteBatch, RouteOp};
 
 /// Stands for "nobody waits" in the list of a batch's tickets.
 const NO_TICKET: u32 = u32::MAX;
@@ -24,8 +24,8 @@ const NO_TICKET: u32 = u32::MAX;
 /// CONNECTs in one proposal: of ids and names with 64 KiB each, no more than half of what it takes.
 const QUESTIONS_MAX: usize = 32;
 
-/// What a turn has collected.
-pub(crate) struct Turn {
+/// What a tick has collected.
+pub(crate) struct Outbox {
     deliveries: Vec<Vec<Delivery>>,
     answers: Vec<Vec<(u32, Outcome)>>,
     peers: Vec<PeerBatch>,
@@ -51,7 +51,7 @@ pub(crate) struct Turn {
     dirty: Vec<SlotKey>,
     /// Connections with control publishes.
     control: Vec<SlotKey>,
-    /// Barriers to send behind this turn's deliveries.
+    /// Barriers to send behind this tick's deliveries.
     barriers: Vec<(u16, Arc<Barrier>)>,
 }
 
@@ -79,7 +79,7 @@ pub(crate) enum CommandWaiter {
     },
 }
 
-impl Turn {
+impl Outbox {
     pub(crate) fn new(workers: usize) -> Self {
         Self {
             deliveries: (0..workers).map(|_| Vec::new()).collect(),
@@ -164,10 +164,10 @@ impl Turn {
 }
 
 impl Worker {
-    /// Ends the turn.
+    /// Ends the tick.
     pub(crate) fn flush(&mut self) {
         self.now = Instant::now();
-        self.close_untold();
+        self.close_v3_refused();
         // First: whoever publishes now on another worker finds the new subscriber.
         self.send_routes();
         // Whoever connects because of a message that is retained finds it.
@@ -196,42 +196,42 @@ impl Worker {
     }
 
     /// Writes what waits for each session; a session may become dirty again while others are
-    /// pumped (a replay of retained messages), which the next turn looks at.
+    /// pumped (a replay of retained messages), which the next tick looks at.
     fn pump_dirty(&mut self) {
-        let mut dirty = std::mem::take(&mut self.turn.dirty);
+        let mut dirty = std::mem::take(&mut self.outbox.dirty);
         for key in dirty.drain(..) {
             self.guarded(key, |worker| worker.pump(key));
         }
-        if self.turn.dirty.is_empty() {
-            self.turn.dirty = dirty;
+        if self.outbox.dirty.is_empty() {
+            self.outbox.dirty = dirty;
         } else {
             self.flusher.arm();
         }
     }
 
     pub(crate) fn send_routes(&mut self) {
-        if !self.turn.interest.is_empty() {
-            self.shared.interest.apply(std::mem::take(&mut self.turn.interest));
+        if !self.outbox.interest.is_empty() {
+            self.shared.interest.apply(std::mem::take(&mut self.outbox.interest));
         }
-        if !self.turn.has_routes() {
+        if !self.outbox.has_routes() {
             return;
         }
-        let ops = std::mem::take(&mut self.turn.routes);
+        let ops = std::mem::take(&mut self.outbox.routes);
         let batch = RouteBatch { worker: self.id, batch: self.route_batch, ops };
         self.route_batch += 1;
         self.shared.routes.report(batch);
     }
 
     fn send_commands(&mut self) {
-        if self.turn.commands.is_empty() {
+        if self.outbox.commands.is_empty() {
             return;
         }
-        let commands = std::mem::take(&mut self.turn.commands);
-        let waiters = std::mem::take(&mut self.turn.waiters);
+        let commands = std::mem::take(&mut self.outbox.commands);
+        let waiters = std::mem::take(&mut self.outbox.waiters);
         let mut replies = self.shared.ports.propose.propose(commands);
         // They are on their way when this returns.
         let known = (&mut replies).now_or_never();
-        let mailbox = self.shared.workers[usize::from(self.id)].clone();
+        let mailbox = self.mailbox().clone();
         tokio::task::spawn_local(async move {
             let replies = match known {
                 Some(replies) => replies,
@@ -241,21 +241,22 @@ impl Worker {
         });
     }
 
-    /// Asks the session directory at the end of the turn.
+    /// Asks the session directory at the end of the tick.
     pub(crate) fn ask_directory(
         &mut self,
         command: SessionCommand,
     ) -> oneshot::Receiver<Result<Reply, ProposeError>> {
         let (reply, answer) = oneshot::channel();
-        self.turn.questions.push((Command::Session(command), reply));
+        self.outbox.questions.push((Command::Session(command), reply));
         self.flusher.arm();
         answer
     }
 
     fn send_questions(&mut self) {
-        while !self.turn.questions.is_empty() {
-            let count = self.turn.questions.len().min(QUESTIONS_MAX);
-            let (commands, waiting): (Vec<_>, Vec<_>) = self.turn.questions.drain(..count).unzip();
+        while !self.outbox.questions.is_empty() {
+            let count = self.outbox.questions.len().min(QUESTIONS_MAX);
+            let (commands, waiting): (Vec<_>, Vec<_>) =
+                self.outbox.questions.drain(..count).unzip();
             let replies = self.shared.ports.propose.propose(commands);
             tokio::task::spawn_local(answer_questions(replies, waiting));
         }
@@ -280,8 +281,8 @@ impl Worker {
     }
 
     fn send_deliveries(&mut self) {
-        for worker in 0..self.turn.deliveries.len() {
-            let Some(batch) = self.turn.deliveries.get_mut(worker).map(std::mem::take) else {
+        for worker in 0..self.outbox.deliveries.len() {
+            let Some(batch) = self.outbox.deliveries.get_mut(worker).map(std::mem::take) else {
                 continue;
             };
             if batch.is_empty() {
@@ -298,7 +299,7 @@ impl Worker {
     }
 
     fn send_barriers(&mut self) {
-        for (worker, barrier) in self.turn.barriers.drain(..) {
+        for (worker, barrier) in self.outbox.barriers.drain(..) {
             if let Some(mailbox) = self.shared.workers.get(usize::from(worker)) {
                 mailbox.send(Mail::Task(Box::new(move |_| barrier.reached())));
             }
@@ -310,30 +311,30 @@ impl Worker {
         self.shared.metrics.worker_inbox_full.add(batch.len() as u64);
         for delivery in batch {
             if let Some(address) = delivery.ticket {
-                self.turn.answer(address.worker, address.ticket, Outcome::Refused(BUSY));
+                self.outbox.answer(address.worker, address.ticket, Outcome::Refused(BUSY));
             }
         }
     }
 
     pub(super) fn send_peers(&mut self) {
-        let batches = std::mem::take(&mut self.turn.peers);
+        let batches = std::mem::take(&mut self.outbox.peers);
         self.send_to_peers(batches);
-        let stored = std::mem::take(&mut self.turn.peers_stored);
+        let stored = std::mem::take(&mut self.outbox.peers_stored);
         if stored.is_empty() {
             return;
         }
-        // Its journal op went to the store earlier in this turn, or, for a repeat, long since.
+        // Its journal op went to the store earlier in this tick, or, for a repeat, long since.
         if self.is_stored() {
             self.send_to_peers(stored);
         } else {
-            self.turn.peers_waiting.push_back((self.stored_last(), stored));
+            self.outbox.peers_waiting.push_back((self.stored_last(), stored));
         }
     }
 
     /// Everything up to this batch is in the journal.
     pub(super) fn send_peers_stored(&mut self, batch: u64) {
-        while self.turn.peers_waiting.front().is_some_and(|(of, _)| *of <= batch) {
-            let Some((_, batches)) = self.turn.peers_waiting.pop_front() else { break };
+        while self.outbox.peers_waiting.front().is_some_and(|(of, _)| *of <= batch) {
+            let Some((_, batches)) = self.outbox.peers_waiting.pop_front() else { break };
             self.send_to_peers(batches);
         }
     }
@@ -347,11 +348,11 @@ impl Worker {
     }
 
     fn send_links(&mut self) {
-        if self.turn.links.is_empty() {
+        if self.outbox.links.is_empty() {
             return;
         }
-        let batch = std::mem::take(&mut self.turn.links);
-        let tickets = std::mem::take(&mut self.turn.link_tickets);
+        let batch = std::mem::take(&mut self.outbox.links);
+        let tickets = std::mem::take(&mut self.outbox.link_tickets);
         self.shared.metrics.messages_linked.add(batch.len() as u64);
         let done = self.external(tickets);
         self.shared.ports.link_out.append(batch, done);
@@ -362,7 +363,7 @@ impl Worker {
         if tickets.iter().all(|ticket| *ticket == NO_TICKET) {
             return Done::ignore();
         }
-        let mailbox = self.shared.workers[usize::from(self.id)].clone();
+        let mailbox = self.mailbox().clone();
         Done::new(move |outcomes| mailbox.send(Mail::External { tickets, outcomes }))
     }
 
@@ -386,8 +387,8 @@ impl Worker {
     }
 
     fn send_answers(&mut self) {
-        for worker in 0..self.turn.answers.len() {
-            if let Some(answers) = self.turn.answers.get_mut(worker)
+        for worker in 0..self.outbox.answers.len() {
+            if let Some(answers) = self.outbox.answers.get_mut(worker)
                 && !answers.is_empty()
             {
                 let answers = std::mem::take(answers);
@@ -397,7 +398,7 @@ impl Worker {
     }
 
     fn send_control(&mut self) {
-        for key in std::mem::take(&mut self.turn.control) {
+        for key in std::mem::take(&mut self.outbox.control) {
             self.guarded(key, |worker| worker.send_control_of(key));
         }
     }

@@ -1,39 +1,15 @@
 //! Authorization by an external service. A packet that needs a lookup stays in the read buffer while
 //! its connection's task waits, so the client's packets keep their order and the worker goes on.
 
-use std::sync::Arc;
-
-use indexmap::IndexMap;
 use spanmq_clock::Instant;
 use spanmq_session::QoS;
 use spanmq_topic::Subscription;
 
-use super::slot::Slot;
+use super::mail::SlotKey;
+use super::slot::{Question, Slot};
 use super::{Worker, WorkerCell};
 use crate::codec::{self, Frame, Packet, Version, kind};
-use crate::mail::SlotKey;
 use crate::ports::{Action, Authorize, Ruling};
-
-type Question = (Action, Arc<str>);
-
-/// The lookups of one connection.
-#[derive(Default)]
-pub(super) struct Lookups {
-    /// Of the rules that the rulings were made under.
-    revision: u64,
-    /// Oldest first, each with the time of its arrival.
-    rulings: IndexMap<Question, (Ruling, Instant)>,
-    /// What the next packet waits for.
-    open: Vec<Question>,
-    /// The next packet has waited, and goes by its rulings even if they may not be cached.
-    is_answered: bool,
-}
-
-impl Lookups {
-    pub(super) fn is_waiting(&self) -> bool {
-        !self.open.is_empty()
-    }
-}
 
 impl Slot {
     /// What the service said, for a request of the packet being handled.

@@ -1,39 +1,50 @@
 //! A worker: one thread with the sockets of its connections and their sessions.
 //!
-//! A turn of its loop parses everything that was read, routes it, and collects what goes to
+//! A tick of its loop parses everything that was read, routes it, and collects what goes to
 //! sockets, other workers, peers, links, the store and Raft; [`Worker::flush`] hands each of them
-//! one batch at the end of the turn.
+//! one batch at the end of the tick.
 
-mod choice;
-pub(crate) mod close;
-mod connect;
-mod control;
+pub(crate) mod attach;
+pub(crate) mod barrier;
+pub(crate) mod bridge;
+pub(crate) mod clients;
+mod close;
+pub(crate) mod close_reason;
 mod deliver;
+mod denial_log;
+pub(crate) mod denied;
+pub(crate) mod directory;
 mod durable;
-mod events;
+pub(crate) mod events;
 mod flush;
-mod full;
-mod give_back;
-mod groups;
+pub(crate) mod full_queues;
+mod group_delivery;
+mod group_routing;
 pub(crate) mod handover;
+pub(crate) mod late_messages;
+mod lease_wait;
+mod link_control;
 pub(crate) mod lookups;
-pub(crate) mod moving;
+pub(crate) mod mail;
+mod overflow;
 mod packets;
-mod parked;
-mod presence;
+pub(crate) mod presence;
 mod publish;
+mod qos2_history;
 mod queries;
-mod recent;
 mod recovered;
-mod refused;
+mod redelivery;
+mod relay;
 mod retained;
+pub(crate) mod shared;
 pub(crate) mod slot;
 mod subscribe;
-pub(crate) mod table;
+pub(crate) mod sys_topics;
+pub(crate) mod takeover;
 mod ticket;
-mod timers;
+pub(crate) mod timers;
 mod unsaved;
-mod untold;
+mod v3_refusal;
 mod wills;
 
 use std::cell::{Cell, RefCell};
@@ -50,28 +61,28 @@ use spanmq_supervisor::Critical;
 use spanmq_topic::SharedFilter;
 use tokio::sync::oneshot;
 
-use crate::mail::{Mail, SlotKey};
+use self::durable::StoreOutbox;
+use self::flush::Outbox;
+use self::group_delivery::GroupBacklog;
+use self::lease_wait::AwaitingLease;
+use self::mail::{Mail, SlotKey};
+use self::shared::Shared;
+use self::slot::Slots;
+use self::subscribe::PendingSuback;
+use self::ticket::Tickets;
+use self::timers::Timers;
+use crate::ids::MessageIds;
 use crate::mailbox::Mailbox;
 use crate::ports::{RoutesReader, Targets};
-use crate::shared::{MessageIds, Shared};
-use crate::view::ViewReader;
-use durable::StoreTurn;
-use flush::Turn;
-use groups::Waiting;
-use parked::Parked;
-use slot::Slots;
-use subscribe::PendingSuback;
-use table::Table;
-use ticket::Tickets;
-use timers::Timers;
+use crate::routing::table::Table;
+use crate::routing::view::ViewReader;
 
-pub(crate) use close::{Close, CloseReason};
-pub(crate) use connect::Attach;
-pub(crate) use packets::Step;
+pub(crate) use attach::Attach;
+pub(crate) use close_reason::{Close, CloseReason};
 pub(crate) use presence::Presence;
 pub(crate) use publish::lane_of;
 pub(crate) use queries::Wanted;
-pub(crate) use subscribe::from_stored;
+pub(crate) use slot::Step;
 
 /// The state of one worker thread.
 pub(crate) struct Worker {
@@ -83,38 +94,38 @@ pub(crate) struct Worker {
     routes: Box<dyn RoutesReader>,
     tickets: Tickets,
     batches: slab::Slab<publish::OuterBatch>,
-    turn: Turn,
-    store: StoreTurn,
+    outbox: Outbox,
+    store: StoreOutbox,
     unsaved: unsaved::Unsaved,
-    untold: Vec<untold::Untold>,
-    full: full::Full,
+    v3_refused: Vec<v3_refusal::V3Refusal>,
+    full: overflow::Full,
     timers: Timers,
     /// Parsed forms of shared groups, by the address of the replicated one.
     group_filters: HashMap<usize, (Arc<SharedGroup>, Arc<SharedFilter>)>,
     ids: MessageIds,
-    /// The node's turns of shared groups, as far as this worker has asked for them.
-    turns: HashMap<Arc<SharedFilter>, crate::turns::Turn>,
-    given: slab::Slab<choice::Given>,
-    given_back: slab::Slab<give_back::GivenBack>,
-    wills: slab::Slab<wills::Leaving>,
-    /// Number of the batch of route changes that this turn will send.
+    /// The node's balancers of shared groups, as far as this worker has asked for them.
+    balancers: HashMap<Arc<SharedFilter>, crate::routing::balancers::GroupBalancer>,
+    dispatches: slab::Slab<group_routing::GroupDispatch>,
+    redeliveries: slab::Slab<redelivery::Redelivery>,
+    wills: slab::Slab<wills::PendingWill>,
+    /// Number of the batch of route changes that this tick will send.
     route_batch: u64,
     /// All batches up to this one are visible.
     routes_visible: u64,
-    parked: VecDeque<Parked>,
+    awaiting_lease: VecDeque<AwaitingLease>,
     /// Connections whose session another node has: they end when these are answered.
-    pub(crate) carried: Vec<oneshot::Sender<Close>>,
-    waiting: Waiting,
-    recent: recent::Recent,
+    pub(crate) relayed: Vec<oneshot::Sender<Close>>,
+    backlog: GroupBacklog,
+    qos2_history: qos2_history::Qos2History,
     subacks: Vec<PendingSuback>,
     route_waiters: Vec<(u64, oneshot::Sender<bool>)>,
     flusher: Rc<Flusher>,
-    /// The clock of this turn.
+    /// The clock of this tick.
     pub(crate) now: Instant,
     scratch: Scratch,
 }
 
-/// Buffers that are reused from turn to turn.
+/// Buffers that are reused from tick to tick.
 #[derive(Default)]
 struct Scratch {
     targets: Targets,
@@ -128,7 +139,7 @@ struct Scratch {
     remote: Arc<str>,
 }
 
-/// Wakes the task that ends the turn: it runs after all tasks that were ready before it.
+/// Wakes the task that ends the tick: it runs after all tasks that were ready before it.
 #[derive(Default)]
 pub(crate) struct Flusher {
     due: Cell<bool>,
@@ -165,10 +176,10 @@ impl Worker {
         let (workers, strategy) = (shared.workers.len(), shared.config.shared_strategy);
         Rc::new(RefCell::new(Self {
             id,
-            store: StoreTurn::new(&shared),
+            store: StoreOutbox::new(&shared),
             unsaved: unsaved::Unsaved::default(),
-            untold: Vec::new(),
-            full: full::Full::default(),
+            v3_refused: Vec::new(),
+            full: overflow::Full::default(),
             tickets: Tickets::new(shared.limits.overflow),
             shared,
             slots: Slots::default(),
@@ -176,20 +187,20 @@ impl Worker {
             view,
             routes,
             batches: slab::Slab::new(),
-            turn: Turn::new(workers),
+            outbox: Outbox::new(workers),
             timers: Timers::default(),
             group_filters: HashMap::new(),
             ids: MessageIds::new(),
-            turns: HashMap::new(),
-            given: slab::Slab::new(),
-            given_back: slab::Slab::new(),
+            balancers: HashMap::new(),
+            dispatches: slab::Slab::new(),
+            redeliveries: slab::Slab::new(),
             wills: slab::Slab::new(),
             route_batch: 1,
             routes_visible: 0,
-            parked: VecDeque::new(),
-            carried: Vec::new(),
-            waiting: Waiting::default(),
-            recent: recent::Recent::default(),
+            awaiting_lease: VecDeque::new(),
+            relayed: Vec::new(),
+            backlog: GroupBacklog::default(),
+            qos2_history: qos2_history::Qos2History::default(),
             subacks: Vec::new(),
             route_waiters: Vec::new(),
             flusher: Rc::default(),
@@ -198,7 +209,11 @@ impl Worker {
         }))
     }
 
-    /// Starts a turn, or joins the one that runs.
+    fn mailbox(&self) -> &Mailbox<Mail> {
+        &self.shared.workers[usize::from(self.id)]
+    }
+
+    /// Starts a tick, or joins the one that runs.
     pub(crate) fn begin(&mut self) {
         self.now = Instant::now();
         self.flusher.arm();
@@ -217,15 +232,15 @@ impl Worker {
                 let client_id = self.slots.get(key).map(|slot| slot.client.client_id.clone());
                 tracing::error!(?client_id, "a connection ended by a panic");
                 // Its state is unknown: nothing of it is kept.
-                let _ = catch_unwind(AssertUnwindSafe(|| self.abolish(key)));
+                let _ = catch_unwind(AssertUnwindSafe(|| self.end_after_panic(key)));
                 None
             }
         }
     }
 
-    /// Runs a part of the turn that is nobody's in particular; a panic there is counted, and the
+    /// Runs a part of the tick that is nobody's in particular; a panic there is counted, and the
     /// worker goes on (L11).
-    fn survive(&mut self, handle: impl FnOnce(&mut Self)) {
+    fn catch_panic(&mut self, handle: impl FnOnce(&mut Self)) {
         if catch_unwind(AssertUnwindSafe(|| handle(self))).is_err() {
             self.shared.metrics.closed_panic.inc();
             tracing::error!(worker = self.id, "a panic was caught outside of any connection");
@@ -235,7 +250,7 @@ impl Worker {
     fn on_mail(&mut self, mail: Mail) {
         match mail {
             // Needs tasks of its own; see `run`.
-            Mail::Accepted(_) | Mail::Carried(_) | Mail::Tap(_) => {}
+            Mail::Spawn(_) => {}
             Mail::Deliver(batch) => self.on_deliveries(batch),
             Mail::Answers(answers) => {
                 for (ticket, outcome) in answers {
@@ -249,7 +264,7 @@ impl Worker {
                 self.guarded(key, |worker| worker.on_verdicts(key, connection, flows, verdicts));
             }
             Mail::Routes { batch, outcome } => self.on_routes(batch, outcome),
-            Mail::Stored { batch, unwritten } => self.on_stored(batch, unwritten),
+            Mail::Stored(stored) => self.on_stored(stored.batch, stored.unwritten),
             Mail::GiveUp { client_id, keep, reply } => {
                 let session = self.give_up(&client_id, keep);
                 // Before the answer: what the new connection publishes must not find the old filters.
@@ -275,17 +290,14 @@ impl Drop for Worker {
     }
 }
 
-/// The tasks of a worker thread: mail, end of turn, clock. Runs until the runtime stops.
+/// The tasks of a worker thread: mail, end of tick, clock. Runs until the runtime stops.
 pub(crate) async fn run(worker: WorkerCell) {
-    crate::transport::keep_pages();
+    crate::net::socket::keep_pages();
     let flusher = worker.borrow().flusher.clone();
-    let (turns, ticks) = (flush_turns(worker.clone(), flusher), timers::tick(worker.clone()));
-    tokio::task::spawn_local(Critical::of("a worker's end of turns", turns));
-    tokio::task::spawn_local(Critical::of("a worker's clock", ticks));
-    let (mailbox, shared) = {
-        let worker = worker.borrow();
-        (worker.shared.workers[usize::from(worker.id)].clone(), worker.shared.clone())
-    };
+    let (flushing, clock) = (flush_ticks(worker.clone(), flusher), timers::run(worker.clone()));
+    tokio::task::spawn_local(Critical::of("a worker's flush task", flushing));
+    tokio::task::spawn_local(Critical::of("a worker's clock", clock));
+    let mailbox = worker.borrow().mailbox().clone();
     let _until_the_end = mailbox.reader();
     let mut mail = Vec::new();
     loop {
@@ -294,25 +306,17 @@ pub(crate) async fn run(worker: WorkerCell) {
         worker.borrow_mut().begin();
         for mail in mail.drain(..) {
             match mail {
-                Mail::Accepted(accepted) => {
-                    crate::connection::spawn(worker.clone(), shared.clone(), accepted);
-                }
-                Mail::Carried(arriving) => {
-                    crate::connection::spawn_carried(worker.clone(), shared.clone(), *arriving);
-                }
-                Mail::Tap(tap) => {
-                    crate::connection::spawn_tap(worker.clone(), shared.clone(), *tap)
-                }
-                mail => worker.borrow_mut().survive(|worker| worker.on_mail(mail)),
+                Mail::Spawn(spawn) => spawn(worker.clone()),
+                mail => worker.borrow_mut().catch_panic(|worker| worker.on_mail(mail)),
             }
         }
     }
 }
 
-async fn flush_turns(worker: WorkerCell, flusher: Rc<Flusher>) {
+async fn flush_ticks(worker: WorkerCell, flusher: Rc<Flusher>) {
     loop {
         flusher.due().await;
-        worker.borrow_mut().survive(Worker::flush);
+        worker.borrow_mut().catch_panic(Worker::flush);
     }
 }
 

@@ -11,31 +11,15 @@ use spanmq_session::{
 };
 use spanmq_topic::{TopicName, check_limits};
 
-use super::close::{Close, CloseReason};
-use super::slot::ReadyAnswer;
+use super::bridge::is_notice;
+use super::close_reason::{Close, CloseReason};
+use super::mail::SlotKey;
+use super::slot::{ReadyAnswer, Step};
 use super::ticket::Owner;
 use super::{Worker, publish};
-use crate::bridge::is_notice;
 use crate::codec::{self, Encoder, Frame, Packet, PublishIn, Version, kind};
 use crate::config::DenyAction;
-use crate::mail::SlotKey;
 use crate::ports::{Action, Outcome};
-
-/// What the connection's task does next.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// Wait for more bytes.
-    Read,
-    /// The output is full: read no more until it has drained.
-    Drain,
-    /// As much of the client is being routed as it may have unfinished: read no more until some of it
-    /// is answered.
-    Full,
-    /// The next packet needs the ruling of an authorization service.
-    LookUp,
-    /// The connection has ended.
-    End,
-}
 
 impl Worker {
     /// Handles every whole packet in the read buffer.
@@ -157,7 +141,7 @@ impl Worker {
             return self.deny_publish(key, flow, action, &topic, code);
         }
         if let Some(control) =
-            super::control::intercept(&topic, packet, qos, &mut self.scratch.remote)
+            super::link_control::intercept(&topic, packet, qos, &mut self.scratch.remote)
         {
             self.shared.metrics.publishes_control.inc();
             self.on_control(key, control, flow);
@@ -174,9 +158,9 @@ impl Worker {
         let begun =
             flow.is_some_and(|flow| self.begin_routing(key, flow, packet.dup, &mut message));
         let owner = flow.map(|flow| Owner::Flow { key, flow });
-        self.turn.only_when_stored = begun;
+        self.outbox.only_when_stored = begun;
         self.publish(&Arc::new(message), lane, owner);
-        self.turn.only_when_stored = false;
+        self.outbox.only_when_stored = false;
         Ok(())
     }
 
@@ -296,7 +280,7 @@ impl Worker {
         if conn.answers.len() >= usize::from(self.shared.limits.receive_max) {
             return Err(Close::code(reason::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
         }
-        conn.answer_in_turn(ReadyAnswer { packet: Some(kind::PUBREC), id, code });
+        conn.answer_in_order(ReadyAnswer { packet: Some(kind::PUBREC), id, code });
         Ok(())
     }
 
@@ -309,7 +293,7 @@ impl Worker {
         code: u8,
     ) -> Result<(), Close> {
         self.shared.metrics.publishes_denied.inc();
-        self.tell_refused(key, action, topic, None);
+        self.log_denial(key, action, topic, None);
         if code == 0x87
             && self.shared.config.deny_action == DenyAction::Disconnect
             && !is_notice(topic)
@@ -344,7 +328,7 @@ impl Worker {
             properties: properties(packet),
             from: slot.session.client_id().clone(),
             publisher: conn.publisher.clone(),
-            timestamp_ms: crate::shared::wall_ms(),
+            timestamp_ms: crate::clock::expiry_clock_ms(),
             received: self.now,
             origin: Origin::Local,
             repeated: false,

@@ -8,11 +8,9 @@ use spanmq_state::Epoch;
 use spanmq_state::command::SubscriptionChange;
 
 use super::Worker;
-use super::close::Close;
-use super::subscribe::stored_form;
-use crate::mail::SlotKey;
-use crate::ports::Client;
-use crate::roll::Countdown;
+use super::close_reason::Close;
+use super::mail::SlotKey;
+use crate::ports::{Client, stored_form};
 
 /// What the directory knows of a connection.
 pub(crate) struct Presence {
@@ -56,7 +54,7 @@ impl Worker {
         if persistent && !known {
             self.store_subscriptions(key, wants);
         }
-        if epoch != crate::UNCLAIMED {
+        if epoch != crate::ports::UNCLAIMED {
             // The cluster has reported it as disconnected.
             self.announce_connected(key, false);
         }
@@ -85,4 +83,11 @@ impl Worker {
             will: runs(slot.will_due),
         })
     }
+}
+
+/// What this node still counts the time of, for a client that has gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Countdown {
+    pub session: bool,
+    pub will: bool,
 }

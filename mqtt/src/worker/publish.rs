@@ -8,11 +8,11 @@ use spanmq_state::NodeId;
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::flush::CommandWaiter;
+use super::mail::{Delivery, SlotKey, TicketAddress};
 use super::slot::{Answer, ReadyAnswer};
-use super::ticket::{Met, Owner};
-use super::{Worker, untold};
+use super::ticket::{Matched, Owner};
+use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::mail::{Delivery, SlotKey, TicketAddress};
 use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes};
 
 /// A batch that came from outside of the workers and waits for its answers.
@@ -44,7 +44,7 @@ impl Worker {
             }
         }
         if let Some(ticket) = ticket
-            && self.park(message, lane, ticket)
+            && self.wait_for_lease(message, lane, ticket)
         {
             return;
         }
@@ -61,20 +61,20 @@ impl Worker {
         if let Some(ticket) = ticket {
             self.release(ticket, met.outcome());
         }
-        if met == Met::Nobody {
+        if met == Matched::Nobody {
             self.shared.metrics.publishes_unmatched.inc();
         }
     }
 
     /// Finds all destinations.
-    fn route(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) -> Met {
+    fn route(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) -> Matched {
         let mut targets = std::mem::take(&mut self.scratch.targets);
         let known = self.routes.targets(&message.topic, &mut targets);
         if !known && let Some(ticket) = ticket {
             self.hold(Some(ticket));
             self.release(ticket, Outcome::Refused(0x80));
         }
-        let mut met = Met::of(self.route_local(message, ticket));
+        let mut met = Matched::of(self.route_local(message, ticket));
         for group in &targets.groups {
             if let Some(filter) = self.group_filter(group) {
                 met = met.max(self.route_group(message, &filter, &group.members, lane, ticket));
@@ -82,20 +82,20 @@ impl Worker {
         }
         let me = self.shared.ports.identity.node;
         for &node in targets.nodes.iter().filter(|node| **node != me) {
-            met = Met::Taken;
+            met = Matched::Taken;
             let message = message.clone();
             self.hold(ticket);
             let (groups, elsewhere) = (Vec::new(), false);
             let forward = Forward { message, plain: true, groups, lane, elsewhere };
-            self.turn.forward(node, forward, ticket);
+            self.outbox.forward(node, forward, ticket);
         }
         let links = &*self.shared.ports.link_out;
         links.choose(&message.topic, &mut *self.routes, &mut targets.links);
         if !targets.links.is_empty() && may_cross(message, links) {
-            met = Met::Taken;
+            met = Matched::Taken;
             self.hold(ticket);
             let links = targets.links.drain(..).collect();
-            self.turn.link(LinkForward { message: message.clone(), links, lane }, ticket);
+            self.outbox.link(LinkForward { message: message.clone(), links, lane }, ticket);
         }
         self.scratch.targets = targets;
         met
@@ -130,7 +130,7 @@ impl Worker {
         self.hold(ticket);
         let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
         let message = message.clone();
-        self.turn.deliver(worker, Delivery { message, group, passed: 0, ticket });
+        self.outbox.deliver(worker, Delivery { message, group, passed: 0, ticket });
     }
 
     /// One more destination that will answer.
@@ -145,10 +145,10 @@ impl Worker {
         let Some((owner, outcome)) = self.tickets.release(ticket, outcome) else { return };
         match owner {
             Owner::Flow { key, flow } => self.answer_flow(key, flow, outcome),
-            Owner::Worker(address) => self.turn.answer(address.worker, address.ticket, outcome),
+            Owner::Worker(address) => self.outbox.answer(address.worker, address.ticket, outcome),
             Owner::Batch { batch, index, .. } => self.answer_outer(batch, index, outcome),
-            Owner::Given { index } => self.on_given(index, outcome),
-            Owner::GivenBack { index } => self.on_given_back(index, outcome),
+            Owner::GroupDispatch { index } => self.on_dispatched(index, outcome),
+            Owner::Redelivery { index } => self.on_redelivered(index, outcome),
             Owner::Will { index } => self.on_will_out(index, outcome),
         }
     }
@@ -163,21 +163,21 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let mut ops = std::mem::take(&mut self.scratch.ops);
         let is_v5 = slot.conn.as_ref().is_some_and(|conn| conn.version().is_v5());
-        let can_tell = is_v5 || untold::is_answered(outcome);
-        let mut is_untold = false;
+        let can_tell = is_v5 || v3_refusal::is_answered(outcome);
+        let mut is_v3_refusal = false;
         let (answer, code) = match outcome.for_publisher() {
             Outcome::Held => (slot.session.publish_held(flow, &mut ops), 0),
             Outcome::NoSubscribers => (slot.session.publish_held(flow, &mut ops), 0x10),
             Outcome::Refused(code) => {
                 let answer = slot.session.publish_refused(flow, can_tell, &mut ops);
-                is_untold = answer.is_some() && !can_tell;
+                is_v3_refusal = answer.is_some() && !can_tell;
                 (answer.filter(|_| can_tell), code)
             }
         };
         self.scratch.ops = ops;
         self.journal(key);
-        if is_untold {
-            self.leave_untold(key, outcome);
+        if is_v3_refusal {
+            self.refuse_v3(key, outcome);
         }
         let Some(slot) = self.slots.get_mut(key) else { return };
         let is_full = slot.session.is_full();
@@ -197,7 +197,7 @@ impl Worker {
     /// A batch of this node's other parts.
     pub(super) fn publish_batch(&mut self, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
         let bytes = messages.iter().map(|message| message.payload.len()).sum();
-        self.shared.workers[usize::from(self.id)].release(messages.len(), bytes);
+        self.mailbox().release(messages.len(), bytes);
         let batch = self.open_batch(messages.len(), done);
         for (index, message) in messages.iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
@@ -219,15 +219,15 @@ impl Worker {
         let forwards = reordered(forwards);
         self.shared.metrics.messages_from_peers.add(forwards.len() as u64);
         let bytes = forwards.iter().map(|forward| forward.message.payload.len()).sum();
-        self.shared.workers[usize::from(self.id)].release(forwards.len(), bytes);
+        self.mailbox().release(forwards.len(), bytes);
         let batch = self.open_batch(forwards.len(), done);
         for (index, forward) in forwards.into_iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
             let ticket = self.tickets.open(Owner::Batch { batch, index, is_publisher: false });
             let plain = forward.plain && self.route_local(&forward.message, Some(ticket));
-            let mut met = Met::of(plain);
-            if forward.plain && self.shared.left_behind.any() {
-                met = met.max(Met::of(self.take_left_behind(from, &forward.message, ticket)));
+            let mut met = Matched::of(plain);
+            if forward.plain && self.shared.late_messages.any() {
+                met = met.max(Matched::of(self.take_late_message(from, &forward.message, ticket)));
             }
             for (group, filter) in forward.groups {
                 // Only members here: the publisher's node has picked this one.
@@ -279,7 +279,7 @@ impl Worker {
                 let command = self.shared.ports.link_out.stamped(command, message);
                 self.hold(ticket);
                 self.shared.retained_under_way.fetch_add(1, Ordering::SeqCst);
-                self.turn.command(command, CommandWaiter::Retained { ticket });
+                self.outbox.command(command, CommandWaiter::Retained { ticket });
             }
             Err(code) => {
                 self.shared.metrics.retained_refused.inc();
@@ -310,7 +310,7 @@ fn reordered(mut forwards: Vec<Forward>) -> Vec<Forward> {
 }
 
 /// What a client sends keeps its order on the way to others, also across its connections and restarts
-/// of the node: what was held for somebody who was away goes through the same hands as what follows.
+/// of the node: what was held for somebody who was unreachable goes through the same hands as what follows.
 pub(crate) fn lane_of(client_id: &str) -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
     let mut hasher = DefaultHasher::new();
@@ -319,7 +319,7 @@ pub(crate) fn lane_of(client_id: &str) -> u64 {
 }
 
 impl super::slot::Conn {
-    /// Puts an answer in its place and writes those whose turn it is.
+    /// Puts an answer in its place and writes those that are next in order.
     fn answer(&mut self, flow: spanmq_session::FlowId, ready: ReadyAnswer) {
         if self.answers.front().is_some_and(|first| first.flow == flow) {
             self.answers.pop_front();
@@ -334,7 +334,7 @@ impl super::slot::Conn {
     }
 
     /// An answer that is known, after all that are owed already [MQTT-4.6.0-3].
-    pub(super) fn answer_in_turn(&mut self, ready: ReadyAnswer) {
+    pub(super) fn answer_in_order(&mut self, ready: ReadyAnswer) {
         if self.answers.is_empty() {
             self.write_answer(ready);
         } else {
@@ -347,9 +347,9 @@ impl super::slot::Conn {
     fn write_answer(&mut self, ready: ReadyAnswer) {
         let ReadyAnswer { packet: Some(packet), id, code } = ready else { return };
         let encoder = self.encoder;
-        let told = self.told_with_ack.iter().position(|(known, _)| *known == id.get());
+        let told = self.ack_properties.iter().position(|(known, _)| *known == id.get());
         if let Some(at) = told.filter(|_| packet == kind::PUBACK) {
-            let (_, property) = self.told_with_ack.swap_remove(at);
+            let (_, property) = self.ack_properties.swap_remove(at);
             return self.write(|out| encoder.puback_with(id, &property, out));
         }
         self.write(|out| encoder.ack(packet, id, code, out));

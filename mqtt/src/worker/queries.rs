@@ -7,9 +7,9 @@ use spanmq_state::Epoch;
 use spanmq_topic::Subscription;
 
 use super::Worker;
-use super::close::Close;
+use super::close_reason::Close;
+use super::mail::SlotKey;
 use super::slot::Slot;
-use crate::mail::SlotKey;
 use crate::query::{ClientInfo, Congestion, SubscriptionInfo, first, is_link_id};
 
 /// A connected client with this many queued messages counts as slow.
@@ -122,21 +122,21 @@ impl Worker {
         for key in keys {
             self.close(key, close);
         }
-        self.send_carried_away(usize::MAX, close);
+        self.close_relayed(usize::MAX, close);
         self.flush();
     }
 
     /// Tells up to `count` clients to use another server (0x9C); sessions stay. False: there were none.
-    pub(crate) fn send_away(&mut self, count: usize) -> bool {
+    pub(crate) fn redirect_clients(&mut self, count: usize) -> bool {
         self.begin();
         let leaving = self.slots.iter().filter(|(_, slot)| {
             slot.conn
                 .as_ref()
-                .is_some_and(|conn| self.shared.farewell(conn.via.is_some()).is_some())
+                .is_some_and(|conn| self.shared.forced_close(conn.via.is_some()).is_some())
         });
         let keys: Vec<_> = leaving.map(|(key, _)| key).take(count).collect();
-        let any = !keys.is_empty() || !self.carried.is_empty();
-        self.send_carried_away(count - keys.len(), Close::elsewhere());
+        let any = !keys.is_empty() || !self.relayed.is_empty();
+        self.close_relayed(count - keys.len(), Close::elsewhere());
         for key in keys {
             self.close(key, Close::elsewhere());
         }

@@ -6,14 +6,13 @@ use std::time::Duration;
 use spanmq_session::{JournalOp, ProtocolVersion, Session, SessionMeta};
 
 use super::Worker;
+use super::clients::Place;
+use super::mail::SlotKey;
 use super::slot::Slot;
 use super::timers::Due;
-use crate::clients::Place;
-use crate::clock::went_on;
-use crate::mail::SlotKey;
+use crate::clock::{expiry_clock_ms, was_resumed};
 use crate::ports::Client;
-use crate::shared::wall_ms;
-use crate::store::{Update, Updates};
+use crate::session_store::{Update, Updates};
 
 impl Worker {
     /// Brings its sessions into line with the journal, and the node's view with them.
@@ -66,13 +65,13 @@ impl Worker {
     /// [`BrokerHandle::recovered_sessions`]: crate::BrokerHandle::recovered_sessions
     pub(crate) fn end_recovery(&mut self) {
         self.begin();
-        let (now, now_ms, went_on) = (self.now, wall_ms(), went_on());
+        let (now, now_ms, was_resumed) = (self.now, expiry_clock_ms(), was_resumed());
         let keys: Vec<_> = self.slots.iter().map(|(key, _)| key).collect();
         for key in keys {
             let Some(slot) = self.slots.get_mut(key) else { continue };
             let meta = slot.session.meta();
             let away_ms = match meta.offline_since_ms {
-                Some(since) => went_on.then(|| now_ms.saturating_sub(since)),
+                Some(since) => was_resumed.then(|| now_ms.saturating_sub(since)),
                 // Its connection ended with the last run, which could not say so.
                 None => {
                     let meta = SessionMeta { offline_since_ms: Some(now_ms), ..meta.clone() };

@@ -10,10 +10,10 @@ use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Opaque, Reply};
 
 use super::Worker;
-use crate::mail::SlotKey;
+use super::mail::SlotKey;
+use crate::clock::expiry_clock_ms;
 use crate::ports::{BUSY, NOT_RETAINED, Outcome, ProposeError, Retained};
 use crate::rules::RetainerRules;
-use crate::shared::wall_ms;
 
 /// Retained messages read from the state at a time.
 const PORTION: usize = 256;
@@ -47,8 +47,8 @@ pub(super) fn command(
 }
 
 /// Reads a retained message back; `None` when it has expired or cannot be read.
-fn read(retained: &Retained, now: Instant, wall_ms: u64) -> Option<Message> {
-    if retained.expiry_at_ms.is_some_and(|at| at <= wall_ms) {
+fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
+    if retained.expiry_at_ms.is_some_and(|at| at <= now_ms) {
         return None;
     }
     let mut message = match decode_message(&retained.message.0, now, Duration::ZERO) {
@@ -59,7 +59,7 @@ fn read(retained: &Retained, now: Instant, wall_ms: u64) -> Option<Message> {
         }
     };
     // The time in the store counts as waiting [MQTT-3.3.2-6]; wall clocks, as nodes differ.
-    let waited = Duration::from_millis(wall_ms.saturating_sub(message.timestamp_ms));
+    let waited = Duration::from_millis(now_ms.saturating_sub(message.timestamp_ms));
     message.received = now.checked_sub(waited).unwrap_or(message.received);
     Some(message)
 }
@@ -108,7 +108,7 @@ impl Worker {
         while replay.waiting.len() < room
             && let Some(cursor) = replay.cursor
         {
-            // The next turn asks again.
+            // The next tick asks again.
             let Some((page, next)) =
                 source.page_for(&slot.client.client_id, &replay.filter, cursor, room)
             else {
@@ -123,9 +123,9 @@ impl Worker {
         if replay.waiting.is_empty() && replay.cursor.is_none() {
             slot.replays.pop_front();
         }
-        let wall_ms = wall_ms();
+        let now_ms = expiry_clock_ms();
         for retained in &portion {
-            if let Some(message) = read(retained, self.now, wall_ms) {
+            if let Some(message) = read(retained, self.now, now_ms) {
                 self.deliver_one(key.index, &Arc::new(message), &options, None);
             }
         }

@@ -5,20 +5,21 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
+use indexmap::IndexMap;
 use ntex_bytes::BytePages;
 use ntex_io::IoRef;
 use spanmq_clock::Instant;
-use spanmq_session::{FlowId, MatchedOptions, MessageId, Publisher, Session, Will};
-use spanmq_topic::{TopicFilter, TopicName};
+use spanmq_session::{
+    FlowId, MatchedOptions, Message, MessageId, Publisher, Session, SubscriptionOptions, Will,
+};
+use spanmq_state::{Epoch, NodeId};
+use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
-use super::lookups::Lookups;
-use super::moving::Buffer;
-use super::refused::Told;
+use super::denial_log::LoggedDenials;
+use super::mail::SlotKey;
 use crate::codec::{Encoder, Version};
-use crate::listener::{ListenerState, Permit};
-use crate::mail::SlotKey;
-use crate::ports::{Action, Client, ControlPublish, LinkClient, Retained, UserProperty};
-use crate::worker::handover::Handed;
+use crate::net::listener::{ListenerState, Permit};
+use crate::ports::{Action, Client, ControlPublish, LinkClient, Retained, Ruling, UserProperty};
 
 /// A session with what the shell knows about it.
 pub(crate) struct Slot {
@@ -35,24 +36,24 @@ pub(crate) struct Slot {
     pub(crate) journaled: bool,
     /// The store lacks something of it.
     pub(crate) unsaved: bool,
-    /// When it lost a message for want of room last, until it has room again: see `full`.
+    /// When it lost a message for want of room last, until it has room again: see `overflow`.
     pub(crate) full: Option<Instant>,
     /// What its client was refused since it last connected.
-    pub(crate) denied: crate::denied::Denied,
+    pub(crate) denied: crate::worker::denied::Denied,
     /// Retained messages that are still to be delivered.
     pub(crate) replays: VecDeque<Replay>,
     /// On its way to another worker: what it still gets here.
-    pub(crate) moving: Option<HashSet<MessageId>>,
+    pub(crate) frozen: Option<HashSet<MessageId>>,
     /// Once a copy was given to another node.
     pub(crate) handed: Option<Handed>,
     /// It is of an earlier run of this node.
     pub(crate) recovered: bool,
     /// Came from another worker with these; copies of them may still be on their way to this one.
-    pub(crate) got: Option<HashSet<MessageId>>,
+    pub(crate) seen: Option<HashSet<MessageId>>,
     /// Not here yet: what comes for it.
     pub(crate) buffer: Option<Buffer>,
     /// What is on its way from it to other members of shared groups.
-    pub(crate) given_back: Vec<u32>,
+    pub(crate) redeliveries: Vec<u32>,
     /// It ends with its connection; then its subscriptions are counted for linking. As it was when
     /// it came here: a DISCONNECT may end a persistent one.
     pub(crate) transient: bool,
@@ -73,14 +74,14 @@ impl Slot {
             journaled: false,
             unsaved: false,
             full: None,
-            denied: crate::denied::Denied::default(),
+            denied: crate::worker::denied::Denied::default(),
             replays: VecDeque::new(),
-            moving: None,
+            frozen: None,
             handed: None,
             recovered: false,
-            got: None,
+            seen: None,
             buffer: None,
-            given_back: Vec::new(),
+            redeliveries: Vec::new(),
         }
     }
 }
@@ -128,24 +129,24 @@ pub(crate) struct Conn {
     pub(super) lookups: Option<Box<Lookups>>,
     /// What speaks to `linking`, once it did.
     pub(crate) link: Option<Arc<LinkClient>>,
-    /// Control publishes of this turn.
+    /// Control publishes of this tick.
     pub(crate) control: Vec<ControlPublish>,
     /// Their flows; the answer to the batch brings them back.
     pub(crate) control_flows: Vec<Option<FlowId>>,
-    /// By packet id: what a PUBACK that waits for its turn says beside its code. Hardly ever any.
-    pub(crate) told_with_ack: Vec<(u16, UserProperty)>,
-    /// A message of it was refused, and it cannot be told: see `untold`.
-    pub(crate) untold: bool,
+    /// By packet id: what a PUBACK that waits behind earlier ones says beside its code. Hardly ever any.
+    pub(crate) ack_properties: Vec<(u16, UserProperty)>,
+    /// A message of it was refused, and it cannot be told: see `v3_refusal`.
+    pub(crate) v3_refused: bool,
     /// What the log knows of its refusals.
-    pub(super) told: Told,
+    pub(super) logged_denials: LoggedDenials,
     /// Output that waits for the store, with the batch it waits for.
     gate: VecDeque<(u64, BytePages)>,
-    /// Counts against the connection limits while it lives; of one that is carried here, where the
+    /// Counts against the connection limits while it lives; of one that is relayed here, where the
     /// client is.
     pub(crate) _permit: Option<Permit>,
 }
 
-/// An answer to the client that waits for its turn.
+/// An answer to the client that waits behind earlier ones.
 pub(crate) struct Answer {
     pub(crate) flow: FlowId,
     /// The packet type, id and code, once known; `None` as packet type: nothing is sent.
@@ -188,7 +189,7 @@ impl Conn {
             keep_alive_s: start.keep_alive_s,
             silence_max: start.silence_max,
             last_seen: now,
-            connected_at_ms: crate::shared::wall_ms(),
+            connected_at_ms: crate::clock::expiry_clock_ms(),
             stalled_since: None,
             waits_for_room: false,
             answers: VecDeque::new(),
@@ -198,9 +199,9 @@ impl Conn {
             link: None,
             control: Vec::new(),
             control_flows: Vec::new(),
-            told_with_ack: Vec::new(),
-            untold: false,
-            told: Told::default(),
+            ack_properties: Vec::new(),
+            v3_refused: false,
+            logged_denials: LoggedDenials::default(),
             gate: VecDeque::new(),
             _permit: start.permit,
         }
@@ -210,7 +211,7 @@ impl Conn {
         self.encoder.version
     }
 
-    /// Appends to the output; it is sent once at the end of the turn. An output that waits for the
+    /// Appends to the output; it is sent once at the end of the tick. An output that waits for the
     /// store keeps all that follows behind it.
     pub(crate) fn write(&mut self, write: impl FnOnce(&mut BytePages)) {
         match self.gate.back_mut() {
@@ -246,12 +247,12 @@ impl Conn {
 /// The slots of a worker. A key outlives its session harmlessly: the generation differs.
 #[derive(Default)]
 pub(crate) struct Slots {
-    entries: Vec<Entry>,
+    entries: Vec<SlotCell>,
     free: Vec<u32>,
 }
 
 #[derive(Default)]
-struct Entry {
+struct SlotCell {
     generation: u32,
     slot: Option<Box<Slot>>,
 }
@@ -266,7 +267,7 @@ impl Slots {
             return SlotKey { index, generation: entry.generation };
         }
         let index = u32::try_from(self.entries.len()).expect("fewer than 2^32 sessions");
-        self.entries.push(Entry { generation: 0, slot });
+        self.entries.push(SlotCell { generation: 0, slot });
         SlotKey { index, generation: 0 }
     }
 
@@ -317,4 +318,60 @@ impl Slots {
             Some((SlotKey { index, generation: entry.generation }, slot))
         })
     }
+}
+
+/// What the copy of a session for its newest claimant lacks.
+pub(crate) struct Handed {
+    /// The claim that it was given to.
+    pub(crate) epoch: Epoch,
+    /// Nodes that may hold something for the session still.
+    pub(crate) pending_sources: Vec<NodeId>,
+    /// Number of the first entry that came after the copy.
+    pub(crate) from: u64,
+}
+
+/// The subscriptions of a session, with their options.
+pub(crate) type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
+
+/// What the new worker got before the session came.
+#[derive(Default)]
+pub(crate) struct Buffer {
+    pub(super) waiting: Vec<(Arc<Message>, MatchedOptions, Option<u32>)>,
+}
+
+pub(crate) type Question = (Action, Arc<str>);
+
+/// The lookups of one connection.
+#[derive(Default)]
+pub(super) struct Lookups {
+    /// Of the rules that the rulings were made under.
+    pub(super) revision: u64,
+    /// Oldest first, each with the time of its arrival.
+    pub(super) rulings: IndexMap<Question, (Ruling, Instant)>,
+    /// What the next packet waits for.
+    pub(super) open: Vec<Question>,
+    /// The next packet has waited, and goes by its rulings even if they may not be cached.
+    pub(super) is_answered: bool,
+}
+
+impl Lookups {
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.open.is_empty()
+    }
+}
+
+/// What the connection's task does next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Wait for more bytes.
+    Read,
+    /// The output is full: read no more until it has drained.
+    Drain,
+    /// As much of the client is being routed as it may have unfinished: read no more until some of it
+    /// is answered.
+    Full,
+    /// The next packet needs the ruling of an authorization service.
+    LookUp,
+    /// The connection has ended.
+    End,
 }

@@ -5,19 +5,17 @@ use std::num::NonZeroU16;
 
 use spanmq_session::{MatchedOptions, SubscriptionOptions, reason};
 use spanmq_state::Command;
-use spanmq_state::command::{
-    SessionCommand, Subscription as StoredSubscription, SubscriptionChange,
-};
+use spanmq_state::command::{SessionCommand, SubscriptionChange};
 use spanmq_topic::{Subscription, TopicFilter, check_limits};
 
 use super::Worker;
-use super::close::Close;
+use super::close_reason::Close;
 use super::flush::CommandWaiter;
+use super::mail::SlotKey;
 use super::slot::Replay;
 use crate::codec::{Subscribe, Version};
-use crate::local_routes::RouteOutcome;
-use crate::mail::SlotKey;
-use crate::ports::{Action, Outcome};
+use crate::ports::{Action, Outcome, stored_form};
+use crate::routing::visibility::RouteOutcome;
 
 const FILTER_INVALID: u8 = 0x8F;
 const NOT_AUTHORIZED: u8 = 0x87;
@@ -74,15 +72,15 @@ impl Worker {
             if code >= 0x80 {
                 self.shared.metrics.subscribes_refused.inc();
                 let action = Action::Subscribe { qos: options.qos };
-                self.tell_refused(key, action, text, meaning(code));
+                self.log_denial(key, action, text, meaning(code));
             }
             if speaks_3_1 && code == UNSPECIFIED {
                 // The authorization service failed; the client would take any answer for a yes.
-                self.leave_untold(key, Outcome::Refused(code));
+                self.refuse_v3(key, Outcome::Refused(code));
             }
             // 3.1 has no word for a refusal, and its clients take one for a broken connection.
-            let is_untold = speaks_3_1 && code >= 0x80;
-            pending.codes.push(if is_untold { options.qos.as_u8() } else { code });
+            let is_v3_refusal = speaks_3_1 && code >= 0x80;
+            pending.codes.push(if is_v3_refusal { options.qos.as_u8() } else { code });
         }
         self.journal(key);
         self.store_subscriptions(key, stored);
@@ -114,7 +112,7 @@ impl Worker {
             Ok(filter) => filter,
             Err(code) => return Ok(code),
         };
-        self.add_unsaid(key, &filter, &mut options);
+        self.add_v3_options(key, &filter, &mut options);
         let Some(slot) = self.slots.get_mut(key) else { return Ok(UNSPECIFIED) };
         let subscribed =
             match slot.session.subscribe(filter.clone(), options, &mut self.scratch.ops) {
@@ -127,7 +125,7 @@ impl Worker {
         if subscribed.before.is_none() {
             self.shared.metrics.subscriptions.add(1);
             if slot.transient {
-                self.turn.subscribed(filter.clone(), true);
+                self.outbox.subscribed(filter.clone(), true);
             }
             pending.added.push((pending.codes.len(), filter.clone()));
         }
@@ -143,7 +141,7 @@ impl Worker {
         let added = self.table.add(key.index, &filter, options, true, self.route_batch);
         pending.batch = pending.batch.max(added.batch);
         if let Some(op) = added.op {
-            self.turn.route(op);
+            self.outbox.route(op);
         }
         Ok(options.qos.as_u8())
     }
@@ -172,7 +170,12 @@ impl Worker {
     }
 
     /// What a client would say by No Local and Retain As Published if its version had them.
-    fn add_unsaid(&self, key: SlotKey, filter: &Subscription, options: &mut SubscriptionOptions) {
+    fn add_v3_options(
+        &self,
+        key: SlotKey,
+        filter: &Subscription,
+        options: &mut SubscriptionOptions,
+    ) {
         let conn = self.slots.get(key).and_then(|slot| slot.conn.as_ref());
         let Some(conn) = conn.filter(|conn| !conn.version().is_v5()) else { return };
         let hears_no_echo = conn.is_bridge || !self.shared.config.rules.echo_v3;
@@ -197,7 +200,7 @@ impl Worker {
             epoch: slot.session.meta().epoch,
             changes,
         };
-        self.turn.command(Command::Session(command), CommandWaiter::Nobody);
+        self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
     }
 
     /// Route changes have become visible, or have failed.
@@ -228,7 +231,7 @@ impl Worker {
         }
         if is_lost && self.speaks_3_1(key) {
             // It would take any answer for a yes: it is to come again and ask again.
-            return self.leave_untold(key, Outcome::Refused(NO_MAJORITY));
+            return self.refuse_v3(key, Outcome::Refused(NO_MAJORITY));
         }
         let (id, codes) = (pending.id, pending.codes);
         self.write(key, |encoder, out| encoder.suback(id, &codes, out));
@@ -270,10 +273,10 @@ impl Worker {
         }
         self.shared.metrics.subscriptions.add(-1);
         if slot.transient {
-            self.turn.subscribed(filter.clone(), false);
+            self.outbox.subscribed(filter.clone(), false);
         }
         if let Some(op) = self.table.remove(key.index, filter) {
-            self.turn.route(op);
+            self.outbox.route(op);
         }
         true
     }
@@ -301,37 +304,10 @@ impl Worker {
         if self.slots.get(key).is_some_and(|slot| slot.session.is_persistent()) {
             self.store_subscriptions(key, stored);
         }
-        // The removal is proposed at the end of this turn, before the client reads this.
+        // The removal is proposed at the end of this tick, before the client reads this.
         self.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
         Ok(())
     }
-}
-
-/// The form in the session directory.
-pub(super) fn stored_form(
-    filter: &Subscription,
-    options: SubscriptionOptions,
-) -> StoredSubscription {
-    let bits = options.qos.as_u8()
-        | u8::from(options.no_local) << 2
-        | u8::from(options.retain_as_published) << 3
-        | (options.retain_handling as u8) << 4;
-    StoredSubscription { filter: filter.to_string().into(), options: bits, id: options.id }
-}
-
-/// Reads the directory's form; `None` if another release wrote something unknown.
-pub(crate) fn from_stored(
-    stored: &StoredSubscription,
-) -> Option<(Subscription, SubscriptionOptions)> {
-    use spanmq_session::{QoS, RetainHandling};
-    let options = SubscriptionOptions {
-        qos: QoS::from_u8(stored.options & 3)?,
-        no_local: stored.options & 4 != 0,
-        retain_as_published: stored.options & 8 != 0,
-        retain_handling: RetainHandling::from_u8(stored.options >> 4 & 3)?,
-        id: stored.id,
-    };
-    Some((Subscription::parse(&stored.filter).ok()?, options))
 }
 
 impl Worker {

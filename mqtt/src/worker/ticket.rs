@@ -2,7 +2,7 @@
 
 use spanmq_session::{FlowId, Overflow};
 
-use crate::mail::{SlotKey, TicketAddress};
+use super::mail::{SlotKey, TicketAddress};
 use crate::ports::{NOT_RETAINED, Outcome};
 
 /// Who is told in the end.
@@ -16,9 +16,9 @@ pub(crate) enum Owner {
     /// or of another node.
     Batch { batch: u32, index: u32, is_publisher: bool },
     /// A message for a shared group, of which a member was chosen.
-    Given { index: u32 },
-    /// A session of this worker that gave a message of a shared group back.
-    GivenBack { index: u32 },
+    GroupDispatch { index: u32 },
+    /// A session of this worker that redelivers a message of a shared group.
+    Redelivery { index: u32 },
     /// The directory, which keeps the will until it is out.
     Will { index: u32 },
 }
@@ -32,7 +32,7 @@ impl Owner {
 
 /// What is known of a message when its destinations are found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Met {
+pub(crate) enum Matched {
     /// Nobody wants it.
     Nobody,
     /// Somebody was asked, who holds the ticket and answers for himself: he may have to refuse.
@@ -41,7 +41,7 @@ pub(crate) enum Met {
     Taken,
 }
 
-impl Met {
+impl Matched {
     pub(crate) fn of(matched: bool) -> Self {
         if matched { Self::Taken } else { Self::Nobody }
     }
@@ -151,7 +151,7 @@ mod tests {
     fn where_the_oldest_gives_way_a_full_queue_is_no_refusal_but_for_who_knows_others() {
         let full = Outcome::Refused(0x97);
         let mut tickets = Tickets::new(Overflow::DropOldest);
-        for (owner, told) in [(OWNER, Outcome::Held), (Owner::Given { index: 0 }, full)] {
+        for (owner, told) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)] {
             let ticket = tickets.open(owner);
             assert_eq!(tickets.release(ticket, full).unwrap().1, told);
         }

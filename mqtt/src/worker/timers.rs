@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-use super::close::Close;
+use super::close_reason::Close;
+use super::mail::SlotKey;
 use super::{Worker, WorkerCell};
-use crate::mail::SlotKey;
 
 /// Pause between two looks at the clock.
-const TICK: Duration = Duration::from_millis(200);
-/// All connections are looked at every so many ticks.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// All connections are looked at every so many housekeeping passes.
 const SCAN_EVERY: u32 = 5;
-/// Sessions are swept for expired messages every so many ticks.
+/// Sessions are swept for expired messages every so many housekeeping passes.
 const SWEEP_EVERY: u32 = 300;
-/// A pause between two ticks in which clients may have said something that is still to be read.
+/// A pause between two housekeeping passes in which clients may have said something that is still to be read.
 const MISSED: Duration = Duration::from_secs(1);
 /// How long a full output may stay full (L9).
 const SLOW_READER_MAX: Duration = Duration::from_secs(30);
@@ -41,8 +41,8 @@ struct Timer {
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Timer>>,
-    ticks: u32,
-    ticked_at: Option<Instant>,
+    passes: u32,
+    last_pass: Option<Instant>,
 }
 
 impl Timers {
@@ -51,10 +51,10 @@ impl Timers {
         self.heap.push(Reverse(Timer { at, due, index, generation }));
     }
 
-    /// Time that has passed since the last tick, if that is so much that nobody was listened to: the
+    /// Time that has passed since the last pass, if that is so much that nobody was listened to: the
     /// machine has slept, or the process stood still.
     fn missed(&mut self, now: Instant) -> Duration {
-        let before = self.ticked_at.replace(now).unwrap_or(now);
+        let before = self.last_pass.replace(now).unwrap_or(now);
         Some(now - before).filter(|passed| *passed >= MISSED).unwrap_or_default()
     }
 
@@ -68,39 +68,39 @@ impl Timers {
 }
 
 /// The clock task of a worker.
-pub(super) async fn tick(worker: WorkerCell) {
-    let mut interval = tokio::time::interval(TICK);
+pub(super) async fn run(worker: WorkerCell) {
+    let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        worker.borrow_mut().survive(Worker::on_tick);
+        worker.borrow_mut().catch_panic(Worker::housekeeping);
     }
 }
 
 impl Worker {
-    fn on_tick(&mut self) {
+    fn housekeeping(&mut self) {
         self.begin();
         let now = self.now;
         let missed = self.timers.missed(now);
-        self.excuse(missed);
-        self.unpark(now);
+        self.discount_pause(missed);
+        self.recheck_lease(now);
         while let Some((key, due)) = self.timers.next_due(now) {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }
-        self.hurry_store();
+        self.flush_unawaited();
         self.try_to_save();
-        self.timers.ticks = self.timers.ticks.wrapping_add(1);
-        if self.timers.ticks.is_multiple_of(SCAN_EVERY) {
+        self.timers.passes = self.timers.passes.wrapping_add(1);
+        if self.timers.passes.is_multiple_of(SCAN_EVERY) {
             self.scan_connections(now);
-            self.look_at_full();
+            self.report_full();
         }
-        if self.timers.ticks.is_multiple_of(SWEEP_EVERY) {
+        if self.timers.passes.is_multiple_of(SWEEP_EVERY) {
             self.sweep(now);
         }
     }
 
     /// Nobody is silent or slow for what this worker has missed.
-    fn excuse(&mut self, missed: Duration) {
+    fn discount_pause(&mut self, missed: Duration) {
         if missed.is_zero() {
             return;
         }
@@ -127,7 +127,7 @@ impl Worker {
     /// expired, and forgets QoS 2 ids that are not released (L7).
     fn scan_connections(&mut self, now: Instant) {
         let (mut ended, mut unreleased) = (Vec::new(), Vec::new());
-        let unix_ms = crate::access::unix_ms();
+        let unix_ms = crate::clock::unix_ms();
         for (key, slot) in self.slots.iter() {
             let Some(conn) = &slot.conn else { continue };
             // Of a client whose publishes wait in the socket nothing is read.
@@ -179,9 +179,9 @@ mod tests {
         let (mut timers, start) = (Timers::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(timers.missed(start), Duration::ZERO);
-        assert_eq!(timers.missed(start + TICK), Duration::ZERO);
-        assert_eq!(timers.missed(at(7_200) + TICK), Duration::from_secs(7_200));
-        assert_eq!(timers.missed(at(7_200) + TICK * 2), Duration::ZERO);
+        assert_eq!(timers.missed(start + INTERVAL), Duration::ZERO);
+        assert_eq!(timers.missed(at(7_200) + INTERVAL), Duration::from_secs(7_200));
+        assert_eq!(timers.missed(at(7_200) + INTERVAL * 2), Duration::ZERO);
     }
 
     #[test]

@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 
 use super::Worker;
-use crate::mail::SlotKey;
+use super::mail::SlotKey;
 use crate::ports::{BUSY, Outcome};
-use crate::store::Unwritten;
+use crate::session_store::Unwritten;
 
 /// Sessions written in one go once the disk has room again.
 const AT_ONCE: usize = 64;
@@ -54,7 +54,7 @@ impl Worker {
         }
     }
 
-    /// With each tick one of them is written, to see whether the disk has room again.
+    /// With each housekeeping pass one of them is written, to see whether the disk has room again.
     pub(super) fn try_to_save(&mut self) {
         self.save(1);
     }

@@ -11,14 +11,13 @@ use spanmq_state::{Command, Epoch};
 
 use super::Worker;
 use super::flush::CommandWaiter;
+use super::mail::SlotKey;
 use super::ticket::Owner;
-use crate::directory::UNCLAIMED;
-use crate::mail::SlotKey;
-use crate::ports::{Action, Client, LeftWill, Outcome};
-use crate::shared::wall_ms;
+use crate::clock::expiry_clock_ms;
+use crate::ports::{Action, Client, OrphanedWill, Outcome, UNCLAIMED};
 
 /// A will that is being published.
-pub(crate) struct Leaving {
+pub(crate) struct PendingWill {
     client_id: Arc<str>,
     epoch: Epoch,
     /// Everybody who wants it has it.
@@ -40,21 +39,21 @@ impl Worker {
         };
         let id = self.ids.next();
         let from = client.client_id.clone();
-        let message = will.into_message(self.now, wall_ms(), id, from, publisher);
+        let message = will.into_message(self.now, expiry_clock_ms(), id, from, publisher);
         self.send_will(&client, epoch, message)
     }
 
     /// The wills of former connections, whose nodes cannot publish them any more.
-    pub(crate) fn publish_left_wills(&mut self, client: &Client, left: &[LeftWill]) {
+    pub(crate) fn publish_orphaned_wills(&mut self, client: &Client, left: &[OrphanedWill]) {
         if left.is_empty() {
             return;
         }
         self.begin();
-        for LeftWill { epoch, message } in left {
+        for OrphanedWill { epoch, message } in left {
             match decode_message(&message.0, self.now, Duration::ZERO) {
                 Ok(mut message) => {
                     message.id = self.ids.next();
-                    message.timestamp_ms = wall_ms();
+                    message.timestamp_ms = expiry_clock_ms();
                     self.send_will(client, *epoch, message);
                 }
                 Err(error) => {
@@ -66,7 +65,7 @@ impl Worker {
 
     fn send_will(&mut self, client: &Client, epoch: Epoch, message: Message) -> WillFate {
         let client_id = client.client_id.clone();
-        let leaving = Leaving { client_id: client_id.clone(), epoch, is_out: false };
+        let leaving = PendingWill { client_id: client_id.clone(), epoch, is_out: false };
         let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
         self.shared.wills.begin(client_id, epoch);
         let action = Action::Publish { qos: message.qos, retain: message.retain };
@@ -76,7 +75,7 @@ impl Worker {
             self.publish(&Arc::new(message), lane, Some(Owner::Will { index }));
         } else {
             self.shared.metrics.wills_denied.inc();
-            self.tell_of_will(client, action, &message.topic);
+            self.log_denied_will(client, action, &message.topic);
             self.on_will_out(index, Outcome::NoSubscribers);
         }
         match self.wills.get(index as usize) {
@@ -95,7 +94,7 @@ impl Worker {
             return self.will_is_over(index);
         }
         let command = SessionCommand::WillDone { client_id, epoch };
-        self.turn.command(Command::Session(command), CommandWaiter::Will { index });
+        self.outbox.command(Command::Session(command), CommandWaiter::Will { index });
         self.flusher.arm();
     }
 

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use spanmq_mqtt::config::{BrokerConfig, ListenerConfig, StoreConfig, Transport};
 use spanmq_mqtt::ports::{
     Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Directory, Done, Forward,
-    Identity, KnownSession, LeftWill, LinkClient, LinkForward, LinkIn, LinkOut, Outcome, Outcomes,
-    Peers, Ports, Propose, ProposeError, Retained, RetainedPage, RetainedSource, Routes,
+    Identity, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill, Outcome,
+    Outcomes, Peers, Ports, Propose, ProposeError, Retained, RetainedPage, RetainedSource, Routes,
     RoutesReader, Targets, Verdict,
 };
 use spanmq_mqtt::{Broker, BrokerHandle, StartError};
@@ -64,11 +64,15 @@ impl OneNode {
         self.inner.lock().0.sessions().get(client_id).is_some()
     }
 
-    fn wills_of(&self, client_id: &str, before: spanmq_state::Epoch) -> Vec<(NodeId, LeftWill)> {
+    fn wills_of(
+        &self,
+        client_id: &str,
+        before: spanmq_state::Epoch,
+    ) -> Vec<(NodeId, OrphanedWill)> {
         let state = &self.inner.lock().0;
         let wills = state.sessions().wills_of(client_id).filter(|(epoch, _)| *epoch < before);
         let left = |(epoch, will): (u64, &spanmq_state::PendingWill)| {
-            (will.node, LeftWill { epoch, message: will.will.message.clone() })
+            (will.node, OrphanedWill { epoch, message: will.will.message.clone() })
         };
         wills.map(left).collect()
     }
@@ -327,7 +331,7 @@ impl Peers for OutsidePort {
         &self,
         client_id: Arc<str>,
         epoch: spanmq_state::Epoch,
-    ) -> BoxFuture<Vec<LeftWill>> {
+    ) -> BoxFuture<Vec<OrphanedWill>> {
         let node = self.1.clone();
         Box::pin(async move {
             loop {

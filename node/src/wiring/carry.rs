@@ -1,5 +1,5 @@
 //! Clients that connect to one node and have their session on another: their bytes go there and back over
-//! a wire of their own (`mqtt/src/carried.rs`).
+//! a wire of their own (`mqtt/src/connection/relay.rs`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -113,7 +113,7 @@ async fn keep(ways: Arc<Ways>, home: NodeId, wire: watch::Sender<Option<Pipes>>)
 /// Takes the connections that another node carries here.
 pub(super) async fn serve(broker: BrokerHandle, via: Arc<str>, wire: WireInbound) {
     let opened = |greeting: Bytes, pipe| {
-        broker.take_carried(via.clone(), &greeting, Box::new(Carried(pipe)));
+        broker.accept_relayed(via.clone(), &greeting, Box::new(Carried(pipe)));
     };
     serve_pipes(wire, opened).await;
 }

@@ -165,7 +165,7 @@ impl Keeper {
             let is_taken = self.raft.state().sessions().get(&client_id).is_some();
             if !is_taken {
                 // The cluster took this node for lost, and its clients with it.
-                return self.broker.still_here(client_id, owner.epoch).await;
+                return self.broker.confirm_presence(client_id, owner.epoch).await;
             }
         }
         self.broker.stop_following(&client_id);

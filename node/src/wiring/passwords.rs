@@ -1,5 +1,5 @@
 //! Passwords are checked and hashed by a few threads of their own, each with memory that it uses again.
-//! Who is next is for `spanmq_access::Turns`; what was right is remembered for the next time.
+//! Who is next is for `spanmq_access::CheckQueue`; what was right is remembered for the next time.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use spanmq_access::{Asker, Joined, PasswordHash, Scratch, Ticket, Turns, Verified, Who};
+use spanmq_access::{Asker, CheckQueue, Joined, PasswordHash, Scratch, Ticket, Verified, Who};
 use spanmq_api::ports::{HashWork, PasswordsView};
 use spanmq_mqtt::ports::BoxFuture;
 use tokio::sync::oneshot;
@@ -50,7 +50,7 @@ struct Inner {
 }
 
 struct Desk {
-    turns: Turns<Work>,
+    turns: CheckQueue<Work>,
     threads: usize,
     idle: usize,
 }
@@ -71,7 +71,7 @@ impl Passwords {
 
     fn with(threads_max: usize, waiting_max: usize) -> Self {
         Self(Arc::new(Inner {
-            desk: Mutex::new(Desk { turns: Turns::new(waiting_max), threads: 0, idle: 0 }),
+            desk: Mutex::new(Desk { turns: CheckQueue::new(waiting_max), threads: 0, idle: 0 }),
             wake: Condvar::new(),
             threads_max,
             verified: Mutex::new(Verified::new(rand::random())),

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_mqtt::{BrokerHandle, UNCLAIMED, wall_ms};
+use spanmq_mqtt::{BrokerHandle, UNCLAIMED, expiry_clock_ms};
 use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
 use spanmq_state::command::{Holder, SessionCommand, WillFate};
@@ -78,7 +78,7 @@ async fn call(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: b
     for some in forgotten.chunks(AT_ONCE) {
         let tell = |(client_id, epoch): &(Arc<str>, Epoch)| {
             let (broker, client_id, epoch) = (broker.clone(), client_id.clone(), *epoch);
-            async move { broker.still_here(client_id, epoch).await }
+            async move { broker.confirm_presence(client_id, epoch).await }
         };
         // It may have come back through another node while the ones before it were told.
         let state = raft.state().sessions().clone();
@@ -89,7 +89,7 @@ async fn call(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: b
     for (client_id, epoch, expiry_s) in sessions.attached_to(me) {
         let is_here = here.get(&client_id) == Some(&epoch);
         if !is_here && !broker.is_connected(&client_id, epoch).await {
-            let (at_ms, will) = (wall_ms(), WillFate::Publish);
+            let (at_ms, will) = (expiry_clock_ms(), WillFate::Publish);
             let detached = SessionCommand::Detached { client_id, epoch, at_ms, expiry_s, will };
             ended.push(Command::Session(detached));
         }

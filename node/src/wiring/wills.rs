@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_mqtt::BrokerHandle;
-use spanmq_mqtt::ports::LeftWill;
+use spanmq_mqtt::ports::OrphanedWill;
 use spanmq_raft::{LEASE, LeaseTime, RaftNode};
 use spanmq_state::command::{Holder, SessionCommand};
 use spanmq_state::{Command, Epoch, NodeId};
@@ -18,7 +18,7 @@ const GONE: Duration = Duration::from_millis(600);
 /// A will that is not out yet.
 struct Waiting {
     node: NodeId,
-    left: LeftWill,
+    left: OrphanedWill,
 }
 
 /// The instance of the broker that a client connects to.
@@ -42,7 +42,7 @@ pub(super) async fn former(
     own: Own,
     client_id: Arc<str>,
     epoch: Epoch,
-) -> Vec<LeftWill> {
+) -> Vec<OrphanedWill> {
     let (begun, mut pause) = (LeaseTime::now(), PAUSES.0);
     loop {
         let waiting = waiting(&raft, &client_id, epoch);
@@ -76,7 +76,7 @@ fn waiting(raft: &RaftNode, client_id: &str, before: Epoch) -> Vec<Waiting> {
     let state = raft.state();
     let wills = state.sessions().wills_of(client_id).filter(|(epoch, _)| *epoch < before);
     let waiting = wills.map(|(epoch, will)| {
-        let left = LeftWill { epoch, message: will.will.message.clone() };
+        let left = OrphanedWill { epoch, message: will.will.message.clone() };
         Waiting { node: will.node, left }
     });
     waiting.collect()
@@ -89,7 +89,7 @@ async fn take(
     own: &Own,
     client_id: &Arc<str>,
     waiting: Vec<Waiting>,
-) -> Vec<LeftWill> {
+) -> Vec<OrphanedWill> {
     let (forgotten, left): (Vec<_>, Vec<_>) = waiting
         .into_iter()
         .partition(|will| will.node == own.home && Some(will.left.epoch) != own.inherited);

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use super::pattern::TopicPattern;
 use super::rule::{Rule, Topics, What, Who};
 use super::{Acl, Permission};
-use crate::grant::{boolean, plain};
+use crate::json_value::{boolean, plain};
 
 /// Stands in for the file name in decisions; the line is the number of the rule.
 const ORIGIN: &str = "login ACL";

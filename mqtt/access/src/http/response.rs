@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::request::{FORM, media_type};
 use crate::acl::BadClientAcl;
-use crate::grant::{Accepted, Grant, boolean, timestamp_ms};
+use crate::grant::{Accepted, Grant};
+use crate::json_value::{boolean, timestamp_ms};
 
 /// Beyond the year 5000: the service sent milliseconds, and the login would never expire.
 const EXPIRY_MS_MAX: u64 = 100_000_000_000_000;

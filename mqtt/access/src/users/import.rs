@@ -35,14 +35,14 @@ pub enum ImportError {
     )]
     BadJson { line: u64, column: u64 },
     #[error("{entry}: {field} is missing or empty; fill it in, or check bootstrap_type")]
-    MissingValue { entry: Entry, field: &'static str },
+    MissingValue { entry: ImportedUser, field: &'static str },
     #[error("{entry}: is_superuser is neither true nor false")]
-    BadFlag { entry: Entry },
+    BadFlag { entry: ImportedUser },
     #[error("{entry}: the user was given before; remove one of the two")]
-    Duplicate { entry: Entry },
+    Duplicate { entry: ImportedUser },
     #[error("{entry}: the password cannot be used")]
     BadHash {
-        entry: Entry,
+        entry: ImportedUser,
         #[source]
         source: BadHash,
     },
@@ -50,12 +50,12 @@ pub enum ImportError {
 
 /// Which user of the file: a line of CSV, or an element of JSON counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Entry {
+pub enum ImportedUser {
     Line(u64),
     Element(u64),
 }
 
-impl std::fmt::Display for Entry {
+impl std::fmt::Display for ImportedUser {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Line(line) => write!(f, "line {line}"),
@@ -139,7 +139,7 @@ pub fn import_csv(
             is_superuser: value("is_superuser").map_or(Flag::Absent, Flag::Text),
             namespace: value("namespace"),
         };
-        Ok((Entry::Line(line), row))
+        Ok((ImportedUser::Line(line), row))
     });
     collect(rows, kind, scheme, salts)
 }
@@ -178,7 +178,7 @@ pub fn import_json(
         serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
             ImportError::BadJson { line: error.line() as u64, column: error.column() as u64 }
         })?;
-    let rows = (1..).zip(rows).map(|(index, row)| Ok((Entry::Element(index), row)));
+    let rows = (1..).zip(rows).map(|(index, row)| Ok((ImportedUser::Element(index), row)));
     collect(rows, kind, scheme, salts)
 }
 
@@ -190,7 +190,7 @@ fn columns(kind: ImportKind) -> &'static [&'static str] {
 }
 
 fn collect(
-    rows: impl Iterator<Item = Result<(Entry, Row), ImportError>>,
+    rows: impl Iterator<Item = Result<(ImportedUser, Row), ImportError>>,
     kind: ImportKind,
     scheme: &HashScheme,
     mut salts: impl FnMut() -> [u8; 16],

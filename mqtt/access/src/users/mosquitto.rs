@@ -6,7 +6,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 use super::{
-    BadHash, DigestName, Entry, HashScheme, ImportError, MacName, PasswordHash, SaltPosition, User,
+    BadHash, DigestName, HashScheme, ImportError, ImportedUser, MacName, PasswordHash,
+    SaltPosition, User,
 };
 use crate::secret::hex;
 
@@ -22,7 +23,7 @@ pub fn import_mosquitto(text: &str) -> Result<Vec<User>, ImportError> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let entry = Entry::Line(number);
+        let entry = ImportedUser::Line(number);
         let (name, stored) = line.split_once(':').unwrap_or_default();
         let password =
             hash(stored.trim()).map_err(|source| ImportError::BadHash { entry, source })?;
@@ -83,6 +84,9 @@ mod tests {
     #[test]
     fn a_password_that_was_never_hashed_is_reported_by_its_line() {
         let error = import_mosquitto(&format!("{FILE}eve:plain")).unwrap_err();
-        assert_eq!(error, ImportError::BadHash { entry: Entry::Line(4), source: NOT_A_HASH });
+        assert_eq!(
+            error,
+            ImportError::BadHash { entry: ImportedUser::Line(4), source: NOT_A_HASH }
+        );
     }
 }

@@ -264,7 +264,7 @@ fn a_user_who_is_commented_out_is_none_and_lines_are_counted_all_the_same() {
     let names: Vec<_> = users.iter().map(|user| user.user_id.as_str()).collect();
     assert_eq!(names, ["ann", "#7"]);
     let faulty = "user_id,password\n\n#a,b\r\n\n# c\nann,\n";
-    let missing = ImportError::MissingValue { entry: Entry::Line(6), field: "password" };
+    let missing = ImportError::MissingValue { entry: ImportedUser::Line(6), field: "password" };
     assert_eq!(csv(faulty, ImportKind::Plain).unwrap_err(), missing);
 }
 
@@ -282,7 +282,7 @@ fn the_password_itself_is_never_stored_a9() {
 
 #[test]
 fn a_fault_of_an_import_is_told_by_its_line_without_content_a8() {
-    let line = Entry::Line;
+    let line = ImportedUser::Line;
     let table = [
         (csv("", ImportKind::Plain), ImportError::MissingColumn { column: "user_id" }),
         (
@@ -316,11 +316,11 @@ fn a_fault_of_an_import_is_told_by_its_line_without_content_a8() {
         (json("{}", ImportKind::Plain), ImportError::BadJson { line: 1, column: 0 }),
         (
             json(r#"[{"user_id":"a","password":"b"},{"user_id":"hush"}]"#, ImportKind::Plain),
-            ImportError::MissingValue { entry: Entry::Element(2), field: "password" },
+            ImportError::MissingValue { entry: ImportedUser::Element(2), field: "password" },
         ),
         (
             json(r#"[{"user_id":"a","password":"b","is_superuser":7}]"#, ImportKind::Plain),
-            ImportError::BadFlag { entry: Entry::Element(1) },
+            ImportError::BadFlag { entry: ImportedUser::Element(1) },
         ),
     ];
     for (found, expected) in table {
@@ -331,7 +331,7 @@ fn a_fault_of_an_import_is_told_by_its_line_without_content_a8() {
     let open = csv("user_id,password\na,\"b\nc,d\n", ImportKind::Plain).unwrap_err();
     assert_eq!(open, ImportError::BadLine { line: 2 }, "a quote without its end");
     let error = csv("user_id,password_hash\na,hush\n", ImportKind::Hash).unwrap_err();
-    assert!(matches!(error, ImportError::BadHash { entry: Entry::Line(2), .. }), "{error}");
+    assert!(matches!(error, ImportError::BadHash { entry: ImportedUser::Line(2), .. }), "{error}");
 }
 
 #[test]

@@ -25,12 +25,12 @@ impl Session {
 
     /// The connection has ended. If the session is not persistent now, drop it; its journal, if
     /// it had one, sees an op [`JournalOp::Meta`] that says so.
-    pub fn disconnect(&mut self, wall_ms: u64, ops: &mut Vec<JournalOp>) {
+    pub fn disconnect(&mut self, now_ms: u64, ops: &mut Vec<JournalOp>) {
         if self.connection.is_none() {
             return;
         }
         self.end_connection();
-        self.meta.offline_since_ms = Some(wall_ms);
+        self.meta.offline_since_ms = Some(now_ms);
         self.log(ops, || JournalOp::Meta(self.meta.clone()));
         if !(self.limits.store_offline_qos0 && self.is_persistent()) {
             for _ in 0..self.inbox.clear_qos0() {

@@ -4,8 +4,8 @@ use spanmq_clock::Instant;
 
 use super::Session;
 use crate::{
-    Delivered, DropReason, Entry, JournalOp, MatchedOptions, Message, MessageId, Overflow, QoS,
-    inbox::Placement, queued::Queued,
+    Delivered, DropReason, InboxEntry, JournalOp, MatchedOptions, Message, MessageId, Overflow,
+    QoS, inbox::Placement, queued::Queued,
 };
 
 /// Messages that may come again; of further ones a repeat is not known.
@@ -69,7 +69,7 @@ impl Session {
     }
 
     fn queue_up(&mut self, message: &Arc<Message>, options: &MatchedOptions, qos: QoS) -> Queued {
-        let entry = Entry {
+        let entry = InboxEntry {
             seq: self.next_seq,
             message: message.id,
             size: u32::try_from(message.weight()).unwrap_or(u32::MAX),

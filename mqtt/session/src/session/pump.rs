@@ -4,8 +4,8 @@ use spanmq_clock::Instant;
 
 use super::Session;
 use crate::{
-    DropReason, Entry, JournalOp, Message, Outgoing, OutgoingPublish, QoS, connection::Connection,
-    packet_size, queued::Queued, released::Released,
+    DropReason, InboxEntry, JournalOp, Message, Outgoing, OutgoingPublish, QoS,
+    connection::Connection, packet_size, queued::Queued, released::Released,
 };
 
 /// Bytes of a PUBREL without properties.
@@ -172,7 +172,7 @@ fn publish_len(connection: &Connection, queued: &Queued) -> usize {
 fn publish(
     connection: &mut Connection,
     now: Instant,
-    entry: &Entry,
+    entry: &InboxEntry,
     message: Arc<Message>,
 ) -> OutgoingPublish {
     let v5 = connection.version.is_v5();

@@ -11,7 +11,7 @@ impl Session {
     /// only go to this client [MQTT-4.8.2-4] [MQTT-4.8.2-5]. What waits in the store stays too.
     ///
     /// Call it when the connection or the session has ended, with `elsewhere` telling whether a
-    /// message can go to another member of its group now. Only such messages are given back, each
+    /// message can go to another member of its group now. Only such messages are redelivered, each
     /// with the entry that ends it in the journal: write it when the other member has the message.
     pub fn reclaim_shared(
         &mut self,

@@ -5,7 +5,7 @@ use std::{
 
 use super::Session;
 use crate::{
-    DropReason, Entry, JournalOp, Limits, Message, MessageId, SessionMeta, inbox::Inbox,
+    DropReason, InboxEntry, JournalOp, Limits, Message, MessageId, SessionMeta, inbox::Inbox,
     queued::Queued, released::Released,
 };
 
@@ -38,8 +38,8 @@ pub enum ReplayError {
 /// The session as its ops tell it, still without messages.
 struct Replay {
     session: Session,
-    waiting: BTreeMap<u64, Entry>,
-    flying: VecDeque<(u16, Entry)>,
+    waiting: BTreeMap<u64, InboxEntry>,
+    flying: VecDeque<(u16, InboxEntry)>,
 }
 
 impl Session {
@@ -191,7 +191,7 @@ impl Replay {
         Ok(())
     }
 
-    fn enqueue(&mut self, entry: Entry) -> Result<(), ReplayError> {
+    fn enqueue(&mut self, entry: InboxEntry) -> Result<(), ReplayError> {
         let seq = entry.seq;
         self.saw(seq);
         match self.waiting.insert(seq, entry) {

@@ -4,8 +4,8 @@ use spanmq_clock::Instant;
 
 use super::rig::{QOS1, QOS2, filter, message, meta};
 use crate::{
-    Entry, JournalOp, Message, MessageId, Origin, Properties, QoS, RetainHandling, SessionExport,
-    SubscriptionIds, SubscriptionOptions,
+    InboxEntry, JournalOp, Message, MessageId, Origin, Properties, QoS, RetainHandling,
+    SessionExport, SubscriptionIds, SubscriptionOptions,
     codec::{
         CodecError, RECORD_BYTES_MAX, decode_export, decode_message, decode_op, encode_export,
         encode_message, encode_op,
@@ -50,7 +50,7 @@ fn all_ops() -> Vec<JournalOp> {
     let spanmq_topic::Subscription::Shared(shared) = filter("$share/g/t/+") else {
         panic!("a shared filter");
     };
-    let entry = Entry {
+    let entry = InboxEntry {
         seq: 1,
         message: message(7, QOS1).id,
         size: 10,

@@ -2,8 +2,8 @@ use std::sync::Arc;
 
 use super::rig::{QOS1, QOS2, Rig, filter, message, meta, v5};
 use crate::{
-    Begun, DropReason, Entry, JournalOp, Limits, MessageId, ReplayError, Session, SessionExpiry,
-    SubscriptionIds, SubscriptionOptions, in_flight_messages,
+    Begun, DropReason, InboxEntry, JournalOp, Limits, MessageId, ReplayError, Session,
+    SessionExpiry, SubscriptionIds, SubscriptionOptions, in_flight_messages,
 };
 
 fn replay(ops: &[JournalOp]) -> Result<Session, ReplayError> {
@@ -11,10 +11,10 @@ fn replay(ops: &[JournalOp]) -> Result<Session, ReplayError> {
     Session::replay("client".into(), Arc::new(Limits::default()), ops.to_vec(), find)
 }
 
-fn entry(seq: u64) -> Entry {
+fn entry(seq: u64) -> InboxEntry {
     let message = message(1, QOS1).id;
     let ids = SubscriptionIds::None;
-    Entry { seq, message, size: 10, qos: QOS1, retain: false, ids, shared: None }
+    InboxEntry { seq, message, size: 10, qos: QOS1, retain: false, ids, shared: None }
 }
 
 /// A session with something of everything.

@@ -4,7 +4,7 @@ use spanmq_topic::{SharedFilter, Subscription};
 
 use super::rig::{QOS0, QOS1, QOS2, Rig, filter, message, topic};
 use crate::{
-    MatchedOptions, Message, Redispatch, SharedMember, SharedPicker, SharedStrategy, SharedTurn,
+    MatchedOptions, Message, Redispatch, SharedBalancer, SharedMember, SharedPicker, SharedStrategy,
 };
 
 #[derive(Clone, Copy)]
@@ -159,8 +159,8 @@ fn what_a_member_has_not_acknowledged_goes_back_but_not_qos_2_in_flight() {
 const NODES: [(u64, u32); 3] = [(1, 1), (2, 3), (5, 2)];
 
 fn nodes_of(strategy: SharedStrategy, here: u64, from: impl Fn(u8) -> Message) -> Vec<u64> {
-    let mut turn = SharedTurn::new(strategy, 0);
-    (0..60).map(|i| turn.node(&NODES, here, &from(i)).unwrap().0).collect()
+    let mut balancer = SharedBalancer::new(strategy, 0);
+    (0..60).map(|i| balancer.node(&NODES, here, &from(i)).unwrap().0).collect()
 }
 
 fn count(picked: &[u64], node: u64) -> usize {
@@ -169,15 +169,16 @@ fn count(picked: &[u64], node: u64) -> usize {
 
 #[test]
 fn in_turn_each_node_gets_the_share_of_its_members_and_each_place_once_a_round() {
-    let mut turn = SharedTurn::new(SharedStrategy::RoundRobin, 0);
-    let round: Vec<_> = (0..7).map(|_| turn.node(&NODES, 1, &message(1, QOS0)).unwrap()).collect();
+    let mut balancer = SharedBalancer::new(SharedStrategy::RoundRobin, 0);
+    let round: Vec<_> =
+        (0..7).map(|_| balancer.node(&NODES, 1, &message(1, QOS0)).unwrap()).collect();
     assert_eq!(round, [(1, 0), (2, 0), (2, 1), (2, 2), (5, 0), (5, 1), (1, 0)]);
     let places: Vec<_> = (0..3)
-        .map(|place| turn.worker(&[(0, 1), (3, 2)], Some(place), &message(1, QOS0)))
+        .map(|place| balancer.worker(&[(0, 1), (3, 2)], Some(place), &message(1, QOS0)))
         .collect();
     assert_eq!(places, [Some(0), Some(3), Some(3)]);
-    assert_eq!(turn.node(&[], 1, &message(1, QOS0)), None);
-    assert_eq!(turn.node(&[(1, 0)], 1, &message(1, QOS0)), None);
+    assert_eq!(balancer.node(&[], 1, &message(1, QOS0)), None);
+    assert_eq!(balancer.node(&[(1, 0)], 1, &message(1, QOS0)), None);
 }
 
 #[test]
@@ -207,8 +208,8 @@ fn random_and_the_hashes_follow_the_shares_and_a_hash_is_the_same_from_every_nod
 
 #[test]
 fn sticky_keeps_its_node_while_that_has_members() {
-    let mut turn = SharedTurn::new(SharedStrategy::Sticky, 3);
-    let mut pick = |nodes: &[(u64, u32)]| turn.node(nodes, 1, &message(1, QOS0)).unwrap().0;
+    let mut balancer = SharedBalancer::new(SharedStrategy::Sticky, 3);
+    let mut pick = |nodes: &[(u64, u32)]| balancer.node(nodes, 1, &message(1, QOS0)).unwrap().0;
     let first = pick(&NODES);
     assert_eq!([pick(&NODES), pick(&NODES)], [first; 2]);
     let others: Vec<_> = NODES.iter().copied().filter(|(node, _)| *node != first).collect();

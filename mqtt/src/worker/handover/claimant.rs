@@ -8,7 +8,7 @@
 //! 3. This node takes the subscriptions, buffers what it gets for them, and waits until their
 //!    routes are visible everywhere.
 //! 4. Fences to the former owner: after these it gets nothing that this node does not get too. Nodes
-//!    that cannot reach it are told to it: what they bring later follows the session (`left_behind`).
+//!    that cannot reach it are told to it: what they bring later follows the session (`late_messages`).
 //! 5. It hands a copy over; the buffer follows, but for what the session has got already.
 //! 6. The copy is in the store here before `Installed` says so; the former owner keeps its own
 //!    until then. So a crash at any point leaves the session with one of them.
@@ -33,15 +33,20 @@ use spanmq_topic::TopicName;
 use tokio::sync::oneshot;
 
 use super::owner::forget;
+use super::steps::subscriptions_of;
+use crate::clock::expiry_clock_ms;
 use crate::config::Orphans;
-use crate::directory::{Claimed, abandon, propose_one, session_reply};
-use crate::mail::{Mail, SlotKey};
-use crate::ports::{Client, Done, Forward, Outcome, Outcomes};
-use crate::shared::{Shared, random_u64, wall_ms};
-use crate::worker::moving::{Barrier, Left, Subscriptions};
-use crate::worker::{WorkerCell, from_stored};
+use crate::ids::random_u64;
+use crate::ports::{Client, Done, Forward, Outcome, Outcomes, from_stored};
+use crate::worker::WorkerCell;
+use crate::worker::barrier::Barrier;
+use crate::worker::directory::{Claimed, abandon, propose_one, session_reply};
+use crate::worker::mail::{Mail, SlotKey};
+use crate::worker::shared::Shared;
+use crate::worker::slot::Subscriptions;
+use crate::worker::takeover::Transfer;
 
-/// Version of [`encode_left`].
+/// Version of [`encode_transfer`].
 const VERSION: u8 = 1;
 const SERVER_UNAVAILABLE: u8 = 0x88;
 
@@ -84,23 +89,23 @@ pub(crate) async fn take_from_node(
     if !is_visible {
         return Err(give_up(worker, shared, buffer, (client_id, epoch)).await);
     }
-    let mut left = None;
+    let mut transfer = None;
     if frozen.is_some() {
-        let owing = fence_all(shared, previous.node).await;
-        let bytes = peers.take_over(previous, client_id.clone(), epoch, owing).await;
-        left = bytes.and_then(|bytes| decode_left(&bytes));
+        let pending_sources = fence_all(shared, previous.node).await;
+        let bytes = peers.take_over(previous, client_id.clone(), epoch, pending_sources).await;
+        transfer = bytes.and_then(|bytes| decode_transfer(&bytes));
     }
-    if left.is_none() && shared.config.orphans == Orphans::Refuse && peers.is_member(previous.node)
-    {
+    let needs_owner = shared.config.orphans == Orphans::Refuse;
+    if transfer.is_none() && needs_owner && peers.is_member(previous.node) {
         return Err(give_up(worker, shared, buffer, (client_id, epoch)).await);
     }
-    let handover = if left.is_some() { Handover::Complete } else { Handover::WithoutOwner };
+    let handover = if transfer.is_some() { Handover::Complete } else { Handover::WithoutOwner };
     if handover == Handover::WithoutOwner {
         tracing::warn!(%client_id, node = previous.node, "taken over without its former owner");
     }
     let (key, stored) = {
         let mut worker = worker.borrow_mut();
-        let key = worker.arrive(buffer, client, terms, epoch, left, subscriptions);
+        let key = worker.arrive(buffer, client, terms, epoch, transfer, subscriptions);
         (key, worker.when_stored())
     };
     settle(worker.clone(), shared.clone(), client_id.clone());
@@ -157,7 +162,7 @@ async fn give_up(
     buffer: SlotKey,
     (client_id, epoch): (&Arc<str>, Epoch),
 ) -> u8 {
-    worker.borrow_mut().spill_buffer(buffer);
+    worker.borrow_mut().refuse_buffered(buffer);
     abandon(shared, client_id, epoch).await;
     SERVER_UNAVAILABLE
 }
@@ -179,7 +184,7 @@ fn settle(worker: WorkerCell, shared: Arc<Shared>, client_id: Arc<str>) {
             && let Some(place) = shared.clients.place(&client_id)
             && place.worker == here
         {
-            worker.borrow_mut().forget_got(place.key);
+            worker.borrow_mut().forget_seen(place.key);
         }
     });
 }
@@ -189,13 +194,13 @@ fn settle(worker: WorkerCell, shared: Arc<Shared>, client_id: Arc<str>) {
 async fn fence_all(shared: &Arc<Shared>, to: NodeId) -> Vec<NodeId> {
     let others = shared.ports.peers.fence(to);
     let passed = fence(shared, to).await;
-    let mut owing = others.await;
-    owing.extend((!passed).then_some(shared.ports.identity.node));
-    owing
+    let mut pending_sources = others.await;
+    pending_sources.extend((!passed).then_some(shared.ports.identity.node));
+    pending_sources
 }
 
 /// Waits until everything that this node had routed to `to` has come there: a message for nobody
-/// follows it, behind the turn of each worker. False: it is held here.
+/// follows it, behind the tick of each worker. False: it is held here.
 pub(crate) async fn fence(shared: &Arc<Shared>, to: NodeId) -> bool {
     if to == shared.ports.identity.node {
         return true;
@@ -237,7 +242,7 @@ fn nothing() -> Forward {
         properties: Default::default(),
         from: "".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
-        timestamp_ms: wall_ms(),
+        timestamp_ms: expiry_clock_ms(),
         received: Instant::now(),
         origin: Origin::Local,
         repeated: false,
@@ -254,26 +259,18 @@ pub(crate) fn encode_frozen(client_id: &Arc<str>, frozen: Subscriptions) -> Opti
     readable(encode_export(&export, Instant::now()))
 }
 
-pub(crate) fn subscriptions_of(export: &SessionExport) -> Subscriptions {
-    let subscribed = export.ops.iter().filter_map(|op| match op {
-        JournalOp::Subscribed { filter, options } => Some((filter.clone(), *options)),
-        _ => None,
-    });
-    subscribed.collect()
-}
-
 /// A hand-over in bytes: version, count and ids of what the session got while it moved, the
 /// session.
-pub(crate) fn encode_left(left: &Left) -> Option<Vec<u8>> {
-    let count = u32::try_from(left.got.len()).ok()?;
+pub(crate) fn encode_transfer(transfer: &Transfer) -> Option<Vec<u8>> {
+    let count = u32::try_from(transfer.seen.len()).ok()?;
     let mut out = vec![VERSION];
     out.extend(count.to_be_bytes());
-    left.got.iter().for_each(|id| out.extend(id.0));
-    out.extend(readable(encode_export(&left.export, Instant::now()))?);
+    transfer.seen.iter().for_each(|id| out.extend(id.0));
+    out.extend(readable(encode_export(&transfer.export, Instant::now()))?);
     Some(out)
 }
 
-fn decode_left(bytes: &[u8]) -> Option<Left> {
+fn decode_transfer(bytes: &[u8]) -> Option<Transfer> {
     let (version, rest) = bytes.split_first()?;
     if *version != VERSION {
         tracing::error!(version, "a hand-over has a version that we do not know");
@@ -283,9 +280,9 @@ fn decode_left(bytes: &[u8]) -> Option<Left> {
     let ids = (u32::from_be_bytes(*count) as usize).checked_mul(16)?;
     let (ids, export) = rest.split_at_checked(ids)?;
     let (ids, _) = ids.as_chunks::<16>();
-    let got: HashSet<MessageId> = ids.iter().map(|id| MessageId(*id)).collect();
+    let seen: HashSet<MessageId> = ids.iter().map(|id| MessageId(*id)).collect();
     let export = Box::new(readable(decode_export(export, Instant::now()))?);
-    Some(Left { export, got })
+    Some(Transfer { export, seen })
 }
 
 fn readable<T, E: std::fmt::Display>(result: Result<T, E>) -> Option<T> {
@@ -299,13 +296,14 @@ mod tests {
     #[test]
     fn a_hand_over_keeps_what_the_session_got_while_it_moved() {
         let export = SessionExport { client_id: "c".into(), ops: Vec::new(), messages: Vec::new() };
-        let got: HashSet<MessageId> = [MessageId([1; 16]), MessageId([2; 16])].into();
-        let bytes = encode_left(&Left { export: Box::new(export.clone()), got: got.clone() });
+        let seen: HashSet<MessageId> = [MessageId([1; 16]), MessageId([2; 16])].into();
+        let bytes =
+            encode_transfer(&Transfer { export: Box::new(export.clone()), seen: seen.clone() });
         let bytes = bytes.unwrap();
-        let left = decode_left(&bytes).unwrap();
-        assert_eq!((*left.export, left.got), (export, got));
+        let transfer = decode_transfer(&bytes).unwrap();
+        assert_eq!((*transfer.export, transfer.seen), (export, seen));
         for cut in 0..bytes.len() {
-            assert!(decode_left(&bytes[..cut]).is_none(), "cut at {cut}");
+            assert!(decode_transfer(&bytes[..cut]).is_none(), "cut at {cut}");
         }
     }
 }

@@ -1,190 +1,21 @@
 //! The former owner's side: what the claimant asks of it, and what follows the session later.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use spanmq_session::SessionExport;
-use spanmq_session::codec::{decode_export, encode_export};
 use spanmq_state::{Epoch, NodeId};
 use tokio::sync::oneshot;
 
-use crate::broker::BrokerHandle;
-use crate::mail::{Mail, TicketAddress};
-use crate::ports::Outcome;
-use crate::shared::Shared;
+use super::steps::{Parting, keep_for, queued, subscriptions_of};
+use crate::session_store::{LATE_MESSAGES_MARK, Update, Updates, is_late_messages_id};
 use crate::worker::ask;
-use crate::worker::handover::claimant::{encode_frozen, encode_left, fence};
-use crate::worker::handover::left_behind::portion;
-use crate::worker::handover::steps::{Parting, is_acknowledged, keep_for, queued};
-use crate::worker::moving::{Barrier, Left};
-
-impl BrokerHandle {
-    /// Another node has claimed a session: its connection here ends (0x8E), and from now on it is
-    /// noted what comes for it. Its subscriptions, encoded for [`crate::ports::Peers::freeze`];
-    /// `None`: it is not here, or newer than the claim.
-    pub async fn freeze(&self, client_id: Arc<str>, epoch: Epoch) -> Option<Vec<u8>> {
-        let shared = &self.shared();
-        // A CONNECT that is under way here ends first.
-        let _turn = shared.clients.claim(client_id.clone()).await;
-        let place = shared.clients.place(&client_id)?;
-        let mailbox = &shared.workers[usize::from(place.worker)];
-        let name = client_id.clone();
-        let frozen = ask(mailbox, move |worker| worker.freeze_for(&name, epoch)).await.flatten()?;
-        encode_frozen(&client_id, frozen)
-    }
-
-    /// Gives another node a copy of a frozen session, encoded for
-    /// [`crate::ports::Peers::take_over`]. It stays here until [`BrokerHandle::forget_session`];
-    /// what the nodes `owing` bring for it after that follows it.
-    pub async fn hand_over(
-        &self,
-        client_id: Arc<str>,
-        epoch: Epoch,
-        owing: Vec<NodeId>,
-    ) -> Option<Vec<u8>> {
-        encode_left(&self.copy(&client_id, epoch, owing).await?)
-    }
-
-    async fn copy(&self, client_id: &Arc<str>, epoch: Epoch, owing: Vec<NodeId>) -> Option<Left> {
-        let shared = &self.shared();
-        let _turn = shared.clients.claim(client_id.clone()).await;
-        copy(shared, client_id, epoch, owing).await
-    }
-
-    /// Answers when everything that this node had routed to another one has come there. False: the
-    /// other one does not take it now; a queue or the spool here holds it.
-    pub async fn fence(&self, to: NodeId) -> bool {
-        fence(&self.shared(), to).await
-    }
-
-    /// Another node has claimed the session (`Event::SessionClaimed`): its connection here ends
-    /// (0x8E), and it waits for [`BrokerHandle::hand_over`] or [`BrokerHandle::claim_returned`].
-    pub async fn claimed_elsewhere(&self, client_id: Arc<str>, epoch: Epoch) {
-        // What it answers is for the claimant, who asks itself.
-        let _ = self.freeze(client_id, epoch).await;
-    }
-
-    /// The claim was given up (`Event::SessionReturned`).
-    pub async fn claim_returned(&self, client_id: Arc<str>) {
-        let shared = &self.shared();
-        let _turn = shared.clients.claim(client_id.clone()).await;
-        if let Some(place) = shared.clients.place(&client_id) {
-            let mailbox = &shared.workers[usize::from(place.worker)];
-            let _ = ask(mailbox, move |worker| worker.thaw(&client_id)).await;
-        }
-    }
-
-    /// What lies here for a session that another node took over while this one was away, in batches
-    /// for [`BrokerHandle::take_late`] there. What the nodes `owing` bring for it later follows it.
-    pub async fn late_batches(
-        &self,
-        client_id: Arc<str>,
-        epoch: Epoch,
-        owing: Vec<NodeId>,
-    ) -> Vec<Vec<u8>> {
-        let Some(left) = self.copy(&client_id, epoch, owing).await else { return Vec::new() };
-        let mut waits = queued(&left.export, 0);
-        waits.retain(|(message, options)| is_acknowledged(message, options));
-        let (mut waits, mut batches) = (&waits[..], Vec::new());
-        while !waits.is_empty() {
-            let part =
-                portion(&client_id, waits.iter().map(|(message, options)| (message, options)));
-            waits = waits.get(part.messages.len()..).unwrap_or_default();
-            match encode_export(&part, spanmq_clock::Instant::now()) {
-                Ok(batch) => batches.push(batch),
-                Err(error) => tracing::error!(%error, %client_id, "messages cannot follow"),
-            }
-        }
-        batches
-    }
-
-    /// [`BrokerHandle::take_late`] of whichever instance on this node serves `home`.
-    pub async fn take_late_in(&self, home: NodeId, batch: &[u8]) -> bool {
-        match self.serving(home) {
-            Some(broker) => broker.take_late(batch).await,
-            None => false,
-        }
-    }
-
-    /// Takes another node's [`BrokerHandle::late_batches`]. False: the session is not here.
-    pub async fn take_late(&self, batch: &[u8]) -> bool {
-        let Ok(export) = decode_export(batch, spanmq_clock::Instant::now()) else { return false };
-        let shared = &self.holder_of(&export.client_id);
-        let _turn = shared.clients.claim(export.client_id.clone()).await;
-        let Some(place) = shared.clients.place(&export.client_id) else { return false };
-        let mailbox = &shared.workers[usize::from(place.worker)];
-        let taken =
-            ask(mailbox, move |worker| worker.take_late(&export).then(|| worker.when_stored()));
-        match taken.await.flatten() {
-            Some(stored) => stored.await == Ok(true),
-            None => false,
-        }
-    }
-
-    /// Nodes that may hold something for sessions that have left this one, and a mark for
-    /// [`BrokerHandle::settled`].
-    #[must_use]
-    pub fn owing(&self) -> (HashSet<NodeId>, u64) {
-        self.shared().left_behind.owing()
-    }
-
-    /// A fence of `node` to this one has passed, that was asked for after `owing` gave the mark: it
-    /// holds nothing more for sessions that had left by then.
-    pub async fn settled(&self, node: NodeId, mark: u64) {
-        let shared = &self.shared();
-        // What came ahead of the fence may still wait for another worker than the fence did.
-        if Barrier::raise(&shared.workers, 0).await.is_ok() {
-            shared.left_behind.settled(node, mark);
-        }
-    }
-
-    /// What has come for sessions that left: client id, number of messages, and a batch for
-    /// [`BrokerHandle::take_late`] where they are now. Tell [`BrokerHandle::followed`] then.
-    #[must_use]
-    pub fn following(&self) -> Vec<(Arc<str>, usize, Vec<u8>)> {
-        if !self.shared().left_behind.any() {
-            return Vec::new();
-        }
-        let parts = self.shared().left_behind.parts().into_iter();
-        let encoded = parts.filter_map(|part| {
-            let batch = encode_export(&part.export, spanmq_clock::Instant::now());
-            let batch = batch.inspect_err(|error| {
-                tracing::error!(%error, client_id = %part.client_id, "a message cannot follow");
-            });
-            Some((part.client_id, part.count, batch.ok()?))
-        });
-        encoded.collect()
-    }
-
-    /// The first messages of [`BrokerHandle::following`] are with the session's node.
-    pub fn followed(&self, client_id: &str, count: usize) {
-        let shared = &self.shared();
-        shared.metrics.messages_followed.add(count as u64);
-        answer_all(shared, shared.left_behind.given(client_id, count), Outcome::Held);
-    }
-
-    /// The session has ended: what comes for it is for nobody.
-    pub fn stop_following(&self, client_id: &str) {
-        let shared = &self.shared();
-        answer_all(shared, shared.left_behind.forget(client_id), Outcome::NoSubscribers);
-    }
-}
-
-/// Answers those who wait for messages that were to follow a session.
-pub(crate) fn answer_all(shared: &Shared, waiting: Vec<TicketAddress>, outcome: Outcome) {
-    let mut answers = vec![Vec::new(); shared.workers.len()];
-    for TicketAddress { worker, ticket } in waiting {
-        answers[usize::from(worker)].push((ticket, outcome));
-    }
-    for (mailbox, answers) in shared.workers.iter().zip(answers) {
-        if !answers.is_empty() {
-            mailbox.send(Mail::Answers(answers));
-        }
-    }
-}
+use crate::worker::barrier::Barrier;
+use crate::worker::late_messages::{is_acknowledged, sources_of};
+use crate::worker::shared::Shared;
+use crate::worker::takeover::Transfer;
 
 /// Ends what this node has of a session, if it is older than `epoch`. `goes_on`: another node has it,
-/// and what only this one has follows it; all of it if `whole`. For whoever holds the turn of the
+/// and what only this one has follows it; all of it if `whole`. For whoever holds the claim of the
 /// client id.
 pub(crate) async fn forget(
     shared: &Shared,
@@ -196,18 +27,22 @@ pub(crate) async fn forget(
     let Some(place) = shared.clients.place(client_id) else { return };
     let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
     let parting = ask(mailbox, move |worker| worker.parting(&name, epoch)).await.flatten();
-    let Some(Parting { subscriptions, mut owing, whole: unsure }) = parting else { return };
+    let Some(Parting { subscriptions, mut pending_sources, whole: unsure }) = parting else {
+        return;
+    };
     let mut waits = Vec::new();
     if goes_on && (whole || unsure) {
-        owing = shared.ports.peers.others();
-        let Some(left) = copy(shared, client_id, epoch, owing.clone()).await else { return };
-        waits = queued(&left.export, 0);
+        pending_sources = shared.ports.peers.others();
+        let Some(transfer) = copy(shared, client_id, epoch, pending_sources.clone()).await else {
+            return;
+        };
+        waits = queued(&transfer.export, 0);
         waits.retain(|(message, options)| is_acknowledged(message, options));
     }
-    if goes_on && !(owing.is_empty() && waits.is_empty()) {
-        keep_for(shared, client_id, subscriptions, owing, waits);
+    if goes_on && !(pending_sources.is_empty() && waits.is_empty()) {
+        keep_for(shared, client_id, subscriptions, pending_sources, waits);
         // What another worker sends to the session's from now on may find it gone: it follows, too.
-        shared.left_behind.leaving(client_id, true);
+        shared.late_messages.leaving(client_id, true);
         let _ = Barrier::raise(&shared.workers, place.worker).await;
     }
     let name = client_id.clone();
@@ -219,25 +54,25 @@ pub(crate) async fn forget(
         // Ends only with the worker.
         let _ = ask(mailbox, move |worker| worker.forget_in_store(&name)).await;
     }
-    shared.left_behind.leaving(client_id, false);
+    shared.late_messages.leaving(client_id, false);
 }
 
 /// A copy of a session that is here and older than `epoch`, with the messages that only the store
-/// has. For whoever holds the turn of the client id.
+/// has. For whoever holds the claim of the client id.
 pub(crate) async fn copy(
     shared: &Shared,
     client_id: &Arc<str>,
     epoch: Epoch,
-    owing: Vec<NodeId>,
-) -> Option<Left> {
+    pending_sources: Vec<NodeId>,
+) -> Option<Transfer> {
     let place = shared.clients.place(client_id)?;
     // What has come to this node is with the session's worker after this.
     Barrier::raise(&shared.workers, place.worker).await.ok()?;
     let mailbox = &shared.workers[usize::from(place.worker)];
     let name = client_id.clone();
-    let copied = ask(mailbox, move |worker| worker.copy_for(&name, epoch, owing)).await;
-    let mut left = copied.flatten()?;
-    complete(shared, &mut left.export).await.then_some(left)
+    let copied = ask(mailbox, move |worker| worker.copy_for(&name, epoch, pending_sources)).await;
+    let mut transfer = copied.flatten()?;
+    complete(shared, &mut transfer.export).await.then_some(transfer)
 }
 
 /// Adds the messages that only the store has. False: the store has ended.
@@ -251,4 +86,26 @@ pub(crate) async fn complete(shared: &Shared, export: &mut SessionExport) -> boo
         export.messages.extend(loaded.into_iter().filter_map(|(_, message)| message));
     }
     true
+}
+
+/// Takes up what an earlier run had kept, before anything comes from other nodes.
+pub(crate) async fn recover(shared: &Shared, found: &mut Updates) {
+    let kept: Updates =
+        found.extract_if(.., |(client_id, _)| is_late_messages_id(client_id)).collect();
+    for (_, update) in kept {
+        let Update::Whole(recovered) = update else { continue };
+        let mut session = recovered.session;
+        let Some(client_id) =
+            session.client_id().strip_prefix(LATE_MESSAGES_MARK).map(Arc::<str>::from)
+        else {
+            continue;
+        };
+        let pending_sources = sources_of(session.meta());
+        let mut export = session.export();
+        complete(shared, &mut export).await;
+        let (subscriptions, waits) = (subscriptions_of(&export), queued(&export, 0));
+        tracing::info!(%client_id, ?pending_sources, waiting = waits.len(), "a session had left; messages may follow it");
+        // Nobody waits for an answer yet.
+        let _ = shared.late_messages.keep(&client_id, subscriptions, pending_sources, waits);
+    }
 }

@@ -3,22 +3,22 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use spanmq_session::reason::QUOTA_EXCEEDED;
 use spanmq_session::{
     ConnectTerms, DropReason, JournalOp, MatchedOptions, Message, MessageId, Overflow, QoS,
-    RetainFlag, Session, SessionExport, SessionMeta, reason::QUOTA_EXCEEDED,
+    RetainFlag, Session, SessionExport, SessionMeta,
 };
 use spanmq_state::{Epoch, NodeId};
 
-use crate::clients::Place;
-use crate::mail::{SlotKey, TicketAddress};
 use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes};
-use crate::shared::Shared;
 use crate::worker::Worker;
-use crate::worker::connect::rebuild;
-use crate::worker::handover::claimant::subscriptions_of;
-use crate::worker::handover::owner::answer_all;
-use crate::worker::moving::{Left, Subscriptions};
-use crate::worker::slot::Slot;
+use crate::worker::attach::rebuild;
+use crate::worker::clients::Place;
+use crate::worker::late_messages::is_acknowledged;
+use crate::worker::mail::{Mail, SlotKey, TicketAddress};
+use crate::worker::shared::Shared;
+use crate::worker::slot::{Handed, Slot, Subscriptions};
+use crate::worker::takeover::Transfer;
 use crate::worker::timers::Due;
 
 impl Worker {
@@ -53,25 +53,25 @@ impl Worker {
             && place.worker == self.id
             && let Some(slot) = self.slots.get_mut(place.key)
         {
-            (slot.moving, slot.handed) = (None, None);
+            (slot.frozen, slot.handed) = (None, None);
         }
     }
 
-    /// Step 5, on the former owner: a copy, but for messages that only the store has. `owing`: nodes
+    /// Step 5, on the former owner: a copy, but for messages that only the store has. `pending_sources`: nodes
     /// that may still hold something for the session.
     pub(crate) fn copy_for(
         &mut self,
         client_id: &str,
         epoch: Epoch,
-        owing: Vec<NodeId>,
-    ) -> Option<Left> {
+        pending_sources: Vec<NodeId>,
+    ) -> Option<Transfer> {
         let key = self.older_than(client_id, epoch)?;
-        self.call_back(key);
+        self.cancel_redeliveries(key);
         // Whoever completes the copy finds in the store what it names.
         self.send_store_now();
         let limits = self.shared.limits.clone();
         let slot = self.slots.get_mut(key)?;
-        let got = slot.moving.clone().unwrap_or_default();
+        let seen = slot.frozen.clone().unwrap_or_default();
         let next = slot.session.next_seq();
         let export = slot.session.export();
         // An exported session takes nothing; should the claimant fail, this one goes on.
@@ -79,8 +79,8 @@ impl Worker {
             session.number_from(next);
             slot.session = session;
         }
-        slot.note_handed(Handed { epoch, owing, from: next });
-        Some(Left { export: Box::new(export), got })
+        slot.note_handed(Handed { epoch, pending_sources, from: next });
+        Some(Transfer { export: Box::new(export), seen })
     }
 
     /// Behind all that this worker has routed to a node.
@@ -101,15 +101,15 @@ impl Worker {
         client: &Arc<Client>,
         terms: &ConnectTerms,
         epoch: Epoch,
-        left: Option<Left>,
+        transfer: Option<Transfer>,
         subscriptions: Subscriptions,
     ) -> SlotKey {
         self.begin();
-        let (mut session, mut messages, mut got) = (None, Vec::new(), HashSet::new());
-        if let Some(left) = left {
-            messages.clone_from(&left.export.messages);
-            session = self.import(*left.export, epoch);
-            got = left.got;
+        let (mut session, mut messages, mut seen) = (None, Vec::new(), HashSet::new());
+        if let Some(transfer) = transfer {
+            messages.clone_from(&transfer.export.messages);
+            session = self.import(*transfer.export, epoch);
+            seen = transfer.seen;
         }
         let session = session.unwrap_or_else(|| {
             let limits = self.shared.limits.clone();
@@ -138,7 +138,7 @@ impl Worker {
         }
         self.journal_whole(key, &messages);
         let buffer = self.take_buffer(buffer);
-        self.pour(buffer, key, got);
+        self.deliver_buffered(buffer, key, seen);
         key
     }
 
@@ -149,15 +149,15 @@ impl Worker {
     }
 
     /// What a session that has just come passes over.
-    pub(crate) fn take_got(&mut self, client_id: &str) -> Option<HashSet<MessageId>> {
+    pub(crate) fn take_seen(&mut self, client_id: &str) -> Option<HashSet<MessageId>> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
-        self.slots.get_mut(place.key)?.got.take()
+        self.slots.get_mut(place.key)?.seen.take()
     }
 
     /// The same, for its next place.
-    pub(crate) fn put_got(&mut self, key: SlotKey, got: Option<HashSet<MessageId>>) {
+    pub(crate) fn put_seen(&mut self, key: SlotKey, seen: Option<HashSet<MessageId>>) {
         if let Some(slot) = self.slots.get_mut(key) {
-            slot.got = got;
+            slot.seen = seen;
         }
     }
 
@@ -167,7 +167,10 @@ impl Worker {
         let subscriptions = slot.session.subscriptions();
         Some(Parting {
             subscriptions: subscriptions.map(|(of, options)| (of.clone(), *options)).collect(),
-            owing: slot.handed.as_ref().map_or_else(Vec::new, |handed| handed.owing.clone()),
+            pending_sources: slot
+                .handed
+                .as_ref()
+                .map_or_else(Vec::new, |handed| handed.pending_sources.clone()),
             // An earlier run may have given a copy away; what that lacked is not known any more.
             whole: slot.recovered && slot.handed.is_none(),
         })
@@ -197,10 +200,10 @@ impl Worker {
 
     /// Sees to it that what came behind the copy of a session follows it.
     fn follow(&self, mut export: SessionExport, handed: Handed) -> Option<Unread> {
-        let Handed { owing, from, .. } = handed;
+        let Handed { pending_sources, from, .. } = handed;
         let client_id = export.client_id.clone();
-        if !owing.is_empty() {
-            tracing::info!(%client_id, ?owing, "a session left; these nodes may hold messages for it");
+        if !pending_sources.is_empty() {
+            tracing::info!(%client_id, ?pending_sources, "a session left; these nodes may hold messages for it");
         }
         let (subscriptions, came) = (subscriptions_of(&export), queued(&export, from));
         let missing: HashSet<MessageId> = export.missing().into_iter().collect();
@@ -209,12 +212,12 @@ impl Worker {
             JournalOp::Enqueued(entry) => entry.seq >= from && missing.contains(&entry.message),
             _ => false,
         });
-        let unread = Unread { subscriptions, owing, export };
+        let unread = Unread { subscriptions, pending_sources, export };
         unread.keep(&self.shared, came);
         (!unread.export.ops.is_empty()).then_some(unread)
     }
 
-    /// The late batch of a former owner that was away when its session was taken over: into the
+    /// The late batch of a former owner that was unreachable when its session was taken over: into the
     /// queue, in its order, behind what came since.
     pub(crate) fn take_late(&mut self, export: &SessionExport) -> bool {
         self.begin();
@@ -234,7 +237,7 @@ impl Worker {
     }
 
     /// A message of another node, for sessions that have left this one. True: there is one.
-    pub(crate) fn take_left_behind(
+    pub(crate) fn take_late_message(
         &mut self,
         from: NodeId,
         message: &Arc<Message>,
@@ -249,7 +252,7 @@ impl Worker {
             tickets.hold(ticket);
             TicketAddress { worker, ticket }
         };
-        let (wanted, refused) = self.shared.left_behind.take(from, message, is_here, token);
+        let (wanted, refused) = self.shared.late_messages.take(from, message, is_here, token);
         if !refused.is_empty() {
             let is_lost = self.shared.limits.overflow == Overflow::DropOldest;
             if is_lost {
@@ -266,7 +269,7 @@ impl Worker {
 pub(crate) struct Parting {
     pub(crate) subscriptions: Subscriptions,
     /// Nodes that may hold something for the session.
-    pub(crate) owing: Vec<NodeId>,
+    pub(crate) pending_sources: Vec<NodeId>,
     /// It may lack everything.
     pub(crate) whole: bool,
 }
@@ -274,39 +277,41 @@ pub(crate) struct Parting {
 /// What follows a session, and is still to be read from the store.
 pub(crate) struct Unread {
     subscriptions: Subscriptions,
-    owing: Vec<NodeId>,
+    pending_sources: Vec<NodeId>,
     pub(crate) export: SessionExport,
 }
 
 impl Unread {
     /// Gives `came` on to wherever the session is.
     pub(crate) fn keep(&self, shared: &Shared, mut came: Vec<(Arc<Message>, MatchedOptions)>) {
-        let Self { subscriptions, owing, export } = self;
+        let Self { subscriptions, pending_sources, export } = self;
         // When each node has let a fence pass, what came after the copy has come to the new owner
         // too; but what this member of a shared group was picked for came here only.
-        let only_here = |options: &MatchedOptions| !owing.is_empty() || options.shared.is_some();
+        let only_here =
+            |options: &MatchedOptions| !pending_sources.is_empty() || options.shared.is_some();
         came.retain(|(message, options)| is_acknowledged(message, options) && only_here(options));
-        if !owing.is_empty() || !came.is_empty() {
-            keep_for(shared, &export.client_id, subscriptions.clone(), owing.clone(), came);
+        if !pending_sources.is_empty() || !came.is_empty() {
+            keep_for(
+                shared,
+                &export.client_id,
+                subscriptions.clone(),
+                pending_sources.clone(),
+                came,
+            );
         }
     }
 }
 
-/// Gives messages on to wherever a session is now, and what the nodes `owing` bring for it.
+/// Gives messages on to wherever a session is now, and what the nodes `pending_sources` bring for it.
 pub(crate) fn keep_for(
     shared: &Shared,
     client_id: &Arc<str>,
     subscriptions: Subscriptions,
-    owing: Vec<NodeId>,
+    pending_sources: Vec<NodeId>,
     came: Vec<(Arc<Message>, MatchedOptions)>,
 ) {
-    let given_up = shared.left_behind.keep(client_id, subscriptions, owing, came);
+    let given_up = shared.late_messages.keep(client_id, subscriptions, pending_sources, came);
     answer_all(shared, given_up, Outcome::Refused(QUOTA_EXCEEDED));
-}
-
-/// Whether a delivery is acknowledged: only such ones follow a session.
-pub(crate) fn is_acknowledged(message: &Message, options: &MatchedOptions) -> bool {
-    message.qos.min(options.qos) != QoS::AtMostOnce
 }
 
 /// What waits in an export from an entry on, as far as its messages are at hand.
@@ -329,16 +334,6 @@ pub(crate) fn queued(export: &SessionExport, from: u64) -> Vec<(Arc<Message>, Ma
     queued.collect()
 }
 
-/// What the copy of a session for its newest claimant lacks.
-pub(crate) struct Handed {
-    /// The claim that it was given to.
-    pub(crate) epoch: Epoch,
-    /// Nodes that may hold something for the session still.
-    pub(crate) owing: Vec<NodeId>,
-    /// Number of the first entry that came after the copy.
-    pub(crate) from: u64,
-}
-
 impl Slot {
     /// A copy was given away. One for a claimant that somebody has outdone meanwhile is nobody's: what
     /// came before it is still owed to the newer one.
@@ -347,4 +342,25 @@ impl Slot {
             self.handed = Some(copy);
         }
     }
+}
+
+/// Answers those who wait for messages that were to follow a session.
+pub(crate) fn answer_all(shared: &Shared, waiting: Vec<TicketAddress>, outcome: Outcome) {
+    let mut answers = vec![Vec::new(); shared.workers.len()];
+    for TicketAddress { worker, ticket } in waiting {
+        answers[usize::from(worker)].push((ticket, outcome));
+    }
+    for (mailbox, answers) in shared.workers.iter().zip(answers) {
+        if !answers.is_empty() {
+            mailbox.send(Mail::Answers(answers));
+        }
+    }
+}
+
+pub(crate) fn subscriptions_of(export: &SessionExport) -> Subscriptions {
+    let subscribed = export.ops.iter().filter_map(|op| match op {
+        JournalOp::Subscribed { filter, options } => Some((filter.clone(), *options)),
+        _ => None,
+    });
+    subscribed.collect()
 }

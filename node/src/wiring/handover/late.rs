@@ -1,5 +1,5 @@
 //! Messages that come here for sessions that other nodes have taken over follow them
-//! (`mqtt/src/worker/handover/left_behind.rs` decides which).
+//! (`mqtt/src/worker/late_messages.rs` decides which).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) async fn settle(raft: RaftNode, me: NodeId, broker: BrokerHandle) {
         if !raft.lease_held() {
             continue;
         }
-        let (owing, mark) = broker.owing();
+        let (owing, mark) = broker.pending_sources();
         let mut asked = tokio::task::JoinSet::new();
         for node in owing {
             let (raft, broker) = (raft.clone(), broker.clone());

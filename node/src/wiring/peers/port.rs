@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use spanmq_mqtt::ports::{
-    BUSY, BoxFuture, Done, Forward, LeftWill, Outcome, Outcomes, Peers, Pipe,
+    BUSY, BoxFuture, Done, Forward, OrphanedWill, Outcome, Outcomes, Peers, Pipe,
 };
 use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
@@ -41,7 +41,7 @@ impl Peers for InstancePeers {
         carry::node_of(&self.port.common.raft, self.home, client_id)
     }
 
-    fn carry(&self, to: NodeId, greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
+    fn relay(&self, to: NodeId, greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(self.port.carriers.carry(to, greeting))
     }
 
@@ -79,7 +79,7 @@ impl Peers for InstancePeers {
         self.port.common.raft.state().cluster().member(node).is_some()
     }
 
-    fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<LeftWill>> {
+    fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
         let raft = self.port.common.raft.clone();
         let broker =
             self.port.common.ways.served.borrow().get(&self.home).map(|it| it.broker.clone());

@@ -1,0 +1,217 @@
+//! The lines by themselves, and ten thousand clients before them with a made-up clock.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashSet};
+use std::time::Duration;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn who(name: &str, last: u8) -> Who {
+    Who::new(name, [10, 0, 0, last].into())
+}
+
+fn wait(
+    queue: &mut CheckQueue<&'static str>,
+    now: Instant,
+    asker: Asker,
+    name: &'static str,
+) -> Ticket {
+    match queue.join(now, asker, who(name, 1), name) {
+        Joined::Waits(place) => place,
+        other => panic!("{name}: {other:?}"),
+    }
+}
+
+fn order(queue: &mut CheckQueue<&'static str>, now: Instant) -> Vec<&'static str> {
+    std::iter::from_fn(|| queue.next(now).map(|(_, name)| name)).collect()
+}
+
+#[test]
+fn whoever_gives_up_and_comes_back_has_its_old_place() {
+    let (mut queue, now) = (CheckQueue::new(10), Instant::now());
+    let early = wait(&mut queue, now, Asker::Client, "early");
+    wait(&mut queue, now + SECOND, Asker::Client, "late");
+    assert_eq!(queue.leave(early), Some("early"));
+    assert_eq!(queue.leave(early), None);
+    assert_eq!(queue.waiting(), 1, "who has gone costs nothing");
+    wait(&mut queue, now + 2 * SECOND, Asker::Client, "early");
+    assert_eq!(order(&mut queue, now), ["early", "late"]);
+    // It was checked.
+    wait(&mut queue, now + 3 * SECOND, Asker::Client, "late");
+    wait(&mut queue, now + 4 * SECOND, Asker::Client, "early");
+    assert_eq!(order(&mut queue, now), ["late", "early"]);
+}
+
+#[test]
+fn operators_do_not_wait_behind_all_clients_nor_clients_behind_operators() {
+    let (mut queue, now) = (CheckQueue::new(100), Instant::now());
+    for _ in 0..8 {
+        wait(&mut queue, now, Asker::Client, "client");
+    }
+    for _ in 0..8 {
+        wait(&mut queue, now, Asker::Operator, "operator");
+    }
+    let first: Vec<_> = order(&mut queue, now).into_iter().take(4).collect();
+    assert_eq!(first, ["client", "operator", "client", "operator"]);
+}
+
+#[test]
+fn whoever_gave_wrong_passwords_waits_for_the_others_but_not_for_ever() {
+    let (mut queue, now) = (CheckQueue::new(100), Instant::now());
+    // It came before anybody knew.
+    wait(&mut queue, now, Asker::Client, "guesser");
+    (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
+    for _ in 0..8 {
+        wait(&mut queue, now, Asker::Client, "client");
+    }
+    let order = order(&mut queue, now);
+    assert_eq!(order.iter().position(|name| *name == "guesser"), Some(7));
+}
+
+#[test]
+fn with_no_room_the_one_who_has_waited_least_goes_and_suspects_go_first() {
+    let (mut queue, now) = (CheckQueue::new(2), Instant::now());
+    (0..9).for_each(|_| queue.checked(now, &who("guesser", 1), false));
+    wait(&mut queue, now, Asker::Client, "guesser");
+    wait(&mut queue, now, Asker::Client, "first");
+    let mut join = |at, name| queue.join(at, Asker::Client, who(name, 1), name);
+    assert!(matches!(join(now, "second"), Joined::InPlaceOf(_, "guesser")));
+    assert!(matches!(join(now + SECOND, "third"), Joined::Full("third")));
+    assert!(matches!(join(now + SECOND, "guesser"), Joined::Full("guesser")));
+    assert!(matches!(queue.next(now), Some((_, "first"))));
+    wait(&mut queue, now + 9 * SECOND, Asker::Client, "fourth");
+    let third = queue.join(now + 9 * SECOND, Asker::Client, who("third", 1), "third");
+    assert!(matches!(third, Joined::InPlaceOf(_, "fourth")), "it has waited for longer");
+}
+
+/// What happens next to a client of the simulation, or to a core.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    Connects(usize),
+    GivesUp(usize, Ticket),
+    Checked(usize),
+}
+
+/// Clients that give up after 8 s and try again a second later, before two cores that need 50 ms for a
+/// check. The first ones have a wrong password, and never wait before they try again.
+struct Storm {
+    queue: CheckQueue<usize>,
+    events: BinaryHeap<Reverse<(Instant, Event)>>,
+    wrong: usize,
+    /// Who still waits for an answer to this try.
+    tries: Vec<Option<Ticket>>,
+    verified: HashSet<usize>,
+    inside: HashSet<usize>,
+    checks: usize,
+}
+
+impl Storm {
+    fn who(&self, client: usize) -> Who {
+        who(&client.to_string(), u8::from(client < self.wrong))
+    }
+
+    fn later(&mut self, at: Instant, event: Event) {
+        self.events.push(Reverse((at, event)));
+    }
+
+    fn connects(&mut self, now: Instant, client: usize) {
+        if self.verified.contains(&client) {
+            self.inside.insert(client);
+            return;
+        }
+        let who = self.who(client);
+        let (ticket, refused) = match self.queue.join(now, Asker::Client, who, client) {
+            Joined::Waits(ticket) => (Some(ticket), None),
+            Joined::InPlaceOf(ticket, refused) => (Some(ticket), Some(refused)),
+            Joined::Full(refused) => (None, Some(refused)),
+        };
+        if let Some(refused) = refused {
+            self.tries[refused] = None;
+            self.later(now + SECOND, Event::Connects(refused));
+        }
+        if let Some(ticket) = ticket {
+            self.tries[client] = Some(ticket);
+            self.later(now + 8 * SECOND, Event::GivesUp(client, ticket));
+        }
+    }
+
+    fn gives_up(&mut self, now: Instant, client: usize, ticket: Ticket) {
+        if self.tries[client] == Some(ticket) {
+            self.queue.leave(ticket);
+            self.tries[client] = None;
+            self.later(now + SECOND, Event::Connects(client));
+        }
+    }
+
+    fn checked(&mut self, now: Instant, client: usize) {
+        self.queue.checked(now, &self.who(client), client >= self.wrong);
+        let waits = self.tries[client].take().is_some();
+        if client < self.wrong {
+            self.later(now, Event::Connects(client));
+            return;
+        }
+        self.verified.insert(client);
+        // Its answer finds it, or its next try does.
+        if waits {
+            self.inside.insert(client);
+        }
+    }
+
+    /// Gives the time until all are in who have the right password, and the number of checks.
+    fn run(clients: usize, wrong: usize, waiting_max: usize) -> (Duration, usize) {
+        let (start, all) = (Instant::now(), clients + wrong);
+        let mut storm = Self {
+            queue: CheckQueue::new(waiting_max),
+            events: (0..all).map(|client| Reverse((start, Event::Connects(client)))).collect(),
+            wrong,
+            tries: vec![None; all],
+            verified: HashSet::new(),
+            inside: HashSet::new(),
+            checks: 0,
+        };
+        let mut free = 2;
+        while let Some(Reverse((now, event))) = storm.events.pop() {
+            match event {
+                Event::Connects(client) => storm.connects(now, client),
+                Event::GivesUp(client, ticket) => storm.gives_up(now, client, ticket),
+                Event::Checked(client) => {
+                    free += 1;
+                    storm.checked(now, client);
+                }
+            }
+            if storm.inside.len() == clients {
+                return (now - start, storm.checks);
+            }
+            while free > 0
+                && let Some((_, client)) = storm.queue.next(now)
+            {
+                (free, storm.checks) = (free - 1, storm.checks + 1);
+                storm.later(now + Duration::from_millis(50), Event::Checked(client));
+            }
+        }
+        panic!("{} of {clients} are in", storm.inside.len());
+    }
+}
+
+#[test]
+fn ten_thousand_clients_that_give_up_after_8_s_are_all_in_within_6_minutes() {
+    let (took, checks) = Storm::run(10_000, 0, 10_000);
+    // 250 s of work, and a pause of all of them after each 8 s.
+    assert!(took < 290 * SECOND, "{took:?}");
+    assert_eq!(checks, 10_000, "no password is checked twice");
+}
+
+#[test]
+fn so_they_are_when_only_some_of_them_find_room_to_wait() {
+    let (took, checks) = Storm::run(1_000, 0, 100);
+    assert!(took < 30 * SECOND && checks == 1_000, "{took:?}, {checks} checks");
+}
+
+#[test]
+fn an_address_that_hammers_with_wrong_passwords_does_not_keep_the_others_out() {
+    let (alone, _) = Storm::run(1_000, 0, 500);
+    let (together, _) = Storm::run(1_000, 250, 500);
+    assert!(together < alone.mul_f64(1.3), "{together:?} instead of {alone:?}");
+}

@@ -1,0 +1,62 @@
+//! Sends clients to other nodes before maintenance (MQTT 5.0 §4.13): no more of them are taken, and
+//! those that are here are told to use another server, some at a time. Sessions without copies
+//! follow their clients; replicated homes move as a whole once the clients have gone.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::BrokerHandle;
+
+/// Connections are closed in portions, one each time that this has passed.
+const STEP: Duration = Duration::from_millis(100);
+
+impl BrokerHandle {
+    /// Whether clients are sent away.
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.shared().drain.is_on()
+    }
+
+    /// Takes no more clients from now on. The future sends away those that are here, about `per_second` of
+    /// them, until none is left or [`BrokerHandle::end_drain`] is called. 5.0 clients are told `redirect_to`.
+    pub fn drain(
+        &self,
+        redirect_to: Option<Arc<str>>,
+        per_second: u32,
+    ) -> impl Future<Output = ()> + use<> {
+        let shared = &self.shared();
+        *shared.drain.reference.lock() = redirect_to;
+        shared.drain.done.store(false, Ordering::Release);
+        shared.drain.on.store(true, Ordering::Release);
+        self.clone().redirect_all(per_second)
+    }
+
+    async fn redirect_all(self, per_second: u32) {
+        let shared = self.shared();
+        let steps = (Duration::from_secs(1).as_millis() / STEP.as_millis()) as u32;
+        let workers = shared.workers.len() as u32;
+        let portion = per_second.div_ceil(steps * workers).max(1) as usize;
+        while self.is_draining() {
+            if !self
+                .ask_all(move |worker| vec![worker.redirect_clients(portion)])
+                .await
+                .contains(&true)
+            {
+                return shared.drain.done.store(true, Ordering::Release);
+            }
+            tokio::time::sleep(STEP).await;
+        }
+    }
+
+    /// Whether a drain has sent all clients away, so that homes can move.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.is_draining() && self.shared().drain.done.load(Ordering::Acquire)
+    }
+
+    /// Takes clients again.
+    pub fn end_drain(&self) {
+        self.shared().drain.on.store(false, Ordering::Release);
+    }
+}

@@ -1,0 +1,369 @@
+//! One instance of the broker: the threads that serve the sessions of one home.
+
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use ntex_net::DefaultRuntime;
+use ntex_rt::{Arbiter, System};
+use parking_lot::Mutex;
+use spanmq_session::Limits;
+use spanmq_state::NodeId;
+use spanmq_supervisor::Critical;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{BoundListener, StartError};
+use crate::config::{BrokerConfig, Durability};
+use crate::mailbox::Mailbox;
+use crate::net::listener::{Gate, ListenerState};
+use crate::ports::Ports;
+use crate::routing::announce::Announcer;
+use crate::session_store::{self, HomeJournal, StoreHandle, Updates};
+use crate::worker::mail::Mail;
+use crate::worker::shared::{NodeWide, Shared};
+use crate::worker::{self, Worker, WorkerCell, ask};
+
+/// How long a node that stops waits until the wills of its clients are out.
+const WILLS_LIMIT: Duration = Duration::from_secs(1);
+/// Freeing the memory of a large journal waits until the clients are back.
+const FREE_AFTER: Duration = Duration::from_secs(4);
+/// Worker sets are 64 bits wide.
+const WORKERS_MAX: usize = 64;
+
+/// What an instance is for.
+pub enum Role {
+    /// It serves this node's own home, and has the listeners.
+    Own(Arc<HomeJournal>),
+    /// It serves the home of another node. Clients are relayed to it.
+    Guest(Arc<HomeJournal>),
+    /// It has the listeners while this node's home is served elsewhere, and relays every client.
+    Gateway {
+        /// Where clients without a session go.
+        home: NodeId,
+        /// Connections wait so long in the backlog, as the home is expected back.
+        accepts_after: Duration,
+    },
+}
+
+/// What instances are started from.
+pub(crate) struct Site {
+    pub(crate) config: BrokerConfig,
+    pub(crate) node: NodeWide,
+    pub(crate) gate: Arc<Gate>,
+    /// They stay bound while instances come and go.
+    pub(crate) listeners: Mutex<Vec<Listening>>,
+}
+
+pub(crate) struct Listening {
+    pub(crate) state: Arc<ListenerState>,
+    pub(crate) socket: std::net::TcpListener,
+    pub(crate) bound: BoundListener,
+}
+
+/// One listener as one instance uses it.
+struct Accepting {
+    gate: Arc<Gate>,
+    state: Arc<ListenerState>,
+    socket: std::net::TcpListener,
+    after: Duration,
+}
+
+impl Site {
+    fn accepting(&self, after: Duration) -> Result<Vec<Accepting>, StartError> {
+        let one = |it: &Listening| {
+            let socket = it.socket.try_clone().map_err(StartError::Threads)?;
+            Ok(Accepting { gate: self.gate.clone(), state: it.state.clone(), socket, after })
+        };
+        self.listeners.lock().iter().map(one).collect()
+    }
+}
+
+impl Accepting {
+    /// Until the instance stops; whoever comes then waits in the backlog for the next one.
+    async fn run(self, shared: Arc<Shared>) {
+        let Self { gate, state, socket, after } = self;
+        let accept = async {
+            tokio::time::sleep(after).await;
+            match tokio::net::TcpListener::from_std(socket) {
+                Ok(socket) => {
+                    crate::connection::accept::accept(shared.clone(), gate, state, socket).await
+                }
+                Err(error) => {
+                    tracing::error!(%error, listener = %state.config.name, "not listening")
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = shared.stopped() => {}
+            () = accept => {}
+        }
+    }
+}
+
+pub(crate) struct Instance {
+    pub(crate) shared: Arc<Shared>,
+    stop: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
+}
+
+/// An instance whose workers hold sessions but do not run yet. Its threads end when it is dropped.
+pub(crate) struct Starting {
+    shared: Arc<Shared>,
+    journal: Following,
+    steps: mpsc::UnboundedSender<(Step, Finished)>,
+    thread: JoinHandle<()>,
+}
+
+/// A journal that keeps track of changed sessions for one instance.
+struct Following(Arc<HomeJournal>);
+
+impl Drop for Following {
+    fn drop(&mut self) {
+        self.0.forget_updates();
+    }
+}
+
+/// What the threads are told. Whoever tells them waits for each step, so at most one is queued.
+enum Step {
+    Recover(Updates),
+    Run(session_store::Opened, oneshot::Receiver<()>),
+}
+
+type Finished = std::sync::mpsc::Sender<()>;
+
+impl Starting {
+    pub(crate) fn new(site: &Site, ports: Ports, role: Role) -> Result<Self, StartError> {
+        let mut config = site.config.clone();
+        let (journal, gateway_to, listeners) = match role {
+            Role::Own(journal) => (journal, None, site.accepting(Duration::ZERO)?),
+            Role::Guest(journal) => (journal, None, Vec::new()),
+            Role::Gateway { home, accepts_after } => {
+                (config.store.durability, config.store.dir) = (Durability::Memory, None);
+                (Arc::default(), Some(home), site.accepting(accepts_after)?)
+            }
+        };
+        if journal.reader().is_some() && config.store.durability == Durability::Memory {
+            tracing::warn!(
+                "durability is `memory`, but a home that has had copies keeps its journal"
+            );
+            config.store.durability = Durability::Local;
+        }
+        let workers = config.workers.clamp(1, WORKERS_MAX);
+        let mailboxes: Vec<Mailbox<Mail>> = (0..workers).map(|_| Mailbox::new()).collect();
+        let limits = limits(&config);
+        let store = (config.store.durability != Durability::Memory)
+            .then(|| StoreHandle::new(journal.clone()));
+        let node = site.node.clone();
+        let shared =
+            Arc::new(Shared::new(config, limits, ports, mailboxes, store, node, gateway_to));
+        let (steps, told) = mpsc::unbounded_channel();
+        let thread = std::thread::Builder::new().name("mqtt-sys".into()).spawn({
+            let shared = shared.clone();
+            move || {
+                let _critical = Critical("the main thread of MQTT");
+                run_system(shared, listeners, told);
+            }
+        });
+        let thread = thread.map_err(StartError::Threads)?;
+        Ok(Self { shared, journal: Following(journal), steps, thread })
+    }
+
+    /// Gives the workers what the journal has gained since the last call.
+    pub(crate) fn catch_up(&self) -> Result<(), StartError> {
+        let updates = self.journal.0.updates(&self.shared.limits, &*self.shared.ports.propose)?;
+        self.step(Step::Recover(updates))
+    }
+
+    /// Reads the rest of the journal, and serves its sessions.
+    pub(crate) fn run(self) -> Result<Arc<Instance>, StartError> {
+        let Shared { config, limits, ports, store, .. } = &*self.shared;
+        let workers = &self.shared.recipients(Mail::Stored);
+        let opened =
+            session_store::open(&config.store, limits, &*ports.propose, workers, store.as_ref())?;
+        let (stop, stopped) = oneshot::channel();
+        self.step(Step::Run(opened, stopped))?;
+        Ok(Arc::new(Instance { shared: self.shared, stop: Mutex::new(Some((stop, self.thread))) }))
+    }
+
+    fn step(&self, step: Step) -> Result<(), StartError> {
+        let (finished, has_finished) = std::sync::mpsc::channel();
+        let _ = self.steps.send((step, finished));
+        has_finished.recv().map_err(|_| {
+            StartError::Threads(std::io::Error::other("the MQTT thread ended while starting"))
+        })
+    }
+}
+
+impl Instance {
+    /// Takes no more clients, and tells those that are here to go.
+    pub(crate) async fn disconnect(&self) {
+        self.shared.begin_stop();
+        for mailbox in &self.shared.workers {
+            mailbox.send(Mail::Task(Box::new(Worker::disconnect_all)));
+        }
+        for mailbox in &self.shared.workers {
+            // Each worker answers after it has closed its connections.
+            ask(mailbox, |_| ()).await;
+        }
+    }
+
+    /// Waits until the directory knows that all wills are out, or another node would publish them again.
+    pub(crate) async fn wills_out(&self, limit: Duration) {
+        let wills = async {
+            while !self.shared.wills.is_empty() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        let _ = tokio::time::timeout(limit, wills).await;
+    }
+
+    pub(crate) async fn stop(&self, deadline: Duration) {
+        let Some((stop, thread)) = self.stop.lock().take() else { return };
+        let drained = async {
+            self.disconnect().await;
+            while Arc::strong_count(&self.shared.open) > 1 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            self.wills_out(WILLS_LIMIT).await;
+        };
+        if tokio::time::timeout(deadline, drained).await.is_err() {
+            tracing::warn!("some connections did not end in time");
+        }
+        let _ = stop.send(());
+        let joined = tokio::task::spawn_blocking(move || thread.join());
+        if tokio::time::timeout(deadline, joined).await.is_err() {
+            tracing::error!("the MQTT threads did not end in time");
+        }
+    }
+}
+
+/// Without a store nothing can be spilled into it.
+fn limits(config: &BrokerConfig) -> Arc<Limits> {
+    let mut limits = config.limits.clone();
+    if config.store.durability == Durability::Memory {
+        limits.spill_messages_max = 0;
+    }
+    Arc::new(limits)
+}
+
+/// The body of thread `mqtt-sys`.
+fn run_system(
+    shared: Arc<Shared>,
+    listeners: Vec<Accepting>,
+    mut steps: mpsc::UnboundedReceiver<(Step, Finished)>,
+) {
+    // Pings between its threads would only wake idle workers.
+    let system = System::build().name("mqtt").ping_interval(0).build(DefaultRuntime);
+    system.block_on(async move {
+        let mut routes = Announcer::new(
+            shared.routes.clone(),
+            &shared.ports,
+            shared.config.subscribe_visibility,
+            shared.recipients(|(batch, outcome)| Mail::Routes { batch, outcome }),
+        );
+        let workers = WorkerThreads::start(&shared);
+        let (mut store, stopped, started) = loop {
+            match steps.recv().await {
+                Some((Step::Recover(updates), finished)) => {
+                    workers.recover(&shared, updates, false).await;
+                    routes.recover();
+                    let _ = finished.send(());
+                }
+                Some((Step::Run(store, stopped), started)) => break (store, stopped, started),
+                None => return workers.stop(),
+            }
+        };
+        crate::worker::handover::owner::recover(&shared, &mut store.sessions).await;
+        workers.recover(&shared, store.sessions, true).await;
+        if let Some(over) = store.over {
+            over.remove();
+        }
+        if shared.gateway_to.is_none() {
+            routes.recover();
+            tokio::task::spawn_local(Critical::of("the task that tells routes", routes.run()));
+        }
+        for listener in listeners {
+            tokio::task::spawn_local(Critical::of(
+                "the task that accepts clients",
+                listener.run(shared.clone()),
+            ));
+        }
+        if !shared.config.sys_interval.is_zero() {
+            tokio::task::spawn_local(crate::broker::sys::publish(shared.clone()));
+        }
+        // The starter waits for this; if it has gone, so has its interest.
+        let _ = started.send(());
+        tokio::task::spawn_local(async move {
+            tokio::time::sleep(FREE_AFTER).await;
+            drop(store.spent);
+        });
+        let _ = stopped.await;
+        workers.stop();
+        // After the workers: everything they sent is written.
+        drop(store.thread);
+    });
+}
+
+/// One worker's share of the recovered sessions.
+struct Share {
+    updates: Updates,
+    /// The worker runs after it.
+    is_last: bool,
+    /// Dropped when the sessions are in its tables.
+    _taking: mpsc::Sender<()>,
+}
+
+struct WorkerThreads(Vec<(Arbiter, mpsc::Sender<Share>)>);
+
+impl WorkerThreads {
+    fn start(shared: &Arc<Shared>) -> Self {
+        let start = |id: usize| {
+            let arbiter = Arbiter::with_name(format!("mqtt:worker:{id}"));
+            let (shared, reader) = (shared.clone(), shared.routes.reader());
+            let (give, shares) = mpsc::channel(1);
+            arbiter.handle().spawn(async move {
+                let worker = Worker::new(id as u16, shared, reader);
+                tokio::task::spawn_local(Critical::of("a worker", recover_and_run(worker, shares)));
+            });
+            (arbiter, give)
+        };
+        Self((0..shared.workers.len()).map(start).collect())
+    }
+
+    /// Gives each session to the worker that has it, and shares out the new ones.
+    async fn recover(&self, shared: &Shared, updates: Updates, is_last: bool) {
+        let mut shares: Vec<Updates> = self.0.iter().map(|_| Vec::new()).collect();
+        for (index, (client_id, update)) in updates.into_iter().enumerate() {
+            let worker =
+                shared.clients.place(&client_id).map_or(index, |place| place.worker.into());
+            shares[worker % self.0.len()].push((client_id, update));
+        }
+        let (taking, mut taken) = mpsc::channel(1);
+        for ((_, worker), updates) in self.0.iter().zip(shares) {
+            // A worker that has panicked ends the node.
+            let _ = worker.send(Share { updates, is_last, _taking: taking.clone() }).await;
+        }
+        drop(taking);
+        taken.recv().await;
+    }
+
+    fn stop(self) {
+        for (mut arbiter, _shares) in self.0 {
+            arbiter.stop();
+            // A worker that panicked was reported when it did.
+            let _ = arbiter.join();
+        }
+    }
+}
+
+async fn recover_and_run(worker: WorkerCell, mut shares: mpsc::Receiver<Share>) {
+    loop {
+        let Some(share) = shares.recv().await else { return };
+        worker.borrow_mut().recover(share.updates);
+        if share.is_last {
+            worker.borrow_mut().end_recovery();
+            break;
+        }
+    }
+    worker::run(worker).await;
+}

@@ -1,0 +1,217 @@
+//! Lists of clients and subscriptions, page by page, for people who look through them.
+//!
+//! The order comes from the node's table of client ids, so a page costs what it shows; workers are
+//! asked only for the sessions on it, some at a time, and serve their clients in between.
+//! Subscriptions to a filter or a topic come from the tables that deliver messages.
+
+use std::ops::{Bound, RangeBounds as _};
+use std::sync::Arc;
+
+use spanmq_topic::{BadFilter, Subscription};
+
+use super::BrokerHandle;
+use crate::query::{
+    ClientInfo, ClientQuery, LinkShare, SubscriptionInfo, SubscriptionQuery, first, is_link_id,
+};
+use crate::worker::clients::{Clients, Place};
+use crate::worker::mail::SlotKey;
+use crate::worker::{Wanted, Worker, ask};
+
+/// Sessions that are looked at in one go.
+const PART: usize = 1_000;
+
+/// Goes through the node's sessions in the order of their ids.
+struct Walk<'a> {
+    clients: &'a Clients,
+    /// Only this one.
+    only: Option<&'a Arc<str>>,
+    /// Only ids with this in them.
+    part: &'a str,
+    from: Bound<Arc<str>>,
+}
+
+impl Walk<'_> {
+    /// The next ones, at most `limit`; none at the end.
+    fn next(&mut self, limit: usize) -> Vec<(Arc<str>, Place)> {
+        let found = match self.only {
+            Some(id) => {
+                let ahead = (self.from.as_ref(), Bound::Unbounded).contains(id);
+                let place = self.clients.place(id).filter(|_| ahead);
+                place.into_iter().map(|place| (id.clone(), place)).collect()
+            }
+            None => self.clients.page(self.from.as_ref().map(|id| &**id), self.part, limit),
+        };
+        if let Some((last, _)) = found.last() {
+            self.from = Bound::Excluded(last.clone());
+        }
+        found
+    }
+}
+
+impl BrokerHandle {
+    /// Clients and waiting sessions of this node.
+    pub async fn clients(&self, query: ClientQuery) -> Vec<ClientInfo> {
+        let mut found = Vec::new();
+        for instance in self.each() {
+            found.extend(instance.clients_of_instance(&query).await);
+        }
+        let limit = if query.limit == 0 { usize::MAX } else { query.limit };
+        first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
+        found
+    }
+
+    async fn clients_of_instance(&self, query: &ClientQuery) -> Vec<ClientInfo> {
+        let limit = if query.limit == 0 { usize::MAX } else { query.limit };
+        if query.congested == Some(true) {
+            let mut found = self.ask_all(|worker| worker.congested()).await;
+            found.retain(|info| is_client_wanted(query, info));
+            first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
+            return found;
+        }
+        // Ids are looked through here, the rest by the sessions.
+        let picks = query.username.is_some()
+            || query.like_username.is_some()
+            || query.connected.is_some()
+            || query.links == Some(true);
+        let mut walk = Walk {
+            clients: &self.shared().clients,
+            only: query.client_id.as_ref(),
+            part: query.like_client_id.as_deref().unwrap_or_default(),
+            from: query.after.clone().map_or(Bound::Unbounded, Bound::Excluded),
+        };
+        let mut found: Vec<ClientInfo> = Vec::new();
+        while found.len() < limit {
+            let next = walk.next(if picks { PART } else { PART.min(limit - found.len()) });
+            if next.is_empty() {
+                break;
+            }
+            let mut part = self.ask_each(next, Worker::clients).await;
+            part.retain(|info| is_client_wanted(query, info));
+            part.sort_unstable_by(|a, b| a.client_id.cmp(&b.client_id));
+            found.extend(part);
+        }
+        found.truncate(limit);
+        found
+    }
+
+    /// What the links of other clusters hold on this node.
+    pub async fn link_share(&self) -> LinkShare {
+        let mut all = Vec::new();
+        for instance in self.each() {
+            all.extend(
+                instance.ask_each(instance.shared().clients.of_links(), Worker::clients).await,
+            );
+        }
+        LinkShare {
+            connections: all.iter().filter(|info| info.connected).count(),
+            sessions: all.len(),
+            subscriptions: all.iter().map(|info| info.subscriptions).sum(),
+        }
+    }
+
+    /// Subscriptions of this node's sessions.
+    pub async fn subscriptions(&self, query: SubscriptionQuery) -> Vec<SubscriptionInfo> {
+        let limit = if query.limit == 0 { usize::MAX } else { query.limit };
+        let mut found = match wanted(&query) {
+            Ok(Some(wanted)) => {
+                let (after, links) = (query.after.clone(), query.links);
+                let question = move |worker: &mut Worker| {
+                    worker.subscriptions_to(&wanted, &after, links, limit)
+                };
+                self.ask_all(question).await
+            }
+            Ok(None) => {
+                let mut found = Vec::new();
+                for instance in self.each() {
+                    found.extend(instance.subscriptions_by_client(&query, limit).await);
+                }
+                found
+            }
+            // Nobody can have subscribed to what is no filter.
+            Err(_) => Vec::new(),
+        };
+        found.retain(|info| is_subscription_wanted(&query, info));
+        first(&mut found, limit, |a, b| key(a).cmp(&key(b)));
+        found
+    }
+
+    async fn subscriptions_by_client(
+        &self,
+        query: &SubscriptionQuery,
+        limit: usize,
+    ) -> Vec<SubscriptionInfo> {
+        let mut walk = Walk {
+            clients: &self.shared().clients,
+            only: query.client_id.as_ref(),
+            part: "",
+            // Of the last client of the page before there may be more.
+            from: query.after.clone().map_or(Bound::Unbounded, |(id, _)| Bound::Included(id)),
+        };
+        let mut found = Vec::new();
+        while found.len() < limit {
+            let next = walk.next(PART.min(limit - found.len()));
+            if next.is_empty() {
+                break;
+            }
+            let part = self.ask_each(next, Worker::subscriptions_of).await;
+            found.extend(part.into_iter().filter(|info| is_subscription_wanted(query, info)));
+        }
+        found
+    }
+
+    /// Asks each worker about those of `places` that are its own.
+    async fn ask_each<R: Send + 'static>(
+        &self,
+        places: Vec<(Arc<str>, Place)>,
+        question: fn(&Worker, &[SlotKey]) -> Vec<R>,
+    ) -> Vec<R> {
+        let mut answers = Vec::new();
+        for (number, mailbox) in self.shared().workers.iter().enumerate() {
+            let mine = places.iter().filter(|(_, place)| usize::from(place.worker) == number);
+            let keys: Vec<SlotKey> = mine.map(|(_, place)| place.key).collect();
+            if !keys.is_empty() {
+                let answer = ask(mailbox, move |worker| question(worker, &keys)).await;
+                answers.extend(answer.unwrap_or_default());
+            }
+        }
+        answers
+    }
+}
+
+/// What the tables are asked for; of one client, its session is asked instead.
+fn wanted(query: &SubscriptionQuery) -> Result<Option<Wanted>, BadFilter> {
+    if query.client_id.is_some() {
+        return Ok(None);
+    }
+    match (&query.filter, &query.matches) {
+        (Some(filter), _) => Ok(Some(Wanted::Filter(Subscription::parse(filter)?))),
+        (None, Some(topic)) => Ok(Some(Wanted::Topic(topic.clone()))),
+        (None, None) => Ok(None),
+    }
+}
+
+fn is_client_wanted(query: &ClientQuery, info: &ClientInfo) -> bool {
+    let has = |part: &Option<String>, text: &str| part.as_ref().is_none_or(|p| text.contains(p));
+    (query.username.is_none() || query.username == info.username)
+        && has(&query.like_client_id, &info.client_id)
+        && has(&query.like_username, info.username.as_deref().unwrap_or_default())
+        && query.connected.is_none_or(|connected| connected == info.connected)
+        && query.links.is_none_or(|links| links == is_link_id(&info.client_id))
+        && query.congested.is_none_or(|congested| congested == info.congestion.is_some())
+        && query.client_id.as_ref().is_none_or(|id| *id == info.client_id)
+        && query.after.as_ref().is_none_or(|after| info.client_id > *after)
+}
+
+fn is_subscription_wanted(query: &SubscriptionQuery, info: &SubscriptionInfo) -> bool {
+    let matches = |topic: &Arc<str>| {
+        Subscription::parse(&info.filter).is_ok_and(|one| one.filter().matches(topic))
+    };
+    query.after.as_ref().is_none_or(|(id, filter)| key(info) > (&**id, &**filter))
+        && query.filter.as_ref().is_none_or(|filter| **filter == *info.filter)
+        && query.matches.as_ref().is_none_or(matches)
+        && query.links.is_none_or(|links| links == is_link_id(&info.client_id))
+}
+
+fn key(info: &SubscriptionInfo) -> (&str, &str) {
+    (&info.client_id, &info.filter)
+}

@@ -1,0 +1,472 @@
+//! Starting and stopping the broker, and the handle that other parts of the node hold.
+
+mod drain;
+pub(crate) mod events;
+pub(crate) mod handover;
+pub(crate) mod instance;
+mod link_copies;
+mod listing;
+mod presence;
+mod relay;
+pub(crate) mod standby;
+pub(crate) mod sys;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use spanmq_session::Message;
+use spanmq_state::NodeId;
+
+use self::instance::{Instance, Listening, Role, Site, Starting};
+use self::standby::Standby;
+use crate::config::{BrokerConfig, ListenerConfig, Transport};
+use crate::mailbox::Mailbox;
+use crate::metrics::Metrics;
+use crate::net::certificate::ServerCertificate;
+use crate::net::listener::{Gate, ListenerState};
+use crate::net::tls::{Acceptor, TlsError};
+use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, Ports};
+use crate::routing::interest::InterestStream;
+use crate::session_store::StoreError;
+use crate::worker::full_queues::FullQueues;
+use crate::worker::mail::Mail;
+use crate::worker::shared::{NodeWide, Shared};
+use crate::worker::{self, Worker, ask};
+
+/// Why the broker did not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// An address that is taken or not ours.
+    #[error("listener {listener}: cannot listen on {address}; is another program using it?")]
+    Bind {
+        /// Its name.
+        listener: Arc<str>,
+        /// Where.
+        address: SocketAddr,
+        /// What the system said.
+        #[source]
+        source: std::io::Error,
+    },
+    /// Certificates.
+    #[error("listener {listener}: TLS is not usable")]
+    Tls {
+        /// Its name.
+        listener: Arc<str>,
+        /// Why.
+        #[source]
+        source: TlsError,
+    },
+    /// The session store.
+    #[error("the session store cannot be opened")]
+    Store(#[from] StoreError),
+    /// Threads.
+    #[error("the broker's threads could not be started")]
+    Threads(#[source] std::io::Error),
+}
+
+/// A listener that is open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BoundListener {
+    /// Its name.
+    pub name: Arc<str>,
+    /// `tcp`, `tls`, `ws` or `wss`.
+    pub transport: &'static str,
+    /// Where it listens, with the port that was taken.
+    pub address: SocketAddr,
+}
+
+/// The MQTT side of a node.
+#[derive(Debug)]
+pub struct Broker;
+
+impl Broker {
+    /// Opens the listeners and starts the threads `mqtt-sys`, `mqtt:worker:i` and `store`.
+    ///
+    /// # Errors
+    /// [`StartError`]; nothing is left running.
+    pub fn start(config: BrokerConfig, ports: Ports) -> Result<BrokerHandle, StartError> {
+        Self::start_as(config, ports, Role::Own(Arc::default()))
+    }
+
+    /// The same with another first instance.
+    ///
+    /// # Errors
+    /// As [`Broker::start`].
+    pub fn start_as(
+        config: BrokerConfig,
+        ports: Ports,
+        role: Role,
+    ) -> Result<BrokerHandle, StartError> {
+        let listeners = config.listeners.iter().map(bind).collect::<Result<Vec<_>, _>>()?;
+        let bound = listeners.iter().map(|listener| listener.bound.clone()).collect();
+        let acceptors = listeners.iter().filter_map(|listener| listener.state.tls.as_ref());
+        let certificates = acceptors.map(|tls| tls.certificate().clone()).collect();
+        let gate = Arc::new(Gate::new(config.connections.accept_per_second));
+        let site = Site { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
+        let instances = RwLock::new(vec![Starting::new(&site, ports, role)?.run()?]);
+        Ok(BrokerHandle {
+            host: Arc::new(Host { site, bound, certificates, instances }),
+            only: None,
+        })
+    }
+}
+
+fn bind(config: &ListenerConfig) -> Result<Listening, StartError> {
+    let (listener, address) = (config.name.clone(), config.bind);
+    let tls = match &config.transport {
+        Transport::Tcp | Transport::Ws(_) => None,
+        Transport::Tls(tls) | Transport::Wss(tls, _) => {
+            let source = |source| StartError::Tls { listener: listener.clone(), source };
+            Some(Acceptor::load(tls).map_err(source)?)
+        }
+    };
+    let bind = |source| StartError::Bind { listener: listener.clone(), address, source };
+    let socket = listen(address, config.backlog).map_err(bind)?;
+    let bound = BoundListener {
+        name: config.name.clone(),
+        transport: config.transport.label(),
+        address: socket.local_addr().map_err(bind)?,
+    };
+    tracing::info!(listener = %bound.name, address = %bound.address, "listening");
+    let config = ListenerConfig { bind: bound.address, ..config.clone() };
+    Ok(Listening { state: Arc::new(ListenerState::new(config, tls)), socket, bound })
+}
+
+/// As the standard library does it, but for the backlog: it takes 128, and a fleet that reconnects at
+/// once would wait for the repeats of its SYNs.
+fn listen(address: SocketAddr, backlog: u32) -> std::io::Result<std::net::TcpListener> {
+    let domain = socket2::Domain::for_address(address);
+    let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+/// What the rest of the node holds of the broker. Cheap to clone; works from any thread.
+///
+/// A node runs one instance of the broker for each home that it serves. The handle that [`Broker::start`]
+/// gives stands for all of them, and publishes through the one that has the listeners.
+#[derive(Clone)]
+pub struct BrokerHandle {
+    host: Arc<Host>,
+    /// It stands for this instance alone.
+    only: Option<Arc<Instance>>,
+}
+
+struct Host {
+    site: Site,
+    bound: Vec<BoundListener>,
+    certificates: Vec<Arc<ServerCertificate>>,
+    /// The one with the listeners, then guests.
+    instances: RwLock<Vec<Arc<Instance>>>,
+}
+
+impl std::fmt::Debug for BrokerHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BrokerHandle").field("bound", &self.host.bound).finish_non_exhaustive()
+    }
+}
+
+impl BrokerHandle {
+    pub(crate) fn shared(&self) -> Arc<Shared> {
+        match &self.only {
+            Some(only) => only.shared.clone(),
+            None => self.host.instances.read()[0].shared.clone(),
+        }
+    }
+
+    fn of(&self, instance: Arc<Instance>) -> Self {
+        Self { host: self.host.clone(), only: Some(instance) }
+    }
+
+    /// A handle for each instance that this one stands for.
+    pub(crate) fn each(&self) -> Vec<Self> {
+        match self.only {
+            Some(_) => vec![self.clone()],
+            None => self.host.instances.read().iter().map(|it| self.of(it.clone())).collect(),
+        }
+    }
+
+    /// The instance that has a client's session, else the first.
+    pub(crate) fn holder_of(&self, client_id: &str) -> Arc<Shared> {
+        let mut all = self.each().into_iter().map(|it| it.shared());
+        all.find(|shared| shared.clients.place(client_id).is_some())
+            .unwrap_or_else(|| self.shared())
+    }
+
+    pub(crate) fn serving(&self, home: NodeId) -> Option<Self> {
+        let serves = |it: &&Arc<Instance>| it.shared.ports.identity.node == home;
+        self.host.instances.read().iter().find(serves).map(|it| self.of(it.clone()))
+    }
+
+    /// The instance that has the listeners now.
+    #[must_use]
+    pub fn front(&self) -> Self {
+        self.of(self.host.instances.read()[0].clone())
+    }
+
+    /// Starts the threads of one more instance.
+    ///
+    /// # Errors
+    /// [`StartError`]; nothing has changed.
+    pub fn prepare(&self, ports: Ports, role: Role) -> Result<Standby, StartError> {
+        let is_guest = matches!(role, Role::Guest(_));
+        Ok(Standby {
+            all: self.clone(),
+            is_guest,
+            starting: Starting::new(&self.host.site, ports, role)?,
+        })
+    }
+
+    pub(crate) fn add(&self, instance: Arc<Instance>, is_guest: bool) -> Self {
+        let mut instances = self.host.instances.write();
+        if is_guest {
+            instances.push(instance.clone());
+        } else {
+            instances[0] = instance.clone();
+        }
+        self.of(instance)
+    }
+
+    /// The quick first half of [`BrokerHandle::stop`]: clients are told to go, and the journal's files are
+    /// free when this returns. Their wills may take `wills_limit` to get out.
+    pub async fn release(&self, wills_limit: Duration) {
+        let Some(instance) = &self.only else { return };
+        self.host.instances.write().extract_if(1.., |it| Arc::ptr_eq(it, instance)).for_each(drop);
+        instance.disconnect().await;
+        instance.wills_out(wills_limit).await;
+        if let Some(store) = &instance.shared.store {
+            store.release().await;
+        }
+    }
+
+    /// Where clients can connect.
+    #[must_use]
+    pub fn bound(&self) -> &[BoundListener] {
+        &self.host.bound
+    }
+
+    /// Publishes messages of this node: from links, REST, bridges, wills of dead nodes. They are
+    /// routed to sessions, peers and, if their origin is local, links. Order is kept per `from`.
+    pub fn publish(&self, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
+        let Some(first) = messages.first() else {
+            return done.answer(Outcomes::Each(Vec::new()));
+        };
+        self.publish_in(worker::lane_of(&first.from), messages, done);
+    }
+
+    /// As [`Self::publish`], with the order kept per lane whoever the publishers are: a batch of many
+    /// goes through one worker.
+    pub fn publish_in(&self, lane: u64, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
+        let mailbox = self.worker(lane);
+        let bytes = messages.iter().map(|message| message.payload.len()).sum();
+        if self.has_room(&mailbox, messages.len(), bytes) {
+            mailbox.send(Mail::Publish { messages, done });
+        } else {
+            done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+        }
+    }
+
+    /// Reserves room in a worker's mail; counts what finds none.
+    fn has_room(&self, mailbox: &Mailbox<Mail>, messages: usize, bytes: usize) -> bool {
+        let fits = mailbox.reserve(messages, bytes);
+        if !fits {
+            self.shared().metrics.worker_inbox_full.add(messages as u64);
+        }
+        fits
+    }
+
+    fn send_from_peer(&self, from: NodeId, lane: u64, batch: Vec<Forward>, done: Done<Outcomes>) {
+        let mailbox = self.worker(lane);
+        let bytes = batch.iter().map(|forward| forward.message.payload.len()).sum();
+        if self.has_room(&mailbox, batch.len(), bytes) {
+            mailbox.send(Mail::FromPeer { from, batch, done });
+        } else {
+            done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+        }
+    }
+
+    /// Delivers what the node `from` forwarded to sessions of this node. Order is kept per lane, so
+    /// a batch should hold the messages of lanes that go to the same worker; it goes by the first.
+    pub fn receive_peer(&self, from: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        let Some(first) = batch.first() else {
+            return done.answer(Outcomes::Each(Vec::new()));
+        };
+        let lane = first.lane;
+        if batch.iter().all(|forward| forward.lane == lane) || self.shared().workers.len() == 1 {
+            self.send_from_peer(from, lane, batch, done);
+        } else {
+            self.receive_mixed(from, batch, done);
+        }
+    }
+
+    /// A batch of several lanes: one part per worker, one answer when all parts are held.
+    fn receive_mixed(&self, from: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        let workers = self.shared().workers.len();
+        let total = batch.len();
+        let mut parts: Vec<(Vec<usize>, Vec<Forward>)> =
+            (0..workers).map(|_| Default::default()).collect();
+        for (index, forward) in batch.into_iter().enumerate() {
+            let part = &mut parts[(forward.lane % workers as u64) as usize];
+            part.0.push(index);
+            part.1.push(forward);
+        }
+        parts.retain(|(indexes, _)| !indexes.is_empty());
+        let gather = Arc::new(Mutex::new(Gather {
+            outcomes: Some(vec![Outcome::Refused(0x80); total]),
+            open: parts.len(),
+            done: Some(done),
+        }));
+        for (indexes, part) in parts {
+            let gather = gather.clone();
+            let lane = part.first().map_or(0, |forward| forward.lane);
+            let done = Done::new(move |outcomes: Option<Outcomes>| {
+                gather.lock().add(&indexes, outcomes.as_ref());
+            });
+            self.send_from_peer(from, lane, part, done);
+        }
+    }
+
+    /// Finds other members for messages of shared groups that were held for some which have gone.
+    /// They are routed by what all nodes want now, each to one member.
+    pub fn choose_again(&self, batch: Vec<Forward>, done: Done<Outcomes>) {
+        let lane = batch.first().map_or(0, |forward| forward.lane);
+        let task = move |worker: &mut Worker| worker.choose_again(batch, done);
+        self.worker(lane).send(Mail::Task(Box::new(task)));
+    }
+
+    fn worker(&self, lane: u64) -> Mailbox<Mail> {
+        let workers = &self.shared().workers;
+        workers[(lane % workers.len() as u64) as usize].clone()
+    }
+
+    pub(crate) fn all_workers(&self) -> Vec<Mailbox<Mail>> {
+        self.each().iter().flat_map(|it| it.shared().workers.clone()).collect()
+    }
+
+    /// The filters of this node's clients, plain and shared: a snapshot, then changes.
+    #[must_use]
+    pub fn local_interest(&self) -> InterestStream {
+        self.shared().interest.follow()
+    }
+
+    /// Tells the cluster all routes of this node again: it may have collected them while the node was
+    /// out of reach.
+    pub fn announce_routes(&self) {
+        self.shared().routes.forgotten();
+    }
+
+    /// Disconnects a client (0x98); with `purge` its session ends too. False: it is not here.
+    pub async fn kick(&self, client_id: Arc<str>, purge: bool) -> bool {
+        let shared = self.holder_of(&client_id);
+        let Some(place) = shared.clients.place(&client_id) else { return false };
+        let mailbox = &shared.workers[usize::from(place.worker)];
+        ask(mailbox, move |worker| worker.kick(&client_id, purge)).await.unwrap_or(false)
+    }
+
+    /// The certificates of the listeners, to be renewed.
+    #[must_use]
+    pub fn certificates(&self) -> &[Arc<ServerCertificate>] {
+        &self.host.certificates
+    }
+
+    /// The ACL has changed: subscriptions that are no longer allowed end (A7).
+    pub fn rights_changed(&self) {
+        for mailbox in &self.all_workers() {
+            mailbox.send(Mail::Task(Box::new(Worker::recheck_rights)));
+        }
+    }
+
+    /// How often memory was found above its mark (L10).
+    #[must_use]
+    pub fn looks_above_memory_mark(&self) -> u64 {
+        self.shared().config.connections.memory_is_high.looks_above()
+    }
+
+    /// Whose queues are full.
+    #[must_use]
+    pub fn full_queues(&self) -> FullQueues {
+        let mut all = FullQueues::default();
+        self.each().iter().for_each(|it| all.join(&it.shared().full.all()));
+        all
+    }
+
+    /// All counters.
+    #[must_use]
+    pub fn metrics(&self) -> Arc<Metrics> {
+        self.shared().metrics.clone()
+    }
+
+    pub(crate) async fn ask_all<R: Send + 'static>(
+        &self,
+        question: impl Fn(&mut Worker) -> Vec<R> + Send + Clone + 'static,
+    ) -> Vec<R> {
+        let mut answers = Vec::new();
+        for mailbox in &self.all_workers() {
+            let question = question.clone();
+            answers.extend(ask(mailbox, move |worker| question(worker)).await.unwrap_or_default());
+        }
+        answers
+    }
+
+    /// Whether what must be kept can be written to disk; false after a failure, until it can again.
+    #[must_use]
+    pub fn keeps(&self) -> bool {
+        !self.shared().store.as_ref().is_some_and(|store| store.is_failing())
+    }
+
+    /// How long the journal has been waiting for its disk.
+    #[must_use]
+    pub fn journal_busy_for(&self) -> Duration {
+        self.shared().store.as_ref().map_or(Duration::ZERO, |store| store.busy_for())
+    }
+
+    /// Whether the broker is told to stop: what has no answer by now gets none.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.shared().is_stopping()
+    }
+
+    /// Stops: no new connections, DISCONNECT 0x8B to every client, then the threads end. Sessions
+    /// stay in the store and the directory. Waits at most `deadline`.
+    pub async fn stop(&self, deadline: Duration) {
+        if self.only.is_none() {
+            self.host.site.listeners.lock().clear();
+        }
+        for instance in self.each().into_iter().filter_map(|it| it.only) {
+            instance.stop(deadline).await;
+        }
+    }
+}
+
+/// Parts of one batch on their way back.
+struct Gather {
+    /// `None`: a worker has ended before it answered, so the whole batch has no answer.
+    outcomes: Option<Vec<Outcome>>,
+    open: usize,
+    done: Option<Done<Outcomes>>,
+}
+
+impl Gather {
+    fn add(&mut self, indexes: &[usize], outcomes: Option<&Outcomes>) {
+        match (&mut self.outcomes, outcomes) {
+            (Some(all), Some(outcomes)) => {
+                for (position, index) in indexes.iter().enumerate() {
+                    all[*index] = outcomes.get(position);
+                }
+            }
+            _ => self.outcomes = None,
+        }
+        self.open -= 1;
+        if self.open == 0
+            && let Some(done) = self.done.take()
+            && let Some(outcomes) = self.outcomes.take()
+        {
+            done.answer(Outcomes::Each(outcomes));
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The entry for connections that other nodes relay here.
+
+use std::sync::Arc;
+
+use super::BrokerHandle;
+use crate::connection::relay::RelayedConnection;
+use crate::connection::spawn_relayed;
+use crate::net::greeting::Greeting;
+use crate::ports::Pipe;
+use crate::worker::mail::Mail;
+
+impl BrokerHandle {
+    /// Another node relays a connection here, as this one has the client's session: the other end of
+    /// [`Peers::relay`](crate::ports::Peers::relay).
+    pub fn accept_relayed(&self, via: Arc<str>, greeting: &[u8], pipe: Box<dyn Pipe>) {
+        let Some(greeting) = Greeting::decode(greeting) else { return };
+        let shared = &self.shared();
+        let client_id = &greeting.client.client_id;
+        let any = || (crate::worker::lane_of(client_id) % shared.workers.len() as u64) as usize;
+        let worker = shared.clients.place(client_id).map_or_else(any, |place| place.worker.into());
+        if let Some(worker) = shared.workers.get(worker) {
+            let arriving = RelayedConnection { via, greeting, pipe };
+            worker.send(Mail::Spawn(Box::new(|cell| spawn_relayed(cell, arriving))));
+        }
+    }
+}

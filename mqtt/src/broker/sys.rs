@@ -1,0 +1,77 @@
+//! `$SYS`: this node's own numbers, published to its own clients only.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_topic::TopicName;
+
+use super::BrokerHandle;
+use crate::ports::{Done, Forward};
+use crate::worker::mail::Mail;
+use crate::worker::shared::Shared;
+use crate::worker::sys_topics::message;
+
+/// Publishes until the runtime stops.
+pub(crate) async fn publish(shared: Arc<Shared>) {
+    let mut interval = tokio::time::interval(shared.config.sys_interval);
+    loop {
+        interval.tick().await;
+        send(&shared, numbers(&shared));
+    }
+}
+
+impl BrokerHandle {
+    /// How long this broker has been running.
+    #[must_use]
+    pub fn uptime(&self) -> Duration {
+        self.shared().started.elapsed()
+    }
+
+    /// How often `$SYS` topics are published; zero: never.
+    #[must_use]
+    pub fn sys_interval(&self) -> Duration {
+        self.shared().config.sys_interval
+    }
+
+    /// Publishes values below `$SYS/brokers/NODE/` to the clients of this node. An empty value ends a
+    /// topic.
+    pub fn publish_sys(&self, values: Vec<(String, String)>) {
+        if !self.sys_interval().is_zero() {
+            self.each().iter().for_each(|it| send(&it.shared(), values.clone()));
+        }
+    }
+}
+
+fn send(shared: &Shared, values: Vec<(String, String)>) {
+    let node = &shared.ports.identity.name;
+    let messages = values.into_iter().filter_map(|(name, value)| {
+        let topic = TopicName::new(format!("$SYS/brokers/{node}/{name}")).ok()?;
+        let message = Arc::new(message(topic, value, &mut shared.sys.ids.lock()));
+        shared.sys.keep(&message);
+        Some(Forward { message, plain: true, groups: Vec::new(), lane: 0, elsewhere: false })
+    });
+    let batch: Vec<Forward> = messages.collect();
+    let bytes = batch.iter().map(|forward| forward.message.payload.len()).sum();
+    // Like a batch from a peer: delivered to sessions of this node, never routed further.
+    if let Some(worker) = shared.workers.first()
+        && worker.reserve(batch.len(), bytes)
+    {
+        let from = shared.ports.identity.node;
+        worker.send(Mail::FromPeer { from, batch, done: Done::ignore() });
+    }
+}
+
+fn numbers(shared: &Shared) -> Vec<(String, String)> {
+    let metrics = &shared.metrics;
+    let uptime = shared.started.elapsed().as_secs();
+    let values = [
+        ("version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("uptime", uptime.to_string()),
+        ("clients/connected", metrics.clients.get().to_string()),
+        ("clients/total", metrics.sessions.get().to_string()),
+        ("subscriptions/count", metrics.subscriptions.get().to_string()),
+        ("messages/received", metrics.publishes_received.get().to_string()),
+        ("messages/sent", metrics.messages_sent.get().to_string()),
+    ];
+    values.map(|(name, value)| (name.to_owned(), value)).to_vec()
+}

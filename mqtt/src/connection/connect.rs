@@ -1,0 +1,483 @@
+//! CONNECT: who is it, may it, and which session does it get (MQTT 5.0 §3.1.4).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ntex_io::{Io, Sealed};
+use spanmq_session::{ConnectTerms, Publisher, SessionExpiry, Will};
+use spanmq_state::Epoch;
+use spanmq_state::command::Subscription;
+use spanmq_topic::{TopicName, check_limits};
+use tokio::time::timeout;
+
+use super::fetch::{Fetched, obtain};
+use super::refusal::Refusal;
+use super::relay;
+use crate::codec::{self, ConnAck, Connect, Encoder};
+use crate::config::UsernameSource;
+use crate::ids::random_u64;
+use crate::net::listener::Permit;
+use crate::net::transport::Opened;
+use crate::ports::{Action, Authenticated, Client, Credentials, Pipe, Refused, UNCLAIMED};
+use crate::worker::barrier::Barrier;
+use crate::worker::bridge::is_notice;
+use crate::worker::clients::Claim;
+use crate::worker::close_reason::USE_ANOTHER_SERVER;
+use crate::worker::directory::claim_session;
+use crate::worker::mail::SlotKey;
+use crate::worker::shared::Shared;
+use crate::worker::slot::ConnStart;
+use crate::worker::{Attach, WorkerCell, lane_of};
+
+/// How long authentication, the directory and a former owner may take.
+const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Grace of the keep-alive has this floor (L5).
+const SILENCE_FLOOR: Duration = Duration::from_secs(2);
+
+const NOT_AUTHORIZED: u8 = 0x87;
+const SERVER_UNAVAILABLE: u8 = 0x88;
+const SERVER_BUSY: u8 = 0x89;
+const BAD_AUTH_METHOD: u8 = 0x8C;
+const TOPIC_INVALID: u8 = 0x90;
+const QUOTA_EXCEEDED: u8 = 0x97;
+
+/// Where a client that may connect is served.
+pub(crate) enum Admission {
+    Here(Box<Admitted>),
+    /// By the node that has its session.
+    Elsewhere(Box<dyn Pipe>),
+}
+
+/// A client that gets a session; all awaiting is done.
+pub(crate) struct Admitted {
+    attach: AttachParts,
+    /// Nobody else connects with this id until the session is in its place.
+    _claim: Claim,
+}
+
+struct AttachParts {
+    client: Arc<Client>,
+    terms: ConnectTerms,
+    will: Option<Will>,
+    epoch: Epoch,
+    fetched: Fetched,
+    subscriptions: Vec<Subscription>,
+    connack: ConnAck,
+    encoder: Encoder,
+    is_bridge: bool,
+    clean_start: bool,
+    keep_alive_s: u16,
+    silence_max: Duration,
+}
+
+impl Admitted {
+    /// Puts session and connection together; yields their key and number.
+    pub(crate) fn attach(
+        self,
+        cell: &WorkerCell,
+        shared: &Arc<Shared>,
+        opened: Opened,
+    ) -> (Io<Sealed>, SlotKey, u64) {
+        let Opened { io, mut permit, listener, peer, via, .. } = opened;
+        permit.iter_mut().for_each(Permit::authenticated);
+        let (parts, is_relayed) = (self.attach, via.is_some());
+        let number = shared.next_connection();
+        let (username, version) = (parts.client.username.clone(), parts.client.version);
+        let conn = ConnStart {
+            number,
+            lane: lane_of(&parts.client.client_id),
+            io: io.get_ref(),
+            encoder: parts.encoder,
+            is_bridge: parts.is_bridge,
+            listener,
+            via,
+            publisher: Publisher { username, peer: Some(peer), version },
+            keep_alive_s: parts.keep_alive_s,
+            silence_max: parts.silence_max,
+            permit,
+        };
+        let mut worker = cell.borrow_mut();
+        worker.begin();
+        // Still to be passed over: it came from another node a moment ago.
+        let seen = worker.take_seen(&parts.client.client_id);
+        let (session, moved) = match parts.fetched {
+            Fetched::Nothing => (None, None),
+            Fetched::Moved(mut arrival) => {
+                (arrival.export.take(), arrival.take().map(|key| (key, arrival.take_seen())))
+            }
+            Fetched::Here => {
+                let keep = parts.connack.session_present;
+                // On this very worker: no await between leaving the old place and taking the new.
+                (worker.give_up(&parts.client.client_id, keep), None)
+            }
+        };
+        let came_from_elsewhere = moved.is_some();
+        let key = worker.attach(Attach {
+            client: parts.client,
+            terms: parts.terms,
+            will: parts.will,
+            epoch: parts.epoch,
+            session,
+            subscriptions: parts.subscriptions,
+            conn,
+            connack: parts.connack,
+            moved,
+        });
+        worker.welcome(key, parts.clean_start);
+        if seen.is_some() {
+            worker.put_seen(key, seen);
+        }
+        drop(worker);
+        if shared.forced_close(is_relayed).is_some() {
+            // Whoever closes the connections here may have looked before this one had its session.
+            close_behind_connack(cell.clone(), shared.clone(), key, number);
+        }
+        if came_from_elsewhere {
+            Barrier::settle(cell, shared, key);
+        }
+        (io, key, number)
+    }
+}
+
+/// Ends a connection when the store lets its CONNACK go.
+fn close_behind_connack(cell: WorkerCell, shared: Arc<Shared>, key: SlotKey, number: u64) {
+    let stored = cell.borrow_mut().when_stored();
+    tokio::task::spawn_local(async move {
+        // Also when the store has ended: nothing leaves then.
+        let _ = stored.await;
+        if let Some(close) = shared.forced_close(false) {
+            let mut worker = cell.borrow_mut();
+            worker.begin();
+            worker.close_if(key, number, close);
+        }
+    });
+}
+
+/// Decides a CONNECT; `known` is who it is, if another node has found that and relays it here.
+///
+/// # Errors
+/// What the client is told in CONNACK, and why.
+pub(crate) async fn admit(
+    worker: &WorkerCell,
+    shared: &Arc<Shared>,
+    opened: &Opened,
+    connect: Connect,
+    known: Option<Arc<Client>>,
+) -> Result<Admission, Refusal> {
+    takes_clients(shared, opened)?;
+    if connect.has_auth_method {
+        return Err(BAD_AUTH_METHOD.into());
+    }
+    let admitting = admit_inner(worker, shared, opened, connect, known);
+    tokio::select! {
+        biased;
+        admitted = timeout(ADMIT_TIMEOUT, admitting) => admitted.unwrap_or(Err(SERVER_BUSY.into())),
+        // A session on its way here would hold up the stop, and its client, which can go elsewhere.
+        () = shared.stopped() => Err(SERVER_UNAVAILABLE.into()),
+    }
+}
+
+fn takes_clients(shared: &Shared, opened: &Opened) -> Result<(), u8> {
+    match shared.forced_close(opened.via.is_some()) {
+        None => Ok(()),
+        Some(_) if shared.is_stopping() => Err(SERVER_UNAVAILABLE),
+        Some(_) => Err(USE_ANOTHER_SERVER),
+    }
+}
+
+async fn admit_inner(
+    worker: &WorkerCell,
+    shared: &Arc<Shared>,
+    opened: &Opened,
+    connect: Connect,
+    known: Option<Arc<Client>>,
+) -> Result<Admission, Refusal> {
+    let rules = &shared.config.rules;
+    rules.check_client_id(&connect.client_id)?;
+    let assigned = connect.client_id.is_empty().then(|| assign_client_id(known.as_deref()));
+    let client_id: Arc<str> = assigned.as_deref().unwrap_or(&connect.client_id).into();
+    let client = match known {
+        Some(known) => known,
+        None => identify(shared, opened, &connect, client_id.clone()).await?,
+    };
+    if opened.via.is_none()
+        && let Some(pipe) = relay::elsewhere(shared, opened, &client, &connect).await?
+    {
+        return Ok(Admission::Elsewhere(pipe));
+    }
+    let will = admit_will(shared, &client, connect.will.as_ref()).await?;
+    let terms = terms(&connect, shared);
+    let claim = shared.clients.claim(client_id.clone()).await;
+    // Whoever it waited for may have taken long; from here on its session comes to this node.
+    takes_clients(shared, opened)?;
+    let claimed =
+        match claim_session(worker, shared, &client, &connect, &terms, will.as_ref()).await {
+            // The directory keeps the session in a home that this node had not heard of yet.
+            Err(SERVER_UNAVAILABLE) if opened.via.is_none() => {
+                let pipe = relay::elsewhere(shared, opened, &client, &connect).await?;
+                return Ok(Admission::Elsewhere(pipe.ok_or(SERVER_UNAVAILABLE)?));
+            }
+            claimed => claimed?,
+        };
+    let (fetched, claimed, claim) = obtain(worker, shared, &client, &terms, claimed, claim).await?;
+    former_wills(worker, shared, &client, claimed.epoch).await;
+    let keep_alive_s = granted_keep_alive(&connect, opened);
+    let connack = connack(&connect, &terms, shared, opened, assigned, keep_alive_s)
+        .with_session(claimed.session_present);
+    let attach = AttachParts {
+        client,
+        terms,
+        will,
+        epoch: claimed.epoch,
+        fetched,
+        subscriptions: if claimed.session_present { claimed.subscriptions } else { Vec::new() },
+        connack,
+        encoder: Encoder::of(&connect),
+        is_bridge: connect.is_bridge,
+        clean_start: connect.clean_start,
+        keep_alive_s,
+        silence_max: silence_max(
+            keep_alive_s,
+            rules.keep_alive_factor,
+            opened.listener.config.idle_timeout,
+        ),
+    };
+    Ok(Admission::Here(Box::new(Admitted { attach, _claim: claim })))
+}
+
+/// Finds who connects.
+async fn identify(
+    shared: &Shared,
+    opened: &Opened,
+    connect: &Connect,
+    client_id: Arc<str>,
+) -> Result<Arc<Client>, Refusal> {
+    tokio::select! {
+        biased;
+        client = authenticate(shared, opened, connect, client_id) => client.map(Arc::new),
+        // It may have waited behind thousands, and nothing is done for who is not there.
+        () = gone(&opened.io) => Err(SERVER_UNAVAILABLE.into()),
+    }
+}
+
+/// Nothing that a client says comes before the wills of its former connections. What this very worker
+/// has still to publish of them goes the same ways as what the new connection says, ahead of it.
+async fn former_wills(worker: &WorkerCell, shared: &Shared, client: &Client, epoch: Epoch) {
+    if epoch != UNCLAIMED {
+        let before = worker.borrow().holds_will(&client.client_id).unwrap_or(epoch);
+        let left = shared.ports.peers.former_wills(client.client_id.clone(), before).await;
+        worker.borrow_mut().publish_orphaned_wills(client, &left);
+    }
+}
+
+impl ConnAck {
+    fn with_session(mut self, present: bool) -> Self {
+        self.session_present = present;
+        self
+    }
+}
+
+/// Ends when the peer has closed the connection.
+async fn gone(io: &Io<Sealed>) {
+    let mut closed = io.on_disconnect();
+    std::future::poll_fn(|cx| {
+        // Only who reads learns of the end. What a client sends behind its CONNECT waits in the buffer.
+        let _ = io.poll_read_ready(cx);
+        std::pin::Pin::new(&mut closed).poll(cx)
+    })
+    .await;
+}
+
+/// A client id that nobody can guess, unless the node that relays the client here has made one.
+fn assign_client_id(known: Option<&Client>) -> String {
+    if let Some(known) = known {
+        return known.client_id.to_string();
+    }
+    format!("auto-{:016x}{:016x}", random_u64(), random_u64())
+}
+
+async fn authenticate(
+    shared: &Shared,
+    opened: &Opened,
+    connect: &Connect,
+    client_id: Arc<str>,
+) -> Result<Client, Refusal> {
+    let config = &opened.listener.config;
+    let subject = opened.subject.as_ref();
+    let cert_cn = subject.and_then(|subject| subject.common_name.clone());
+    let cert_subject = subject.map(|subject| subject.distinguished_name.clone());
+    let username: Option<Arc<str>> = match config.username_from {
+        UsernameSource::Connect => connect.username.as_deref().map(Arc::from),
+        UsernameSource::CertificateCn => cert_cn.clone(),
+        UsernameSource::CertificateDn => cert_subject.clone(),
+    };
+    let credentials = Credentials {
+        client_id: client_id.clone(),
+        username: username.clone(),
+        password: connect.password.as_ref().map(|password| password.0.clone()),
+        username_is_proved: config.username_from != UsernameSource::Connect,
+        cert_cn: cert_cn.clone(),
+        cert_subject: cert_subject.clone(),
+        peer: Some(opened.peer),
+        listener: config.name.clone(),
+        version: connect.version,
+    };
+    let authenticated = shared.ports.authenticate.authenticate(credentials).await;
+    let (principal, is_superuser, username, grant) = match authenticated {
+        Authenticated::Denied(code @ 0x80..) => return Err(code.into()),
+        Authenticated::Denied(_) => return Err(NOT_AUTHORIZED.into()),
+        Authenticated::DeniedBecause(code, why) => return Err(Refusal::new(code.max(0x80), why)),
+        Authenticated::DeniedOpenly(why) => {
+            return Err(Refusal { code: NOT_AUTHORIZED, why: why.into(), told: Some(why) });
+        }
+        Authenticated::Allowed { principal, is_superuser } => {
+            (principal, is_superuser, username, None)
+        }
+        Authenticated::Granted { principal, is_superuser, username, grant } => {
+            (principal, is_superuser, username, Some(grant))
+        }
+    };
+    Ok(Client {
+        client_id,
+        username,
+        cert_cn,
+        peer: Some(opened.peer),
+        listener: config.name.clone(),
+        zone: config.zone.clone(),
+        version: connect.version,
+        principal,
+        is_superuser,
+        cert_subject,
+        listener_port: config.bind.port(),
+        grant,
+    })
+}
+
+/// The will as it is kept. A connection goes without one that is only a notice of a bridge, if that is
+/// not allowed.
+async fn admit_will(
+    shared: &Shared,
+    client: &Client,
+    will: Option<&codec::Will>,
+) -> Result<Option<Will>, Refusal> {
+    let Some(will) = will else { return Ok(None) };
+    match check_will(shared, client, will).await {
+        Err(Refusal { why, .. }) if is_notice(&will.topic) => {
+            if let Some(suppressed) = shared.log_limit.allow() {
+                let (client_id, username) = (&client.client_id, &client.username);
+                tracing::warn!(?client_id, ?username, %why, suppressed, "a bridge has no will");
+            }
+            Ok(None)
+        }
+        checked => checked.map(Some),
+    }
+}
+
+/// A will is authorised at CONNECT, and again when it is published (A6).
+async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Result<Will, Refusal> {
+    check_limits(&will.topic, &shared.topic_limits).map_err(|_| TOPIC_INVALID)?;
+    let topic = TopicName::new(will.topic.as_str()).map_err(|_| TOPIC_INVALID)?;
+    shared.config.rules.check_message(will.qos, will.retain)?;
+    let action = Action::Publish { qos: will.qos, retain: will.retain };
+    let authorize = &shared.ports.authorize;
+    // Links speak with PUBLISH only: a will under `$LINK/` or `$SYS/` is never right (A4).
+    let is_own = topic.starts_with('$') && !is_notice(&topic);
+    let refusal = match is_own {
+        true => Some(Refused { why: "a will may not begin with $".into(), is_failure: false }),
+        false if authorize.allows(client, action, &topic) => None,
+        false => authorize.ask(client, action, &topic).await.refusal,
+    };
+    if let Some(Refused { why, is_failure }) = refusal {
+        let why = format!("it may not publish its will to {:?}: {why}", topic.as_str());
+        return Err(Refusal::new(
+            if is_failure { SERVER_UNAVAILABLE } else { NOT_AUTHORIZED },
+            why,
+        ));
+    }
+    let mut will = Will {
+        topic,
+        payload: will.payload.clone(),
+        qos: will.qos,
+        retain: will.retain,
+        properties: will.properties.clone(),
+        delay_s: will.delay_secs,
+    };
+    shared.config.rules.limit_life(&mut will.properties);
+    if will.fits(&shared.limits) { Ok(will) } else { Err(QUOTA_EXCEEDED.into()) }
+}
+
+fn terms(connect: &Connect, shared: &Shared) -> ConnectTerms {
+    let cap = shared.limits.session_expiry_max_s;
+    let expiry = if connect.version.is_v5() {
+        SessionExpiry::from_v5(Some(connect.session_expiry_secs), cap)
+    } else {
+        let stays = shared.config.rules.session_expiry_v3_s;
+        SessionExpiry::from_v3(connect.clean_start, Some(cap.map_or(stays, |cap| cap.min(stays))))
+    };
+    ConnectTerms {
+        receive_max: connect.receive_max.unwrap_or(u16::MAX),
+        packet_size_max: connect.max_packet_size,
+        topic_alias_max: connect.topic_alias_max,
+        send_max: shared.ports.link_in.offer(&connect.client_id).map(|offer| offer.receive_max),
+        ..ConnectTerms::plain(connect.version, expiry)
+    }
+}
+
+/// The keep-alive in force: the client's, cut by the listener's cap; with a cap, "none" is cut too.
+fn granted_keep_alive(connect: &Connect, opened: &Opened) -> u16 {
+    match (connect.keep_alive, opened.listener.config.keep_alive_max_s) {
+        (asked, 0) => asked,
+        (0, cap) => cap,
+        (asked, cap) => asked.min(cap),
+    }
+}
+
+/// One and a half times the keep-alive [MQTT-3.1.2-22], at least 2 s; without one, the idle limit.
+fn silence_max(keep_alive_s: u16, factor: f64, idle: Duration) -> Duration {
+    match keep_alive_s {
+        0 => idle,
+        seconds => Duration::from_secs(seconds.into()).mul_f64(factor).max(SILENCE_FLOOR),
+    }
+}
+
+fn connack(
+    connect: &Connect,
+    terms: &ConnectTerms,
+    shared: &Shared,
+    opened: &Opened,
+    assigned: Option<String>,
+    keep_alive_s: u16,
+) -> ConnAck {
+    let granted = terms.expiry.interval();
+    let rules = &shared.config.rules;
+    ConnAck {
+        code: 0,
+        session_present: false,
+        assigned_client_id: assigned,
+        session_expiry_secs: (granted != connect.session_expiry_secs).then_some(granted),
+        receive_max: terms.send_max.unwrap_or(shared.limits.receive_max),
+        max_packet_size: opened.listener.config.packet_bytes_max,
+        topic_alias_max: shared.limits.topic_aliases_max,
+        server_keep_alive: (keep_alive_s != connect.keep_alive).then_some(keep_alive_s),
+        response_info: rules.response_information.clone().filter(|_| connect.request_response_info),
+        offers: rules.into(),
+        reason: None,
+        reference: None,
+        offer: shared.ports.link_in.offer(&connect.client_id),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // [MQTT-3.1.2-22]
+    #[test]
+    fn silence_is_one_and_a_half_keep_alives_with_a_floor() {
+        let idle = Duration::from_secs(1_000);
+        assert_eq!(silence_max(60, 1.5, idle), Duration::from_secs(90));
+        assert_eq!(silence_max(60, 2.0, idle), Duration::from_secs(120));
+        assert_eq!(silence_max(1, 1.5, idle), Duration::from_secs(2));
+        assert_eq!(silence_max(0, 1.5, idle), idle);
+    }
+}

@@ -1,0 +1,342 @@
+//! The task of one connection: open the transport, read CONNECT, get the session, read packets.
+
+pub(crate) mod accept;
+pub(crate) mod connect;
+mod fetch;
+mod refusal;
+pub(crate) mod relay;
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use ntex_io::{Io, IoStatusUpdate, Sealed};
+use tokio::time::timeout;
+
+use self::connect::Admission;
+use self::refusal::Refusal;
+use self::relay::{Relay, RelayedConnection};
+use crate::codec::{self, BadPacket, ConnAck, Connect, Encoder, Packet, Version, kind};
+use crate::net::listener::{Accepted, Permit};
+use crate::net::transport::{self, Opened};
+use crate::net::{tls, wrong_protocol};
+use crate::ports::Client;
+use crate::worker::close_reason::USE_ANOTHER_SERVER;
+use crate::worker::lookups::look_up;
+use crate::worker::mail::SlotKey;
+use crate::worker::shared::Shared;
+use crate::worker::{Close, CloseReason, Step, WorkerCell};
+
+/// How long the last bytes may take to leave after the connection has ended.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// A client that may connect.
+enum Served {
+    /// It has its session.
+    Here { io: Io<Sealed>, key: SlotKey, number: u64 },
+    /// Another node has it.
+    Elsewhere(Box<Relay>),
+}
+
+/// Serves one accepted socket on this thread.
+pub(crate) fn spawn(worker: WorkerCell, accepted: Accepted) {
+    let shared = worker.borrow().shared.clone();
+    tokio::task::spawn_local(async move {
+        let _open = shared.open.clone();
+
+        // Apart from the task, which lives as long as the connection: most of them are idle, and what
+        // a CONNECT needs is many times what waiting for bytes does.
+        let served = Box::pin(begin(worker.clone(), shared.clone(), accepted)).await;
+        serve(&worker, &shared, served).await;
+    });
+}
+
+/// Serves a connection that another node relays here.
+pub(crate) fn spawn_relayed(worker: WorkerCell, arriving: RelayedConnection) {
+    let shared = worker.borrow().shared.clone();
+    tokio::task::spawn_local(async move {
+        let _open = shared.open.clone();
+
+        let Some((opened, connect, client)) = arriving.open(&worker, &shared) else { return };
+        let admitting = admit(worker.clone(), shared.clone(), opened, connect, Some(client));
+        let served = Box::pin(admitting).await;
+        serve(&worker, &shared, served).await;
+    });
+}
+
+/// Serves a subscriber inside this process.
+pub(crate) fn spawn_tap(
+    worker: WorkerCell,
+    (opened, connect, client): (Opened, Box<Connect>, Arc<Client>),
+) {
+    let shared = worker.borrow().shared.clone();
+    tokio::task::spawn_local(async move {
+        let admitting = admit(worker.clone(), shared.clone(), opened, connect, Some(client));
+        serve(&worker, &shared, Box::pin(admitting).await).await;
+    });
+}
+
+async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
+    match served {
+        None => {}
+        Some(Served::Here { io, key, number }) => {
+            read_packets(worker, &io, key, number).await;
+            linger(&io).await;
+        }
+        Some(Served::Elsewhere(relay)) => {
+            let io = Box::pin(relay.run(worker, shared)).await;
+            linger(&io).await;
+        }
+    }
+}
+
+/// Everything up to CONNACK. `None`: it was no connection, and whoever made it has been told.
+async fn begin(worker: WorkerCell, shared: Arc<Shared>, accepted: Accepted) -> Option<Served> {
+    let limit = accepted.listener.config.connect_timeout;
+    let (listener, peer) = (accepted.listener.clone(), accepted.peer);
+    let opening = async {
+        let opened = transport::open(accepted).await?;
+        let connect = read_connect(&opened).await;
+        io::Result::Ok((opened, connect))
+    };
+    match timeout(limit, opening).await {
+        Ok(Ok((opened, Ok(connect)))) => {
+            return admit(worker, shared, opened, connect, None).await;
+        }
+        Ok(Ok((opened, Err(refused)))) => refuse(&shared, opened, refused).await,
+        Ok(Err(error)) => not_opened(&shared, &listener.config.name, peer, &error),
+        Err(_) => shared.metrics.closed_connect_timeout.inc(),
+    }
+    None
+}
+
+/// TLS, the WebSocket upgrade or the PROXY header went wrong. Who just leaves broke no rule.
+fn not_opened(shared: &Shared, listener: &str, peer: SocketAddr, error: &io::Error) {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
+    let left = matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof);
+    if left {
+        tracing::debug!(%peer, %listener, %error, "not opened");
+    } else if let Some(suppressed) = shared.log_limit.allow() {
+        let error = tls::why(error).unwrap_or_else(|| error.to_string());
+        tracing::warn!(%peer, %listener, error, suppressed, "a connection was not opened");
+    }
+}
+
+/// A first packet that is not answered with a session.
+#[derive(Debug)]
+struct Refused {
+    /// The version to answer in, if it is worth an answer.
+    version: Option<Version>,
+    bad: Option<BadPacket>,
+}
+
+/// Reads the first packet, which must be CONNECT [MQTT-3.1.0-1].
+async fn read_connect(opened: &Opened) -> Result<Box<Connect>, Refused> {
+    let limit = opened.listener.config.packet_bytes_max;
+    poll_fn(|cx| {
+        loop {
+            match opened.io.with_read_buf(|buf| take_connect(buf, limit)) {
+                Ok(Some(connect)) => return Poll::Ready(Ok(connect)),
+                Ok(None) => {}
+                Err(refused) => return Poll::Ready(Err(refused)),
+            }
+            match opened.io.poll_read_ready(cx) {
+                Poll::Ready(Ok(Some(()))) => {}
+                Poll::Ready(_) => return Poll::Ready(Err(Refused { version: None, bad: None })),
+                Poll::Pending => return Poll::Pending,
+            }
+        }
+    })
+    .await
+}
+
+fn take_connect(
+    buf: &mut ntex_bytes::BytesMut,
+    limit: u32,
+) -> Result<Option<Box<Connect>>, Refused> {
+    let silent = |bad| Refused { version: None, bad: Some(bad) };
+    if buf.first().is_some_and(|first| *first != kind::CONNECT << 4) {
+        return Err(silent(BadPacket::Protocol(wrong_protocol::instead_of_connect(buf))));
+    }
+    let Some(frame) = codec::cut(buf, limit).map_err(silent)? else { return Ok(None) };
+    if !frame.is_complete(buf.len()) {
+        return Ok(None);
+    }
+    let bytes = buf.get(..frame.total).unwrap_or_default();
+    let body = bytes.get(frame.header..).unwrap_or_default();
+    let greeting = codec::greeting(body).map_err(|bad| Refused {
+        // Newer levels than ours understand the format of 5.0, older ones that of 3.1.1.
+        version: match bad {
+            BadPacket::Version(level) if level & 0x7f > 5 => Some(Version::V5),
+            BadPacket::Version(_) => Some(Version::V311),
+            _ => None,
+        },
+        bad: Some(bad),
+    })?;
+    let version = greeting.version;
+    let refused = |bad| Refused { version: Some(version), bad: Some(bad) };
+    let packet = codec::decode(version, frame, bytes).map_err(refused)?;
+    buf.advance_to(frame.total);
+    match packet {
+        Packet::Connect(connect) => Ok(Some(connect)),
+        _ => Err(refused(BadPacket::Protocol("the first packet is not CONNECT"))),
+    }
+}
+
+/// Answers a CONNECT that leads nowhere: CONNACK with the code, where the version has one.
+async fn refuse(shared: &Shared, opened: Opened, refused: Refused) {
+    let Some(bad) = refused.bad else { return };
+    if let Some(suppressed) = shared.log_limit.allow() {
+        let listener = &opened.listener.config.name;
+        tracing::warn!(error = %bad, peer = %opened.peer, %listener, suppressed, "CONNECT refused");
+    }
+    match bad {
+        BadPacket::TooLarge { .. } => shared.metrics.closed_too_large.inc(),
+        _ => shared.metrics.closed_protocol.inc(),
+    }
+    // 3.1.1 has codes for the version and the client id only; anything else is just closed.
+    let has_code = matches!(bad, BadPacket::Version(_) | BadPacket::ClientId(_));
+    if let Some(version) = refused.version.filter(|version| version.is_v5() || has_code) {
+        send_connack(&opened, version, ConnAck { code: bad.code(), ..Default::default() }).await;
+    }
+    if wrong_protocol::send_tls_alert(&opened.io).await {
+        linger(&opened.io).await;
+    }
+}
+
+async fn send_connack(opened: &Opened, version: Version, ack: ConnAck) {
+    let encoder = Encoder { version, problem_info: true, packet_max: None };
+    if opened.io.with_write_buf(|out| encoder.connack(&ack, out)).is_ok() {
+        linger(&opened.io).await;
+    }
+}
+
+/// Lets the last bytes leave; a client that does not read is not waited for long.
+async fn linger(io: &Io<Sealed>) {
+    let _ = timeout(LINGER, async {
+        let _ = io.flush(true).await;
+        let _ = io.shutdown().await;
+    })
+    .await;
+}
+
+async fn admit(
+    worker: WorkerCell,
+    shared: Arc<Shared>,
+    mut opened: Opened,
+    connect: Box<Connect>,
+    known: Option<Arc<Client>>,
+) -> Option<Served> {
+    let (encoder, client_id) = (Encoder::of(&connect), connect.client_id.clone());
+    let version = encoder.version;
+    if shared.ports.authenticate.uses_services() {
+        opened.permit.iter_mut().for_each(Permit::authenticated);
+    }
+    match crate::connection::connect::admit(&worker, &shared, &opened, *connect, known).await {
+        Ok(Admission::Elsewhere(pipe)) => {
+            Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder))))
+        }
+        Ok(Admission::Here(admitted)) => {
+            let (io, key, number) = admitted.attach(&worker, &shared, opened);
+            Some(Served::Here { io, key, number })
+        }
+        Err(_) if opened.io.is_closed() => {
+            shared.metrics.connects_left.inc();
+            None
+        }
+        // The home is moving. A client that is hung up on tries again, where some give up when refused.
+        Err(Refusal { code: 0x88, .. })
+            if shared.is_stopping() && (shared.gateway_to.is_some() || shared.is_replicated()) =>
+        {
+            opened.io.close();
+            None
+        }
+        Err(Refusal { code, why, told }) => {
+            if let Some(suppressed) = shared.log_limit.allow() {
+                let (listener, peer) = (&opened.listener.config.name, opened.peer);
+                let code = format_args!("{code:#04x}");
+                tracing::warn!(
+                    ?client_id, %peer, %listener, %code, %why, suppressed, "CONNECT refused"
+                );
+            }
+            match code {
+                0x88 | 0x89 | USE_ANOTHER_SERVER => shared.metrics.connects_unavailable.inc(),
+                _ => shared.metrics.connects_denied.inc(),
+            }
+            let reference = shared.drain.reference_for(code);
+            let ack = ConnAck { code, reference, reason: told, ..Default::default() };
+            send_connack(&opened, version, ack).await;
+            None
+        }
+    }
+}
+
+/// Reads until the connection ends, from either side.
+async fn read_packets(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) {
+    loop {
+        let step = poll_fn(|cx| match poll_packets(worker, io, key, number, cx) {
+            step @ (Step::End | Step::LookUp) => Poll::Ready(step),
+            Step::Read | Step::Drain | Step::Full => Poll::Pending,
+        });
+        if step.await == Step::End || Box::pin(look_up(worker, key, number)).await.is_none() {
+            return;
+        }
+    }
+}
+
+fn poll_packets(
+    worker: &WorkerCell,
+    io: &Io<Sealed>,
+    key: SlotKey,
+    number: u64,
+    cx: &mut Context<'_>,
+) -> Step {
+    loop {
+        if io.is_wr_backpressure() {
+            match io.poll_flush(cx, false) {
+                Poll::Pending => return gone_or(worker, io, key, number, Step::Drain),
+                Poll::Ready(Ok(())) => {
+                    let mut worker = worker.borrow_mut();
+                    worker.begin();
+                    worker.unstall(key, number);
+                }
+                Poll::Ready(Err(_)) => return gone(worker, key, number),
+            }
+        }
+        let step = io.with_read_buf(|buf| {
+            let mut worker = worker.borrow_mut();
+            let handled = worker.guarded(key, |worker| worker.on_bytes(key, number, buf));
+            handled.unwrap_or(Step::End)
+        });
+        match step {
+            Step::End | Step::LookUp => return step,
+            Step::Drain => continue,
+            Step::Full => match io.poll_read_pause(cx) {
+                Poll::Ready(IoStatusUpdate::PeerGone(_)) => return gone(worker, key, number),
+                Poll::Ready(IoStatusUpdate::WriteBackpressure) => continue,
+                Poll::Ready(IoStatusUpdate::KeepAlive) | Poll::Pending => return Step::Full,
+            },
+            Step::Read => {}
+        }
+        match io.poll_read_ready(cx) {
+            Poll::Ready(Ok(Some(()))) => {}
+            Poll::Ready(_) => return gone(worker, key, number),
+            Poll::Pending => return Step::Read,
+        }
+    }
+}
+
+fn gone_or(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64, step: Step) -> Step {
+    if io.is_closed() { gone(worker, key, number) } else { step }
+}
+
+/// The socket is gone; unless the worker has ended the connection before.
+fn gone(worker: &WorkerCell, key: SlotKey, number: u64) -> Step {
+    let mut worker = worker.borrow_mut();
+    worker.begin();
+    worker.guarded(key, |worker| worker.close_if(key, number, Close::reason(CloseReason::Gone)));
+    Step::End
+}

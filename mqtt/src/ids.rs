@@ -1,0 +1,31 @@
+//! Random numbers and message ids.
+
+use spanmq_session::MessageId;
+
+/// Makes message ids for one thread: a random half, and a counter.
+#[derive(Debug)]
+pub(crate) struct MessageIds {
+    prefix: [u8; 8],
+    next: u64,
+}
+
+impl MessageIds {
+    pub(crate) fn new() -> Self {
+        Self { prefix: random_u64().to_be_bytes(), next: 0 }
+    }
+
+    pub(crate) fn next(&mut self) -> MessageId {
+        self.next += 1;
+        let mut id = [0; 16];
+        let (high, low) = id.split_at_mut(8);
+        high.copy_from_slice(&self.prefix);
+        low.copy_from_slice(&self.next.to_be_bytes());
+        MessageId(id)
+    }
+}
+
+/// Random enough for ids and seeds: the standard hasher is keyed by the operating system.
+pub(crate) fn random_u64() -> u64 {
+    use std::hash::{BuildHasher, RandomState};
+    RandomState::new().hash_one(crate::clock::expiry_clock_ms())
+}

@@ -1,0 +1,115 @@
+//! The certificate of a listener, which may be renewed while it is in use.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use spanmq_state::SecretText;
+use spanmq_tls::{BadFile, Identity, Source};
+
+use crate::config::CertificateFiles;
+
+/// A certificate chain with its key, from files that are read again when asked.
+#[derive(Debug)]
+pub struct ServerCertificate {
+    files: CertificateFiles,
+    current: RwLock<Arc<CertifiedKey>>,
+}
+
+impl ServerCertificate {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// The file that cannot be used, and why.
+    pub fn load(files: CertificateFiles) -> Result<Arc<Self>, BadFile> {
+        let current = RwLock::new(Arc::new(read(&files)?));
+        Ok(Arc::new(Self { files, current }))
+    }
+
+    /// Reads them again: connections from now on get what they hold. Whether it is another one.
+    ///
+    /// # Errors
+    /// As [`ServerCertificate::load`]; the former one stays.
+    pub fn renew(&self) -> Result<bool, BadFile> {
+        let new = read(&self.files)?;
+        let mut current = self.current.write();
+        let changed = new.cert != current.cert;
+        *current = Arc::new(new);
+        Ok(changed)
+    }
+
+    /// The chain that new connections are shown.
+    #[must_use]
+    pub fn chain(&self) -> Vec<CertificateDer<'static>> {
+        self.current.read().cert.clone()
+    }
+
+    /// The root by which a client that dials one of `hosts` accepts it. Reads a file.
+    ///
+    /// # Errors
+    /// As [`spanmq_tls::trust_anchor`].
+    pub fn trust_anchor(&self, hosts: &[String]) -> Result<CertificateDer<'static>, rustls::Error> {
+        let file = self.files.authorities.as_deref().map(Source::File);
+        let authorities = file.and_then(|file| spanmq_tls::certificates(file).ok());
+        spanmq_tls::trust_anchor(&self.chain(), &authorities.unwrap_or_default(), hosts)
+    }
+
+    /// The file of the certificate.
+    #[must_use]
+    pub fn file(&self) -> &Path {
+        &self.files.certificate
+    }
+}
+
+impl ResolvesServerCert for ServerCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.current.read().clone())
+    }
+}
+
+fn read(files: &CertificateFiles) -> Result<CertifiedKey, BadFile> {
+    let identity = Identity {
+        certificate: Source::File(&files.certificate),
+        key: Source::File(&files.key),
+        password: files.password.as_ref().map(SecretText::reveal),
+        authorities: files.authorities.as_deref().map(Source::File),
+    };
+    identity.load(&rustls::crypto::ring::default_provider())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewed_certificate_counts_and_a_broken_one_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let (chain, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
+        let write = || {
+            let pair = rcgen::KeyPair::generate().unwrap();
+            let params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
+            std::fs::write(&chain, params.self_signed(&pair).unwrap().pem()).unwrap();
+            std::fs::write(&key, pair.serialize_pem()).unwrap();
+        };
+        write();
+        let files = CertificateFiles {
+            certificate: chain.clone(),
+            key: key.clone(),
+            password: None,
+            authorities: None,
+        };
+        let certificate = ServerCertificate::load(files).unwrap();
+        assert!(!certificate.renew().unwrap());
+        let first = certificate.current.read().clone();
+        write();
+        assert!(certificate.renew().unwrap());
+        let second = certificate.current.read().clone();
+        assert_ne!(first.cert, second.cert);
+        std::fs::write(&chain, "").unwrap();
+        assert!(certificate.renew().is_err());
+        assert_eq!(certificate.current.read().clone().cert, second.cert);
+    }
+}

@@ -1,0 +1,178 @@
+//! What a node tells another one of a client that it relays there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::listener::ListenerState;
+use crate::codec::Connect;
+use crate::config::{ListenerConfig, Transport};
+use crate::ports::Client;
+
+/// First byte, and version of the form.
+const VERSION: u8 = 2;
+/// Most of it is the will.
+const BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Who it is, as its listener and this cluster's rules found, and its CONNECT without the password.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    pub(crate) client: Client,
+    pub(crate) connect: Connect,
+    packet_bytes_max: u32,
+    keep_alive_max_s: u16,
+    idle_timeout: Duration,
+}
+
+impl Greeting {
+    pub(crate) fn new(client: &Arc<Client>, connect: &Connect, listener: &ListenerConfig) -> Self {
+        Self {
+            client: Client::clone(client),
+            connect: Connect { password: None, ..connect.clone() },
+            packet_bytes_max: listener.packet_bytes_max,
+            keep_alive_max_s: listener.keep_alive_max_s,
+            idle_timeout: listener.idle_timeout,
+        }
+    }
+
+    /// `None`: a will that no frame holds.
+    pub(crate) fn encode(&self) -> Option<Bytes> {
+        let mut out = vec![VERSION];
+        let config = bincode::config::standard();
+        bincode::serde::encode_into_std_write(self, &mut out, config).ok()?;
+        (out.len() <= BYTES_MAX).then(|| out.into())
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (&version, rest) = bytes.split_first()?;
+        let config = bincode::config::standard().with_limit::<BYTES_MAX>();
+        let read = (version == VERSION).then(|| bincode::serde::decode_from_slice(rest, config));
+        match read {
+            Some(Ok((greeting, _))) => Some(greeting),
+            Some(Err(error)) => {
+                tracing::error!(%error, "a peer carries a client here that we cannot read");
+                None
+            }
+            None => {
+                tracing::error!(
+                    version,
+                    "a peer carries a client here in a form that we do not know"
+                );
+                None
+            }
+        }
+    }
+
+    /// Its listener, as far as it matters from here on.
+    pub(crate) fn listener(&self) -> ListenerConfig {
+        let nowhere = ([0, 0, 0, 0], 0).into();
+        ListenerConfig {
+            packet_bytes_max: self.packet_bytes_max,
+            keep_alive_max_s: self.keep_alive_max_s,
+            idle_timeout: self.idle_timeout,
+            zone: self.client.zone.clone(),
+            ..ListenerConfig::new(&self.client.listener, nowhere, Transport::Tcp)
+        }
+    }
+
+    pub(crate) fn came_by(&self, listener: &ListenerConfig) -> bool {
+        listener.name == self.client.listener
+            && listener.zone == self.client.zone
+            && listener.packet_bytes_max == self.packet_bytes_max
+            && listener.keep_alive_max_s == self.keep_alive_max_s
+            && listener.idle_timeout == self.idle_timeout
+    }
+}
+
+/// Kinds of listeners of other nodes that are remembered.
+const LISTENERS_MAX: usize = 64;
+
+/// Listeners of other nodes, as the connections see them that are relayed here.
+#[derive(Debug, Default)]
+pub(crate) struct RemoteListeners(Mutex<Vec<Arc<ListenerState>>>);
+
+impl RemoteListeners {
+    pub(crate) fn find(&self, greeting: &Greeting) -> Arc<ListenerState> {
+        let mut known = self.0.lock();
+        if let Some(listener) = known.iter().find(|known| greeting.came_by(&known.config)) {
+            return listener.clone();
+        }
+        if known.len() >= LISTENERS_MAX {
+            known.clear();
+        }
+        let listener = Arc::new(ListenerState::new(greeting.listener(), None));
+        known.push(listener.clone());
+        listener
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{Password, Will};
+    use spanmq_session::{Properties, ProtocolVersion, QoS};
+
+    #[test]
+    fn a_client_is_told_whole_but_for_its_password() {
+        let client = Arc::new(Client {
+            client_id: "c".into(),
+            username: Some("u".into()),
+            cert_cn: None,
+            peer: Some(([10, 0, 0, 1], 5).into()),
+            listener: "tcp:default".into(),
+            zone: "default".into(),
+            version: ProtocolVersion::V5,
+            principal: "u:u".into(),
+            is_superuser: false,
+            cert_subject: None,
+            listener_port: 0,
+            grant: None,
+        });
+        let will = Will {
+            topic: "w".into(),
+            payload: "gone".into(),
+            qos: QoS::AtLeastOnce,
+            retain: true,
+            delay_secs: 5,
+            properties: Properties::default(),
+        };
+        let connect = Connect {
+            version: ProtocolVersion::V5,
+            is_bridge: false,
+            clean_start: false,
+            keep_alive: 60,
+            client_id: "c".into(),
+            username: Some("u".into()),
+            password: Some(Password("secret".into())),
+            will: Some(will),
+            session_expiry_secs: 600,
+            receive_max: Some(10),
+            max_packet_size: None,
+            topic_alias_max: 0,
+            request_problem_info: true,
+            request_response_info: false,
+            has_auth_method: false,
+        };
+        let bind = ([127, 0, 0, 1], 1883).into();
+        let listener = ListenerConfig::new("tcp:default", bind, Transport::Tcp);
+        let bytes = Greeting::new(&client, &connect, &listener).encode().unwrap();
+        assert!(!bytes.windows(6).any(|part| part == b"secret"));
+        // Other releases read it.
+        let golden =
+            b"\x02\x01c\x01\x01u\x00\x01\x00\n\x00\x00\x01\x05\x0btcp:default\x07default\x02\x03u:\
+              u\x00\x00\x00\x00\
+              \x02\x00\x00<\x01c\x01\x01u\x00\x01\x01w\x04gone\x01\x01\x05\x00\x00\x00\x00\
+              \x00\x00\xfbX\x02\x01\n\x00\x00\x01\x00\x00\xfc\x00\x00\x10\x00\x00\xfc\x80Q\x01\x00\
+              \x00";
+        assert_eq!(bytes.escape_ascii().to_string(), golden.escape_ascii().to_string());
+        let greeting = Greeting::decode(&bytes).unwrap();
+        assert_eq!(greeting.client, *client);
+        assert_eq!(greeting.connect, Connect { password: None, ..connect });
+        assert!(greeting.came_by(&greeting.listener()) && greeting.came_by(&listener));
+        assert!(Greeting::decode(&bytes[..bytes.len() - 1]).is_none());
+        assert!(Greeting::decode(&[&[1], &bytes[1..]].concat()).is_none());
+    }
+}

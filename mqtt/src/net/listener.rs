@@ -1,0 +1,247 @@
+//! Listeners and their connection limits (L4).
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use governor::clock::{Clock, DefaultClock};
+use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use parking_lot::Mutex;
+
+use super::socket::Lingering;
+use super::tls::Acceptor;
+use crate::config::{ConnectionLimits, ListenerConfig};
+use crate::metrics::Metrics;
+
+/// How long `pending_max` holds new connections in the backlog before it refuses them. A burst of
+/// clients drains within this time; sockets that stay silent do not.
+const ROOM_WAIT: Duration = Duration::from_secs(5);
+const ROOM_POLL: Duration = Duration::from_millis(2);
+
+/// One listener, as its connections see it.
+#[derive(Debug)]
+pub(crate) struct ListenerState {
+    pub(crate) config: ListenerConfig,
+    pub(crate) tls: Option<Acceptor>,
+    pub(crate) io_config: ntex_service::cfg::SharedCfg,
+    connections: AtomicUsize,
+}
+
+impl ListenerState {
+    pub(crate) fn new(config: ListenerConfig, tls: Option<Acceptor>) -> Self {
+        let io_config = crate::net::socket::io_config(&config.transport);
+        Self { config, tls, io_config, connections: AtomicUsize::new(0) }
+    }
+}
+
+/// Counts of all listeners together.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    /// `None`: as fast as they come.
+    rate: Option<DefaultDirectRateLimiter>,
+    total: AtomicUsize,
+    pending: AtomicUsize,
+    /// Since when every new connection has found `pending` at its limit.
+    full_since: Mutex<Option<Instant>>,
+    lingering: Arc<Lingering>,
+    by_address: Mutex<HashMap<IpAddr, usize>>,
+}
+
+/// One connection's share of the limits; given back when dropped.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    gate: Arc<Gate>,
+    listener: Arc<ListenerState>,
+    metrics: Arc<Metrics>,
+    address: Option<IpAddr>,
+    per_address_max: usize,
+    pending: bool,
+}
+
+impl Gate {
+    /// `accept_per_second` 0 is no limit; as many may come at once after a pause.
+    pub(crate) fn new(accept_per_second: u32) -> Self {
+        let rate = std::num::NonZeroU32::new(accept_per_second)
+            .map(|rate| RateLimiter::direct(Quota::per_second(rate)));
+        Self { rate, ..Self::default() }
+    }
+
+    /// Until the next connection may be accepted.
+    pub(crate) async fn wait_for_rate(&self, metrics: &Metrics) {
+        let Some(rate) = &self.rate else { return };
+        let mut delayed = false;
+        while let Err(until) = rate.check() {
+            if !std::mem::replace(&mut delayed, true) {
+                metrics.accepts_delayed.inc();
+            }
+            tokio::time::sleep(until.wait_time_from(DefaultClock::default().now())).await;
+        }
+    }
+
+    /// Until there is room for another pending connection, or there has been none for [`ROOM_WAIT`].
+    pub(crate) async fn wait_for_room(&self, limits: &ConnectionLimits, metrics: &Metrics) {
+        let is_full = || self.pending.load(Ordering::Relaxed) >= limits.pending_max;
+        if !is_full() {
+            *self.full_since.lock() = None;
+            return;
+        }
+        let since = *self.full_since.lock().get_or_insert_with(|| {
+            metrics.accepts_delayed.inc();
+            Instant::now()
+        });
+        while is_full() && since.elapsed() < ROOM_WAIT {
+            tokio::time::sleep(ROOM_POLL).await;
+        }
+    }
+
+    /// Admits a connection, or says nothing and counts why not.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        limits: &ConnectionLimits,
+        listener: &Arc<ListenerState>,
+        metrics: &Arc<Metrics>,
+        address: IpAddr,
+    ) -> Option<Permit> {
+        if limits.memory_is_high.is_high() {
+            metrics.refused_memory.inc();
+            return None;
+        }
+        if self.pending.load(Ordering::Relaxed) >= limits.pending_max {
+            metrics.refused_pending.inc();
+            return None;
+        }
+        let on_listener = listener.connections.load(Ordering::Relaxed);
+        let listener_max = listener.config.connections_max;
+        if self.total.load(Ordering::Relaxed) >= limits.total_max
+            || (listener_max > 0 && on_listener >= listener_max)
+        {
+            metrics.refused_total.inc();
+            return None;
+        }
+        // Behind a proxy its header says where the client is.
+        let counted = limits.per_address_max > 0 && listener.config.proxy_timeout.is_none();
+        if counted && !self.count_address(address, limits.per_address_max) {
+            metrics.refused_address.inc();
+            return None;
+        }
+        self.total.fetch_add(1, Ordering::Relaxed);
+        self.pending.fetch_add(1, Ordering::Relaxed);
+        listener.connections.fetch_add(1, Ordering::Relaxed);
+        metrics.connections.add(1);
+        metrics.connections_pending.add(1);
+        Some(Permit {
+            gate: self.clone(),
+            listener: listener.clone(),
+            metrics: metrics.clone(),
+            address: counted.then_some(address),
+            per_address_max: limits.per_address_max,
+            pending: true,
+        })
+    }
+
+    fn count_address(&self, address: IpAddr, max: usize) -> bool {
+        let mut by_address = self.by_address.lock();
+        let count = by_address.entry(address).or_default();
+        let fits = *count < max;
+        *count += usize::from(fits);
+        fits
+    }
+}
+
+impl Permit {
+    /// Where the connection counts when it is closed but for the peer's end.
+    pub(crate) fn lingering(&self) -> (Arc<Lingering>, Arc<Metrics>) {
+        (self.gate.lingering.clone(), self.metrics.clone())
+    }
+
+    /// The proxy in front says that the client is there.
+    ///
+    /// # Errors
+    /// There are too many from this address.
+    pub(crate) fn comes_from(&mut self, address: IpAddr) -> std::io::Result<()> {
+        if self.per_address_max == 0 {
+            return Ok(());
+        }
+        if !self.gate.count_address(address, self.per_address_max) {
+            self.metrics.refused_address.inc();
+            return Err(std::io::Error::other("too many connections from this address"));
+        }
+        self.address = Some(address);
+        Ok(())
+    }
+
+    /// The connection is authenticated now.
+    pub(crate) fn authenticated(&mut self) {
+        if std::mem::take(&mut self.pending) {
+            self.gate.pending.fetch_sub(1, Ordering::Relaxed);
+            self.metrics.connections_pending.add(-1);
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.authenticated();
+        self.gate.total.fetch_sub(1, Ordering::Relaxed);
+        self.listener.connections.fetch_sub(1, Ordering::Relaxed);
+        self.metrics.connections.add(-1);
+        if let Some(address) = self.address {
+            let mut by_address = self.gate.by_address.lock();
+            if let Some(count) = by_address.get_mut(&address) {
+                *count -= 1;
+                if *count == 0 {
+                    by_address.remove(&address);
+                }
+            }
+        }
+    }
+}
+
+/// A socket that was accepted.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    pub(crate) stream: TcpStream,
+    pub(crate) peer: SocketAddr,
+    pub(crate) listener: Arc<ListenerState>,
+    pub(crate) permit: Permit,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Transport;
+
+    fn listener() -> Arc<ListenerState> {
+        let bind = "127.0.0.1:0".parse().unwrap();
+        let config = ListenerConfig::new("test", bind, Transport::Tcp);
+        Arc::new(ListenerState::new(config, None))
+    }
+
+    #[test]
+    fn the_pending_limit_counts_only_those_not_authenticated() {
+        let (gate, metrics) = (Arc::new(Gate::default()), Arc::new(Metrics::default()));
+        let limits = ConnectionLimits { pending_max: 1, ..Default::default() };
+        let address = IpAddr::from([127, 0, 0, 1]);
+        let listener = listener();
+        let mut first = gate.admit(&limits, &listener, &metrics, address).unwrap();
+        assert!(gate.admit(&limits, &listener, &metrics, address).is_none());
+        assert_eq!(metrics.refused_pending.get(), 1);
+        first.authenticated();
+        assert!(gate.admit(&limits, &listener, &metrics, address).is_some());
+    }
+
+    #[test]
+    fn a_closed_connection_gives_its_address_free() {
+        let (gate, metrics) = (Arc::new(Gate::default()), Arc::new(Metrics::default()));
+        let limits = ConnectionLimits { per_address_max: 1, ..Default::default() };
+        let address = IpAddr::from([127, 0, 0, 1]);
+        let listener = listener();
+        let first = gate.admit(&limits, &listener, &metrics, address).unwrap();
+        assert!(gate.admit(&limits, &listener, &metrics, address).is_none());
+        drop(first);
+        assert!(gate.admit(&limits, &listener, &metrics, address).is_some());
+        assert_eq!(metrics.refused_address.get(), 1);
+    }
+}

@@ -1,0 +1,13 @@
+//! From a socket to a byte stream: listeners, PROXY protocol, TLS, WebSocket.
+
+pub(crate) mod certificate;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
+pub(crate) mod greeting;
+pub(crate) mod listener;
+mod proxy;
+pub(crate) mod socket;
+pub(crate) mod tls;
+pub(crate) mod transport;
+pub(crate) mod wrong_protocol;
+mod ws;

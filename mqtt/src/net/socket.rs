@@ -1,0 +1,350 @@
+//! TCP under ntex-io, with a close that the peer can read; and connections that another node relays here.
+//!
+//! A socket that is closed while input waits in it makes the system answer with RST, and RST throws
+//! away what the peer has not read yet: the DISCONNECT or CONNACK that says why. So the write half
+//! is shut first, then what still comes is read and thrown away, for a bounded time and a bounded
+//! number of bytes, until the peer closes too. TLS and WebSocket sit above, their farewells are
+//! part of the output.
+//!
+//! Our own stream type, as that of ntex-net keeps its socket to itself.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::net::{self, Shutdown};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use ntex_bytes::{BytePageSize, BytePages, BytesMut};
+use ntex_io::{Handle, Io, IoConfig, IoContext, IoStream, IoTaskStatus, Readiness};
+use ntex_service::cfg::SharedCfg;
+use ntex_util::time::Seconds;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::config::Transport;
+use crate::metrics::Metrics;
+use crate::ports::Pipe;
+
+/// How long a closed connection may take to read what we said last.
+const LINGER_TIME: Duration = Duration::from_secs(2);
+/// How much of its input is thrown away meanwhile.
+const LINGER_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Closed connections that are waited for; they hold descriptors that no limit of connections
+/// counts, of which 256 are spared (L4). Further ones are closed at once, and counted.
+const LINGERING_MAX: usize = 128;
+/// Pieces of output handed over in one call.
+const WRITE_PIECES: usize = 64;
+/// A read this short gets a buffer of its own size. Those of the library have
+/// [`READ_BYTES`]: thousands of clients that each say a little would take them all, and cold ones.
+const SHORT_READ_BYTES: usize = 1_000;
+
+thread_local! {
+    /// Where all sockets of a thread read into; what came is copied to its connection.
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Connections that are closed but for the peer's end. Shared by all listeners.
+#[derive(Debug, Default)]
+pub(crate) struct Lingering(AtomicUsize);
+
+/// Where the bytes of a client come from.
+enum Stream {
+    Tcp(TcpStream),
+    /// None once we have ended it.
+    Relayed(Option<Box<dyn Pipe>>),
+}
+
+impl Stream {
+    fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::Tcp(stream) => Pin::new(stream).poll_read(cx, into),
+            Self::Relayed(Some(pipe)) => pipe.poll_read(cx, into).map(Ok),
+            Self::Relayed(None) => Poll::Ready(Ok(())),
+        }
+    }
+
+    fn poll_write_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::Tcp(stream) => stream.poll_write_ready(cx),
+            Self::Relayed(Some(pipe)) => pipe.poll_room(cx),
+            Self::Relayed(None) => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+        }
+    }
+
+    fn try_write(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        let pipe = match self {
+            Self::Tcp(stream) => return stream.try_write_vectored(pieces),
+            Self::Relayed(pipe) => pipe.as_mut().ok_or(io::ErrorKind::BrokenPipe)?,
+        };
+        let mut written = 0;
+        for piece in pieces {
+            let count = pipe.try_write(piece)?;
+            written += count;
+            if count < piece.len() {
+                break;
+            }
+        }
+        if written > 0 { Ok(written) } else { Err(io::ErrorKind::WouldBlock.into()) }
+    }
+}
+
+/// A socket on its way into ntex-io.
+struct Socket {
+    stream: Stream,
+    lingering: Arc<Lingering>,
+    metrics: Arc<Metrics>,
+}
+
+/// What the tasks of a connection and its handle share.
+struct SocketState {
+    /// Borrowed for single calls only: reading wants it whole.
+    stream: RefCell<Stream>,
+    /// The peer has closed or an error came: nobody reads what we say.
+    gone: Cell<bool>,
+}
+
+/// Puts an accepted socket under ntex-io.
+///
+/// # Errors
+/// The system's, when the socket is dead already.
+pub(crate) fn open(
+    stream: net::TcpStream,
+    config: SharedCfg,
+    lingering: Arc<Lingering>,
+    metrics: Arc<Metrics>,
+    nodelay: bool,
+) -> io::Result<Io> {
+    stream.set_nonblocking(true)?;
+    stream.set_nodelay(nodelay)?;
+    let stream = Stream::Tcp(TcpStream::from_std(stream)?);
+    Ok(Io::new(Socket { stream, lingering, metrics }, config))
+}
+
+/// The same for a connection that another node relays here; that one lets the client read to the end.
+pub(crate) fn open_relayed(pipe: Box<dyn Pipe>, config: SharedCfg, metrics: Arc<Metrics>) -> Io {
+    let stream = Stream::Relayed(Some(pipe));
+    Io::new(Socket { stream, lingering: Arc::default(), metrics }, config)
+}
+
+impl IoStream for Socket {
+    fn start(self, context: IoContext) -> Box<dyn Handle> {
+        let shared =
+            Rc::new(SocketState { stream: RefCell::new(self.stream), gone: Cell::new(false) });
+        tokio::task::spawn_local({
+            let (shared, context) = (shared.clone(), context.clone());
+            async move { poll_fn(|cx| shared.poll_reading(&context, cx)).await }
+        });
+        tokio::task::spawn_local({
+            let shared = shared.clone();
+            async move {
+                poll_fn(|cx| shared.poll_writing(&context, cx)).await;
+                // The connection's buffers go now; only the socket stays.
+                drop(context);
+                linger(&shared, &self.lingering, &self.metrics).await;
+            }
+        });
+        Box::new(Direct(shared))
+    }
+}
+
+/// Writes at once when the output is handed over, without waking the write task.
+struct Direct(Rc<SocketState>);
+
+impl Handle for Direct {
+    fn write(&self, context: &IoContext) {
+        self.0.send(context);
+    }
+
+    fn notify(&self, _: &IoContext) {}
+}
+
+impl SocketState {
+    /// Reads until the connection ends.
+    fn poll_reading(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            match ready!(context.poll_read_ready(cx)) {
+                Readiness::Ready => {}
+                Readiness::Shutdown | Readiness::Terminate => return Poll::Ready(()),
+            }
+            match ready!(self.receive(context, cx)) {
+                IoTaskStatus::Io => {}
+                // Woken when the buffer has been read, also while the connection closes, when
+                // `context` would let us read on and on.
+                IoTaskStatus::Pause => return Poll::Pending,
+                IoTaskStatus::Stop => return Poll::Ready(()),
+            }
+        }
+    }
+
+    /// One read from the socket. After a read that did not fill the buffer, the runtime knows that
+    /// there is nothing more, and the next one waits without asking the system.
+    fn receive(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<IoTaskStatus> {
+        let mut scratch = take_scratch();
+        let mut into = ReadBuf::new(&mut scratch);
+        let read = self.stream.borrow_mut().poll_read(cx, &mut into);
+        let Poll::Ready(read) = read else {
+            SCRATCH.set(scratch);
+            return Poll::Pending;
+        };
+        let came = into.filled();
+        let result = read.map(|()| came.len());
+        let buf = if came.len() <= SHORT_READ_BYTES {
+            BytesMut::copy_from_slice(came)
+        } else {
+            let mut buf = context.get_read_buf();
+            buf.extend_from_slice(came);
+            buf
+        };
+        match result {
+            Ok(0) => {
+                self.gone.set(true);
+                context.stop(None);
+            }
+            Ok(_) => {}
+            Err(_) => self.gone.set(true),
+        }
+        SCRATCH.set(scratch);
+        Poll::Ready(context.update_read_status(buf, result))
+    }
+
+    /// Writes until the connection has ended and its last output is written, or it was cut off.
+    fn poll_writing(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            match ready!(context.poll_write_ready(cx)) {
+                Readiness::Ready => {}
+                Readiness::Shutdown | Readiness::Terminate => return Poll::Ready(()),
+            }
+            if let Err(error) = ready!(self.stream.borrow_mut().poll_write_ready(cx)) {
+                self.gone.set(true);
+                context.stop(Some(error));
+                return Poll::Ready(());
+            }
+            match self.send(context) {
+                IoTaskStatus::Io | IoTaskStatus::Pause => {}
+                IoTaskStatus::Stop => return Poll::Ready(()),
+            }
+        }
+    }
+
+    /// One write to the socket.
+    fn send(&self, context: &IoContext) -> IoTaskStatus {
+        let result = context.with_write_buf(|output| {
+            let mut pieces = [IoSlice::new(&[]); WRITE_PIECES];
+            let mut count = 0;
+            for (piece, bytes) in pieces.iter_mut().zip(output.iter()) {
+                *piece = IoSlice::new(bytes);
+                count += 1;
+            }
+            if count == 0 {
+                return Ok(false);
+            }
+            match self.stream.borrow_mut().try_write(pieces.get(..count).unwrap_or_default()) {
+                Ok(0) => Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    output.advance_to(written);
+                    give_page_back(output);
+                    Ok(true)
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+                Err(error) => Err(error),
+            }
+        });
+        if result.is_err() {
+            self.gone.set(true);
+        }
+        context.update_write_status(result)
+    }
+}
+
+/// An output that has left keeps no page: the next connection that writes gets it while it is warm,
+/// and one that is silent holds no memory for what it may say.
+fn give_page_back(output: &mut BytePages) {
+    if output.is_empty() {
+        BytePages::new(output.page_size()).try_get_current_from(output);
+    }
+}
+
+/// The thread's read buffer; put back with `SCRATCH.set`.
+fn take_scratch() -> Vec<u8> {
+    let mut scratch = SCRATCH.take();
+    scratch.resize(READ_BYTES, 0);
+    scratch
+}
+
+/// Ends our half and waits for the peer's end, unless there is nobody any more.
+async fn linger(shared: &SocketState, lingering: &Lingering, metrics: &Metrics) {
+    let shut = match &mut *shared.stream.borrow_mut() {
+        _ if shared.gone.get() => return,
+        Stream::Tcp(stream) => socket2::SockRef::from(&*stream).shutdown(Shutdown::Write).is_ok(),
+        Stream::Relayed(pipe) => return drop(pipe.take()),
+    };
+    if lingering.0.fetch_add(1, Ordering::Relaxed) < LINGERING_MAX {
+        if shut {
+            // Whoever is not done by then has had its time.
+            let _ = timeout(LINGER_TIME, throw_away(&shared.stream)).await;
+        }
+    } else {
+        metrics.closed_unread.inc();
+    }
+    lingering.0.fetch_sub(1, Ordering::Relaxed);
+}
+
+/// Reads what comes until the peer closes, or sends too much.
+async fn throw_away(stream: &RefCell<Stream>) {
+    let mut left = LINGER_BYTES_MAX;
+    while left > 0 {
+        let read = poll_fn(|cx| {
+            let mut scratch = take_scratch();
+            let mut into = ReadBuf::new(&mut scratch);
+            let read = stream.borrow_mut().poll_read(cx, &mut into);
+            let count = into.filled().len();
+            SCRATCH.set(scratch);
+            read.map_ok(|()| count)
+        });
+        match read.await {
+            Ok(0) | Err(_) => return,
+            Ok(count) => left = left.saturating_sub(count),
+        }
+    }
+}
+
+/// Bytes read at once.
+pub(crate) const READ_BYTES: usize = 16 * 1024;
+
+/// Output above which a connection is not pumped any more and not read from (L9). Two ticks of
+/// pumping fit between this mark and the limit of 1 MiB.
+const WRITE_HIGH_BYTES: usize = 256 * 1024;
+
+/// Output pages that a worker keeps for the next to write: as many connections as one tick may answer.
+const PAGES_KEPT: usize = 1_024;
+
+/// Settings of the library's buffers. Its own time-outs stay off: the connection's task has them.
+pub(crate) fn io_config(transport: &Transport) -> SharedCfg {
+    let io = IoConfig::new()
+        .set_read_buf(READ_BYTES, 1_024, 64)
+        .set_write_buf(WRITE_HIGH_BYTES, 1_024, 16)
+        .set_write_page_size(page_size(transport))
+        .set_disconnect_timeout(Seconds(2));
+    SharedCfg::new("mqtt").add(io).into()
+}
+
+/// Most writes are short. But what TLS is given at once is one record, and each of them costs.
+fn page_size(transport: &Transport) -> BytePageSize {
+    match transport {
+        Transport::Tcp | Transport::Ws(_) => BytePageSize::Size4,
+        Transport::Tls(_) | Transport::Wss(..) => BytePageSize::Size16,
+    }
+}
+
+/// Prepares a worker's thread.
+pub(crate) fn keep_pages() {
+    for size in [BytePageSize::Size4, BytePageSize::Size16] {
+        ntex_bytes::set_page_cache_size(size, PAGES_KEPT);
+    }
+}

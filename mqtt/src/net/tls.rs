@@ -1,0 +1,188 @@
+//! TLS for listeners: who may connect, the subject of a client's certificate, and why a handshake
+//! failed.
+
+use std::io;
+use std::sync::Arc;
+
+use ntex_io::{Filter, Io, Layer};
+use rustls::{
+    AlertDescription, CertificateError, Error, ServerConfig, ServerConnection,
+    SupportedProtocolVersion,
+};
+use spanmq_tls::{BadFile, ClientTrust, Source, TlsFilter};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
+
+use super::certificate::ServerCertificate;
+use crate::config::{ClientCertificates, TlsConfig, TlsVersion};
+
+/// Why a listener's certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A file, with what is wrong with it.
+    #[error(transparent)]
+    File(#[from] BadFile),
+    /// The authorities for client certificates cannot be used.
+    #[error("{file} holds no usable certificate authority")]
+    ClientCa {
+        /// Which file; empty if none is named.
+        file: std::path::PathBuf,
+    },
+    /// The settings do not go together.
+    #[error("these TLS settings cannot be used")]
+    Settings(#[source] Error),
+}
+
+/// The TLS side of one listener.
+#[derive(Debug, Clone)]
+pub(crate) struct Acceptor {
+    config: Arc<ServerConfig>,
+    certificate: Arc<ServerCertificate>,
+}
+
+impl Acceptor {
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// [`TlsError`] naming the file.
+    pub(crate) fn load(config: &TlsConfig) -> Result<Self, TlsError> {
+        let certificate = ServerCertificate::load(config.files.clone())?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&versions(config))
+            .map_err(TlsError::Settings)?;
+        let builder = match config.clients {
+            ClientCertificates::Ignored => builder.with_no_client_auth(),
+            ClientCertificates::Welcome | ClientCertificates::Required => {
+                let file = config.files.authorities.clone().unwrap_or_default();
+                let authorities = spanmq_tls::certificates(Source::File(&file))?;
+                let required = config.clients == ClientCertificates::Required;
+                let trust = ClientTrust::new(authorities, required, &provider);
+                let trust = trust.map_err(|_| TlsError::ClientCa { file })?;
+                builder.with_client_cert_verifier(Arc::new(trust))
+            }
+        };
+        let server = builder.with_cert_resolver(certificate.clone());
+        Ok(Self { config: Arc::new(server), certificate })
+    }
+
+    pub(crate) fn config(&self) -> Arc<ServerConfig> {
+        self.config.clone()
+    }
+
+    pub(crate) fn certificate(&self) -> &Arc<ServerCertificate> {
+        &self.certificate
+    }
+}
+
+impl TlsConfig {
+    /// Whether a listener could be opened with these files.
+    ///
+    /// # Errors
+    /// [`TlsError`] naming the file.
+    pub fn check(&self) -> Result<(), TlsError> {
+        Acceptor::load(self).map(drop)
+    }
+}
+
+fn versions(config: &TlsConfig) -> Vec<&'static SupportedProtocolVersion> {
+    let version = |version: &TlsVersion| match version {
+        TlsVersion::V1_2 => &rustls::version::TLS12,
+        TlsVersion::V1_3 => &rustls::version::TLS13,
+    };
+    config.versions.iter().map(version).collect()
+}
+
+/// Why a client did not get through the handshake, for whoever reads the log.
+pub(crate) fn why(error: &io::Error) -> Option<String> {
+    use CertificateError as Bad;
+    let error = error.get_ref()?.downcast_ref::<Error>()?;
+    let text = match error {
+        Error::InvalidMessage(_) => {
+            "the client does not speak TLS; clients without it need another listener"
+        }
+        Error::NoCertificatesPresented => {
+            "the client shows no certificate, and this listener wants one (fail_if_no_peer_cert)"
+        }
+        Error::InvalidCertificate(Bad::Other(flaw)) => {
+            return Some(format!("the client is refused: {flaw}"));
+        }
+        Error::InvalidCertificate(Bad::Expired | Bad::ExpiredContext { .. }) => {
+            "the certificate of the client has expired"
+        }
+        Error::InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. }) => {
+            "the certificate of the client is not valid yet; compare the clocks"
+        }
+        Error::InvalidCertificate(Bad::UnknownIssuer) => {
+            "no authority in cacertfile has signed the certificate of the client"
+        }
+        Error::InvalidCertificate(Bad::BadSignature) => {
+            "the authority that signed the certificate of the client has the name, but not the key, of one in cacertfile"
+        }
+        Error::AlertReceived(
+            AlertDescription::UnknownCA
+            | AlertDescription::BadCertificate
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::CertificateExpired
+            | AlertDescription::UnsupportedCertificate
+            | AlertDescription::DecryptError,
+        ) => return Some(format!("the client refuses the certificate of this listener ({error})")),
+        _ => return Some(error.to_string()),
+    };
+    Some(text.to_owned())
+}
+
+/// Who a verified client certificate is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Subject {
+    /// The last common name, which is the most specific one.
+    pub(crate) common_name: Option<Arc<str>>,
+    /// The whole subject, such as `C=DE, O=Works, CN=sensor-7`.
+    pub(crate) distinguished_name: Arc<str>,
+}
+
+/// The subject of the client's certificate, if it showed one.
+pub(crate) fn subject<F: Filter>(
+    io: &Io<Layer<TlsFilter<ServerConnection>, F>>,
+) -> Option<Subject> {
+    subject_of(&io.filter().peer_certificate()?)
+}
+
+/// The certificate was verified before; still, anything unexpected just means "no name".
+fn subject_of(der: &[u8]) -> Option<Subject> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let name = certificate.subject();
+    let usable = |text: &&str| !text.is_empty() && !text.contains('\0');
+    let common_name = name.iter_common_name().filter_map(|part| part.as_str().ok()).last();
+    Some(Subject {
+        common_name: common_name.filter(usable).map(Arc::from),
+        distinguished_name: name.to_string().into(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_subject_is_found_in_a_certificate() {
+        let mut params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, "SpanMQ");
+        params.distinguished_name.push(rcgen::DnType::CommonName, "sensor-7");
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        let subject = subject_of(certificate.der()).unwrap();
+        assert_eq!(subject.common_name.as_deref(), Some("sensor-7"));
+        assert_eq!(&*subject.distinguished_name, "O=SpanMQ, CN=sensor-7");
+    }
+
+    #[test]
+    fn a_certificate_that_is_cut_has_no_name() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        for len in 0..certificate.der().len() {
+            assert_eq!(subject_of(&certificate.der()[..len]), None, "{len} bytes");
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! From an accepted socket to a byte stream: TCP, TLS, WebSocket.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ntex_io::{Filter, Io, Layer, Sealed};
+use rustls::ServerConnection;
+use spanmq_tls::TlsFilter;
+use tokio::time::timeout;
+
+use super::listener::{Accepted, ListenerState, Permit};
+use super::tls::{self, Subject};
+use super::{proxy, socket, ws};
+use crate::config::{TlsConfig, Transport};
+
+/// A byte stream that is ready for MQTT.
+pub(crate) struct Opened {
+    pub(crate) io: Io<Sealed>,
+    pub(crate) listener: Arc<ListenerState>,
+    /// None: another node relays it here, and counts it.
+    pub(crate) permit: Option<Permit>,
+    pub(crate) peer: SocketAddr,
+    pub(crate) subject: Option<Subject>,
+    /// The node that the client is connected to, if that is another one.
+    pub(crate) via: Option<Arc<str>>,
+}
+
+/// Runs the handshakes of the listener's transport.
+///
+/// # Errors
+/// TLS or HTTP errors; they end the connection and are logged by the caller.
+pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
+    let Accepted { stream, mut peer, listener, mut permit } = accepted;
+    let (lingering, metrics) = permit.lingering();
+    let nodelay = listener.config.nodelay;
+    let io = socket::open(stream, listener.io_config.clone(), lingering, metrics, nodelay)?;
+    if let Some(limit) = listener.config.proxy_timeout {
+        peer = proxy::client_address(&io, limit).await?.unwrap_or(peer);
+        permit.comes_from(peer.ip())?;
+    }
+    let (io, subject) = match &listener.config.transport {
+        Transport::Tcp => (io.seal(), None),
+        Transport::Ws(config) => (ws::accept(io, config).await?.seal(), None),
+        Transport::Tls(tls) => {
+            let io = tls_handshake(io, &listener, tls).await?;
+            let subject = tls::subject(&io);
+            (io.seal(), subject)
+        }
+        Transport::Wss(tls, config) => {
+            let io = tls_handshake(io, &listener, tls).await?;
+            let subject = tls::subject(&io);
+            (ws::accept(io, config).await?.seal(), subject)
+        }
+    };
+    Ok(Opened { io, listener, permit: Some(permit), peer, subject, via: None })
+}
+
+async fn tls_handshake<F: Filter>(
+    io: Io<F>,
+    listener: &ListenerState,
+    tls: &TlsConfig,
+) -> io::Result<Io<Layer<TlsFilter<ServerConnection>, F>>> {
+    let Some(config) = &listener.tls else {
+        return Err(io::Error::other("the listener has no TLS configuration"));
+    };
+    let handshake = spanmq_tls::accept(io, config.config());
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake takes too long");
+    timeout(tls.handshake_timeout, handshake).await.map_err(late)?
+}

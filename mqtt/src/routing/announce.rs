@@ -1,0 +1,239 @@
+//! Proposes this node's route changes to Raft in batches, and its full set after a start or a failure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_state::Command;
+use spanmq_state::command::{RouteChange, RouteCommand};
+use spanmq_supervisor::Critical;
+use tokio::sync::{mpsc, oneshot};
+
+use super::node_routes::{Applied, NodeRoutes};
+use super::visibility::{Answering, InFlight, Replies, RouteOutcome, is_done};
+use crate::config::Visibility;
+use crate::mailbox::Recipient;
+use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError};
+
+/// Changes in one log entry at most.
+const CHANGES_PER_COMMAND: usize = 4_096;
+
+/// Routes in one part of the full set: about a millisecond of work for each member.
+const ROUTES_PER_PART: usize = 1_024;
+
+/// A long announcement waits so long for the clients that reconnect. The routes of the last run count meanwhile.
+const CLIENTS_FIRST: Duration = Duration::from_millis(200);
+
+/// Pause before the full set is announced again after a failure.
+const ANNOUNCE_RETRY: Duration = Duration::from_secs(1);
+
+/// What the announcement of this run has come to.
+enum Announcing {
+    /// The full set is under way, or the pause after a failure.
+    InProgress(BoxFuture<Announced>),
+    Done,
+}
+
+enum Announced {
+    Yes,
+    No,
+    TryAgain,
+}
+
+/// What an announcement that is under way will answer.
+struct Deferred {
+    late: Vec<Applied>,
+    /// Of batches that were refused because the cluster had forgotten this node.
+    asking: Vec<oneshot::Sender<()>>,
+}
+
+/// Tells the cluster what the node wants, and the workers when it knows.
+pub(crate) struct Announcer {
+    routes: Arc<NodeRoutes>,
+    identity: Identity,
+    propose: Arc<dyn Propose>,
+    visibility: Visibility,
+    workers: Vec<Recipient<(u64, RouteOutcome)>>,
+    /// Batches that the first announcement answers.
+    recovered: Vec<(u16, u64)>,
+    /// How many changes they have.
+    recovered_changes: usize,
+}
+
+impl Announcer {
+    pub(crate) fn new(
+        routes: Arc<NodeRoutes>,
+        ports: &Ports,
+        visibility: Visibility,
+        workers: Vec<Recipient<(u64, RouteOutcome)>>,
+    ) -> Self {
+        Self {
+            routes,
+            identity: ports.identity.clone(),
+            propose: ports.propose.clone(),
+            visibility,
+            workers,
+            recovered: Vec::new(),
+            recovered_changes: 0,
+        }
+    }
+
+    /// The workers have reported what they recovered from the store, so it is in the node's view.
+    /// The announcement carries these changes; who subscribes to one of these filters waits for it.
+    pub(crate) fn recover(&mut self) {
+        let mut recovered = Vec::new();
+        self.routes.applied.take(&mut recovered);
+        self.recovered_changes +=
+            recovered.iter().map(|applied| applied.changes.len()).sum::<usize>();
+        self.recovered.extend(recovered.into_iter().flat_map(|applied| applied.waiting));
+    }
+
+    /// Runs until the runtime stops.
+    ///
+    /// The first thing that the cluster hears of this run is all its routes, those of recovered
+    /// sessions among them. Without a quorum that takes time; meanwhile the node's own view goes
+    /// on, and subscriptions are answered when an attempt has succeeded or failed.
+    pub(crate) async fn run(mut self) {
+        let (answer, answers) = mpsc::unbounded_channel();
+        let (failed, mut failures) = mpsc::channel(1);
+        let (forgotten, mut askers) = mpsc::unbounded_channel();
+        let answering = Answering {
+            proposed: self.routes.proposed.clone(),
+            propose: self.propose.clone(),
+            visibility: self.visibility,
+            workers: self.workers.clone(),
+            failed,
+            forgotten,
+        };
+        let answering = answering.run(answers);
+        tokio::task::spawn_local(Critical::of("the task that answers subscribers", answering));
+        let is_long = self.recovered_changes > 8 * ROUTES_PER_PART;
+        let mut announcing = if is_long { announce_after(CLIENTS_FIRST) } else { self.announce() };
+        let recovered =
+            Applied { changes: Vec::new(), waiting: std::mem::take(&mut self.recovered) };
+        let mut waiting = Deferred { late: vec![recovered], asking: Vec::new() };
+        let mut news = Vec::new();
+        loop {
+            tokio::select! {
+                () = self.routes.applied.arrived() => {
+                    self.routes.applied.take(&mut news);
+                    let applied = Applied::sum(&mut news);
+                    match announcing {
+                        Announcing::InProgress(_) => waiting.late.push(applied),
+                        Announcing::Done => _ = answer.send(self.propose_applied(applied)),
+                    }
+                }
+                // One that is under way may have been made before the routes were forgotten.
+                () = self.routes.forgotten.notified() => announcing = self.announce(),
+                Some(()) = failures.recv() => {
+                    if matches!(announcing, Announcing::Done) {
+                        announcing = self.announce();
+                    }
+                }
+                // What was proposed came after the announcement before, so one that is under way is newer.
+                Some(asker) = askers.recv() => {
+                    waiting.asking.push(asker);
+                    if matches!(announcing, Announcing::Done) {
+                        announcing = self.announce();
+                    }
+                }
+                announced = outcome_of(&mut announcing) => {
+                    announcing = self.settle(announced, &mut waiting, &answer);
+                }
+            }
+        }
+    }
+
+    /// Tells those who wait what came of an announcement; yields what is next.
+    fn settle(
+        &self,
+        announced: Announced,
+        Deferred { late, asking }: &mut Deferred,
+        answer: &mpsc::UnboundedSender<InFlight>,
+    ) -> Announcing {
+        match announced {
+            Announced::Yes => {
+                for asker in asking.drain(..) {
+                    let _ = asker.send(());
+                }
+                for applied in late.drain(..) {
+                    let _ = answer.send(self.propose_applied(applied));
+                }
+                Announcing::Done
+            }
+            Announced::No => {
+                asking.clear();
+                for Applied { waiting, .. } in late.drain(..) {
+                    let refused = Box::pin(async { Err(ProposeError::NoQuorum) });
+                    let _ = answer.send(InFlight { replies: Some(refused), waiting });
+                }
+                announce_after(ANNOUNCE_RETRY)
+            }
+            Announced::TryAgain => self.announce(),
+        }
+    }
+
+    fn propose_applied(&self, Applied { changes, waiting }: Applied) -> InFlight {
+        let replies = (!changes.is_empty()).then(|| self.propose_changes(changes));
+        InFlight { replies, waiting }
+    }
+
+    fn propose_changes(&self, changes: Vec<RouteChange>) -> Replies {
+        let Identity { node, incarnation, .. } = self.identity;
+        let commands = changes.chunks(CHANGES_PER_COMMAND).map(|changes| {
+            let changes = changes.to_vec();
+            Command::Route(RouteCommand::RouteBatch { node, incarnation, changes })
+        });
+        self.propose.propose(commands.collect())
+    }
+
+    /// Announces this run of the node with all its routes of now. The parts go one at a time, so that claims
+    /// and heartbeats need not wait for all of them.
+    fn announce(&self) -> Announcing {
+        let (propose, parts) = (self.propose.clone(), self.replacement());
+        Announcing::InProgress(Box::pin(async move {
+            for part in parts {
+                match propose.propose(vec![part]).await {
+                    Ok(replies) if replies.iter().all(is_done) => continue,
+                    Ok(replies) => tracing::warn!(?replies, "the routes of this node were refused"),
+                    Err(error) => {
+                        tracing::debug!(%error, "the routes of this node wait for a quorum")
+                    }
+                }
+                return Announced::No;
+            }
+            Announced::Yes
+        }))
+    }
+
+    /// All routes of this node, in parts small enough for a log entry.
+    fn replacement(&self) -> Vec<Command> {
+        let all = self.routes.all();
+        let parts = all.chunks(ROUTES_PER_PART).count().max(1);
+        let mut chunks = all.chunks(ROUTES_PER_PART);
+        let part = |part: usize| {
+            let routes = chunks.next().unwrap_or_default().to_vec();
+            Command::Route(RouteCommand::ReplaceNode {
+                node: self.identity.node,
+                incarnation: self.identity.incarnation,
+                part: u32::try_from(part).unwrap_or(u32::MAX),
+                last: part + 1 == parts,
+                routes,
+            })
+        };
+        (0..parts).map(part).collect()
+    }
+}
+
+fn announce_after(pause: Duration) -> Announcing {
+    Announcing::InProgress(Box::pin(async move {
+        tokio::time::sleep(pause).await;
+        Announced::TryAgain
+    }))
+}
+
+async fn outcome_of(announcing: &mut Announcing) -> Announced {
+    match announcing {
+        Announcing::InProgress(outcome) => outcome.await,
+        Announcing::Done => std::future::pending().await,
+    }
+}

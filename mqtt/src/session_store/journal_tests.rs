@@ -1,0 +1,365 @@
+use spanmq_session::{
+    ConnectTerms, JournalOp, MatchedOptions, Message, Origin, Properties, ProtocolVersion,
+    Publisher, QoS, SessionExpiry, SessionMeta,
+};
+
+use spanmq_session::{Limits, Session};
+use std::path::Path;
+
+use super::super::{Rebuild, Records, Update};
+use super::*;
+use crate::ports::{Directory, KnownSession};
+use crate::session_store::home::SEGMENT_BYTES;
+
+pub(super) fn message(id: u8) -> Arc<Message> {
+    Arc::new(Message {
+        id: MessageId([id; 16]),
+        topic: "t".parse().unwrap(),
+        payload: bytes::Bytes::from(vec![id; 100]),
+        qos: QoS::AtLeastOnce,
+        retain: false,
+        properties: Properties::default(),
+        from: "p".into(),
+        publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
+        timestamp_ms: expiry_clock_ms(),
+        received: Instant::now(),
+        origin: Origin::Local,
+        repeated: false,
+    })
+}
+
+pub(super) fn limits() -> Arc<Limits> {
+    Arc::new(Limits::default())
+}
+
+pub(super) struct EmptyDirectory;
+
+impl Directory for EmptyDirectory {
+    fn sessions_here(&self) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
+    fn session_here(&self, _: &Arc<str>) -> Option<KnownSession> {
+        None
+    }
+}
+
+pub(super) fn open(dir: &Path) -> (Journal, Vec<Session>) {
+    let mut sessions = Vec::new();
+    (open_as(dir, Arc::default(), &mut sessions), sessions)
+}
+
+pub(super) fn open_as(dir: &Path, home: Arc<HomeJournal>, sessions: &mut Vec<Session>) -> Journal {
+    let (log, mut found) = home.read_all(dir).unwrap();
+    apply(Rebuild::new(&log.reader(), &limits(), &EmptyDirectory).finish(&mut found), sessions);
+    Journal::new(log, found.index, false, home)
+}
+
+/// As a worker does.
+pub(super) fn apply(updates: Vec<(Arc<str>, Update)>, sessions: &mut Vec<Session>) {
+    for (client_id, update) in updates {
+        let before = sessions.extract_if(.., |it| *it.client_id() == client_id).next();
+        match update {
+            Update::Whole(recovered) => sessions.push(recovered.session),
+            Update::Queue(ops) => {
+                let mut session = before.unwrap();
+                session.replay_queue(ops);
+                sessions.push(session);
+            }
+            Update::Ended => {}
+        }
+    }
+}
+
+/// A session that writes its ops as the broker does.
+struct Client {
+    session: Session,
+    records: Records,
+}
+
+impl Client {
+    fn new(id: &str) -> Self {
+        let expiry = SessionExpiry::After(600);
+        let meta = SessionMeta { epoch: 1, owner: None, expiry, offline_since_ms: None };
+        let session = Session::new(id.into(), meta, limits());
+        let ops = session.snapshot();
+        let mut records = Records::default();
+        records.replace(id.into(), ops);
+        Self { session, records }
+    }
+
+    fn act(&mut self, act: impl FnOnce(&mut Session, &mut Vec<JournalOp>)) {
+        let mut ops = Vec::new();
+        act(&mut self.session, &mut ops);
+        self.records.ops(self.session.client_id(), ops);
+    }
+
+    fn deliver(&mut self, id: u8) {
+        self.deliver_message(message(id));
+    }
+
+    fn deliver_message(&mut self, message: Arc<Message>) {
+        self.records.body(&message);
+        let options = MatchedOptions { qos: QoS::AtLeastOnce, ..Default::default() };
+        self.act(|session, ops| {
+            session.deliver(Instant::now(), &message, &options, ops);
+        });
+    }
+
+    fn write(&mut self, journal: &mut Journal) {
+        let records = std::mem::take(&mut self.records);
+        assert!(journal.write(&[StoreBatch { worker: 0, batch: 1, records }]));
+    }
+
+    fn take_and_ack(&mut self, journal: &mut Journal) {
+        let terms = ConnectTerms::plain(ProtocolVersion::V5, SessionExpiry::After(600));
+        self.act(|session, ops| session.connect(&terms, ops));
+        let mut packets = Vec::new();
+        self.act(|session, ops| {
+            session.pump(Instant::now(), usize::MAX, &mut packets, ops);
+        });
+        for packet in packets {
+            if let spanmq_session::Outgoing::Publish(publish) = packet {
+                self.act(|session, ops| {
+                    session.on_puback(publish.packet_id.unwrap(), ops);
+                });
+            }
+        }
+        self.write(journal);
+    }
+}
+
+#[test]
+fn what_waits_is_there_after_a_restart_and_can_be_loaded() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let mut client = Client::new("c");
+    client.deliver(1);
+    client.deliver(2);
+    client.write(&mut journal);
+    drop(journal);
+    let (journal, mut sessions) = open(dir.path());
+    assert_eq!(sessions.len(), 1);
+    let session = &mut sessions[0];
+    let mut ids = Vec::new();
+    session.refill(&mut ids);
+    assert_eq!(ids, [MessageId([1; 16]), MessageId([2; 16])]);
+    let loaded = journal.load(&ids);
+    assert!(loaded.iter().all(|(_, message)| message.is_some()));
+}
+
+#[test]
+fn a_session_that_ended_is_not_there_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let mut client = Client::new("c");
+    client.deliver(1);
+    client.records.forget("c".into());
+    client.write(&mut journal);
+    assert_eq!(journal.index.bodies.bytes(), 0);
+    drop(journal);
+    assert!(open(dir.path()).1.is_empty());
+}
+
+#[test]
+fn a_message_for_two_sessions_is_kept_until_both_have_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let (mut one, mut two) = (Client::new("one"), Client::new("two"));
+    one.deliver(7);
+    one.write(&mut journal);
+    two.deliver(7);
+    two.write(&mut journal);
+    one.take_and_ack(&mut journal);
+    assert!(journal.index.bodies.sequence_of(MessageId([7; 16])).is_some());
+    two.take_and_ack(&mut journal);
+    assert!(journal.index.bodies.sequence_of(MessageId([7; 16])).is_none());
+}
+
+#[test]
+fn a_long_life_does_not_make_a_long_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let mut client = Client::new("c");
+    for round in 0..2_000u32 {
+        client.deliver((round % 200) as u8);
+        client.take_and_ack(&mut journal);
+        journal.clean();
+    }
+    client.deliver(255);
+    client.write(&mut journal);
+    assert_eq!(journal.index.records_of("c").len(), 2);
+    drop(journal);
+    let (journal, sessions) = open(dir.path());
+    assert_eq!(sessions[0].spilled_messages() + sessions[0].inbox_messages(), 1);
+    assert!(journal.index.bodies.sequence_of(MessageId([255; 16])).is_some());
+}
+
+#[test]
+fn a_session_that_is_rewritten_keeps_its_bodies() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let mut client = Client::new("c");
+    client.deliver(1);
+    client.write(&mut journal);
+    assert!(journal.rewrite_session(&"c".into()));
+    assert!(journal.move_body(MessageId([1; 16])));
+    drop(journal);
+    let (journal, sessions) = open(dir.path());
+    assert_eq!(sessions.len(), 1);
+    assert!(journal.load(&[MessageId([1; 16])])[0].1.is_some());
+}
+
+#[test]
+fn what_comes_after_a_restart_is_not_taken_for_what_ended_before_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let mut client = Client::new("c");
+    for id in 1..=3 {
+        client.deliver(id);
+    }
+    client.take_and_ack(&mut journal);
+    drop(journal);
+    // The client does not come back before the next crash.
+    let (mut journal, mut sessions) = open(dir.path());
+    let mut client = Client { session: sessions.remove(0), records: Records::default() };
+    for id in 4..=6 {
+        client.deliver(id);
+    }
+    client.write(&mut journal);
+    drop(journal);
+    let (_journal, sessions) = open(dir.path());
+    let waits = sessions[0].inbox_messages() + sessions[0].spilled_messages();
+    assert_eq!(waits, 3);
+}
+
+#[test]
+fn a_session_that_fills_several_records_is_read_back_whole() {
+    const WAITING: usize = 60_000;
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let mut client = Client::new("c");
+    client.deliver(1);
+    let (mut ops, mut entries) = (client.session.snapshot(), Vec::new());
+    let Some(JournalOp::Enqueued(entry)) = ops.pop() else { panic!("{ops:?}") };
+    entries.extend((0..WAITING).map(|seq| {
+        JournalOp::Enqueued(spanmq_session::InboxEntry { seq: seq as u64, ..entry.clone() })
+    }));
+    client.records.replace("c".into(), ops.into_iter().chain(entries).collect());
+    client.write(&mut journal);
+    assert!(journal.rewrite_session(&"c".into()));
+    assert!(journal.index.records_of("c").len() > 1);
+    drop(journal);
+    let (_journal, sessions) = open(dir.path());
+    assert_eq!(sessions[0].spilled_messages() + sessions[0].inbox_messages(), WAITING);
+}
+
+#[test]
+fn what_is_over_makes_room_and_what_waits_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let mut quiet = Client::new("quiet");
+    quiet.deliver(1);
+    quiet.write(&mut journal);
+    let mut busy = Client::new("busy");
+    for number in 0..3_000u32 {
+        let id = (2 + number % 250) as u8;
+        let message = Message { payload: vec![0; 32 << 10].into(), ..(*message(id)).clone() };
+        busy.deliver_message(Arc::new(message));
+        busy.take_and_ack(&mut journal);
+        journal.clean();
+    }
+    let bytes = journal.log.bytes_on_disk();
+    assert!(bytes < SPARE_BYTES + 2 * SEGMENT_BYTES, "{bytes}");
+    drop(journal);
+    let (journal, sessions) = open(dir.path());
+    let waiting = |session: &Session| session.inbox_messages() + session.spilled_messages();
+    let mut waits: Vec<_> =
+        sessions.iter().map(|of| (of.client_id().to_string(), waiting(of))).collect();
+    waits.sort_unstable();
+    assert_eq!(waits, [("busy".into(), 0), ("quiet".into(), 1)]);
+    assert!(journal.load(&[MessageId([1; 16])])[0].1.is_some());
+}
+
+#[test]
+fn a_repeat_reaches_who_had_missed_it_though_the_others_are_done_in_the_same_turn() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, _) = open(dir.path());
+    let (mut one, mut late) = (Client::new("one"), Client::new("late"));
+    late.write(&mut journal);
+    // A crash kept what the other worker had for its session from the journal.
+    one.deliver(7);
+    one.write(&mut journal);
+    let repeated = message(7);
+    let mut records = Records::default();
+    records.body(&repeated);
+    records.ops(one.session.client_id(), [JournalOp::Acked { seq: 0, packet_id: 1 }]);
+    late.deliver_message(repeated);
+    records.ops(late.session.client_id(), late.records.ops.drain(..));
+    assert!(journal.write(&[StoreBatch { worker: 0, batch: 1, records }]));
+    assert!(journal.load(&[MessageId([7; 16])])[0].1.is_some());
+    drop(journal);
+    let (journal, _) = open(dir.path());
+    assert!(journal.load(&[MessageId([7; 16])])[0].1.is_some());
+}
+
+#[test]
+fn no_clock_ends_a_session_while_the_journal_is_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = Client::new("away");
+    let terms = ConnectTerms::plain(ProtocolVersion::V5, SessionExpiry::After(600));
+    client.act(|session, ops| session.connect(&terms, ops));
+    // Away since 1970: the clock was wrong then, or is now.
+    client.act(|session, ops| session.disconnect(0, ops));
+    client.deliver(1);
+    let (mut journal, _) = open(dir.path());
+    client.write(&mut journal);
+    drop(journal);
+    let (_journal, sessions) = open(dir.path());
+    let waits = sessions[0].inbox_messages() + sessions[0].spilled_messages();
+    assert_eq!((sessions[0].meta().offline_since_ms, waits), (Some(0), 1));
+}
+
+struct Caught;
+
+impl crate::Mirrors for Caught {
+    fn appended(&self, _: u64, _: Vec<&[u8]>) {}
+
+    fn needed_from(&self) -> u64 {
+        u64::MAX
+    }
+}
+
+#[test]
+fn with_copies_cleaning_waits_for_them_and_keeps_qos_2_deliveries_and_link_batches() {
+    let (dir, mirrors) = (tempfile::tempdir().unwrap(), Arc::new(Caught));
+    let (mut journal, _) = open(dir.path());
+    journal.home.replicate(Arc::<Caught>::downgrade(&mirrors));
+    let mut client = Client::new("a");
+    let once = Arc::new(Message { qos: QoS::ExactlyOnce, ..Message::clone(&message(1)) });
+    let options = MatchedOptions { qos: QoS::ExactlyOnce, ..Default::default() };
+    client.act(|session, ops| {
+        session.deliver(Instant::now(), &once, &options, ops);
+    });
+    client.records.forget("a".into());
+    let buffer = crate::BufferId { node: 1, link: "eu".into(), run: 7 };
+    let batch = |end| LinkBatch { buffer: buffer.clone(), end, bytes: vec![1; 1 << 20].into() };
+    for end in 1..=50 {
+        client.records.link_batch(batch(end));
+        client.write(&mut journal);
+    }
+    client.records.link_done(7, 2..=50);
+    client.write(&mut journal);
+    journal.clean();
+    assert_eq!(journal.log.first(), 0);
+    journal.home.confirm(journal.end());
+    journal.clean();
+    assert!(journal.log.bytes_on_disk() < SEGMENT_BYTES);
+    drop(journal);
+    let (journal, _) = open(dir.path());
+    assert_eq!(
+        ["a", "b"].map(|id| journal.home.index.received.lock().contains(once.id, id)),
+        [true, false]
+    );
+    assert!(journal.load_link_batches(7, 0) == [batch(1)]);
+}

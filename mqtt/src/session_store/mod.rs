@@ -1,0 +1,345 @@
+//! The session store: a journal of persistent sessions in segment files (docs/guarantees.md).
+//!
+//! One thread writes; each round appends everything that waits with one `write(2)` and, if asked
+//! for, one sync. A message is written once, however many sessions want it. What is needed no more
+//! is not copied when old segments are cleaned.
+
+mod bodies;
+mod error;
+mod home;
+mod index;
+mod journal;
+mod known;
+mod links;
+mod rebuild;
+mod received;
+mod record;
+mod records;
+mod recovery;
+mod reduce;
+mod round;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use spanmq_session::{Limits, Message, MessageId};
+use spanmq_supervisor::Critical;
+use tokio::sync::oneshot;
+
+use self::journal::Journal;
+use self::rebuild::Rebuild;
+use crate::config::{Durability, StoreConfig};
+use crate::mailbox::Recipient;
+use crate::ports::Directory;
+
+pub use error::StoreError;
+pub use home::{HomeJournal, Mirrors};
+pub(crate) use known::{LATE_MESSAGES_MARK, is_late_messages_id};
+pub use links::{BufferId, LinkBatch};
+pub(crate) use rebuild::{Update, Updates};
+pub(crate) use records::{Records, Stored, Unwritten};
+
+/// How often a journal that could not be written is tried again, when nobody else does.
+const RETRY: Duration = Duration::from_secs(1);
+/// In the place of a worker's number: nobody is told.
+const NO_WORKER: u16 = u16::MAX;
+
+/// What one worker's tick wants kept.
+#[derive(Debug)]
+pub(crate) struct StoreBatch {
+    pub(crate) worker: u16,
+    pub(crate) batch: u64,
+    pub(crate) records: Records,
+}
+
+/// What the store had for some ids.
+pub(crate) type Loaded = Vec<(MessageId, Option<Arc<Message>>)>;
+
+enum Request {
+    Write(StoreBatch),
+    Load(Box<dyn FnOnce(&Journal) + Send>),
+    /// The sender is dropped when the files are free.
+    Stop(Option<oneshot::Sender<()>>),
+}
+
+/// The way to the store thread. Bounded by what waits for it: each worker's publishers wait for
+/// their answers within their receive maximum.
+#[derive(Clone)]
+pub(crate) struct StoreHandle(Arc<Queue>);
+
+#[derive(Default)]
+struct Queue {
+    requests: Mutex<Vec<Request>>,
+    arrived: Condvar,
+    /// The last write has failed.
+    failing: AtomicBool,
+    /// When the round began that is being written.
+    busy_since: Mutex<Option<Instant>>,
+    /// The thread has been told to stop, and takes no more requests.
+    stopped: AtomicBool,
+    home: Arc<HomeJournal>,
+}
+
+impl Queue {
+    /// Waits for requests; for a journal that is failing only so long.
+    fn take(&self, into: &mut Vec<Request>) {
+        let mut waiting = self.requests.lock();
+        while waiting.is_empty() {
+            if !self.failing.load(Ordering::Relaxed) {
+                self.arrived.wait(&mut waiting);
+            } else if self.arrived.wait_for(&mut waiting, RETRY).timed_out() {
+                break;
+            }
+        }
+        std::mem::swap(&mut *waiting, into);
+    }
+}
+
+impl StoreHandle {
+    /// Requests wait until the store is [`open`].
+    pub(crate) fn new(home: Arc<HomeJournal>) -> Self {
+        Self(Arc::new(Queue { home, ..Queue::default() }))
+    }
+
+    /// Writes what no worker waits for.
+    pub(crate) fn note(&self, records: Records) {
+        if !records.is_empty() {
+            self.write(StoreBatch { worker: NO_WORKER, batch: 0, records });
+        }
+    }
+
+    /// Whether the journal could not be written the last time.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.0.failing.load(Ordering::Relaxed)
+    }
+
+    /// How long the present round has taken so far.
+    pub(crate) fn busy_for(&self) -> Duration {
+        self.0.busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Whether answers wait for copies on other nodes.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.0.home.is_replicated()
+    }
+
+    /// Whether a replicated journal says that a session has had this QoS 2 message.
+    pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
+        self.is_replicated() && self.0.home.index.received.lock().contains(message, client_id)
+    }
+
+    /// Writes what was sent so far, and lets go of the files. Later requests get no answer.
+    pub(crate) async fn release(&self) {
+        let (free, freed) = oneshot::channel();
+        self.send(Request::Stop(Some(free)));
+        let _ = freed.await;
+    }
+
+    pub(crate) fn write(&self, batch: StoreBatch) {
+        self.send(Request::Write(batch));
+    }
+
+    pub(crate) fn load(&self, ids: Vec<MessageId>, answer: impl FnOnce(Loaded) + Send + 'static) {
+        self.send(Request::Load(Box::new(move |journal| answer(journal.load(&ids)))));
+    }
+
+    pub(crate) fn link_buffers(&self) -> Vec<(BufferId, u64)> {
+        self.0.home.index.links.lock().buffers()
+    }
+
+    pub(crate) async fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
+        let (tell, loaded) = oneshot::channel();
+        self.send(Request::Load(Box::new(move |journal| {
+            drop(tell.send(journal.load_link_batches(run, after)))
+        })));
+        loaded.await.unwrap_or_default()
+    }
+
+    fn send(&self, request: Request) {
+        let mut requests = self.0.requests.lock();
+        if !self.0.stopped.fetch_or(matches!(request, Request::Stop(_)), Ordering::Relaxed) {
+            requests.push(request);
+        }
+        drop(requests);
+        self.0.arrived.notify_one();
+    }
+}
+
+/// The sessions of an earlier run, and the store that is open for them.
+#[derive(Default)]
+pub(crate) struct Opened {
+    pub(crate) sessions: Updates,
+    /// None with `durability = memory`.
+    pub(crate) thread: Option<StoreThread>,
+    /// Files that are over once the workers have their sessions.
+    pub(crate) over: Option<ObsoleteJournal>,
+    /// The ops of a standby. Freeing them takes a while, so it is left until clients are served.
+    pub(crate) spent: Option<Box<dyn Send>>,
+}
+
+/// The journal of an earlier run, which is not written any more: it must not tell a later one how
+/// things once were.
+pub(crate) struct ObsoleteJournal(PathBuf);
+
+impl ObsoleteJournal {
+    /// Removes the files. They first get another name, so that no part of them is ever read.
+    pub(crate) fn remove(self) {
+        let aside = aside(&self.0);
+        let renamed = std::fs::rename(&self.0, &aside);
+        if let Err(error) = renamed.and_then(|()| std::fs::remove_dir_all(&aside)) {
+            tracing::warn!(%error, dir = %self.0.display(), "the old session journal could not be removed");
+        }
+    }
+}
+
+fn aside(dir: &Path) -> PathBuf {
+    dir.with_extension("over")
+}
+
+/// Stops the thread, with everything written, when dropped.
+pub(crate) struct StoreThread {
+    handle: StoreHandle,
+    thread: Option<JoinHandle<index::Index>>,
+}
+
+impl Drop for StoreThread {
+    fn drop(&mut self) {
+        self.handle.send(Request::Stop(None));
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!("the store thread ended by a panic");
+        }
+    }
+}
+
+/// Opens the store behind `handle`, if there is one, and reads the sessions of an earlier run.
+///
+/// # Errors
+/// [`StoreError`]: no folder, or files that cannot be trusted.
+pub(crate) fn open(
+    config: &StoreConfig,
+    limits: &Arc<Limits>,
+    directory: &dyn Directory,
+    workers: &[Recipient<Stored>],
+    handle: Option<&StoreHandle>,
+) -> Result<Opened, StoreError> {
+    if let Some(dir) = &config.dir {
+        // A run that died while it removed them; most often there are none.
+        let _ = std::fs::remove_dir_all(aside(dir));
+    }
+    let Some(handle) = handle else { return take_out(config, limits, directory) };
+    let home = handle.0.home.clone();
+    let (log, mut found) = home.read_all(config.dir.as_ref().ok_or(StoreError::NoFolder)?)?;
+    let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
+    let journal = Journal::new(log, found.index, config.durability == Durability::LocalFsync, home);
+    let thread = std::thread::Builder::new().name("store".into()).spawn({
+        let (queue, workers) = (handle.0.clone(), workers.to_vec());
+        move || {
+            let _critical = Critical("the writer of the session journal");
+            run(journal, &queue, &workers)
+        }
+    });
+    let thread = thread.map_err(StoreError::Thread)?;
+    let thread = StoreThread { handle: handle.clone(), thread: Some(thread) };
+    Ok(Opened { sessions, thread: Some(thread), over: None, spent: Some(Box::new(found.sessions)) })
+}
+
+/// The sessions for a run that keeps nothing on disk, with what the run before kept there.
+fn take_out(
+    config: &StoreConfig,
+    limits: &Arc<Limits>,
+    directory: &dyn Directory,
+) -> Result<Opened, StoreError> {
+    let Some(dir) = config.dir.clone().filter(|dir| dir.exists()) else {
+        let recover = |client_id| {
+            let session = directory.session_here(&client_id)?.recover(limits)?;
+            Some((client_id, Update::Whole(Box::new(session))))
+        };
+        let sessions = directory.sessions_here().into_iter().filter_map(recover).collect();
+        return Ok(Opened { sessions, ..Opened::default() });
+    };
+    let (log, mut found) = HomeJournal::default().read_all(&dir)?;
+    found.index.settle_remembered();
+    let bytes = found.index.bodies.bytes();
+    if let Some(max) = config.taken_out_max.filter(|max| bytes > *max) {
+        return Err(StoreError::TooMuch { bytes, max });
+    }
+    tracing::warn!(
+        sessions = found.sessions.len(),
+        bytes,
+        "durability is `memory` now: what the session journal held is in memory alone from here on"
+    );
+    let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
+    Ok(Opened { sessions, over: Some(ObsoleteJournal(dir)), ..Opened::default() })
+}
+
+/// The body of the thread.
+fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> index::Index {
+    let mut requests = Vec::new();
+    loop {
+        *queue.busy_since.lock() = None;
+        queue.take(&mut requests);
+        *queue.busy_since.lock() = Some(Instant::now());
+        if requests.is_empty() {
+            journal.try_again();
+        }
+        let mut batches = Vec::new();
+        let mut loads = Vec::new();
+        let mut stop = None;
+        for request in requests.drain(..) {
+            match request {
+                Request::Write(batch) => batches.push(batch),
+                Request::Load(load) => loads.push(load),
+                Request::Stop(free) => stop = Some(free),
+            }
+        }
+        #[cfg(feature = "testing")]
+        fail::fail_point!("session_store::round");
+        #[cfg(feature = "mutants")]
+        answer_early(&batches, workers);
+        let written = journal.write(&batches);
+        queue.failing.store(journal.is_failing(), Ordering::Relaxed);
+        let end = journal.end();
+        answer(&batches, written, workers, |worker, stored| queue.home.answer(end, worker, stored));
+        // What a load asks for was written before it was asked for.
+        for load in loads {
+            load(&journal);
+        }
+        journal.clean();
+        if stop.is_some() {
+            return journal.finish();
+        }
+    }
+}
+
+/// A planted bug: the answer does not wait for the file, which is written a moment later.
+#[cfg(feature = "mutants")]
+fn answer_early(batches: &[StoreBatch], workers: &[Recipient<Stored>]) {
+    fail::fail_point!("mutant::ack-before-write", |_| {
+        answer(batches, true, workers, |worker, stored| worker(stored));
+        std::thread::sleep(std::time::Duration::from_millis(150));
+    });
+}
+
+/// Tells each worker the last of its batches in this round.
+fn answer(
+    batches: &[StoreBatch],
+    written: bool,
+    workers: &[Recipient<Stored>],
+    tell: impl Fn(&Recipient<Stored>, Stored),
+) {
+    for (index, worker) in workers.iter().enumerate() {
+        let last = batches.iter().rfind(|batch| usize::from(batch.worker) == index);
+        if let Some(StoreBatch { batch, .. }) = last {
+            let its = batches.iter().filter(|batch| usize::from(batch.worker) == index);
+            let unwritten =
+                (!written).then(|| its.flat_map(|batch| batch.records.unwritten()).collect());
+            tell(worker, Stored { batch: *batch, unwritten });
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Makes sessions from what was read of a journal: all of them at first, then those that have changed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use spanmq_clock::Instant;
+use spanmq_segment::SegmentReader;
+use spanmq_session::{JournalOp, Limits, Message, MessageId, Session, in_flight_messages};
+
+use super::index::Index;
+use super::known::{Recovered, is_late_messages_id};
+use super::record::{self, Read};
+use super::recovery::{Changed, FoundSession, Recovery};
+use super::reduce::{reduce, took};
+use crate::clock::expiry_clock_ms;
+use crate::ports::Directory;
+
+/// What becomes of a session on its worker.
+#[derive(Debug)]
+pub(crate) enum Update {
+    Whole(Box<Recovered>),
+    /// For [`Session::replay_queue`].
+    Queue(Vec<JournalOp>),
+    Ended,
+}
+
+/// By client id.
+pub(crate) type Updates = Vec<(Arc<str>, Update)>;
+
+/// One pass over the sessions that have changed.
+pub(super) struct Rebuild<'a> {
+    log: &'a SegmentReader,
+    limits: &'a Arc<Limits>,
+    directory: &'a dyn Directory,
+    /// Nobody appends any more.
+    is_last: bool,
+    at_hand: HashMap<MessageId, Option<Arc<Message>>>,
+}
+
+impl<'a> Rebuild<'a> {
+    pub(super) fn new(
+        log: &'a SegmentReader,
+        limits: &'a Arc<Limits>,
+        directory: &'a dyn Directory,
+    ) -> Self {
+        Self { log, limits, directory, is_last: false, at_hand: HashMap::new() }
+    }
+
+    /// The last pass, which leaves nothing for later.
+    pub(super) fn finish(mut self, recovery: &mut Recovery) -> Updates {
+        self.is_last = true;
+        recovery.index.settle_remembered();
+        self.run(recovery)
+    }
+
+    pub(super) fn run(mut self, recovery: &mut Recovery) -> Updates {
+        let Recovery { index, sessions, changed, .. } = recovery;
+        let due = changed.take().unwrap_or_else(|| {
+            let all = sessions.keys().cloned().chain(self.directory.sessions_here());
+            all.map(|client_id| (client_id, Changed::Whole)).collect()
+        });
+        let (later, mut updates) =
+            (changed.insert(Default::default()), Vec::with_capacity(due.len()));
+        for (client_id, change) in due {
+            let update = match change {
+                Changed::Queue(mut ops) if self.can_spill() => {
+                    ops.extend(took(index.taken_by(&client_id)));
+                    Some(Update::Queue(ops))
+                }
+                _ if self.is_last => self.session(index, &client_id, sessions.remove(&client_id)),
+                _ => self.session(index, &client_id, sessions.get(&client_id).cloned()),
+            };
+            match update {
+                Some(update) => updates.push((client_id, update)),
+                None => drop(later.insert(client_id, Changed::Whole)),
+            }
+        }
+        updates
+    }
+
+    fn can_spill(&self) -> bool {
+        self.limits.spill_messages_max > 0
+    }
+
+    /// None: something is amiss that later records may explain.
+    fn session(
+        &mut self,
+        index: &mut Index,
+        client_id: &Arc<str>,
+        found: Option<FoundSession>,
+    ) -> Option<Update> {
+        let known = self.directory.session_here(client_id);
+        if found.is_none() && known.is_none() {
+            return Some(Update::Ended);
+        }
+        let FoundSession { ops, next, .. } = found.unwrap_or_default();
+        let mut ops = reduce(ops, index.taken_by(client_id));
+        let newer = known.filter(|known| known.is_newer(&ops));
+        let is_written = newer.is_none();
+        if let Some(known) = newer {
+            ops = known.ops(ops);
+        }
+        let is_settled =
+            self.load(index, &mut ops) && is_written && !is_late_messages_id(client_id);
+        let find = |id| self.at_hand.get(&id).cloned().flatten();
+        match Session::replay(client_id.clone(), self.limits.clone(), ops, find) {
+            // The directory says when a persistent one ends: a clock may have been set between two runs.
+            Ok(mut session) if session.is_persistent() && (is_settled || self.is_last) => {
+                // The ops that are left out stay in the file.
+                session.number_from(next);
+                return Some(Update::Whole(Box::new(Recovered { session, is_written })));
+            }
+            _ if !self.is_last => return None,
+            Ok(_) => {}
+            Err(error) => tracing::error!(%error, %client_id, "a session could not be rebuilt"),
+        }
+        index.forget(client_id);
+        Some(Update::Ended)
+    }
+
+    /// Reads the messages that the session needs in memory. False: some cannot be read.
+    fn load(&mut self, index: &Index, ops: &mut Vec<JournalOp>) -> bool {
+        let load = |id| load_body(self.log, index, id);
+        if self.can_spill() {
+            self.at_hand = in_flight_messages(ops).into_iter().map(|id| (id, load(id))).collect();
+            return self.at_hand.values().all(Option::is_some);
+        }
+        // All that waits, once for all sessions. What is lost is given up, so that the rest goes on.
+        let mut lost = Vec::new();
+        for op in &*ops {
+            if let JournalOp::Enqueued(entry) = op
+                && self
+                    .at_hand
+                    .entry(entry.message)
+                    .or_insert_with(|| load(entry.message))
+                    .is_none()
+            {
+                lost.push(JournalOp::Dropped { seq: entry.seq });
+            }
+        }
+        ops.extend_from_slice(&lost);
+        lost.is_empty()
+    }
+}
+
+/// Reads a message back.
+pub(super) fn load_body(log: &SegmentReader, index: &Index, id: MessageId) -> Option<Arc<Message>> {
+    let bytes = log.read(index.bodies.sequence_of(id)?);
+    let bytes = bytes
+        .inspect_err(|error| tracing::error!(%error, "a stored message cannot be read"))
+        .ok()??;
+    match record::decode(&bytes, Instant::now(), expiry_clock_ms()) {
+        Ok(Read::Body(message)) => Some(Arc::from(message)),
+        _ => None,
+    }
+}

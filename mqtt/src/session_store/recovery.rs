@@ -1,0 +1,258 @@
+//! Reading a journal: that of an earlier run, or a copy that another node still appends to.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use spanmq_clock::Instant;
+use spanmq_segment::SegmentReader;
+use spanmq_session::JournalOp;
+
+use super::error::StoreError;
+use super::index::Index;
+use super::links::LinkBatches;
+use super::received::Received;
+use super::record::{self, Part, Read};
+use super::reduce::reduce;
+use crate::clock::expiry_clock_ms;
+
+/// Ops of a session are shortened when they are so many, and again when they have doubled.
+const OPS_MAX: usize = 32;
+
+/// A session as its ops tell it.
+#[derive(Default, Clone)]
+pub(super) struct FoundSession {
+    pub(super) ops: Vec<JournalOp>,
+    /// Number behind the last entry, also of those that are over.
+    pub(super) next: u64,
+    /// So many ops were left when they were shortened.
+    kept: usize,
+}
+
+impl FoundSession {
+    fn extend(&mut self, ops: Vec<JournalOp>) {
+        let last = ops.iter().filter_map(JournalOp::seq).max();
+        self.next = self.next.max(last.map_or(0, |last| last + 1));
+        self.ops.extend(ops);
+        if self.ops.len() > OPS_MAX.max(2 * self.kept) {
+            // What the session has had of open flows is known to the index.
+            if self.ops.iter().any(|op| matches!(op, JournalOp::Meta(_))) {
+                self.ops = reduce(std::mem::take(&mut self.ops), Default::default());
+            }
+            self.kept = self.ops.len();
+        }
+    }
+}
+
+/// The new form of a session, while its records are read.
+struct Unfinished {
+    client_id: Arc<str>,
+    /// The record that must follow.
+    next: u64,
+    parts: Vec<(u64, Vec<JournalOp>)>,
+}
+
+/// How a session has changed since it was last rebuilt.
+pub(super) enum Changed {
+    /// Only its queue has, by these ops.
+    Queue(Vec<JournalOp>),
+    Whole,
+}
+
+/// The part of the index that other threads read too.
+#[derive(Default)]
+pub(super) struct SharedIndex {
+    pub(super) received: Mutex<Received>,
+    pub(super) links: Mutex<LinkBatches>,
+}
+
+/// What the records say, as far as they were read.
+#[derive(Default)]
+pub(super) struct Recovery {
+    pub(super) index: Index,
+    pub(super) sessions: HashMap<Arc<str>, FoundSession>,
+    /// Kept from the first time that sessions are rebuilt.
+    pub(super) changed: Option<HashMap<Arc<str>, Changed>>,
+    /// A store writes the journal by now, so there is nothing to read.
+    pub(super) is_over: bool,
+    /// The records that were read.
+    first: u64,
+    next: u64,
+    unfinished: Option<Unfinished>,
+}
+
+impl Recovery {
+    /// Reads up to `limit` more records. True: there are no more for now.
+    pub(super) fn read(
+        &mut self,
+        log: &SegmentReader,
+        shared: &SharedIndex,
+        limit: usize,
+    ) -> Result<bool, StoreError> {
+        if self.is_over {
+            return Ok(true);
+        }
+        let (now, now_ms, first, end) =
+            (Instant::now(), expiry_clock_ms(), log.first(), log.next());
+        self.skip_to(first, shared);
+        for item in log.iter_from(self.next).take(limit) {
+            let (sequence, bytes) = item?;
+            self.skip_to(sequence, shared);
+            // An empty record was lost to damage; `spanmq repair` left its place.
+            if !bytes.is_empty() {
+                let read = record::decode(&bytes, now, now_ms)
+                    .map_err(|source| StoreError::Record { sequence, source })?;
+                self.take(shared, sequence, bytes.len(), read);
+            }
+            self.next = sequence + 1;
+            if self.next >= end {
+                break;
+            }
+        }
+        self.index.bodies.purged(first);
+        Ok(self.next >= end)
+    }
+
+    /// Starts over if records were purged before they were read: they may have undone anything.
+    fn skip_to(&mut self, first: u64, shared: &SharedIndex) {
+        if first <= self.next {
+            return;
+        }
+        let mut changed = self.changed.take();
+        if let Some(changed) = &mut changed {
+            changed.extend(self.sessions.drain().map(|(client_id, _)| (client_id, Changed::Whole)));
+        }
+        *self = Self { first, next: first, changed, ..Self::default() };
+        (*shared.received.lock(), *shared.links.lock()) = Default::default();
+    }
+
+    fn note_ops(&mut self, client_id: &Arc<str>, ops: &[JournalOp]) {
+        let Some(changed) = &mut self.changed else { return };
+        let is_queue = |op| matches!(op, &JournalOp::Enqueued(_) | &JournalOp::Dropped { .. });
+        let is_queue = self.sessions.contains_key(client_id) && ops.iter().all(is_queue);
+        match changed.entry(client_id.clone()).or_insert(Changed::Queue(Vec::new())) {
+            Changed::Queue(all) if is_queue => all.extend_from_slice(ops),
+            other => *other = Changed::Whole,
+        }
+    }
+
+    fn remove(&mut self, client_id: &Arc<str>) {
+        self.sessions.remove(client_id);
+        if let Some(changed) = &mut self.changed {
+            changed.insert(client_id.clone(), Changed::Whole);
+        }
+    }
+
+    fn take(&mut self, shared: &SharedIndex, sequence: u64, bytes: usize, read: Read) {
+        match read {
+            Read::Body(message) => self.index.bodies.found(message.id, sequence, bytes as u32),
+            Read::Received(keys) => *shared.received.lock() = Received::read(sequence, keys),
+            Read::Ops { client_id, ops } => {
+                shared.received.lock().note(sequence, &client_id, &ops);
+                self.index.ops(&client_id, &ops, sequence);
+                self.note_ops(&client_id, &ops);
+                self.sessions.entry(client_id).or_default().extend(ops);
+            }
+            Read::LinkBatch(batch) => {
+                let id = shared.links.lock().keep(&batch, &mut self.index.bodies);
+                self.index.bodies.found(id, sequence, bytes as u32);
+            }
+            Read::LinkDone { run, ends } => {
+                shared.links.lock().release(run, ends, &mut self.index.bodies)
+            }
+            Read::Forget { client_id } => {
+                self.index.forget(&client_id);
+                self.remove(&client_id);
+            }
+            Read::Reset { client_id } => self.reset(&client_id, sequence),
+            Read::Whole { client_id, part, ops } => self.part(sequence, client_id, part, ops),
+        }
+    }
+
+    fn reset(&mut self, client_id: &Arc<str>, sequence: u64) {
+        // Released at the end: the ops behind it may need the same bodies.
+        let before = self.index.reset(client_id, sequence);
+        self.index.remember(before);
+        self.remove(client_id);
+    }
+
+    fn part(&mut self, sequence: u64, client_id: Arc<str>, part: Part, ops: Vec<JournalOp>) {
+        let begun = self.unfinished.take();
+        let begun = begun.filter(|of| of.client_id == client_id && of.next == sequence);
+        let mut parts = match (part.is_first, begun) {
+            (true, _) => Vec::new(),
+            (false, Some(begun)) => begun.parts,
+            // A copy may begin at any record; what came before that is not needed.
+            (false, None) if sequence == self.first => Vec::new(),
+            // Its beginning was lost to damage.
+            (false, None) => return,
+        };
+        parts.push((sequence, ops));
+        if !part.is_last {
+            self.unfinished = Some(Unfinished { client_id, next: sequence + 1, parts });
+            return;
+        }
+        let before =
+            self.index.reset(&client_id, parts.first().map_or(sequence, |(sequence, _)| *sequence));
+        self.remove(&client_id);
+        let session = self.sessions.entry(client_id.clone()).or_default();
+        for (sequence, ops) in parts {
+            self.index.ops(&client_id, &ops, sequence);
+            session.extend(ops);
+        }
+        self.index.settle(before);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use spanmq_session::{SessionExpiry, SessionMeta};
+
+    fn meta(epoch: u64) -> JournalOp {
+        let expiry = SessionExpiry::After(60);
+        JournalOp::Meta(SessionMeta { epoch, owner: None, expiry, offline_since_ms: None })
+    }
+
+    /// The ops of the only session.
+    fn read(records: impl IntoIterator<Item = Read>) -> Vec<JournalOp> {
+        let (mut recovery, shared) = (Recovery::default(), SharedIndex::default());
+        for (sequence, record) in (0..).zip(records) {
+            recovery.take(&shared, sequence, 0, record);
+        }
+        recovery.sessions.remove("a").unwrap_or_default().ops
+    }
+
+    fn ops(epoch: u64) -> Read {
+        Read::Ops { client_id: "a".into(), ops: vec![meta(epoch)] }
+    }
+
+    fn whole(is_first: bool, is_last: bool, epoch: u64) -> Read {
+        let part = Part { is_first, is_last };
+        Read::Whole { client_id: "a".into(), part, ops: vec![meta(epoch)] }
+    }
+
+    #[test]
+    fn a_new_form_counts_once_all_its_parts_are_there() {
+        assert_eq!(read([ops(1), whole(true, false, 2)]), [meta(1)]);
+        assert_eq!(
+            read([ops(1), whole(true, false, 2), whole(false, true, 3)]),
+            [meta(2), meta(3)]
+        );
+        assert_eq!(read([ops(1), whole(true, true, 2), ops(3)]), [meta(2), meta(3)]);
+    }
+
+    #[test]
+    fn a_new_form_that_a_crash_cut_off_is_not_continued_by_the_next_run() {
+        assert_eq!(read([ops(1), whole(true, false, 2), ops(3)]), [meta(1), meta(3)]);
+        let again = [ops(1), whole(true, false, 2), ops(3), whole(false, true, 4)];
+        assert_eq!(read(again), [meta(1), meta(3)]);
+    }
+
+    #[test]
+    fn many_ops_are_shortened_while_they_are_read() {
+        let read = read((0..3 * OPS_MAX as u64).map(ops));
+        assert!(read.len() <= OPS_MAX, "{}", read.len());
+        assert_eq!(read.last(), Some(&meta(3 * OPS_MAX as u64 - 1)));
+    }
+}

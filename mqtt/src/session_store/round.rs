@@ -1,0 +1,190 @@
+//! The records of one `write(2)`, and what the index learns once they are there.
+
+use std::borrow::Cow;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use spanmq_clock::Instant;
+use spanmq_session::codec::CodecError;
+use spanmq_session::{JournalOp, Message, MessageId};
+
+use super::links::LinkBatch;
+use super::received::Key;
+use super::record::{self, Part};
+use crate::clock::expiry_clock_ms;
+
+/// What a record is for. Borrowed from those who wait for the round.
+pub(super) enum IndexUpdate<'a> {
+    Body {
+        id: MessageId,
+        bytes: u32,
+    },
+    Ops {
+        client_id: &'a Arc<str>,
+        ops: Cow<'a, [JournalOp]>,
+    },
+    Forget {
+        client_id: &'a Arc<str>,
+    },
+    /// The ops in this record and the next ones take the place of those before.
+    Reset {
+        client_id: &'a Arc<str>,
+    },
+    /// These ops are complete.
+    Settle,
+    /// The latest QoS 2 deliveries.
+    Received,
+    LinkBatch {
+        batch: &'a LinkBatch,
+        bytes: u32,
+    },
+    LinkDone {
+        run: u64,
+        ends: RangeInclusive<u64>,
+    },
+}
+
+/// Records one after the other.
+#[derive(Default)]
+pub(super) struct Payloads {
+    bytes: Vec<u8>,
+    /// Where each ends.
+    ends: Vec<usize>,
+}
+
+impl Payloads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    pub(super) fn slices(&self) -> Vec<&[u8]> {
+        let mut rest = self.bytes.as_slice();
+        let mut start = 0;
+        let slice = |end: &usize| {
+            let (slice, others) = rest.split_at_checked(end - start).unwrap_or((rest, &[]));
+            (rest, start) = (others, *end);
+            slice
+        };
+        self.ends.iter().map(slice).collect()
+    }
+}
+
+pub(super) struct Round<'a> {
+    now: Instant,
+    now_ms: u64,
+    payloads: Payloads,
+    /// With the place of the record.
+    entries: Vec<(usize, IndexUpdate<'a>)>,
+    /// A QoS 2 publish begins in it.
+    pub(super) begins: bool,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new() -> Self {
+        Self {
+            now: Instant::now(),
+            now_ms: expiry_clock_ms(),
+            payloads: Payloads::default(),
+            entries: Vec::new(),
+            begins: false,
+        }
+    }
+
+    /// Yields what was collected, and begins anew.
+    pub(super) fn take(&mut self) -> (Payloads, Vec<(usize, IndexUpdate<'a>)>) {
+        self.begins = false;
+        (std::mem::take(&mut self.payloads), std::mem::take(&mut self.entries))
+    }
+
+    /// The next record's place.
+    fn place(&self) -> usize {
+        self.payloads.ends.len()
+    }
+
+    fn end(&mut self, entry: IndexUpdate<'a>) {
+        self.entries.push((self.place(), entry));
+        self.payloads.ends.push(self.payloads.bytes.len());
+    }
+
+    pub(super) fn message(&mut self, message: &Message) {
+        let start = self.payloads.bytes.len();
+        match record::body(message, self.now, self.now_ms, &mut self.payloads.bytes) {
+            Ok(()) => {
+                let bytes = (self.payloads.bytes.len() - start) as u32;
+                self.end(IndexUpdate::Body { id: message.id, bytes });
+            }
+            Err(error) => tracing::error!(%error, "a message is too large to be kept"),
+        }
+    }
+
+    /// A body that is encoded already.
+    pub(super) fn body(&mut self, id: MessageId, payload: &[u8]) {
+        self.payloads.bytes.extend_from_slice(payload);
+        self.end(IndexUpdate::Body { id, bytes: payload.len() as u32 });
+    }
+
+    pub(super) fn ops(&mut self, client_id: &'a Arc<str>, mut ops: &'a [JournalOp]) {
+        self.begins |= ops.iter().any(|op| matches!(op, JournalOp::Qos2Begun { .. }));
+        while !ops.is_empty() {
+            let encoded = record::ops(client_id, ops, &mut self.payloads.bytes);
+            let count = encoded.as_ref().map_or(1, |count| *count);
+            let (these, others) = ops.split_at_checked(count).unwrap_or((ops, &[]));
+            ops = others;
+            match encoded {
+                Ok(_) => self.end(IndexUpdate::Ops { client_id, ops: Cow::Borrowed(these) }),
+                Err(error) => too_large(client_id, &error),
+            }
+        }
+    }
+
+    pub(super) fn replace(&mut self, client_id: &'a Arc<str>, mut ops: Vec<JournalOp>) {
+        if ops.is_empty() {
+            return self.forget(client_id);
+        }
+        self.entries.push((self.place(), IndexUpdate::Reset { client_id }));
+        let mut part = Part { is_first: true, is_last: false };
+        while !part.is_last {
+            match record::whole(client_id, part.is_first, &ops, &mut self.payloads.bytes) {
+                Ok(count) => {
+                    part = Part { is_first: false, is_last: count == ops.len() };
+                    let others = ops.split_off(count);
+                    let these = Cow::Owned(std::mem::replace(&mut ops, others));
+                    self.end(IndexUpdate::Ops { client_id, ops: these });
+                }
+                Err(error) => {
+                    too_large(client_id, &error);
+                    ops.remove(0);
+                }
+            }
+        }
+        self.entries.push((self.place(), IndexUpdate::Settle));
+    }
+
+    pub(super) fn received(&mut self, keys: &[Key]) {
+        record::received(keys, &mut self.payloads.bytes);
+        self.end(IndexUpdate::Received);
+    }
+
+    pub(super) fn link_batch(&mut self, batch: &'a LinkBatch) {
+        let start = self.payloads.bytes.len();
+        record::link_batch(batch, &mut self.payloads.bytes);
+        self.end(IndexUpdate::LinkBatch {
+            batch,
+            bytes: (self.payloads.bytes.len() - start) as u32,
+        });
+    }
+
+    pub(super) fn link_done(&mut self, run: u64, ends: RangeInclusive<u64>) {
+        record::link_done(run, &ends, &mut self.payloads.bytes);
+        self.end(IndexUpdate::LinkDone { run, ends });
+    }
+
+    pub(super) fn forget(&mut self, client_id: &'a Arc<str>) {
+        record::forget(client_id, &mut self.payloads.bytes);
+        self.end(IndexUpdate::Forget { client_id });
+    }
+}
+
+fn too_large(client_id: &str, error: &CodecError) {
+    tracing::error!(%error, client_id, "an op is too large to be kept");
+}

@@ -1,0 +1,122 @@
+//! Why a connection ends.
+
+use spanmq_session::CloseCause;
+
+use crate::codec::BadPacket;
+
+/// Code of CONNACK and DISCONNECT: use another server, for now.
+pub(crate) const USE_ANOTHER_SERVER: u8 = 0x9C;
+
+/// What is counted when a connection ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CloseReason {
+    /// The client said goodbye.
+    Disconnect,
+    /// The socket is gone.
+    Gone,
+    Protocol,
+    TooLarge,
+    KeepAlive,
+    Slow,
+    TakenOver,
+    Kicked,
+    /// Its token or HTTP login has expired.
+    Expired,
+    /// A message or subscription was refused, and the client's version has no word for it.
+    V3Refusal,
+    Shutdown,
+}
+
+/// Why the broker ends a connection, and what the client is told.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Close {
+    /// Code of the DISCONNECT; `None`: nothing is sent.
+    pub(crate) code: Option<u8>,
+    pub(crate) text: &'static str,
+    pub(crate) reason: CloseReason,
+    pub(crate) cause: CloseCause,
+}
+
+impl Close {
+    pub(super) fn new(
+        code: Option<u8>,
+        text: &'static str,
+        reason: CloseReason,
+        cause: CloseCause,
+    ) -> Self {
+        Self { code, text, reason, cause }
+    }
+
+    pub(crate) fn code(code: u8, text: &'static str) -> Self {
+        Self::new(Some(code), text, CloseReason::Protocol, CloseCause::Broken)
+    }
+
+    pub(crate) fn protocol(text: &'static str) -> Self {
+        Self::code(0x82, text)
+    }
+
+    pub(crate) fn topic(text: &'static str) -> Self {
+        Self::code(0x90, text)
+    }
+
+    pub(crate) fn bad_packet(bad: BadPacket) -> Self {
+        tracing::debug!(error = %bad, "a packet was refused");
+        let (text, reason) = match bad {
+            BadPacket::Malformed(text) | BadPacket::Protocol(text) => (text, CloseReason::Protocol),
+            BadPacket::TooLarge { .. } => ("packet too large", CloseReason::TooLarge),
+            BadPacket::TopicName(text) | BadPacket::ClientId(text) => (text, CloseReason::Protocol),
+            _ => ("protocol error", CloseReason::Protocol),
+        };
+        Self::new(Some(bad.code()), text, reason, CloseCause::Broken)
+    }
+
+    /// Ends without a packet.
+    pub(crate) fn reason(reason: CloseReason) -> Self {
+        Self::new(None, "", reason, CloseCause::Broken)
+    }
+
+    pub(crate) fn keep_alive() -> Self {
+        Self::new(Some(0x8D), "keep alive", CloseReason::KeepAlive, CloseCause::Broken)
+    }
+
+    pub(crate) fn slow() -> Self {
+        Self::new(Some(0x97), "the client does not read", CloseReason::Slow, CloseCause::Broken)
+    }
+
+    pub(crate) fn taken_over(clean: bool) -> Self {
+        let cause = if clean { CloseCause::TakenOverClean } else { CloseCause::TakenOver };
+        Self::new(Some(0x8E), "taken over", CloseReason::TakenOver, cause)
+    }
+
+    pub(crate) fn kicked() -> Self {
+        Self::new(Some(0x98), "administrative", CloseReason::Kicked, CloseCause::Broken)
+    }
+
+    pub(crate) fn expired() -> Self {
+        Self::new(Some(0x87), "the login has expired", CloseReason::Expired, CloseCause::Broken)
+    }
+
+    pub(crate) fn v3_refused(code: u8) -> Self {
+        let text = match code {
+            0x83 => "the cluster has no majority",
+            0x97 => "a queue, a disk or the memory is full",
+            _ => "it may have been lost on its way",
+        };
+        Self::new(Some(code), text, CloseReason::V3Refusal, CloseCause::Broken)
+    }
+
+    pub(crate) fn elsewhere() -> Self {
+        let text = "maintenance";
+        Self::new(Some(USE_ANOTHER_SERVER), text, CloseReason::Shutdown, CloseCause::Broken)
+    }
+
+    pub(crate) fn shutdown() -> Self {
+        Self::new(Some(0x8B), "shutting down", CloseReason::Shutdown, CloseCause::Broken)
+    }
+}
+
+impl From<BadPacket> for Close {
+    fn from(bad: BadPacket) -> Self {
+        Self::bad_packet(bad)
+    }
+}

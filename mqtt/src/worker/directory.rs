@@ -1,0 +1,183 @@
+//! The session directory, from which CONNECT claims a session, and which tells when one has ended.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use spanmq_session::codec::encode_message;
+use spanmq_session::{ConnectTerms, MessageId, Publisher, SessionExpiry, Will};
+use spanmq_state::command::{
+    Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
+};
+use spanmq_state::{Command, Epoch, Opaque, Reply};
+
+use super::shared::Shared;
+use super::{Presence, WorkerCell, ask};
+use crate::clock::expiry_clock_ms;
+use crate::codec::Connect;
+use crate::ports::{Client, ProposeError, UNCLAIMED};
+
+const NOT_AUTHORIZED: u8 = 0x87;
+pub(crate) const SERVER_UNAVAILABLE: u8 = 0x88;
+
+/// What the directory said.
+pub(crate) struct Claimed {
+    pub(crate) epoch: Epoch,
+    pub(crate) previous: Option<Holder>,
+    pub(crate) session_present: bool,
+    pub(crate) subscriptions: Vec<Subscription>,
+}
+
+/// Claims the session for this node, together with the others of the worker's tick.
+///
+/// A cluster of one has nobody else to tell of a session that ends with its connection, and need not
+/// write it to disk. When a second node joins, the presence sync tells it.
+///
+/// # Errors
+/// The code for CONNACK: another principal's, or no quorum.
+pub(crate) async fn claim_session(
+    worker: &WorkerCell,
+    shared: &Shared,
+    client: &Client,
+    connect: &Connect,
+    terms: &ConnectTerms,
+    will: Option<&Will>,
+) -> Result<Claimed, u8> {
+    let (client_id, propose) = (&client.client_id, &shared.ports.propose);
+    let ends = !terms.expiry.is_persistent() && will.is_none();
+    if shared.clients.place(client_id).is_some() {
+        if !propose.has_session(client_id) {
+            // Its owner is to be compared with who connects now.
+            sync_presence(shared, client_id.clone(), UNCLAIMED).await;
+        }
+    } else if ends
+        && propose.is_alone()
+        && !propose.has_session(client_id)
+        // Whoever connects after a retained message was seen is to find it: the claim comes behind it.
+        && shared.retained_under_way.load(Ordering::SeqCst) == 0
+    {
+        let (previous, subscriptions) = (None, Vec::new());
+        return Ok(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions });
+    }
+    let command = claim(shared, client, connect.clean_start, terms.expiry, will);
+    if will.is_some() {
+        // It may be long, and what is too long for the log must not refuse others.
+        return claimed(propose_one(shared, command).await);
+    }
+    let reply = worker.borrow_mut().ask_directory(command);
+    // Dropped unanswered: the worker ends.
+    claimed(reply.await.unwrap_or(Err(ProposeError::Stopping)))
+}
+
+/// Claims the session of a connection that was here already.
+///
+/// # Errors
+/// As [`claim_session`].
+pub(crate) async fn claim_again(shared: &Shared, presence: &Presence) -> Result<Claimed, u8> {
+    let Presence { client, expiry, will } = presence;
+    let command = claim(shared, client, false, *expiry, will.as_ref());
+    claimed(propose_one(shared, command).await)
+}
+
+fn claim(
+    shared: &Shared,
+    client: &Client,
+    clean_start: bool,
+    expiry: SessionExpiry,
+    will: Option<&Will>,
+) -> SessionCommand {
+    SessionCommand::Claim {
+        client_id: client.client_id.clone(),
+        node: shared.ports.identity.node,
+        clean_start,
+        principal: client.principal.clone(),
+        expiry_s: expiry.interval(),
+        persistent: expiry.is_persistent(),
+        will: will.map(|will| stored_will(will, client)),
+        at_ms: expiry_clock_ms(),
+    }
+}
+
+fn claimed(reply: Result<Reply, ProposeError>) -> Result<Claimed, u8> {
+    match session_reply(reply)? {
+        SessionReply::Claimed { epoch, previous, session_present, subscriptions, .. } => {
+            Ok(Claimed { epoch, previous, session_present, subscriptions })
+        }
+        SessionReply::PrincipalDiffers => Err(NOT_AUTHORIZED),
+        SessionReply::Done | SessionReply::Stale { .. } | SessionReply::Unknown => {
+            Err(SERVER_UNAVAILABLE)
+        }
+    }
+}
+
+pub(crate) async fn propose_one(
+    shared: &Shared,
+    command: SessionCommand,
+) -> Result<Reply, ProposeError> {
+    let replies = shared.ports.propose.propose(vec![Command::Session(command)]).await;
+    replies.and_then(|mut replies| replies.pop().ok_or(ProposeError::Open))
+}
+
+pub(crate) fn session_reply(reply: Result<Reply, ProposeError>) -> Result<SessionReply, u8> {
+    match reply {
+        Ok(Reply::Session(reply)) => Ok(reply),
+        Ok(other) => {
+            tracing::error!(?other, "the directory gave no answer");
+            Err(SERVER_UNAVAILABLE)
+        }
+        Err(error) => {
+            tracing::debug!(%error, "CONNECT without the directory");
+            Err(SERVER_UNAVAILABLE)
+        }
+    }
+}
+
+/// The will as another node needs it, should this one die.
+fn stored_will(will: &Will, client: &Client) -> StoredWill {
+    let publisher =
+        Publisher { username: client.username.clone(), peer: client.peer, version: client.version };
+    let now = spanmq_clock::Instant::now();
+    let id = MessageId([0; 16]);
+    let from = client.client_id.clone();
+    let message = will.clone().into_message(now, expiry_clock_ms(), id, from, publisher);
+    let mut bytes = Vec::new();
+    if let Err(error) = encode_message(&message, now, &mut bytes) {
+        tracing::error!(%error, "a will could not be encoded");
+    }
+    StoredWill {
+        topic: will.topic.as_str().into(),
+        delay_s: will.delay_s,
+        message: Opaque::new(bytes),
+    }
+}
+
+/// Gives a claim up: the last owner goes on.
+pub(crate) async fn abandon(shared: &Shared, client_id: &Arc<str>, epoch: Epoch) {
+    let command = SessionCommand::Abandon { client_id: client_id.clone(), epoch };
+    // Without a quorum the claim stays until the next one.
+    let _ = propose_one(shared, command).await;
+}
+
+/// `BrokerHandle::confirm_presence`, for whoever has the claim of the client id.
+pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: Epoch) {
+    let Some(place) = shared.clients.place(&client_id) else { return };
+    let mailbox = &shared.workers[usize::from(place.worker)];
+    let name = client_id.clone();
+    let presence = ask(mailbox, move |worker| worker.presence(&name, epoch)).await.flatten();
+    let Some(presence) = presence else { return };
+    // Without an answer the next presence sync tries again.
+    let Ok(claimed) = claim_again(shared, &presence).await else { return };
+    let me = shared.ports.identity.node;
+    let elsewhere = claimed.previous.is_some_and(|previous| previous.node != me);
+    if elsewhere {
+        abandon(shared, &client_id, claimed.epoch).await;
+        let _ = ask(mailbox, move |worker| worker.end_presence(&client_id, epoch)).await;
+        return;
+    }
+    tracing::debug!(%client_id, "the directory knows that the client is connected here");
+    let known = claimed.session_present;
+    let renew = move |worker: &mut crate::worker::Worker| {
+        worker.renew(&client_id, epoch, claimed.epoch, known);
+    };
+    // Ends only with the worker.
+    let _ = ask(mailbox, renew).await;
+}

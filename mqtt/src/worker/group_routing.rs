@@ -1,0 +1,358 @@
+//! Which member of a shared group gets a message: the node, and on this node the worker.
+
+use std::sync::Arc;
+
+use spanmq_session::Message;
+use spanmq_session::reason::QUOTA_EXCEEDED;
+use spanmq_state::{NodeId, SharedGroup};
+use spanmq_topic::{SharedFilter, TopicFilter};
+
+use super::Worker;
+use super::mail::{Delivery, TicketAddress};
+use super::ticket::{Matched, Owner};
+use crate::ports::{AWAY, BUSY, Done, Forward, Outcome, Outcomes, Targets};
+use crate::routing::balancers::GroupBalancer;
+
+/// Shared groups whose parsed form and balancer are kept.
+const GROUPS_MAX: usize = 4_096;
+
+/// Where the chosen member is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Chosen {
+    Node(NodeId),
+    Worker(u16),
+}
+
+/// A message that is under way to a member of a group over several nodes. Bounded as the tickets
+/// are: by what publishers may leave unanswered.
+pub(super) struct GroupDispatch {
+    message: Arc<Message>,
+    filter: Arc<SharedFilter>,
+    lane: u64,
+    /// Who waits for it.
+    ticket: u32,
+    tried: Vec<NodeId>,
+    /// The first that has members and is unreachable: if nobody else takes the message, it is kept for it.
+    unreachable: Option<NodeId>,
+    /// Somewhere all members were full, or could not take it for now: the code.
+    full: Option<u8>,
+    /// It is being kept: there is nobody left to ask.
+    kept: bool,
+}
+
+impl Worker {
+    /// The group's name and filter in our form, made once per state of the group.
+    pub(super) fn group_filter(&mut self, group: &Arc<SharedGroup>) -> Option<Arc<SharedFilter>> {
+        let address = Arc::as_ptr(group) as usize;
+        if let Some((_, filter)) = self.group_filters.get(&address) {
+            return Some(filter.clone());
+        }
+        if self.group_filters.len() >= GROUPS_MAX {
+            self.group_filters.clear();
+        }
+        let filter = TopicFilter::new(group.filter.clone()).ok()?;
+        let filter = Arc::new(SharedFilter { group: group.group.clone(), filter });
+        // Holding the group keeps its address from being used again.
+        self.group_filters.insert(address, (group.clone(), filter.clone()));
+        Some(filter)
+    }
+
+    fn balancer_of(&mut self, filter: &Arc<SharedFilter>) -> GroupBalancer {
+        if let Some(balancer) = self.balancers.get(filter) {
+            return balancer.clone();
+        }
+        if self.balancers.len() >= GROUPS_MAX {
+            self.balancers.clear();
+        }
+        let balancer = self.shared.balancers.of(filter);
+        self.balancers.insert(filter.clone(), balancer.clone());
+        balancer
+    }
+
+    /// One member of the group in the whole cluster. What this node knows of itself is newer than
+    /// the replicated count.
+    pub(super) fn route_group(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        replicated: &[(NodeId, u32)],
+        lane: u64,
+        ticket: Option<u32>,
+    ) -> Matched {
+        let mut workers = std::mem::take(&mut self.scratch.workers);
+        self.view.members(filter, &mut workers);
+        let chosen = self.choose(message, filter, replicated, &workers);
+        self.scratch.workers = workers;
+        let me = self.shared.ports.identity.node;
+        let elsewhere = replicated.iter().any(|(node, _)| *node != me);
+        match (chosen, ticket.filter(|_| elsewhere)) {
+            (None, _) => Matched::Nobody,
+            (Some(chosen), Some(ticket)) => {
+                self.dispatch(chosen, message, filter, lane, ticket, Vec::new());
+                Matched::Asked
+            }
+            (Some(Chosen::Node(node)), None) => {
+                self.dispatch_to_node(node, message, filter, lane, None);
+                Matched::Asked
+            }
+            (Some(Chosen::Worker(worker)), None) => {
+                self.dispatch_to_worker(worker, message, filter, ticket)
+            }
+        }
+    }
+
+    fn choose(
+        &mut self,
+        message: &Message,
+        filter: &Arc<SharedFilter>,
+        replicated: &[(NodeId, u32)],
+        workers: &[(u64, u32)],
+    ) -> Option<Chosen> {
+        let me = self.shared.ports.identity.node;
+        let mut nodes = std::mem::take(&mut self.scratch.nodes);
+        nodes.clear();
+        nodes.extend(replicated.iter().filter(|(node, _)| *node != me));
+        let here = workers.iter().map(|(_, members)| members).sum();
+        nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
+        let balancer = self.balancer_of(filter);
+        let mut balancer = balancer.lock();
+        let chosen = match balancer.node(&nodes, me, message) {
+            Some((node, place)) if node == me => {
+                worker_of(balancer.worker(workers, Some(place), message))
+            }
+            Some((node, _)) => Some(Chosen::Node(node)),
+            None => None,
+        };
+        self.scratch.nodes = nodes;
+        chosen
+    }
+
+    /// Of a message from another node, which has chosen this one.
+    pub(super) fn route_group_here(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Matched {
+        let mut workers = std::mem::take(&mut self.scratch.workers);
+        self.view.members(filter, &mut workers);
+        let chosen = worker_of(self.balancer_of(filter).lock().worker(&workers, None, message));
+        self.scratch.workers = workers;
+        let Some(Chosen::Worker(worker)) = chosen else { return Matched::Nobody };
+        self.dispatch_to_worker(worker, message, filter, ticket)
+    }
+
+    fn dispatch_to_worker(
+        &mut self,
+        worker: u16,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+    ) -> Matched {
+        if worker == self.id {
+            return self.deliver_group(message, filter, ticket, 0);
+        }
+        self.deliver_to(worker, message, Some(filter.clone()), ticket);
+        Matched::Asked
+    }
+
+    /// Gives the message to the chosen member; if that one does not take it, to others. Who waits is
+    /// told what came of it. `tried`: nodes that are not asked.
+    fn dispatch(
+        &mut self,
+        chosen: Chosen,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        lane: u64,
+        ticket: u32,
+        tried: Vec<NodeId>,
+    ) {
+        self.tickets.hold(ticket);
+        let (message, filter) = (message.clone(), filter.clone());
+        let (unreachable, full, kept) = (None, None, false);
+        let dispatch =
+            GroupDispatch { message, filter, lane, ticket, tried, unreachable, full, kept };
+        let index = self.dispatches.insert(dispatch);
+        self.dispatch_to(chosen, index);
+    }
+
+    fn dispatch_to(&mut self, chosen: Chosen, index: usize) {
+        let me = self.shared.ports.identity.node;
+        let Some(dispatch) = self.dispatches.get_mut(index) else { return };
+        let (message, filter, lane) =
+            (dispatch.message.clone(), dispatch.filter.clone(), dispatch.lane);
+        match chosen {
+            Chosen::Node(node) => {
+                dispatch.tried.push(node);
+                self.dispatch_to_node(node, &message, &filter, lane, Some(index));
+            }
+            Chosen::Worker(worker) => {
+                dispatch.tried.push(me);
+                let ticket = self.open_dispatch(index);
+                let met = self.dispatch_to_worker(worker, &message, &filter, Some(ticket));
+                self.release(ticket, met.outcome());
+            }
+        }
+    }
+
+    fn open_dispatch(&mut self, index: usize) -> u32 {
+        let index = u32::try_from(index).expect("fewer than 2^32 messages");
+        self.tickets.open(Owner::GroupDispatch { index })
+    }
+
+    fn dispatch_to_node(
+        &mut self,
+        node: NodeId,
+        message: &Arc<Message>,
+        filter: &SharedFilter,
+        lane: u64,
+        dispatch: Option<usize>,
+    ) {
+        let ticket = dispatch.map(|index| self.open_dispatch(index));
+        let kept = dispatch
+            .and_then(|index| self.dispatches.get(index))
+            .is_none_or(|dispatch| dispatch.kept);
+        let groups = vec![(filter.group.clone(), filter.filter.as_str().into())];
+        let (message, elsewhere) = (message.clone(), !kept);
+        let forward = Forward { message, plain: false, groups, lane, elsewhere };
+        self.outbox.forward(node, forward, ticket);
+    }
+
+    /// The chosen one answered. If its members have gone, are full or cannot be reached, others are
+    /// chosen from; each node is tried once.
+    pub(super) fn on_dispatched(&mut self, index: u32, outcome: Outcome) {
+        let index = index as usize;
+        let Some(dispatch) = self.dispatches.get_mut(index) else { return };
+        match outcome {
+            Outcome::NoSubscribers => {}
+            Outcome::Refused(AWAY) => {
+                dispatch.unreachable = dispatch.unreachable.or(dispatch.tried.last().copied())
+            }
+            Outcome::Refused(code @ (QUOTA_EXCEEDED | BUSY)) => {
+                // Somebody may have room later: his publisher hears that.
+                dispatch.full = Some(if dispatch.full == Some(BUSY) { BUSY } else { code });
+            }
+            Outcome::Held | Outcome::Refused(_) => return self.end_dispatch(index, outcome),
+        }
+        let chosen = if dispatch.kept { None } else { self.choose_other(index) };
+        match chosen {
+            Some(chosen) => self.dispatch_to(chosen, index),
+            None => self.dispatch_last(index),
+        }
+    }
+
+    fn choose_other(&mut self, index: usize) -> Option<Chosen> {
+        let dispatch = self.dispatches.get(index)?;
+        let (message, filter) = (dispatch.message.clone(), dispatch.filter.clone());
+        let tried = dispatch.tried.clone();
+        let mut targets = std::mem::take(&mut self.scratch.targets);
+        self.routes.targets(&message.topic, &mut targets);
+        let members = members_of(&targets, &filter).iter().copied();
+        let left: Vec<_> = members.filter(|(node, _)| !tried.contains(node)).collect();
+        self.scratch.targets = targets;
+        let mut workers = Vec::new();
+        if !tried.contains(&self.shared.ports.identity.node) {
+            self.view.members(&filter, &mut workers);
+        }
+        self.choose(&message, &filter, &left, &workers)
+    }
+
+    /// Nobody takes it now: it waits for the members that are unreachable, if there are any.
+    fn dispatch_last(&mut self, index: usize) {
+        let Some(dispatch) = self.dispatches.get_mut(index) else { return };
+        let (full, unreachable) = (dispatch.full, dispatch.unreachable.take());
+        let Some(node) = unreachable else {
+            return self.end_dispatch(index, full.map_or(Outcome::NoSubscribers, Outcome::Refused));
+        };
+        dispatch.kept = true;
+        self.dispatch_to(Chosen::Node(node), index);
+    }
+
+    fn end_dispatch(&mut self, index: usize, outcome: Outcome) {
+        if let Some(dispatch) = self.dispatches.try_remove(index) {
+            self.release(dispatch.ticket, outcome);
+        }
+    }
+
+    /// Messages that were held for members on another node, who have gone meanwhile: others are
+    /// chosen, wherever they are.
+    pub(crate) fn choose_again(&mut self, forwards: Vec<Forward>, done: Done<Outcomes>) {
+        self.begin();
+        let batch = self.open_batch(forwards.len(), done);
+        let mut targets = std::mem::take(&mut self.scratch.targets);
+        for (index, forward) in forwards.into_iter().enumerate() {
+            let index = u32::try_from(index).unwrap_or(u32::MAX);
+            let ticket = self.tickets.open(Owner::Batch { batch, index, is_publisher: false });
+            self.routes.targets(&forward.message.topic, &mut targets);
+            for (group, filter) in forward.groups {
+                let Ok(filter) = TopicFilter::new(filter) else { continue };
+                let filter = Arc::new(SharedFilter { group, filter });
+                let mut workers = Vec::new();
+                self.view.members(&filter, &mut workers);
+                let members = members_of(&targets, &filter);
+                let chosen = self.choose(&forward.message, &filter, members, &workers);
+                if let Some(chosen) = chosen {
+                    let tried = Vec::new();
+                    self.dispatch(chosen, &forward.message, &filter, forward.lane, ticket, tried);
+                }
+            }
+            self.release(ticket, Outcome::NoSubscribers);
+        }
+        self.scratch.targets = targets;
+        self.close_batch(batch);
+    }
+
+    /// Passes a message on to another worker with members, as none here has taken it. `passed`:
+    /// the workers that have seen it, as bits. False: there is no other.
+    pub(super) fn pass_on(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        ticket: Option<u32>,
+        passed: u64,
+    ) -> bool {
+        let passed = passed | 1 << self.id;
+        let mut workers = std::mem::take(&mut self.scratch.workers);
+        self.view.members(filter, &mut workers);
+        workers.retain(|(worker, _)| passed >> worker & 1 == 0);
+        let chosen = worker_of(self.balancer_of(filter).lock().worker(&workers, None, message));
+        self.scratch.workers = workers;
+        let Some(Chosen::Worker(worker)) = chosen else { return false };
+        self.hold(ticket);
+        let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
+        let (message, group) = (message.clone(), Some(filter.clone()));
+        self.outbox.deliver(worker, Delivery { message, group, passed, ticket });
+        true
+    }
+
+    /// To a member on another node. `members`: the group in the whole cluster.
+    pub(super) fn pass_to_node(
+        &mut self,
+        message: &Arc<Message>,
+        filter: &Arc<SharedFilter>,
+        members: &[(NodeId, u32)],
+        lane: u64,
+        ticket: u32,
+    ) -> bool {
+        match self.choose(message, filter, members, &[]) {
+            Some(chosen @ Chosen::Node(_)) => {
+                let me = self.shared.ports.identity.node;
+                self.dispatch(chosen, message, filter, lane, ticket, vec![me]);
+                true
+            }
+            Some(Chosen::Worker(_)) | None => false,
+        }
+    }
+}
+
+/// The members of a group in the cluster.
+pub(super) fn members_of<'a>(targets: &'a Targets, filter: &SharedFilter) -> &'a [(NodeId, u32)] {
+    let is_it = |group: &&Arc<SharedGroup>| {
+        group.group == filter.group && *group.filter == *filter.filter.as_str()
+    };
+    targets.groups.iter().find(is_it).map_or(&[], |group| &group.members)
+}
+
+fn worker_of(chosen: Option<u64>) -> Option<Chosen> {
+    chosen.and_then(|worker| u16::try_from(worker).ok()).map(Chosen::Worker)
+}

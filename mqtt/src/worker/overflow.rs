@@ -1,0 +1,57 @@
+//! Sessions of this worker that lose messages because their queue is full, until it has room again.
+
+use std::time::Duration;
+
+use spanmq_session::{DropReason, Drops};
+
+use super::Worker;
+use super::full_queues::FullQueues;
+use super::mail::SlotKey;
+
+/// Who has lost something counts as full for so long at least: a queue that is emptied and full again in
+/// alternation is no news each time.
+const RECENT: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Full {
+    /// Each once: see `Slot::full`.
+    sessions: Vec<SlotKey>,
+    /// The last look has found some.
+    told: bool,
+}
+
+impl Worker {
+    /// Counts what a session has dropped.
+    pub(super) fn count_drops(&mut self, key: SlotKey, drops: &Drops) {
+        if drops.is_empty() {
+            return;
+        }
+        self.shared.metrics.count_drops(drops);
+        let lost = [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason));
+        if lost != [0, 0]
+            && let Some(slot) = self.slots.get_mut(key)
+            && slot.full.replace(self.now).is_none()
+        {
+            self.full.sessions.push(key);
+        }
+    }
+
+    /// Tells the node who has no room still.
+    pub(super) fn report_full(&mut self) {
+        let (now, slots, mut queues) = (self.now, &mut self.slots, FullQueues::default());
+        self.full.sessions.retain(|key| {
+            let Some(slot) = slots.get_mut(*key) else { return false };
+            let is_recent = |lost| now.saturating_duration_since(lost) < RECENT;
+            slot.full = slot.full.filter(|at| is_recent(*at) || !slot.session.is_half_empty());
+            if slot.full.is_some() {
+                queues.add(slot.client.client_id.clone());
+            }
+            slot.full.is_some()
+        });
+        self.backlog.report_full(self.now, &mut queues);
+        let found = queues.count > 0;
+        if std::mem::replace(&mut self.full.told, found) || found {
+            self.shared.full.tell(self.id, queues);
+        }
+    }
+}

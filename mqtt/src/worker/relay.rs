@@ -1,0 +1,34 @@
+//! The worker's list of connections that it relays to other nodes.
+
+use tokio::sync::oneshot;
+
+use super::{Close, Worker};
+
+impl Worker {
+    /// One more client here has its session elsewhere; tells when it has to go.
+    pub(crate) fn add_relayed(&mut self) -> oneshot::Receiver<Close> {
+        if self.relayed.len() == self.relayed.capacity() {
+            self.relayed.retain(|leave| !leave.is_closed());
+        }
+        let (leave, left) = oneshot::channel();
+        self.relayed.push(leave);
+        left
+    }
+
+    /// Ends up to `count` of these connections, the newest first.
+    pub(crate) fn close_relayed(&mut self, count: usize, close: Close) {
+        self.relayed.retain(|leave| !leave.is_closed());
+        let keep = self.relayed.len().saturating_sub(count);
+        for leave in self.relayed.drain(keep..) {
+            // It may have ended at this moment.
+            let _ = leave.send(close);
+        }
+    }
+
+    /// Whether the session is here and stays.
+    pub(crate) fn keeps(&self, client_id: &str) -> bool {
+        let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id);
+        let slot = place.and_then(|place| self.slots.get(place.key));
+        slot.is_some_and(|slot| slot.frozen.is_none() && slot.handed.is_none())
+    }
+}

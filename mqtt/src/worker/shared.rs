@@ -1,0 +1,218 @@
+//! What all threads of the broker share.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use spanmq_clock::Instant;
+use spanmq_session::{Limits, MessageId};
+use spanmq_state::{Epoch, NodeId};
+use spanmq_topic::TopicLimits;
+use tokio::sync::watch;
+
+use super::clients::Clients;
+use super::close_reason::{Close, USE_ANOTHER_SERVER};
+use super::full_queues::FullOfWorkers;
+use super::late_messages::LateMessages;
+use super::mail::{Mail, TicketAddress};
+use super::sys_topics::SysTopics;
+use crate::config::BrokerConfig;
+use crate::log_limit::LogLimit;
+use crate::mailbox::{Mailbox, Recipient};
+use crate::metrics::Metrics;
+use crate::net::greeting::RemoteListeners;
+use crate::ports::Ports;
+use crate::routing::balancers::GroupBalancers;
+use crate::routing::interest::InterestHub;
+use crate::routing::node_routes::NodeRoutes;
+use crate::session_store::StoreHandle;
+
+/// What all instances of the broker on one node have in common.
+#[derive(Clone)]
+pub(crate) struct NodeWide {
+    metrics: Arc<Metrics>,
+    interest: Arc<InterestHub>,
+    drain: Arc<Drain>,
+    sys: Arc<SysTopics>,
+    connections: Arc<AtomicU64>,
+    started: Instant,
+}
+
+impl NodeWide {
+    pub(crate) fn new() -> Self {
+        Self {
+            metrics: Arc::default(),
+            interest: Arc::default(),
+            drain: Arc::default(),
+            sys: Arc::default(),
+            connections: Arc::new(AtomicU64::new(1)),
+            started: Instant::now(),
+        }
+    }
+}
+
+pub(crate) struct Shared {
+    /// This instance has no sessions, and relays new clients to that home.
+    pub(crate) gateway_to: Option<NodeId>,
+    /// Each connection's task holds a clone.
+    pub(crate) open: Arc<()>,
+    pub(crate) config: BrokerConfig,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) topic_limits: TopicLimits,
+    pub(crate) ports: Ports,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) workers: Vec<Mailbox<Mail>>,
+    pub(crate) routes: Arc<NodeRoutes>,
+    pub(crate) interest: Arc<InterestHub>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) store: Option<StoreHandle>,
+    pub(crate) balancers: GroupBalancers,
+    pub(crate) sys: Arc<SysTopics>,
+    pub(crate) late_messages: LateMessages<TicketAddress>,
+    pub(crate) log_limit: LogLimit,
+    pub(crate) drain: Arc<Drain>,
+    pub(crate) remote_listeners: RemoteListeners,
+    pub(crate) full: FullOfWorkers,
+    pub(crate) wills: WillsUnderWay,
+    pub(crate) started: Instant,
+    /// Retained messages that were routed, and are not in the state yet.
+    pub(crate) retained_under_way: AtomicU64,
+    connections: Arc<AtomicU64>,
+    stopping: watch::Sender<bool>,
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shared").finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    pub(crate) fn new(
+        config: BrokerConfig,
+        limits: Arc<Limits>,
+        ports: Ports,
+        workers: Vec<Mailbox<Mail>>,
+        store: Option<StoreHandle>,
+        node: NodeWide,
+        gateway_to: Option<NodeId>,
+    ) -> Self {
+        let NodeWide { metrics, interest, drain, sys, connections, started } = node;
+        let balancers = GroupBalancers::new(config.shared_strategy, ports.identity.node);
+        let late_messages = LateMessages::new(store.clone(), limits.overflow);
+        let topic_limits = TopicLimits {
+            bytes_max: usize::from(limits.topic_bytes_max),
+            levels_max: usize::from(limits.topic_levels_max),
+        };
+        Self {
+            config,
+            limits,
+            topic_limits,
+            ports,
+            gateway_to,
+            open: Arc::default(),
+            metrics,
+            workers,
+            routes: Arc::new(NodeRoutes::new()),
+            interest,
+            clients: Arc::new(Clients::new()),
+            late_messages,
+            store,
+            balancers,
+            sys,
+            log_limit: LogLimit::default(),
+            drain,
+            remote_listeners: RemoteListeners::default(),
+            full: FullOfWorkers::default(),
+            wills: WillsUnderWay::default(),
+            started,
+            retained_under_way: AtomicU64::new(0),
+            connections,
+            stopping: watch::Sender::new(false),
+        }
+    }
+
+    /// One recipient per worker.
+    pub(crate) fn recipients<T: 'static>(&self, wrap: fn(T) -> Mail) -> Vec<Recipient<T>> {
+        self.workers.iter().map(|mailbox| mailbox.recipient(wrap)).collect()
+    }
+
+    /// A number for a connection, unique in this run of the node.
+    pub(crate) fn next_connection(&self) -> u64 {
+        self.connections.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    /// Waits until the broker is told to stop.
+    pub(crate) async fn stopped(&self) {
+        // The sender is beside it.
+        let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
+    }
+
+    /// Whether the journal has copies on other nodes, or is getting them.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.store.as_ref().is_some_and(StoreHandle::is_replicated)
+    }
+
+    /// Whether a replicated journal says that a session has had this QoS 2 message.
+    pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
+        self.store.as_ref().is_some_and(|store| store.has_received(message, client_id))
+    }
+
+    /// What a client is told if it may not stay. One that another node relays to a replicated home stays
+    /// during a drain, until the whole home moves.
+    pub(crate) fn forced_close(&self, is_relayed: bool) -> Option<Close> {
+        if self.is_stopping() {
+            return Some(Close::shutdown());
+        }
+        let stays = || is_relayed && self.ports.peers.is_replicated(self.ports.identity.node);
+        (self.drain.is_on() && !stays()).then(Close::elsewhere)
+    }
+
+    pub(crate) fn begin_stop(&self) {
+        self.stopping.send_replace(true);
+    }
+}
+
+/// Whether clients are sent away, and where to.
+#[derive(Debug, Default)]
+pub(crate) struct Drain {
+    pub(crate) on: AtomicBool,
+    /// All clients that had to go have gone.
+    pub(crate) done: AtomicBool,
+    pub(crate) reference: Mutex<Option<Arc<str>>>,
+}
+
+impl Drain {
+    pub(crate) fn is_on(&self) -> bool {
+        self.on.load(Ordering::Acquire)
+    }
+
+    /// The Server Reference that goes with `code`.
+    pub(crate) fn reference_for(&self, code: u8) -> Option<Arc<str>> {
+        if code == USE_ANOTHER_SERVER { self.reference.lock().clone() } else { None }
+    }
+}
+
+/// By client and the epoch of the connection that the will belonged to. Each is here until the
+/// directory has heard that it is out.
+#[derive(Debug, Default)]
+pub(crate) struct WillsUnderWay(pub(crate) Mutex<HashSet<(Arc<str>, Epoch)>>);
+
+impl WillsUnderWay {
+    pub(crate) fn begin(&self, client_id: Arc<str>, epoch: Epoch) {
+        self.0.lock().insert((client_id, epoch));
+    }
+
+    pub(crate) fn end(&self, client_id: Arc<str>, epoch: Epoch) {
+        self.0.lock().remove(&(client_id, epoch));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+}
