@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::forward::{
-    CONNECT_LIMIT, Command, ConnectionState, Event, ForwardCounters, ForwardSettings,
+    CONNECT_LIMIT, Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
     Forwarder as Machine, Item, Outcome, payload_max,
 };
 use spanmq_link_protocol::ids::{NodeHash, forwarder};
@@ -241,19 +241,13 @@ impl ForwardActor {
         let mut done = Vec::new();
         for command in commands {
             let Command::Settle { seq, outcome } = command else { continue };
-            match outcome {
-                Outcome::Failed { code } => {
-                    self.parts.board.failed(ReasonWord::from_ack(*code).as_str());
-                }
-                Outcome::TooLarge => {
-                    self.parts.board.failed(ReasonWord::PacketTooLarge.as_str());
-                }
-                Outcome::Success | Outcome::Expired => {}
+            if let Outcome::Refused(code @ 0x80..) = outcome {
+                self.parts.board.failed(ReasonWord::from_ack(*code).as_str());
             }
             if !self.sent_before.is_empty() {
                 self.sent_before.remove(seq);
             }
-            done.push((*seq, *outcome == Outcome::Expired));
+            done.push((*seq, *outcome == Outcome::Refused(EXPIRED)));
         }
         if !done.is_empty() {
             self.parts.buffer.lock().settle(&done);

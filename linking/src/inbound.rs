@@ -16,8 +16,8 @@ use spanmq_link_protocol::message::{
     LastTexts, MessageRecord, Qos, Received, is_compact, unbundle, write_codes,
 };
 use spanmq_link_protocol::upstream::code;
+use spanmq_queue::{Gather, Outcome};
 
-use crate::ports::Delivered;
 use crate::registry::{LinkState, Speaker};
 use crate::upstream::{Answer, ControlPublish, InboundClient, Shared, Verdict, now_ms, stranger};
 
@@ -44,13 +44,6 @@ struct Deliveries {
     records: Vec<MessageRecord>,
     /// By record: its id, if it may come again.
     ids: Vec<Option<[u8; 16]>>,
-}
-
-/// The verdicts of a batch while its deliveries are under way.
-struct Pending {
-    verdicts: Vec<Verdict>,
-    open: usize,
-    answer: Option<Answer>,
 }
 
 impl Caller {
@@ -116,14 +109,17 @@ impl Caller {
         if deliveries.is_empty() {
             return answer(verdicts);
         }
-        let (open, answer) = (deliveries.len(), Some(answer));
-        let pending = Arc::new(Mutex::new(Pending { verdicts, open, answer }));
+        let pending = Arc::new(Mutex::new(Gather::new(verdicts, deliveries.len(), answer)));
         for Deliveries { name, link, places, records, ids, .. } in deliveries {
             self.note_skew(&link, &name, &records);
             let pending = pending.clone();
-            let done = move |delivered: Vec<Delivered>| {
+            let done = move |delivered: Vec<Outcome>| {
                 settle(&link, &ids, &delivered);
-                Pending::settled(&pending, &places, &delivered);
+                let part = places.into_iter().zip(delivered.into_iter().map(verdict_of));
+                let all = pending.lock().add(part);
+                if let Some((answer, verdicts)) = all {
+                    answer(verdicts);
+                }
             };
             let publish = &self.shared.ports.publish;
             publish.deliver(name, self.client.lane, records, Box::new(done));
@@ -304,26 +300,6 @@ impl Drop for Caller {
     }
 }
 
-impl Pending {
-    /// The last delivery gives the answer.
-    fn settled(this: &Mutex<Self>, places: &[usize], delivered: &[Delivered]) {
-        let mut pending = this.lock();
-        for (place, delivered) in places.iter().zip(delivered) {
-            if let Some(verdict) = pending.verdicts.get_mut(*place) {
-                *verdict = verdict_of(*delivered);
-            }
-        }
-        pending.open -= 1;
-        if pending.open == 0
-            && let Some(answer) = pending.answer.take()
-        {
-            let verdicts = std::mem::take(&mut pending.verdicts);
-            drop(pending);
-            answer(verdicts);
-        }
-    }
-}
-
 /// One verdict for each PUBLISH, of those for its messages.
 fn of_bundles(bundles: &[usize], verdicts: Vec<Verdict>) -> Vec<Verdict> {
     let mut verdicts = verdicts.into_iter();
@@ -347,24 +323,26 @@ fn of_bundles(bundles: &[usize], verdicts: Vec<Verdict>) -> Vec<Verdict> {
 }
 
 /// An id counts as seen only now that its delivery is held (W-44).
-fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Delivered]) {
+fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
     let mut seen = link.seen.lock();
     for (id, delivered) in ids.iter().zip(delivered) {
-        if let (Some(id), Delivered::Held | Delivered::NoSubscribers) = (id, delivered) {
+        if let (Some(id), Outcome::Held | Outcome::NoSubscribers) = (id, delivered) {
             seen.record(*id);
         }
     }
-    let held = delivered.iter().filter(|delivered| **delivered == Delivered::Held).count();
+    let held = delivered.iter().filter(|delivered| **delivered == Outcome::Held).count();
     link.board.inbound.delivered.fetch_add(held as u64, Ordering::Relaxed);
 }
 
-fn verdict_of(delivered: Delivered) -> Verdict {
-    Verdict::Ack(match delivered {
-        Delivered::Held => delivered_code(true),
-        Delivered::NoSubscribers => delivered_code(false),
-        Delivered::Refused(code) => code,
+fn verdict_of(delivered: Outcome) -> Verdict {
+    if !delivered.is_final() {
         // An acknowledgement would be final, whatever its code.
-        Delivered::NotNow => return Verdict::Disconnect(code::SERVER_BUSY),
+        return Verdict::Disconnect(code::SERVER_BUSY);
+    }
+    Verdict::Ack(match delivered.for_publisher() {
+        Outcome::Held => delivered_code(true),
+        Outcome::NoSubscribers => delivered_code(false),
+        Outcome::Refused(code) => code,
     })
 }
 

@@ -47,7 +47,7 @@ pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
-pub use store::{Batch, Kept, Kepts, Outbound};
+pub use store::{Batch, Outbound};
 pub use upstream::{Answer, ControlPublish, InboundClient, Verdict};
 
 use std::path::PathBuf;
@@ -227,7 +227,7 @@ impl Linking {
     }
 
     /// Appends messages to the buffers of their links; never waits for a remote or a disk.
-    pub fn append(&self, messages: usize, batch: Batch, done: Kepts) {
+    pub fn append(&self, messages: usize, batch: Batch, done: ports::OnOutcomes) {
         self.store.append(messages, batch, done);
     }
 

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_queue::{BUSY, Outcome};
 
 use crate::client::ordinary::Login;
-use crate::ports::Delivered;
 use crate::reconciler::Common;
 use crate::registry::LinkState;
 
@@ -53,12 +53,14 @@ impl Place {
             Box::new(|all| drop(tell.send(all))),
         );
         let counters = &self.state.board.inbound;
-        for delivered in told.await.unwrap_or_else(|_| vec![Delivered::NotNow]) {
+        for delivered in told.await.unwrap_or_else(|_| vec![Outcome::Refused(BUSY)]) {
             match delivered {
-                Delivered::Held => counters.delivered.fetch_add(1, Ordering::Relaxed),
-                Delivered::Refused(_) => counters.rejected.fetch_add(1, Ordering::Relaxed),
-                Delivered::NoSubscribers => continue,
-                Delivered::NotNow => {
+                Outcome::Held => counters.delivered.fetch_add(1, Ordering::Relaxed),
+                Outcome::Refused(_) if delivered.is_final() => {
+                    counters.rejected.fetch_add(1, Ordering::Relaxed)
+                }
+                Outcome::NoSubscribers => continue,
+                Outcome::Refused(_) => {
                     return Err(Reason::with_detail(
                         ReasonWord::NoQuorum,
                         "or it is overloaded, or its disk is full",

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use spanmq_link_protocol::expiry::StoredActor;
 use spanmq_link_protocol::message::MessageRecord;
+pub use spanmq_queue::Outcome;
 use spanmq_state::{Command, NodeId, Reply, RetainedMessage, State};
 use spanmq_topic::Subscription;
 
@@ -62,28 +63,15 @@ pub trait LocalInterest: Send + Sync + 'static {
     fn follow_durable(&self) -> Box<dyn DurableStream>;
 }
 
-/// What became of an inbound message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Delivered {
-    /// Held by at least one session.
-    Held,
-    /// Nobody wants it.
-    NoSubscribers,
-    /// Not taken, for good: the remote drops it (W-33).
-    Refused(u8),
-    /// Not taken; the remote shall send it again.
-    NotNow,
-}
-
 /// Takes the outcomes of a batch, one each.
-pub type Delivereds = Box<dyn FnOnce(Vec<Delivered>) + Send>;
+pub type OnOutcomes = Box<dyn FnOnce(Vec<Outcome>) + Send>;
 
 /// Delivers into this cluster.
 pub trait LocalPublish: Send + Sync + 'static {
     /// Delivers records that came over link `link` to local subscribers of the whole cluster, in
     /// order per lane; they are marked with their origin and never forwarded again (W-42). `done` gets
     /// one outcome each, when all are known, on any thread.
-    fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: Delivereds);
+    fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes);
 
     /// Publishes an answer of the upstream under its topic, QoS 1 (W-2).
     fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes);

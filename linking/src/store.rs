@@ -10,10 +10,12 @@ use spanmq_link_protocol::config::DispatchStrategy;
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::{MessageRecord, Qos};
+use spanmq_queue::{Outcome, REJECTED};
 use spanmq_supervisor::Critical;
 
-use crate::buffer::{Append, Appended, Appends, CopiedBatch, Head, now_ms};
+use crate::buffer::{Append, Appends, CopiedBatch, Head, now_ms};
 use crate::forwarder::Wake;
+use crate::ports::OnOutcomes;
 use crate::registry::{LinkState, Registry, Waker};
 
 /// Batches that may wait for the thread; a batch is one turn of one worker.
@@ -38,26 +40,12 @@ pub struct Outbound {
     pub came_over: Option<Arc<str>>,
 }
 
-/// What became of one message, over all its links: the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kept {
-    /// Every buffer holds it, or dropped it by its policy and counted it.
-    Held,
-    /// A buffer refused: the publisher gets 0x97.
-    Rejected,
-    /// No link wants it (any more).
-    Nobody,
-}
-
 /// Adds a batch to others, on the store's own thread: what publishers' threads need not do waits until then.
 pub type Batch = Box<dyn FnOnce(&mut Vec<Outbound>) + Send>;
 
-/// Takes the outcomes of a batch, one each.
-pub type Kepts = Box<dyn FnOnce(Vec<Kept>) + Send>;
-
 struct Job {
     batch: Batch,
-    done: Kepts,
+    done: OnOutcomes,
 }
 
 /// What waits for the thread. It takes all at once, and is woken only when it had nothing: a channel
@@ -148,11 +136,11 @@ impl Store {
     }
 
     /// Never waits: when the disk is so slow that the queue is full, the batch is refused.
-    pub(crate) fn append(&self, messages: usize, batch: Batch, done: Kepts) {
+    pub(crate) fn append(&self, messages: usize, batch: Batch, done: OnOutcomes) {
         let mut waiting = self.0.waiting.lock();
         if waiting.jobs.len() >= BATCHES_WAITING_MAX {
             drop(waiting);
-            return done(vec![Kept::Rejected; messages]);
+            return done(vec![Outcome::Refused(REJECTED); messages]);
         }
         waiting.jobs.push(Job { batch, done });
         let is_first = waiting.jobs.len() == 1;
@@ -183,7 +171,7 @@ fn run(registry: &Registry, jobs: &Jobs) {
         }
         wakes.messages =
             wakes.messages.saturating_add(u32::try_from(batch.len()).unwrap_or(u32::MAX));
-        let mut kept = vec![Kept::Nobody; batch.len()];
+        let mut kept = vec![Outcome::NoSubscribers; batch.len()];
         let (copies, mut copied) = (registry.copies.get().filter(|it| it.are_wanted()), Vec::new());
         for link in links_of(&batch) {
             if let Some(state) = registry.get(&link) {
@@ -201,7 +189,9 @@ fn run(registry: &Registry, jobs: &Jobs) {
             }
         }
         let answer = move |is_safe: bool| {
-            let mut kept = kept.into_iter().map(|kept| if is_safe { kept } else { Kept::Rejected });
+            let mut kept = kept
+                .into_iter()
+                .map(|kept| if is_safe { kept } else { Outcome::Refused(REJECTED) });
             waiting.into_iter().for_each(|(count, done)| done(kept.by_ref().take(count).collect()));
         };
         match copies {
@@ -222,10 +212,10 @@ fn links_of(batch: &[Outbound]) -> Vec<Arc<str>> {
 }
 
 /// QoS 1 and 2 go back to their publishers; QoS 0 is lost.
-fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Kept]) {
+fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Outcome]) {
     for (outbound, kept) in batch.iter().zip(kept) {
         if outbound.record.qos != Qos::AtMostOnce && outbound.links.contains(link) {
-            *kept = Kept::Rejected;
+            *kept = Outcome::Refused(REJECTED);
         }
     }
 }
@@ -236,7 +226,7 @@ fn append(
     link: &Arc<str>,
     own: &str,
     batch: &[Outbound],
-    kept: &mut [Kept],
+    kept: &mut [Outcome],
     wakes: &mut Wakes,
     copies: Option<&mut Vec<CopiedBatch>>,
 ) {
@@ -250,13 +240,15 @@ fn append(
     let (indexes, appends) = encode(state, link, own, batch);
     let (outcomes, wake) = buffer.lock().append(appends, copies);
     // What was refused is its publisher's again.
-    let taken = outcomes.iter().filter(|outcome| **outcome != Appended::Rejected).count();
+    let taken = outcomes.iter().filter(|outcome| **outcome != Outcome::Refused(REJECTED)).count();
     state.board.matched.fetch_add(taken as u64, Ordering::Relaxed);
     for (index, outcome) in indexes.into_iter().zip(outcomes) {
         if let Some(kept) = kept.get_mut(index) {
             *kept = match (outcome, *kept) {
-                (Appended::Rejected, _) | (_, Kept::Rejected) => Kept::Rejected,
-                _ => Kept::Held,
+                (Outcome::Refused(REJECTED), _) | (_, Outcome::Refused(REJECTED)) => {
+                    Outcome::Refused(REJECTED)
+                }
+                _ => Outcome::Held,
             };
         }
     }

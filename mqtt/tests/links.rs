@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use spanmq_mqtt::InterestEvent;
 use spanmq_mqtt::config::Minority;
-use spanmq_mqtt::ports::{AWAY, BUSY, ControlKind, Done, Forward, Outcome, Outcomes, Verdict};
+use spanmq_mqtt::ports::{
+    BUSY, ControlKind, Done, Forward, Outcome, Outcomes, UNREACHABLE, Verdict,
+};
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 use support::client::{Client, Connect};
 use support::{TestBroker, block_on, eventually};
@@ -181,7 +183,7 @@ fn a_message_for_a_group_is_offered_to_each_node_and_kept_for_one_that_is_away()
     for node in [2, 3] {
         broker.node.add_member(node, "g", "s");
     }
-    let (full, away) = (Outcome::Refused(0x97), Outcome::Refused(AWAY));
+    let (full, away) = (Outcome::Refused(0x97), Outcome::Refused(UNREACHABLE));
     let (code, asked) = offer(&broker, &[full, Outcome::Held]);
     assert_eq!((code, asked.len()), (0, 2), "{asked:?}");
     assert_ne!(asked[0].0, asked[1].0);

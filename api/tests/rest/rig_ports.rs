@@ -237,9 +237,9 @@ impl linking::LocalPublish for LinkingPort {
         _: Arc<str>,
         _: u64,
         records: Vec<spanmq_link_protocol::message::MessageRecord>,
-        done: linking::Delivereds,
+        done: linking::OnOutcomes,
     ) {
-        done(vec![linking::Delivered::NoSubscribers; records.len()]);
+        done(vec![linking::Outcome::NoSubscribers; records.len()]);
     }
 
     fn answer(&self, _: String, _: bytes::Bytes, _: bytes::Bytes) {}

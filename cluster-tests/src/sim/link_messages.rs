@@ -14,7 +14,7 @@ use spanmq_link_protocol::binding::InboundRule;
 use spanmq_link_protocol::config::TopicList;
 use spanmq_link_protocol::dedup::DedupWindow;
 use spanmq_link_protocol::forward::{
-    Command, Event, ForwardSettings, Forwarder, Item, Outcome, WATCHDOG_MIN,
+    Command, EXPIRED, Event, ForwardSettings, Forwarder, Item, Outcome, WATCHDOG_MIN,
 };
 use spanmq_link_protocol::inbound::{DropCause, Dropped, InboundLink, decide, delivered_code};
 use spanmq_link_protocol::message::{MessageProperties, MessageRecord, Publisher, Qos, Sender};
@@ -336,7 +336,7 @@ impl World {
                 if !self.settled.insert(seq) {
                     return Err(format!("message {seq} was settled twice"));
                 }
-                if outcome == Outcome::Expired {
+                if outcome == Outcome::Refused(EXPIRED) {
                     self.excused.insert(seq);
                 }
             }

@@ -15,6 +15,7 @@ pub(crate) mod window;
 
 pub use machine::{Forwarder, payload_max};
 pub use pace::{LATE, Pace};
+pub use spanmq_queue::{EXPIRED, Outcome, TOO_LARGE};
 
 use crate::message::Qos;
 use crate::reason::Reason;
@@ -119,19 +120,6 @@ pub enum Command {
         reason: Option<Reason>,
         loud: bool,
     },
-}
-
-/// How an item ended (W-33, R-7).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Outcome {
-    Success,
-    /// The remote refused it with this code.
-    Failed {
-        code: u8,
-    },
-    /// Larger than the remote accepts; never sent.
-    TooLarge,
-    Expired,
 }
 
 /// State of one connection of the pool.

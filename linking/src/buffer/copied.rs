@@ -3,10 +3,10 @@
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use spanmq_link_protocol::config::BufferMode;
-use spanmq_queue::Admission;
+use spanmq_queue::{Admission, Outcome, REJECTED};
 
 use super::record::Head;
-use super::{Append, Appended, LinkBuffer};
+use super::{Append, LinkBuffer};
 
 /// A batch ends with the record that brings it to this size.
 const BATCH_BYTES: usize = 256 << 10;
@@ -93,7 +93,7 @@ impl LinkBuffer {
         }
         let (outcomes, _) =
             self.append(batches.into_iter().flat_map(records).collect(), Some(copies));
-        (!outcomes.contains(&Appended::Rejected)).then_some(outcomes.len())
+        (!outcomes.contains(&Outcome::Refused(REJECTED))).then_some(outcomes.len())
     }
 }
 

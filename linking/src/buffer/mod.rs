@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use spanmq_link_protocol::config::{BufferConfig, BufferMode, Overflow};
 use spanmq_link_protocol::forward::{Item, LATE, Pace};
 use spanmq_link_protocol::message::Qos;
-use spanmq_queue::{Admission, Queue, Tier, Usage};
+use spanmq_queue::{Admission, Outcome, Queue, REJECTED, Tier, Usage};
 use spanmq_segment::{Replayed, SegmentError, Spool};
 
 pub use copied::{BufferProgress, CopiedBatch};
@@ -37,16 +37,6 @@ const FETCHED_BYTES_MAX: usize = 256 * 1024;
 /// Shortest pause between two marks of fewer: one for each time that the buffer becomes empty would
 /// be a write for every few messages of a link that keeps up.
 const MARK_PAUSE: Duration = Duration::from_millis(20);
-
-/// What became of an appended message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Appended {
-    Held,
-    /// `drop_newest`, or QoS 0 without room: gone and counted; the publisher is acknowledged.
-    Dropped,
-    /// `reject_qos1`, or the disk refused: the publisher gets 0x97.
-    Rejected,
-}
 
 /// The buffer of one link on this node.
 #[derive(Debug)]
@@ -172,19 +162,19 @@ impl LinkBuffer {
         &mut self,
         batch: Vec<Append>,
         copies: Option<&mut Vec<CopiedBatch>>,
-    ) -> (Vec<Appended>, Vec<usize>) {
+    ) -> (Vec<Outcome>, Vec<usize>) {
         let mut outcomes = Vec::with_capacity(batch.len());
         let mut accepted = Vec::with_capacity(batch.len());
         for append in batch {
             let entry = self.admit(append);
-            outcomes.push(entry.as_ref().map_or_else(|refusal| *refusal, |_| Appended::Held));
+            outcomes.push(entry.as_ref().map_or_else(|refusal| *refusal, |_| Outcome::Held));
             accepted.extend(entry);
         }
         if let Err(error) = self.write(&mut accepted, copies) {
             let error = &error as &dyn std::error::Error;
             tracing::error!(error, "a link buffer cannot be written");
             self.stats.rejected += accepted.len() as u64;
-            let failed = |o| if o == Appended::Held { Appended::Rejected } else { o };
+            let failed = |o| if o == Outcome::Held { Outcome::Refused(REJECTED) } else { o };
             return (outcomes.into_iter().map(failed).collect(), Vec::new());
         }
         let mut wake = Vec::new();
@@ -199,7 +189,7 @@ impl LinkBuffer {
     }
 
     /// Applies the overflow policy to one message.
-    fn admit(&mut self, append: Append) -> Result<Entry, Appended> {
+    fn admit(&mut self, append: Append) -> Result<Entry, Outcome> {
         let on_disk = self.config.mode == BufferMode::Disk && append.head.qos != Qos::AtMostOnce;
         let size = append.record.len();
         loop {
@@ -211,11 +201,12 @@ impl LinkBuffer {
                         && append.head.qos != Qos::AtMostOnce =>
                 {
                     self.stats.rejected += 1;
-                    return Err(Appended::Rejected);
+                    return Err(Outcome::Refused(REJECTED));
                 }
                 Admission::Full => {
                     self.stats.dropped_queue_full += 1;
-                    return Err(Appended::Dropped);
+                    // Counted here; the publisher is acknowledged.
+                    return Err(Outcome::NoSubscribers);
                 }
             }
         }

@@ -64,15 +64,15 @@ fn what_was_not_settled_is_there_after_a_restart_in_order() {
 #[test]
 fn each_overflow_policy_does_what_its_name_says() {
     for (overflow, expected, left) in [
-        (Overflow::DropOldest, Appended::Held, vec!["bb"]),
-        (Overflow::DropNewest, Appended::Dropped, vec!["aa"]),
-        (Overflow::RejectQos1, Appended::Rejected, vec!["aa"]),
+        (Overflow::DropOldest, Outcome::Held, vec!["bb"]),
+        (Overflow::DropNewest, Outcome::NoSubscribers, vec!["aa"]),
+        (Overflow::RejectQos1, Outcome::Refused(REJECTED), vec!["aa"]),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let disk_max_bytes = ByteSize::from_bytes(HEADER_BYTES + 3);
         let config = BufferConfig { overflow, disk_max_bytes, ..BufferConfig::default() };
         let mut buffer = open(&dir.path().join("b"), config);
-        assert_eq!(buffer.append(vec![append(0, "aa")], None).0, [Appended::Held]);
+        assert_eq!(buffer.append(vec![append(0, "aa")], None).0, [Outcome::Held]);
         assert_eq!(buffer.append(vec![append(0, "bb")], None).0, [expected], "{overflow:?}");
         assert_eq!(texts(&fetch(&mut buffer, 0, 10)), left);
     }

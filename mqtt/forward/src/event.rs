@@ -1,13 +1,8 @@
 //! What happens to the queue of a peer, and what is to be done about it.
 
-use crate::frame::{Item, Outcome};
+use spanmq_queue::Outcome;
 
-/// The code for a message that was given back because the peer is away (Server unavailable).
-pub const AWAY: u8 = 0x88;
-
-/// The code of a peer that cannot take a message now, but may later: its disk is full, or it has too
-/// much to do (Server busy). The message stays here meanwhile.
-pub const BUSY: u8 = 0x89;
+use crate::frame::Item;
 
 /// What happens to a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +15,7 @@ pub enum Event<T> {
         /// Who waits; none for QoS 0.
         token: Option<T>,
         /// Another node can take it as well: if the peer is away and has not been sent it, it is
-        /// refused with [`AWAY`] instead of being kept.
+        /// refused with [`crate::UNREACHABLE`] instead of being kept.
         elsewhere: bool,
         /// Who waits has time, and sends on through another node if this one dies: what only the
         /// spool here holds would come behind that.

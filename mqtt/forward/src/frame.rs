@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use spanmq_queue::Outcome;
 
 /// Version of the frames below; the first byte of each.
 const VERSION: u8 = 1;
@@ -23,17 +24,6 @@ pub struct Item {
     pub acknowledged: bool,
     /// The encoded message.
     pub message: Bytes,
-}
-
-/// What became of an item at its destination.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The destination holds it at its durability mode.
-    Held,
-    /// Nobody there wants it any more.
-    NoSubscribers,
-    /// Refused with this MQTT reason code.
-    Refused(u8),
 }
 
 /// One frame.

@@ -18,8 +18,9 @@ mod sender;
 #[cfg(test)]
 mod tests;
 
-pub use event::{AWAY, BUSY, Command, Event};
-pub use frame::{BadFrame, Frame, Item, Outcome};
+pub use event::{Command, Event};
+pub use frame::{BadFrame, Frame, Item};
 pub use receiver::{Received, Receiver};
 pub use sender::{Limits, Sender, Stats, first_sequence};
 pub use spanmq_queue::Overflow;
+pub use spanmq_queue::{BUSY, Outcome, UNREACHABLE};

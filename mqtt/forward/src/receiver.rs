@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::event::BUSY;
-use crate::frame::{Item, Outcome};
+use spanmq_queue::{BUSY, Outcome};
+
+use crate::frame::Item;
 
 /// Answers kept for repeats; a sender has fewer items than this under way (`Limits::items_max`).
 const ANSWERS_KEPT: usize = 131_072;

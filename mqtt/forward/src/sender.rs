@@ -5,10 +5,10 @@ mod spooling;
 
 use std::time::{Duration, Instant};
 
-use spanmq_queue::{Admission, Overflow, Queue, Queued, Tier, Usage};
+use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
 
-use crate::event::{BUSY, Command, Event};
-use crate::frame::{Item, Outcome};
+use crate::event::{Command, Event};
+use crate::frame::Item;
 
 /// A peer has one connection for messages.
 const WIRE: usize = 0;

@@ -234,14 +234,15 @@ fn what_another_node_can_take_does_not_wait_for_a_peer_that_is_away() {
     append(&mut sender, now, 3);
     assert_eq!(sender.flush(now), [], "it may come back at once");
     let commands = sender.handle(now + limits.patience, Event::Tick);
-    let [Command::Done(2, Outcome::Refused(AWAY)), Command::Spool(items)] = &commands[..] else {
+    let [Command::Done(2, Outcome::Refused(UNREACHABLE)), Command::Spool(items)] = &commands[..]
+    else {
         panic!("{commands:?}")
     };
     let kept: Vec<u8> = items.iter().map(|item| item.message[0]).collect();
     assert_eq!(kept, [1, 3], "the peer may have taken the first one");
     sender.handle(now, Event::Spooled(3));
     give(&mut sender, 4);
-    assert_eq!(sender.flush(now), [Command::Done(4, Outcome::Refused(AWAY))]);
+    assert_eq!(sender.flush(now), [Command::Done(4, Outcome::Refused(UNREACHABLE))]);
     assert_eq!((sender.stats().waiting, sender.stats().spooled), (2, 2));
     assert_eq!(sent(&sender.handle(now, Event::Up)), [1, 3]);
 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use spanmq_queue::Gather;
 use spanmq_session::Message;
 use spanmq_state::NodeId;
 
@@ -316,16 +317,18 @@ impl BrokerHandle {
             part.1.push(forward);
         }
         parts.retain(|(indexes, _)| !indexes.is_empty());
-        let gather = Arc::new(Mutex::new(Gather {
-            outcomes: Some(vec![Outcome::Refused(0x80); total]),
-            open: parts.len(),
-            done: Some(done),
-        }));
+        let gather = Gather::new(vec![Outcome::Refused(0x80); total], parts.len(), done);
+        let gather = Arc::new(Mutex::new(gather));
         for (indexes, part) in parts {
             let gather = gather.clone();
             let lane = part.first().map_or(0, |forward| forward.lane);
             let done = Done::new(move |outcomes: Option<Outcomes>| {
-                gather.lock().add(&indexes, outcomes.as_ref());
+                // If a worker ends before it answers, the whole batch is dropped unanswered.
+                let Some(outcomes) = outcomes else { return };
+                let part = indexes.into_iter().zip((0..).map(|at| outcomes.get(at)));
+                if let Some((done, all)) = gather.lock().add(part) {
+                    done.answer(Outcomes::Each(all));
+                }
             });
             self.send_from_peer(from, lane, part, done);
         }
@@ -439,34 +442,6 @@ impl BrokerHandle {
         }
         for instance in self.each().into_iter().filter_map(|it| it.only) {
             instance.stop(deadline).await;
-        }
-    }
-}
-
-/// Parts of one batch on their way back.
-struct Gather {
-    /// `None`: a worker has ended before it answered, so the whole batch has no answer.
-    outcomes: Option<Vec<Outcome>>,
-    open: usize,
-    done: Option<Done<Outcomes>>,
-}
-
-impl Gather {
-    fn add(&mut self, indexes: &[usize], outcomes: Option<&Outcomes>) {
-        match (&mut self.outcomes, outcomes) {
-            (Some(all), Some(outcomes)) => {
-                for (position, index) in indexes.iter().enumerate() {
-                    all[*index] = outcomes.get(position);
-                }
-            }
-            _ => self.outcomes = None,
-        }
-        self.open -= 1;
-        if self.open == 0
-            && let Some(done) = self.done.take()
-            && let Some(outcomes) = self.outcomes.take()
-        {
-            done.answer(Outcomes::Each(outcomes));
         }
     }
 }

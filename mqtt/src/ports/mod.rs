@@ -6,7 +6,6 @@
 mod access;
 mod directory;
 mod done;
-mod outcome;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -31,7 +30,7 @@ pub use self::access::{
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
-pub use self::outcome::{AWAY, BUSY, NOT_RETAINED, Outcome, Outcomes, REJECTED};
+pub use spanmq_queue::{BUSY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -116,7 +115,7 @@ pub struct Forward {
     /// Lane: the same for all that a client publishes. Order is kept within a lane.
     pub lane: u64,
     /// Another node has members too: if this one is unreachable and has not been sent the message, it is
-    /// refused with [`AWAY`] instead of being kept.
+    /// refused with [`UNREACHABLE`] instead of being kept.
     pub elsewhere: bool,
 }
 

@@ -17,7 +17,7 @@ use super::ticket::Matched;
 use crate::ports::Outcome;
 
 /// How long a message waits for room; then it is for another node, or lost, or its publisher is told
-/// 0x97 ([`Outcome::despite_full_queues`]).
+/// 0x97 (`ticket::despite_full_queues`).
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// A group that has lost nothing for so long is waited for again.
 const FORGOTTEN: Duration = Duration::from_secs(10);

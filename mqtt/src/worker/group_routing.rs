@@ -10,7 +10,7 @@ use spanmq_topic::{SharedFilter, TopicFilter};
 use super::Worker;
 use super::mail::{Delivery, TicketAddress};
 use super::ticket::{Matched, Owner};
-use crate::ports::{AWAY, BUSY, Done, Forward, Outcome, Outcomes, Targets};
+use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, Targets, UNREACHABLE};
 use crate::routing::balancers::GroupBalancer;
 
 /// Shared groups whose parsed form and balancer are kept.
@@ -225,7 +225,7 @@ impl Worker {
         let Some(dispatch) = self.dispatches.get_mut(index) else { return };
         match outcome {
             Outcome::NoSubscribers => {}
-            Outcome::Refused(AWAY) => {
+            Outcome::Refused(UNREACHABLE) => {
                 dispatch.unreachable = dispatch.unreachable.or(dispatch.tried.last().copied())
             }
             Outcome::Refused(code @ (QUOTA_EXCEEDED | BUSY)) => {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use spanmq_queue::Gather;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
 use spanmq_state::NodeId;
 use spanmq_topic::{SharedFilter, TopicFilter};
@@ -16,11 +17,7 @@ use crate::codec::kind;
 use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes};
 
 /// A batch that came from outside of the workers and waits for its answers.
-pub(crate) struct OuterBatch {
-    outcomes: Vec<Outcome>,
-    open: usize,
-    done: Done<Outcomes>,
-}
+pub(crate) type OuterBatch = Gather<Outcome, Done<Outcomes>>;
 
 impl Worker {
     /// Publishes one message; `owner` is told when every destination holds it.
@@ -146,7 +143,9 @@ impl Worker {
         match owner {
             Owner::Flow { key, flow } => self.answer_flow(key, flow, outcome),
             Owner::Worker(address) => self.outbox.answer(address.worker, address.ticket, outcome),
-            Owner::Batch { batch, index, .. } => self.answer_outer(batch, index, outcome),
+            Owner::Batch { batch, index, .. } => {
+                self.answer_outer(batch, Some((index as usize, outcome)))
+            }
             Owner::GroupDispatch { index } => self.on_dispatched(index, outcome),
             Owner::Redelivery { index } => self.on_redelivered(index, outcome),
             Owner::Will { index } => self.on_will_out(index, outcome),
@@ -243,31 +242,19 @@ impl Worker {
     pub(super) fn open_batch(&mut self, len: usize, done: Done<Outcomes>) -> u32 {
         // Held once by the caller until all messages are routed.
         let outcomes = vec![Outcome::NoSubscribers; len];
-        let batch = self.batches.insert(OuterBatch { outcomes, open: len + 1, done });
+        let batch = self.batches.insert(Gather::new(outcomes, len + 1, done));
         u32::try_from(batch).expect("fewer than 2^32 batches")
     }
 
     pub(super) fn close_batch(&mut self, batch: u32) {
-        self.batch_step(batch);
+        self.answer_outer(batch, None);
     }
 
-    fn answer_outer(&mut self, batch: u32, index: u32, outcome: Outcome) {
-        if let Some(entry) = self.batches.get_mut(batch as usize)
-            && let Some(place) = entry.outcomes.get_mut(index as usize)
-        {
-            *place = outcome;
-        }
-        self.batch_step(batch);
-    }
-
-    fn batch_step(&mut self, batch: u32) {
-        let Some(entry) = self.batches.get_mut(batch as usize) else { return };
-        entry.open -= 1;
-        if entry.open == 0 {
-            let OuterBatch { outcomes, done, .. } = self.batches.remove(batch as usize);
-            let first = outcomes.first().copied().unwrap_or(Outcome::Held);
-            let same = outcomes.iter().all(|outcome| *outcome == first);
-            done.answer(if same { Outcomes::All(first) } else { Outcomes::Each(outcomes) });
+    fn answer_outer(&mut self, batch: u32, answer: Option<(usize, Outcome)>) {
+        let Some(gather) = self.batches.get_mut(batch as usize) else { return };
+        if let Some((done, outcomes)) = gather.add(answer) {
+            self.batches.remove(batch as usize);
+            done.answer(outcomes.into());
         }
     }
 

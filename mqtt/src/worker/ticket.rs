@@ -1,5 +1,6 @@
 //! Tickets: who waits until every destination of a message holds it.
 
+use spanmq_session::reason::QUOTA_EXCEEDED;
 use spanmq_session::{FlowId, Overflow};
 
 use super::mail::{SlotKey, TicketAddress};
@@ -90,7 +91,7 @@ impl Tickets {
         let entry = self.entries.get_mut(ticket as usize)?;
         let is_publisher = entry.owner.is_publisher();
         let outcome =
-            if is_publisher { outcome.despite_full_queues(self.overflow) } else { outcome };
+            if is_publisher { despite_full_queues(outcome, self.overflow) } else { outcome };
         entry.outcome = sum(entry.outcome, outcome);
         entry.open = entry.open.saturating_sub(1);
         if entry.open > 0 {
@@ -99,6 +100,12 @@ impl Tickets {
         let Ticket { owner, outcome, .. } = self.entries.remove(ticket as usize);
         Some((owner, outcome))
     }
+}
+
+/// With `drop_oldest`, a full queue costs only its owner, who counts the loss; the publisher is not told.
+fn despite_full_queues(outcome: Outcome, overflow: Overflow) -> Outcome {
+    let ignored = overflow == Overflow::DropOldest && outcome == Outcome::Refused(QUOTA_EXCEEDED);
+    if ignored { Outcome::Held } else { outcome }
 }
 
 /// A refusal by any destination refuses the whole, before others one that passes, and last that it is
@@ -117,6 +124,15 @@ fn sum(a: Outcome, b: Outcome) -> Outcome {
 mod tests {
     use super::*;
     use crate::ports::BUSY;
+
+    #[test]
+    fn a_publisher_hears_of_full_queues_only_where_these_refuse() {
+        let full = Outcome::Refused(QUOTA_EXCEEDED);
+        assert_eq!(despite_full_queues(full, Overflow::DropOldest), Outcome::Held);
+        assert_eq!(despite_full_queues(full, Overflow::DropNewest), full);
+        let busy = despite_full_queues(Outcome::Refused(BUSY), Overflow::DropOldest);
+        assert_eq!(busy.for_publisher(), full, "a full disk refuses");
+    }
 
     const OWNER: Owner = Owner::Batch { batch: 1, index: 0, is_publisher: true };
 

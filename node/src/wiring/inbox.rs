@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
-use spanmq_forward::{Frame, Item, Outcome as Kept, Receiver};
+use spanmq_forward::{Frame, Item, Receiver};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes};
 use spanmq_port::WireInbound;
@@ -53,7 +53,7 @@ impl Inbox {
 
     /// Answers on every wire: the peer may have given up the one that brought the items, and the repeat of
     /// an item that is under way gets no answer of its own.
-    fn done(&mut self, stream: u64, outcomes: Vec<(u64, Kept)>) {
+    fn done(&mut self, stream: u64, outcomes: Vec<(u64, Outcome)>) {
         for (sequence, outcome) in &outcomes {
             self.receiver.done(stream, *sequence, *outcome);
         }
@@ -135,7 +135,7 @@ fn deliver(
             }
             Err(error) => {
                 tracing::error!(%error, "a peer forwarded a message that we cannot read");
-                refused.push((item.sequence, Kept::Refused(0x99)));
+                refused.push((item.sequence, Outcome::Refused(0x99)));
             }
         }
     }
@@ -145,12 +145,8 @@ fn deliver(
             // Who sent it keeps it for the next run; a refusal would end what was acknowledged.
             return;
         }
-        let outcome = |index| match outcomes.as_ref().map(|o| o.get(index)) {
-            Some(Outcome::Held) => Kept::Held,
-            Some(Outcome::NoSubscribers) => Kept::NoSubscribers,
-            Some(Outcome::Refused(code)) => Kept::Refused(code),
-            None => Kept::Refused(0x80),
-        };
+        let outcome =
+            |index| outcomes.as_ref().map_or(Outcome::Refused(0x80), |all| all.get(index));
         let known = sequences.iter().enumerate().map(|(index, seq)| (*seq, outcome(index)));
         inbox.lock().done(stream, known.chain(refused).collect());
         // Held until now, so that a home that is handed over still gives its last answers.
@@ -178,7 +174,7 @@ mod tests {
         assert_eq!(inbox.receiver.items(7, vec![item()]).deliver.len(), 1);
         let (_next, mut outgoing) = inbox.open();
         assert_eq!(inbox.receiver.items(7, vec![item()]), Default::default());
-        let outcomes = vec![(1, Kept::Held)];
+        let outcomes = vec![(1, Outcome::Held)];
         inbox.done(7, outcomes.clone());
         assert_eq!(outgoing.try_recv(), Ok((1, Frame::Answers { stream: 7, outcomes }.encode())));
     }

@@ -17,10 +17,10 @@ use spanmq_link_protocol::message::{
 };
 use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_linking::ports::{
-    self, BoxFuture, Delivered, Delivereds, DurableStream, InterestEvent, InterestStream, Leader,
-    Learnt, LocalInterest, LocalPublish, NoQuorum,
+    self, BoxFuture, DurableStream, InterestEvent, InterestStream, Leader, Learnt, LocalInterest,
+    LocalPublish, NoQuorum, OnOutcomes,
 };
-use spanmq_linking::{ControlPublish, InboundClient, Kept, LinkEntry, Linking, Outbound, Verdict};
+use spanmq_linking::{ControlPublish, InboundClient, LinkEntry, Linking, Outbound, Verdict};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{
     self as mqtt, ControlKind, Done, LinkClient, LinkForward, LinkIn, LinkOffer, LinkOut, Outcome,
@@ -106,15 +106,7 @@ impl LinkPort {
             record: records::to_record(&forward.message),
         };
         let batch = Box::new(move |all: &mut Vec<_>| all.extend(batch.into_iter().map(outbound)));
-        let answer = move |kept: Vec<Kept>| {
-            let outcome = |kept| match kept {
-                Kept::Held => Outcome::Held,
-                // Whoever set `reject_qos1` wants publishers to hear it, whatever sessions do.
-                Kept::Rejected => Outcome::Refused(mqtt::REJECTED),
-                Kept::Nobody => Outcome::NoSubscribers,
-            };
-            done.answer(Outcomes::Each(kept.into_iter().map(outcome).collect()));
-        };
+        let answer = move |outcomes| done.answer(Outcomes::Each(outcomes));
         linking.append(messages, batch, Box::new(answer));
     }
 
@@ -270,7 +262,7 @@ impl LocalInterest for LinkingPorts {
 }
 
 impl LocalPublish for LinkingPorts {
-    fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: Delivereds) {
+    fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
         // The topics were checked; a record without one counts as unwanted.
         let now = (records::now_ms(), Instant::now());
         let messages: Vec<_> = records
@@ -282,8 +274,8 @@ impl LocalPublish for LinkingPorts {
             let outcomes = outcomes.unwrap_or(Outcomes::All(Outcome::Refused(0x80)));
             let mut places = 0..;
             let each = |is_message| match is_message {
-                true => delivered(outcomes.get(places.next().unwrap_or_default())),
-                false => Delivered::NoSubscribers,
+                true => outcomes.get(places.next().unwrap_or_default()),
+                false => Outcome::NoSubscribers,
             };
             done(is_message.into_iter().map(each).collect());
         });
@@ -294,19 +286,6 @@ impl LocalPublish for LinkingPorts {
         if let Some(message) = records::answer(&topic, correlation_data, payload, &self.node) {
             self.broker.publish(vec![Arc::new(message)], Done::ignore());
         }
-    }
-}
-
-fn delivered(outcome: Outcome) -> Delivered {
-    match outcome {
-        Outcome::Held => Delivered::Held,
-        Outcome::NoSubscribers => Delivered::NoSubscribers,
-        Outcome::Refused(_) if !outcome.is_final() => Delivered::NotNow,
-        // The remote reads PUBACK.
-        Outcome::Refused(_) => match outcome.for_publisher() {
-            Outcome::Refused(code) => Delivered::Refused(code),
-            _ => Delivered::Held,
-        },
     }
 }
 

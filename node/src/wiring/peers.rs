@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_forward::{
-    Command, Event, Frame, Item, Limits, Outcome as Kept, Overflow, Sender, Stats, first_sequence,
+    Command, Event, Frame, Item, Limits, Overflow, Sender, Stats, first_sequence,
 };
 use spanmq_mqtt::metrics::Counter;
 use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes};
 use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_port::WireSession;
+use spanmq_queue::Gather;
 use spanmq_raft::RaftNode;
 use spanmq_segment::SegmentError;
 use spanmq_session::codec::encode_message;
@@ -146,31 +147,18 @@ impl PeerPort {
     }
 }
 
-/// Outcomes of one batch on their way back; answered when the last one is known.
-struct Gather {
-    state: Mutex<(Vec<Outcome>, usize, Option<Done<Outcomes>>)>,
-}
-
-impl Gather {
-    fn set(&self, index: usize, outcome: Outcome) {
-        let mut state = self.state.lock();
-        if let Some(place) = state.0.get_mut(index) {
-            *place = outcome;
-        }
-        state.1 -= 1;
-        if state.1 == 0 {
-            let outcomes = std::mem::take(&mut state.0);
-            if let Some(done) = state.2.take() {
-                done.answer(Outcomes::Each(outcomes));
-            }
-        }
-    }
-}
-
 /// Who waits for one item.
 struct Token {
-    gather: Arc<Gather>,
+    gather: Arc<BatchOutcomes>,
     index: usize,
+}
+
+type BatchOutcomes = Mutex<Gather<Outcome, Done<Outcomes>>>;
+
+fn set_outcome(gather: &BatchOutcomes, index: usize, outcome: Outcome) {
+    if let Some((done, outcomes)) = gather.lock().add([(index, outcome)]) {
+        done.answer(Outcomes::Each(outcomes));
+    }
 }
 
 /// The queue towards one peer, with its wire and its spool.
@@ -277,13 +265,13 @@ impl PeerQueue {
         #[cfg(feature = "testing")]
         fail::fail_point!("peers::queue");
         let count = batch.forwards.len();
-        let state = Mutex::new((vec![Outcome::Held; count], count, Some(batch.done)));
-        let gather = Arc::new(Gather { state });
+        let gather =
+            Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; count], count, batch.done)));
         for (index, forward) in batch.forwards.into_iter().enumerate() {
             let mut message = Vec::new();
             if let Err(error) = encode_message(&forward.message, age_at, &mut message) {
                 tracing::error!(%error, "a message cannot be forwarded");
-                gather.set(index, Outcome::Refused(0x95));
+                set_outcome(&gather, index, Outcome::Refused(0x95));
                 continue;
             }
             let waits = forward.message.qos != QoS::AtMostOnce;
@@ -301,7 +289,7 @@ impl PeerQueue {
             };
             let token = waits.then(|| Token { gather: gather.clone(), index });
             if !waits {
-                gather.set(index, Outcome::Held);
+                set_outcome(&gather, index, Outcome::Held);
             }
             let commands =
                 self.machine.handle(now, Event::Append { item, token, elsewhere, has_time });
@@ -312,7 +300,7 @@ impl PeerQueue {
 
     fn finish(&self, command: Command<Token>) {
         if let Command::Done(token, outcome) = command {
-            token.gather.set(token.index, outcome_of(outcome));
+            set_outcome(&token.gather, token.index, outcome);
         }
     }
 
@@ -461,17 +449,5 @@ async fn answer_to<T>(asked: &mut Option<oneshot::Receiver<T>>) -> Option<T> {
     match asked {
         Some(asked) => asked.await.ok(),
         None => std::future::pending().await,
-    }
-}
-
-// The code passes through: a member of a group that is away must not look like a refusal for good.
-const _: () = assert!(spanmq_forward::AWAY == spanmq_mqtt::ports::AWAY);
-const _: () = assert!(spanmq_forward::BUSY == spanmq_mqtt::ports::BUSY);
-
-fn outcome_of(kept: Kept) -> Outcome {
-    match kept {
-        Kept::Held => Outcome::Held,
-        Kept::NoSubscribers => Outcome::NoSubscribers,
-        Kept::Refused(code) => Outcome::Refused(code),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use spanmq_clock::Instant;
 use spanmq_forward::Item;
 use spanmq_mqtt::BrokerHandle;
-use spanmq_mqtt::ports::{AWAY, Done, Forward, Outcome, Outcomes};
+use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes, UNREACHABLE};
 use spanmq_session::codec::decode_message;
 use spanmq_state::NodeId;
 use tokio::sync::{mpsc, oneshot};
@@ -87,7 +87,7 @@ fn forward_of(item: &Item) -> Option<Forward> {
 }
 
 async fn ask(broker: &Slot<BrokerHandle>, left: &[Held<Forward>]) -> Outcomes {
-    let refused = Outcomes::All(Outcome::Refused(AWAY));
+    let refused = Outcomes::All(Outcome::Refused(UNREACHABLE));
     let Some(broker) = broker.get() else { return refused };
     let (tell, told) = oneshot::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| drop(tell.send(outcomes)));

@@ -2,8 +2,8 @@
 
 use super::window::Window;
 use super::{
-    CONNECT_LIMIT, Command, ConnectionState, Event, ForwardCounters, ForwardSettings, Item,
-    Outcome, RETRY_BASE, WATCHDOG_MIN,
+    CONNECT_LIMIT, Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
+    Item, Outcome, RETRY_BASE, TOO_LARGE, WATCHDOG_MIN,
 };
 use crate::Entropy;
 use crate::message::Qos;
@@ -229,7 +229,7 @@ impl Forwarder {
         let sent = entry.on_wire.take();
         entry.settled = true;
         self.inflight -= 1;
-        let outcome = if code < 0x80 { Outcome::Success } else { Outcome::Failed { code } };
+        let outcome = if code < 0x80 { Outcome::Held } else { Outcome::Refused(code) };
         self.count(outcome);
         out.push(Command::Settle { seq, outcome });
         sent
@@ -250,7 +250,7 @@ impl Forwarder {
                 if takes_room && self.inflight >= window.size() {
                     break;
                 }
-                if refused == Some(Outcome::TooLarge) {
+                if refused == Some(Outcome::Refused(TOO_LARGE)) {
                     out.push(Command::TooLarge { item: entry.item.clone(), payload_max });
                 }
                 match refused {
@@ -283,7 +283,7 @@ impl Forwarder {
         self.counters.retried += u64::from(resend);
         out.push(Command::Publish { item, carrier_qos, resend });
         if carrier_qos == Qos::AtMostOnce {
-            return self.settle(Outcome::Success, out);
+            return self.settle(Outcome::Held, out);
         }
         entry.on_wire = Some(now);
         self.inflight += 1;
@@ -328,9 +328,9 @@ impl Forwarder {
 
     fn count(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Success => self.counters.success += 1,
-            Outcome::Failed { .. } | Outcome::TooLarge => self.counters.failed += 1,
-            Outcome::Expired => self.counters.expired += 1,
+            Outcome::Held | Outcome::NoSubscribers => self.counters.success += 1,
+            Outcome::Refused(EXPIRED) => self.counters.expired += 1,
+            Outcome::Refused(_) => self.counters.failed += 1,
         }
     }
 
@@ -382,9 +382,9 @@ pub fn payload_max(packet_max: usize, topic: &str) -> usize {
 /// Why an item is not sent at all.
 fn refusal(item: &Item, now: Instant, payload_max: usize) -> Option<Outcome> {
     if item.payload.len() > payload_max {
-        Some(Outcome::TooLarge)
+        Some(Outcome::Refused(TOO_LARGE))
     } else if item.expires_at.is_some_and(|at| now >= at) {
-        Some(Outcome::Expired)
+        Some(Outcome::Refused(EXPIRED))
     } else {
         None
     }

@@ -113,7 +113,7 @@ fn the_window_bounds_what_is_unacknowledged_and_each_answer_lets_one_more_out() 
     assert_eq!(published(&commands), [(1, false), (2, false)]);
     assert_eq!(rig.forwarder.inflight(), 2);
     let commands = rig.ack(1, 0);
-    assert_eq!(settled(&commands), [(1, Outcome::Success)]);
+    assert_eq!(settled(&commands), [(1, Outcome::Held)]);
     assert_eq!(trimmed(&commands), Some(2));
     assert_eq!(published(&commands), [(3, false)]);
 }
@@ -152,10 +152,10 @@ fn a_smaller_window_after_a_reconnect_is_respected() {
 fn reason_codes_below_0x80_are_success_and_the_others_are_final() {
     let (mut rig, _) = Rig::with(4, items(1..=4));
     for (seq, code, outcome) in [
-        (1, 0x00, Outcome::Success),
-        (2, 0x10, Outcome::Success),
-        (3, 0x87, Outcome::Failed { code: 0x87 }),
-        (4, 0x97, Outcome::Failed { code: 0x97 }),
+        (1, 0x00, Outcome::Held),
+        (2, 0x10, Outcome::Held),
+        (3, 0x87, Outcome::Refused(0x87)),
+        (4, 0x97, Outcome::Refused(0x97)),
     ] {
         assert_eq!(settled(&rig.ack(seq, code)), [(seq, outcome)]);
     }
@@ -178,8 +178,8 @@ fn an_answer_that_comes_twice_or_too_late_is_only_counted() {
 fn answers_that_come_together_are_settled_and_followed_by_one_fetch() {
     let (mut rig, _) = Rig::with(3, items(1..=3));
     let commands = rig.feed(Event::Acks(vec![(1, 0), (2, 0x97), (9, 0)]));
-    let refused = Outcome::Failed { code: 0x97 };
-    assert_eq!(settled(&commands), [(1, Outcome::Success), (2, refused)]);
+    let refused = Outcome::Refused(0x97);
+    assert_eq!(settled(&commands), [(1, Outcome::Held), (2, refused)]);
     assert_eq!(trimmed(&commands), Some(3));
     let fetches = commands.iter().filter(|command| matches!(command, Command::Fetch { .. }));
     assert_eq!(fetches.collect::<Vec<_>>(), [&Command::Fetch { count: 2 }]);
@@ -197,7 +197,7 @@ fn qos_zero_is_done_when_it_is_sent_and_keeps_its_place_in_the_order() {
     ];
     let (mut rig, commands) = Rig::with(1, all);
     assert_eq!(published(&commands), [(1, false), (2, false), (3, false)]);
-    assert_eq!(settled(&commands), [(1, Outcome::Success), (3, Outcome::Success)]);
+    assert_eq!(settled(&commands), [(1, Outcome::Held), (3, Outcome::Held)]);
     let carriers = commands.iter().filter(|command| {
         matches!(command, Command::Publish { carrier_qos: Qos::ExactlyOnce, .. })
     });
@@ -215,7 +215,10 @@ fn too_old_and_too_large_items_are_settled_without_being_sent() {
     let old = Item { expires_at: Some(rig.now), ..item(1, Qos::AtLeastOnce) };
     let large = Item { payload: vec![0; 100].into(), ..item(2, Qos::AtLeastOnce) };
     let commands = rig.feed(Event::Fetched(vec![old, large, item(3, Qos::AtLeastOnce)]));
-    assert_eq!(settled(&commands), [(1, Outcome::Expired), (2, Outcome::TooLarge)]);
+    assert_eq!(
+        settled(&commands),
+        [(1, Outcome::Refused(EXPIRED)), (2, Outcome::Refused(TOO_LARGE))]
+    );
     assert_eq!(published(&commands), [(3, false)]);
     assert_eq!(trimmed(&commands), Some(3));
 }

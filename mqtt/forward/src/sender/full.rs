@@ -1,8 +1,10 @@
 //! What happens when the queue is full.
 
+use spanmq_queue::Outcome;
+
 use super::{Limits, Overflow, Sender, SpoolState};
 use crate::event::Command;
-use crate::frame::{Item, Outcome};
+use crate::frame::Item;
 
 impl<T> Sender<T> {
     /// With copies nothing in the queue is acknowledged yet, so publishers are refused and try again.

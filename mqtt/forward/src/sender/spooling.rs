@@ -2,9 +2,10 @@
 
 use std::time::Instant;
 
+use spanmq_queue::{BUSY, Outcome, UNREACHABLE};
+
 use super::{Entry, Sender, SpoolState};
-use crate::event::{AWAY, BUSY, Command};
-use crate::frame::Outcome;
+use crate::event::Command;
 
 impl<T> Sender<T> {
     /// Says whether the peer keeps its sessions on several disks. The one disk under the spool is then no
@@ -80,7 +81,7 @@ impl<T> Sender<T> {
             // What another node can take, and this peer was never sent, does not wait for it.
             let goes = |entry: &Entry<T>| entry.elsewhere && entry.item.sequence <= last;
             for sequence in self.select(first.max(self.sent_below()), goes) {
-                self.remove(sequence, Outcome::Refused(AWAY), out);
+                self.remove(sequence, Outcome::Refused(UNREACHABLE), out);
             }
         }
         if self.replicated {
