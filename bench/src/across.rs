@@ -196,7 +196,7 @@ impl Clients {
         let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);
         net.run(&mut probing, LIMIT).context("messages do not get across")?;
         if let Some(rate) = shape.rate {
-            net.tick(Duration::from_secs_f64(1.0 / rate))?;
+            net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
         }
         Ok(Self { net, topics, version, shape })
     }

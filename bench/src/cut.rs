@@ -208,7 +208,7 @@ impl Scenario for Cutting<'_> {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, now: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
         if let Err(error) = self.switch(now) {
             self.failed.get_or_insert(error);
         }
@@ -256,7 +256,7 @@ pub(crate) fn run(
     net.run(&mut Subscribing::new(version, PUBLISHERS, filters, 1), limit)?;
     let topics = (0..PUBLISHERS).map(topic).collect();
     net.run(&mut Probing::new(version, topics, 1, 1), limit)?;
-    net.tick(Duration::from_secs_f64(1.0 / RATE))?;
+    net.tick_every(Duration::from_secs_f64(1.0 / RATE))?;
     let way = if is_overseas { Way::Ocean } else { Way::Proxies(&pair.proxies, cut) };
     let mut scenario = Cutting::new(version, way, length);
     net.run(&mut scenario, AROUND * 2 + length + Duration::from_secs(120))?;

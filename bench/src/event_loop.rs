@@ -42,8 +42,8 @@ pub(crate) trait Scenario {
     fn on_close(&mut self, _net: &mut Outputs<'_>, index: usize) -> anyhow::Result<()> {
         bail!("the broker closed connection {index}")
     }
-    /// Called once per turn, with the time; open-loop scenarios send here.
-    fn on_turn(&mut self, _net: &mut Outputs<'_>, _now: Instant) {}
+    /// Called once per tick, with the time; open-loop scenarios send here.
+    fn on_tick(&mut self, _net: &mut Outputs<'_>, _now: Instant) {}
     /// Whether the run is over.
     fn done(&self) -> bool;
 }
@@ -56,7 +56,7 @@ pub(crate) struct Outputs<'a> {
 }
 
 impl Outputs<'_> {
-    /// The output buffer of connection `index`, which will be written at the end of this turn.
+    /// The output buffer of connection `index`, which will be written at the end of this tick.
     pub(crate) fn out(&mut self, index: usize) -> &mut Vec<u8> {
         if self.buffers[index].is_empty() {
             self.dirty.push(index);
@@ -98,9 +98,9 @@ impl Net {
         })
     }
 
-    /// Turns come at least this often: waiting for a socket is exact to a millisecond only, which
+    /// Ticks come at least this often: waiting for a socket is exact to a millisecond only, which
     /// an open loop would show as latency of the broker.
-    pub(crate) fn tick(&mut self, period: Duration) -> anyhow::Result<()> {
+    pub(crate) fn tick_every(&mut self, period: Duration) -> anyhow::Result<()> {
         let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?;
         let every = Expiration::Interval(TimeSpec::from_duration(period));
@@ -151,7 +151,7 @@ impl Net {
                 next += 1;
             }
             scenario.open = next;
-            self.turn(&mut scenario, Duration::from_secs(10))?;
+            self.tick(&mut scenario, Duration::from_secs(10))?;
         }
         Ok(())
     }
@@ -167,12 +167,12 @@ impl Net {
             if start.elapsed() > limit {
                 bail!("not done after {limit:?}");
             }
-            self.turn(scenario, Duration::from_millis(1))?;
+            self.tick(scenario, Duration::from_millis(1))?;
         }
         Ok(())
     }
 
-    fn turn(&mut self, scenario: &mut dyn Scenario, wait: Duration) -> anyhow::Result<()> {
+    fn tick(&mut self, scenario: &mut dyn Scenario, wait: Duration) -> anyhow::Result<()> {
         self.poll.poll(&mut self.events, Some(wait))?;
         let mut net = Outputs {
             buffers: &mut self.outputs,
@@ -194,7 +194,7 @@ impl Net {
                 self.connections[index].read(index, scenario, &mut net, &mut self.chunk)?;
             }
         }
-        scenario.on_turn(&mut net, Instant::now());
+        scenario.on_tick(&mut net, Instant::now());
         for (index, address) in std::mem::take(&mut self.redials) {
             self.redial(index, address)?;
         }

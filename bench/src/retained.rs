@@ -62,7 +62,7 @@ impl Scenario for Keeping {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, _: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         if self.sent[0] == 0 {
             (0..PUBLISHERS).for_each(|publisher| self.write(net, publisher));
         }

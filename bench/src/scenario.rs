@@ -185,7 +185,7 @@ impl Scenario for Messages {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, now: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
         let Some(rate) = self.shape.rate else {
             if self.sent == 0 {
                 self.fill(net);
@@ -252,7 +252,7 @@ impl Scenario for Subscribing {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, _: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         if !std::mem::replace(&mut self.started, true) {
             for position in 0..self.waiting.len() {
                 if !self.waiting[position].is_empty() {
@@ -311,7 +311,7 @@ impl Scenario for Probing {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, now: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
         if now < self.next {
             return;
         }

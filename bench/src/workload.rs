@@ -166,7 +166,7 @@ fn messages(
     let warm_up = Duration::from_secs(1).min(length);
     net.run(&mut Messages::new(shape.clone(), version, topics.clone(), warm_up), limit)?;
     if let Some(rate) = shape.rate {
-        net.tick(Duration::from_secs_f64(1.0 / rate))?;
+        net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
     }
     let measure = measure.again(broker)?;
     let mut scenario = Messages::new(shape, version, topics, length);

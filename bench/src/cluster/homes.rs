@@ -135,7 +135,7 @@ impl Scenario for Filling<'_> {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, _: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         for (publisher, open) in self.open.iter_mut().enumerate().filter(|(_, open)| **open == 0) {
             while *open < 30 && self.sent < SESSIONS * WAITING {
                 (*open, self.sent) = (*open + 1, self.sent + 1);

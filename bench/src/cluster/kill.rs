@@ -162,8 +162,8 @@ impl Scenario for Killing {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, now: Instant) {
-        self.clients.on_turn(net, now);
+    fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
+        self.clients.on_tick(net, now);
         while now < self.end && self.start + Duration::from_secs_f64(self.sent as f64 / RATE) <= now
         {
             self.send(net);
@@ -186,7 +186,7 @@ fn begin(servers: Vec<SocketAddr>, version: Version) -> anyhow::Result<(Net, Kil
     net.connect(&servers, version, &names, 90, true)?;
     let filters = (0..PAIRS).map(|pair| vec![topic(pair)]).collect();
     net.run(&mut Subscribing::new(version, PAIRS, filters, 1), LIMIT)?;
-    net.tick(Duration::from_secs_f64(1.0 / RATE))?;
+    net.tick_every(Duration::from_secs_f64(1.0 / RATE))?;
     let start = Instant::now();
     let mut killing = Killing {
         version,

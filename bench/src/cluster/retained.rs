@@ -63,13 +63,13 @@ impl Scenario for Writing {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, now: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
         if self.sent[0] == 0 {
             for publisher in (0..PUBLISHERS).flat_map(|p| [p; WINDOW]) {
                 self.write(net, publisher);
             }
         }
-        self.asking.on_turn(net, now);
+        self.asking.on_tick(net, now);
     }
 
     fn done(&self) -> bool {

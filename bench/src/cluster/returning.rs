@@ -73,7 +73,7 @@ impl Returning {
         true
     }
 
-    pub(super) fn on_turn(&mut self, net: &mut Outputs<'_>, now: Instant) {
+    pub(super) fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
         while let Some((_, client)) = self.again.pop_front_if(|(at, _)| *at <= now) {
             self.dial_next(net, client);
         }

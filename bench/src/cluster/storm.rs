@@ -35,8 +35,8 @@ impl Scenario for Storm {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, now: Instant) {
-        self.clients.on_turn(net, now);
+    fn on_tick(&mut self, net: &mut Outputs<'_>, now: Instant) {
+        self.clients.on_tick(net, now);
     }
 
     fn done(&self) -> bool {

@@ -73,7 +73,7 @@ impl Scenario for Asking {
         Ok(())
     }
 
-    fn on_turn(&mut self, net: &mut Outputs<'_>, _: Instant) {
+    fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         if !std::mem::replace(&mut self.started, true) {
             (0..self.asked.len()).for_each(|client| self.ask(net, client));
         }
