@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use crate::broker::Recipe;
-use crate::event_loop::Net;
+use crate::clients::{Clients, FILTER, ms};
 use crate::pair::{Pair, Setup};
 use crate::process::Watched;
-use crate::scenario::{Messages, Probing, Shape, Subscribing};
+use crate::report::{Numbers, Run};
+use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
 use crate::{boot, cluster, cut, listing, logins, logins_http, overseas, retained};
@@ -41,10 +42,6 @@ pub(crate) fn workloads() -> impl Iterator<Item = &'static (&'static str, &'stat
     WORKLOADS.iter().chain(cluster::WORKLOADS)
 }
 
-/// What a link carries here.
-pub(crate) const FILTER: &str = "bench/#";
-const LIMIT: Duration = Duration::from_secs(60);
-
 /// Knobs of these workloads.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
@@ -63,17 +60,6 @@ pub(crate) struct Options {
     /// How long lcut cuts it.
     #[arg(long, default_value_t = 3)]
     pub(crate) cut_seconds: u64,
-}
-
-/// One run: named numbers, the first of which is what ratios compare.
-pub(crate) type Numbers = Vec<(&'static str, f64)>;
-
-/// One run of one setup, as printed by `--json`.
-#[derive(Debug, Clone, serde::Serialize)]
-pub(crate) struct Run {
-    pub(crate) workload: String,
-    pub(crate) setup: String,
-    pub(crate) numbers: Numbers,
 }
 
 /// What `workload` is run with, ours first.
@@ -163,52 +149,6 @@ pub(crate) fn run(
     .with_context(|| format!("{workload} with {}", setup.name()))
 }
 
-/// Publishers and subscribers that have heard each other, each pair on a topic of its own.
-pub(crate) struct Clients {
-    net: Net,
-    topics: Vec<String>,
-    version: Version,
-    shape: Shape,
-}
-
-impl Clients {
-    pub(crate) fn connect(
-        from: &[std::net::SocketAddr],
-        to: &[std::net::SocketAddr],
-        prefix: &str,
-        version: Version,
-        shape: Shape,
-    ) -> anyhow::Result<Self> {
-        let mut net = Net::new()?;
-        let names = |role: &str, count| -> Vec<String> {
-            (0..count).map(|i| format!("bench-{prefix}-{role}{i}")).collect()
-        };
-        net.connect(from, version, &names("p", shape.publishers), 90, false)?;
-        net.connect(to, version, &names("s", shape.subscribers), 90, shape.keep)?;
-        let topic = |i| match i < shape.publishers - shape.unheard {
-            true => format!("{prefix}/wanted/{i}"),
-            false => format!("{prefix}/other/{i}"),
-        };
-        let topics: Vec<_> = (0..shape.publishers).map(topic).collect();
-        let filters = topics[..shape.subscribers].iter().map(|t| vec![t.clone()]).collect();
-        let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
-        net.run(&mut subscribing, LIMIT)?;
-        let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);
-        net.run(&mut probing, LIMIT).context("messages do not get across")?;
-        if let Some(rate) = shape.rate {
-            net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
-        }
-        Ok(Self { net, topics, version, shape })
-    }
-
-    pub(crate) fn run(&mut self, length: Duration) -> anyhow::Result<Messages> {
-        let mut scenario =
-            Messages::new(self.shape.clone(), self.version, self.topics.clone(), length);
-        self.net.run(&mut scenario, length + LIMIT)?;
-        Ok(scenario)
-    }
-}
-
 fn throughput(
     workload: &str,
     setup: &Setup,
@@ -234,10 +174,6 @@ fn throughput(
         ("p50 ms", ms(&messages, 0.5)),
         ("p99 ms", ms(&messages, 0.99)),
     ])
-}
-
-pub(crate) fn ms(messages: &Messages, quantile: f64) -> f64 {
-    messages.latency.value_at_quantile(quantile) as f64 / 1e3
 }
 
 /// 20 pairs at 2,000 messages/s in all.

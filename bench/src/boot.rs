@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use crate::across::Numbers;
 use crate::event_loop::Net;
 use crate::fleet::eventually;
 use crate::pair::fleets;
 use crate::process::Watched;
+use crate::report::Numbers;
 use crate::scenario::Subscribing;
 use crate::wire::Version;
 

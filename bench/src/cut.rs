@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use crate::across::{FILTER, Numbers};
+use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::ocean::Ocean;
 use crate::pair::{Pair, Setup};
 use crate::proxy::{Cut, Proxy};
+use crate::report::Numbers;
 use crate::scenario::{Probing, Subscribing};
 use crate::wire::{self, Packet, Version};
 

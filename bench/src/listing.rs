@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use hdrhistogram::Histogram;
 
-use crate::across::Numbers;
 use crate::fleet::Fleet;
 use crate::process::Watched as _;
+use crate::report::Numbers;
 
 const LINKS: usize = 100;
 const IDLE: Duration = Duration::from_secs(2);

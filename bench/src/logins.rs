@@ -10,9 +10,9 @@ use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 use socket2::SockRef;
 
-use crate::across::Numbers;
 use crate::broker::{Broker, Recipe};
 use crate::process::Watched as _;
+use crate::report::Numbers;
 use crate::wire::{self, Login, Packet, Version};
 
 const CLIENTS: usize = 10_000;

@@ -6,9 +6,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::across::Numbers;
 use crate::broker::{Broker, Recipe};
 use crate::logins::storm;
+use crate::report::Numbers;
 use crate::wire::{self, Login, Version};
 
 const SERVICE_TIME: Duration = Duration::from_millis(100);

@@ -5,6 +5,7 @@
 mod across;
 mod boot;
 mod broker;
+mod clients;
 mod cluster;
 mod cut;
 mod event_loop;
@@ -160,7 +161,7 @@ fn main() -> anyhow::Result<()> {
 /// The table of each workload that has run, in the order of `bench list`.
 fn tables(
     outcomes: &[workload::Outcome],
-    runs: &[across::Run],
+    runs: &[report::Run],
     recipes: &[Recipe],
 ) -> Vec<(String, String)> {
     let mut tables = Vec::new();
@@ -194,7 +195,7 @@ fn single_brokers(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<work
     Ok(outcomes)
 }
 
-fn between_places(args: &RunArgs) -> anyhow::Result<Vec<across::Run>> {
+fn between_places(args: &RunArgs) -> anyhow::Result<Vec<report::Run>> {
     let mut runs = Vec::new();
     for (name, _) in across::workloads().filter(|(name, _)| args.wants(name)) {
         let setups = across::setups(name, &args.spanmq, !args.no_mosquitto, &args.across);

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use hdrhistogram::Histogram;
 
-use crate::across::{Clients, FILTER, Numbers, ms};
+use crate::clients::{Clients, FILTER, ms};
 use crate::ocean;
 use crate::pair::{Pair, Setup};
 use crate::process::Watched as _;
+use crate::report::Numbers;
 use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::shape;

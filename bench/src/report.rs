@@ -2,9 +2,19 @@
 
 use std::fmt::Write as _;
 
-use crate::across::Run;
 use crate::broker::Recipe;
 use crate::workload::{Outcome, WORKLOADS};
+
+/// One run: named numbers, the first of which is what ratios compare.
+pub(crate) type Numbers = Vec<(&'static str, f64)>;
+
+/// One run of one setup, as printed by `--json`.
+#[derive(Debug, Clone, serde::Serialize)]
+pub(crate) struct Run {
+    pub(crate) workload: String,
+    pub(crate) setup: String,
+    pub(crate) numbers: Numbers,
+}
 
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-use crate::across::Numbers;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::pair::{Pair, Setup};
 use crate::process::Watched as _;
+use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
 const PUBLISHERS: usize = 100;

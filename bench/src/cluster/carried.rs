@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use super::names;
-use crate::across::{Clients, Numbers};
+use crate::clients::Clients;
 use crate::event_loop::Net;
 use crate::fleet::Fleet;
 use crate::process::Watched;
+use crate::report::Numbers;
 use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::shape;

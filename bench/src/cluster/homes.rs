@@ -7,10 +7,11 @@ use anyhow::Context;
 
 use super::rabbitmq::Rabbits;
 use super::{kill, names};
-use crate::across::{Clients, Numbers};
+use crate::clients::Clients;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::{Fleet, SETTLE, eventually};
 use crate::process::Watched;
+use crate::report::Numbers;
 use crate::scenario::{Shape, Subscribing};
 use crate::wire::{self, Packet, Version};
 use crate::workload::shape;

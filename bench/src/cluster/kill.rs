@@ -8,9 +8,9 @@ use anyhow::{Context, bail};
 
 use super::names;
 use super::returning::Returning;
-use crate::across::Numbers;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
+use crate::report::Numbers;
 use crate::scenario::Subscribing;
 use crate::wire::{self, Packet, Version};
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use crate::across::Numbers;
+use crate::report::Numbers;
 use crate::wire::Version;
 
 /// Names and meanings, as shown by `bench list` and in the report.

@@ -6,10 +6,10 @@ use anyhow::bail;
 
 use super::names;
 use super::subscribe::Asking;
-use crate::across::Numbers;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
 use crate::process::Watched as _;
+use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
 const PUBLISHERS: usize = 30;

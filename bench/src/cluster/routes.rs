@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::names;
-use crate::across::Numbers;
 use crate::event_loop::Net;
 use crate::fleet::Fleet;
 use crate::process::Watched as _;
+use crate::report::Numbers;
 use crate::scenario::Subscribing;
 use crate::wire::Version;
 

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use super::names;
 use super::returning::Returning;
-use crate::across::Numbers;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
+use crate::report::Numbers;
 use crate::wire::{Packet, Version};
 
 const CLIENTS: usize = 10_000;

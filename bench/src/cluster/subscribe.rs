@@ -6,10 +6,10 @@ use anyhow::bail;
 use hdrhistogram::Histogram;
 
 use super::names;
-use crate::across::Numbers;
 use crate::event_loop::{Net, Outputs, Scenario};
 use crate::fleet::Fleet;
 use crate::process::Watched as _;
+use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
 /// Each has one SUBSCRIBE under way. With fewer than 200, 20,000 per second would need answers within

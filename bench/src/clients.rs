@@ -1,0 +1,63 @@
+//! Publishers in one place and their subscribers in another.
+
+use std::time::Duration;
+
+use anyhow::Context;
+
+use crate::event_loop::Net;
+use crate::scenario::{Messages, Probing, Shape, Subscribing};
+use crate::wire::Version;
+
+/// What a link carries here.
+pub(crate) const FILTER: &str = "bench/#";
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// Publishers and subscribers that have heard each other, each pair on a topic of its own.
+pub(crate) struct Clients {
+    net: Net,
+    topics: Vec<String>,
+    version: Version,
+    shape: Shape,
+}
+
+impl Clients {
+    pub(crate) fn connect(
+        from: &[std::net::SocketAddr],
+        to: &[std::net::SocketAddr],
+        prefix: &str,
+        version: Version,
+        shape: Shape,
+    ) -> anyhow::Result<Self> {
+        let mut net = Net::new()?;
+        let names = |role: &str, count| -> Vec<String> {
+            (0..count).map(|i| format!("bench-{prefix}-{role}{i}")).collect()
+        };
+        net.connect(from, version, &names("p", shape.publishers), 90, false)?;
+        net.connect(to, version, &names("s", shape.subscribers), 90, shape.keep)?;
+        let topic = |i| match i < shape.publishers - shape.unheard {
+            true => format!("{prefix}/wanted/{i}"),
+            false => format!("{prefix}/other/{i}"),
+        };
+        let topics: Vec<_> = (0..shape.publishers).map(topic).collect();
+        let filters = topics[..shape.subscribers].iter().map(|t| vec![t.clone()]).collect();
+        let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
+        net.run(&mut subscribing, LIMIT)?;
+        let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);
+        net.run(&mut probing, LIMIT).context("messages do not get across")?;
+        if let Some(rate) = shape.rate {
+            net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
+        }
+        Ok(Self { net, topics, version, shape })
+    }
+
+    pub(crate) fn run(&mut self, length: Duration) -> anyhow::Result<Messages> {
+        let mut scenario =
+            Messages::new(self.shape.clone(), self.version, self.topics.clone(), length);
+        self.net.run(&mut scenario, length + LIMIT)?;
+        Ok(scenario)
+    }
+}
+
+pub(crate) fn ms(messages: &Messages, quantile: f64) -> f64 {
+    messages.latency.value_at_quantile(quantile) as f64 / 1e3
+}
