@@ -1,4 +1,4 @@
-//! A child process under test, watched from outside through `/proc`.
+//! A child process under test, watched from outside.
 
 use std::fs;
 use std::path::Path;
@@ -6,6 +6,8 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 
 /// What a run is charged with.
 pub(crate) trait Watched {
@@ -61,13 +63,9 @@ impl Process {
 
 impl Watched for Process {
     fn cpu(&self) -> anyhow::Result<Duration> {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
-        let fields: Vec<&str> =
-            stat.rsplit_once(')').context("stat")?.1.split_whitespace().collect();
-        let ticks: u64 =
-            fields.get(11..13).context("stat")?.iter().flat_map(|t| t.parse::<u64>()).sum();
-        // Linux reports in units of USER_HZ, which is 100 on every platform we run on.
-        Ok(Duration::from_millis(ticks * 10))
+        // Nanoseconds; `/proc/PID/stat` counts in 10 ms, which is all that some workloads take.
+        let clock = clock_getcpuclockid(Pid::from_raw(self.child.id().try_into()?))?;
+        Ok(clock.now()?.into())
     }
 
     fn memory(&self) -> anyhow::Result<u64> {
