@@ -45,8 +45,8 @@ pub(crate) fn workloads() -> impl Iterator<Item = &'static (&'static str, &'stat
 /// Knobs of these workloads.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
-    /// An older program of ours, whose links run beside.
-    #[arg(long)]
+    /// Another spanmq binary, whose clusters and links run in the same rounds.
+    #[arg(long = "baseline", alias = "older", value_name = "PATH")]
     pub(crate) older: Option<String>,
     /// Also two clusters of three nodes each.
     #[arg(long)]
@@ -80,7 +80,11 @@ pub(crate) fn setups(workload: &str, binary: &str, peer: bool, options: &Options
             let setups = [Some(Some(binary)), peer.then_some(None)];
             return setups.into_iter().flatten().map(|binary| Setup::Overseas { binary }).collect();
         }
-        _ if workload.starts_with('x') => return vec![Setup::Cluster { binary }],
+        _ if workload.starts_with('x') => {
+            let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
+            let older = options.older.clone().map(|binary| cluster(binary, true));
+            return [cluster(binary, false)].into_iter().chain(older).collect();
+        }
         _ => {}
     }
     let linked = |binary, nodes, is_older| Setup::Linked { binary, nodes, is_older };
@@ -119,7 +123,7 @@ pub(crate) fn run(
         "lbytes" => bytes(setup, version, length).map(one),
         "lwan0" | "lwan1" => overseas::run(workload, setup, version, length).map(one),
         "xrest" => {
-            let Setup::Cluster { binary } = setup else { return Ok(Vec::new()) };
+            let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };
             listing::run(binary, length).map(one)
         }
         "lboot" => {
@@ -140,7 +144,7 @@ pub(crate) fn run(
             Ok(vec![named(name, numbers)])
         }
         _ if cluster::WORKLOADS.iter().any(|(name, _)| *name == workload) => {
-            let Setup::Cluster { binary } = setup else { return Ok(Vec::new()) };
+            let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };
             let runs = cluster::run(workload, binary, version, length, &options.routes)?;
             Ok(runs.into_iter().map(|(name, numbers)| named(name, numbers)).collect())
         }

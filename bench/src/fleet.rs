@@ -90,6 +90,7 @@ impl Fleet {
     pub(crate) fn has_copies(&self) -> anyhow::Result<()> {
         eventually(SETTLE, || {
             let all = self.get("/cluster/homes")?;
+            // 0.1.0 has no copies, and answers with an error that lists no homes.
             let mut homes = all["homes"].as_array().into_iter().flatten();
             anyhow::ensure!(
                 homes.all(|home| home["state"] == "ok" && home["server"] == home["home"]),

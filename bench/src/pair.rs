@@ -18,7 +18,7 @@ pub(crate) enum Setup {
     /// Two linked clusters of so many nodes, perhaps of an older version.
     Linked { binary: String, nodes: usize, is_older: bool },
     /// One cluster of three; messages go from each node to the next.
-    Cluster { binary: String },
+    Cluster { binary: String, is_older: bool },
     /// mosquitto with a bridge for everything, or for just the wanted filter.
     Bridge { everything: bool },
     /// Two linked nodes, or two mosquittos with a bridge, with an ocean between them.
@@ -32,6 +32,7 @@ impl Setup {
             Self::Linked { nodes, is_older, .. } => {
                 format!("{}SpanMQ link {nodes}+{nodes}", if *is_older { "older " } else { "" })
             }
+            Self::Cluster { is_older: true, .. } => "three nodes, baseline".to_owned(),
             Self::Cluster { .. } => "three nodes".to_owned(),
             Self::Bridge { everything: true } => "mosquitto bridge on #".to_owned(),
             Self::Bridge { everything: false } => "mosquitto bridge, exact filter".to_owned(),
@@ -89,7 +90,7 @@ impl Pair {
                 let (a, b) = fleets(binary, *nodes)?;
                 linked(a, b, filter, &mut reach)?
             }
-            Setup::Cluster { binary } => {
+            Setup::Cluster { binary, .. } => {
                 let cluster = Fleet::start(binary, "bench", 3)?;
                 let from = cluster.mqtt();
                 let mut to = from.clone();

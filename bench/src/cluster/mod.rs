@@ -1,6 +1,7 @@
 //! Workloads of one cluster of three nodes: what goes through its log, and what a dead node costs.
 
 mod carried;
+mod connect;
 mod homes;
 mod kill;
 mod rabbitmq;
@@ -21,8 +22,9 @@ use crate::wire::Version;
 pub(crate) const WORKLOADS: &[(&str, &str)] = &[
     (
         "xsub",
-        "100 clients on three nodes subscribe, one filter a packet, one packet under way each",
+        "200 clients on three nodes subscribe, one filter a packet, one packet under way each",
     ),
+    ("xconn", "10,000 connects (window 90) to three nodes"),
     ("xroute", "routes made through three nodes, then a fourth joins; --routes says how many"),
     ("xret", "1 KiB retained, QoS 1, through three nodes, while others subscribe"),
     ("xvia", "x1 to persistent sessions whose clients are connected to another node, and at home"),
@@ -57,6 +59,7 @@ pub(crate) fn run(
             };
             route_counts.iter().map(step).collect()
         }
+        "xconn" => connect::run(binary, version).map(one),
         "xret" => retained::run(binary, version, length).map(one),
         "xvia" => carried::run(binary, version, length).map(one),
         "xlost" => homes::lost(binary),

@@ -96,10 +96,10 @@ pub(super) fn run(binary: &str, version: Version, length: Duration) -> anyhow::R
     fleet.know_routes(asking.done, LIMIT)?;
     let count = asking.done as f64;
     Ok(vec![
+        ("CPU µs each", cpu.as_secs_f64() * 1e6 / count),
         ("subscriptions/s", count / took.as_secs_f64()),
         ("SUBACK p50 ms", asking.milliseconds(0.5)),
         ("SUBACK p99 ms", asking.milliseconds(0.99)),
         ("then on every node after ms", answered.elapsed().as_secs_f64() * 1e3),
-        ("CPU µs each", cpu.as_secs_f64() * 1e6 / count),
     ])
 }
