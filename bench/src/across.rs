@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-use crate::broker::Recipe;
+use crate::broker::{Broker, Recipe};
 use crate::clients::{Clients, FILTER, ms};
 use crate::pair::{Pair, Setup};
 use crate::process::Watched;
@@ -63,13 +63,16 @@ pub(crate) struct Options {
 }
 
 /// What `workload` is run with, ours first.
-pub(crate) fn setups(workload: &str, binary: &str, peer: bool, options: &Options) -> Vec<Setup> {
+pub(crate) fn setups(
+    workload: &str,
+    binary: &str,
+    recipes: &[Recipe],
+    options: &Options,
+) -> Vec<Setup> {
+    let peer = recipes.iter().any(|recipe| recipe.name == "mosquitto");
     let binary = binary.to_owned();
     match workload {
-        "ret" => {
-            let recipes = [Some(Recipe::spanmq(&binary)), peer.then(Recipe::mosquitto)];
-            return recipes.into_iter().flatten().map(Setup::Single).collect();
-        }
+        "ret" => return recipes.iter().cloned().map(Setup::Single).collect(),
         // The last one is what the others are compared with.
         "login" | "loginhttp" => return vec![Setup::Single(Recipe::spanmq(&binary))],
         "dur" => {
@@ -113,7 +116,10 @@ pub(crate) fn run(
     let named = |workload: String, numbers| Run { workload, setup: setup.name(), numbers };
     let one = |numbers| vec![named(workload.to_owned(), numbers)];
     match workload {
-        "ret" => retained::run(setup, version).map(one),
+        "ret" => {
+            let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };
+            retained::run(&Broker::start(recipe)?, version).map(one)
+        }
         "login" | "loginhttp" => {
             let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };
             let run = if workload == "login" { logins::run } else { logins_http::run };

@@ -2,13 +2,21 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use tempfile::TempDir;
 
-use crate::ocean;
+use crate::event_loop::Net;
 use crate::process::{Process, Watched};
+use crate::{ocean, tls};
+
+/// Unacknowledged messages that a broker may have with one client.
+pub(crate) const WINDOW: u16 = 1_000;
+/// The same beside FlashMQ, which would drop messages of `fanin` with [`WINDOW`].
+pub(crate) const WIDEST_WINDOW: u16 = u16::MAX;
 
 /// How to start a broker. `{host}`, `{port}` and `{dir}` in the command are replaced.
 #[derive(Debug, Clone)]
@@ -17,18 +25,76 @@ pub(crate) struct Recipe {
     pub(crate) command: String,
     /// Written to `{dir}/broker.conf` before the start.
     pub(crate) config: Option<String>,
+    /// More configuration, for a TLS listener on `{tls_port}`.
+    pub(crate) tls: Option<&'static str>,
+    /// A command that prints the version in its first line.
+    version_command: String,
 }
 
 impl Recipe {
-    /// Debian's mosquitto, set as in docs/benchmarks.md.
+    /// A broker of which only the start command is known.
+    pub(crate) fn other(name: &str, command: &str) -> Self {
+        let program = command.split_whitespace().next().unwrap_or_default();
+        let version_command = format!("{program} version");
+        Self {
+            name: name.into(),
+            command: command.into(),
+            config: None,
+            tls: None,
+            version_command,
+        }
+    }
+
+    /// FlashMQ. It drops what exceeds its window or its buffers, so they are wide open.
+    pub(crate) fn flashmq(binary: &str) -> Self {
+        let config = format!(
+            "allow_anonymous true\nlog_level none\nmax_qos_msg_pending_per_client {WIDEST_WINDOW}\n\
+             max_qos_bytes_pending_per_client 1073741824\nclient_max_write_buffer_size 1073741824\n\
+             listen {{\nprotocol mqtt\ninet_protocol ip4\ninet4_bind_address {{host}}\n\
+             port {{port}}\ntcp_nodelay true\n}}\n"
+        );
+        let tls = "listen {\nprotocol mqtt\ninet_protocol ip4\ninet4_bind_address {host}\n\
+                   port {tls_port}\ntcp_nodelay true\n\
+                   fullchain {dir}/cert.pem\nprivkey {dir}/key.pem\n}\n";
+        Self {
+            name: "FlashMQ".into(),
+            // It leaves a lock file in its home.
+            command: format!("env HOME={{dir}} {binary} --config-file {{dir}}/broker.conf"),
+            config: Some(config),
+            tls: Some(tls),
+            version_command: format!("{binary} --version"),
+        }
+    }
+
+    /// The installed mosquitto, set as in docs/benchmarks.md.
     pub(crate) fn mosquitto() -> Self {
-        let config = "listener {port} {host}\nallow_anonymous true\nmax_inflight_messages 1000\n\
-                      max_queued_messages 0\nset_tcp_nodelay true\npersistence false\nlog_type none\n";
+        Self::mosquitto_with("mosquitto", WINDOW)
+    }
+
+    /// A mosquitto that keeps `window` messages in flight to a client, and queues all others.
+    pub(crate) fn mosquitto_with(binary: &str, window: u16) -> Self {
+        let config = format!(
+            "listener {{port}} {{host}}\nallow_anonymous true\nmax_inflight_messages {window}\n\
+             max_queued_messages 0\nset_tcp_nodelay true\npersistence false\nlog_type none\n"
+        );
+        let tls = "listener {tls_port} {host}\ncertfile {dir}/cert.pem\nkeyfile {dir}/key.pem\n";
         Self {
             name: "mosquitto".into(),
-            command: "mosquitto -c {dir}/broker.conf".into(),
-            config: Some(config.into()),
+            command: format!("{binary} -c {{dir}}/broker.conf"),
+            config: Some(config),
+            tls: Some(tls),
+            version_command: format!("{binary} -h"),
         }
+    }
+
+    /// The name, and the version if the program tells it.
+    pub(crate) fn title(&self) -> String {
+        let (program, flag) = self.version_command.rsplit_once(' ').unwrap_or_default();
+        let output = Command::new(program).arg(flag).output().map(|o| o.stdout).unwrap_or_default();
+        let text = String::from_utf8_lossy(&output);
+        let mut words = text.lines().next().unwrap_or_default().split_whitespace();
+        let version = words.find(|word| word.contains('.') && word.contains(char::is_numeric));
+        version.map_or_else(|| self.name.clone(), |version| format!("{} {version}", self.name))
     }
 
     /// [`Recipe::mosquitto`] with a bridge that sends what matches `filter` to `remote`.
@@ -45,12 +111,19 @@ impl Recipe {
 
     /// One SpanMQ node in `--dev`, with the window that the peer has.
     pub(crate) fn spanmq(binary: &str) -> Self {
+        Self::spanmq_with(binary, WINDOW)
+    }
+
+    /// [`Recipe::spanmq`] with another window.
+    pub(crate) fn spanmq_with(binary: &str, window: u16) -> Self {
         let command = format!(
             "{binary} start --config {{dir}}/broker.conf --dev --init --node-name bench@127.0.0.1 --data-dir {{dir}}/data \
              --listen-mqtt 127.0.0.1:{{port}} --listen-api 127.0.0.1:0 --listen-cluster 127.0.0.1:0"
         );
-        let config = "mqtt.max_inflight = 1000\n";
-        Self { name: "spanmq".into(), command, config: Some(config.into()) }
+        let config = format!("mqtt.max_inflight = {window}\nlog.console.level = error\n");
+        let tls = "listeners.ssl.default { bind = \"{host}:{tls_port}\", ssl_options {\n\
+                   certfile = \"{dir}/cert.pem\", keyfile = \"{dir}/key.pem\" } }\n";
+        Self { config: Some(config), tls: Some(tls), ..Self::other("spanmq", &command) }
     }
 
     /// [`Recipe::spanmq`], where an acknowledgement survives as much as `durability` says.
@@ -66,6 +139,7 @@ impl Recipe {
 pub(crate) struct Broker {
     process: Process,
     pub(crate) address: SocketAddr,
+    tls: Option<Arc<rustls::ClientConfig>>,
     _dir: TempDir,
 }
 
@@ -76,20 +150,38 @@ impl Broker {
 
     /// [`Broker::start`] with another loopback address, which may lie beyond the ocean.
     pub(crate) fn start_at(recipe: &Recipe, host: IpAddr) -> anyhow::Result<Self> {
+        Self::launch(recipe, host, false)
+    }
+
+    /// [`Broker::start`]; with `is_tls`, its address is that of a TLS listener.
+    pub(crate) fn start_with(recipe: &Recipe, is_tls: bool) -> anyhow::Result<Self> {
+        Self::launch(recipe, Ipv4Addr::LOCALHOST.into(), is_tls)
+    }
+
+    /// A generator that speaks what the address expects.
+    pub(crate) fn net(&self) -> anyhow::Result<Net> {
+        Net::with_tls(self.tls.clone())
+    }
+
+    fn launch(recipe: &Recipe, host: IpAddr, is_tls: bool) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
-        let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let free = || TcpListener::bind("127.0.0.1:0");
+        let (port, tls_port) = (free()?.local_addr()?.port(), free()?.local_addr()?.port());
+        let tls = is_tls.then(|| tls::issue(dir.path())).transpose()?;
+        let listener = if is_tls { recipe.tls.context("--other knows no TLS")? } else { "" };
         let fill = |text: &str| {
             text.replace("{host}", &host.to_string())
                 .replace("{port}", &port.to_string())
+                .replace("{tls_port}", &tls_port.to_string())
                 .replace("{dir}", &dir.path().display().to_string())
         };
         if let Some(config) = &recipe.config {
-            fs::write(dir.path().join("broker.conf"), fill(config))?;
+            fs::write(dir.path().join("broker.conf"), fill(config) + &fill(listener))?;
         }
         let command = ocean::command_at(host, &fill(&recipe.command));
         let process = Process::start(&command, &dir.path().join("log"))?;
-        let address = SocketAddr::from((host, port));
-        let mut broker = Self { process, address, _dir: dir };
+        let address = SocketAddr::from((host, if is_tls { tls_port } else { port }));
+        let mut broker = Self { process, address, tls, _dir: dir };
         broker.wait_until_it_listens(&recipe.name)?;
         Ok(broker)
     }

@@ -1,9 +1,10 @@
 //! One thread, many connections: reads all that is there, lets the scenario answer into output
 //! buffers, then writes each dirty connection once.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -12,8 +13,10 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
+use rustls::ClientConfig;
 
 use crate::ocean;
+use crate::tls::Stream;
 use crate::wire::{self, Packet, Version};
 
 /// The clock of open loops; no connection has this number.
@@ -21,7 +24,7 @@ const TICK: Token = Token(usize::MAX);
 
 /// One MQTT connection.
 struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     version: Version,
     /// Start of a packet that is not whole yet.
     input: Vec<u8>,
@@ -82,10 +85,15 @@ pub(crate) struct Net {
     redials: Vec<(usize, SocketAddr)>,
     chunk: Vec<u8>,
     ticker: Option<TimerFd>,
+    tls: Option<Arc<ClientConfig>>,
 }
 
 impl Net {
     pub(crate) fn new() -> anyhow::Result<Self> {
+        Self::with_tls(None)
+    }
+
+    pub(crate) fn with_tls(tls: Option<Arc<ClientConfig>>) -> anyhow::Result<Self> {
         Ok(Self {
             poll: Poll::new()?,
             events: Events::with_capacity(1024),
@@ -95,6 +103,7 @@ impl Net {
             redials: Vec::new(),
             chunk: vec![0; 64 * 1024],
             ticker: None,
+            tls,
         })
     }
 
@@ -113,6 +122,11 @@ impl Net {
 
     pub(crate) fn len(&self) -> usize {
         self.connections.len()
+    }
+
+    /// Connections whose TLS handshake resumed a session.
+    pub(crate) fn resumed(&self) -> usize {
+        self.connections.iter().filter(|connection| connection.stream.is_resumed()).count()
     }
 
     /// Connects the clients `names`, `window` at a time, spread over `addresses` in turn, and waits
@@ -135,9 +149,12 @@ impl Net {
                 let stream = ocean::beside(address.ip(), dial)?.context("broker refuses TCP")?;
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
+                // No TIME_WAIT: the ports of one run would slow down the connects of the next.
+                socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
                 let mut stream = TcpStream::from_std(stream);
                 let token = Token(first + next);
                 self.poll.registry().register(&mut stream, token, Interest::READABLE)?;
+                let stream = Stream::new(stream, self.tls.as_ref(), &names[next])?;
                 let mut out = Vec::with_capacity(64);
                 wire::connect(&mut out, version, &names[next], keep, None);
                 self.connections.push(Connection {
@@ -151,7 +168,8 @@ impl Net {
                 next += 1;
             }
             scenario.open = next;
-            self.tick(&mut scenario, Duration::from_secs(10))?;
+            self.tick(&mut scenario, Duration::from_secs(30))?;
+            anyhow::ensure!(!self.events.is_empty(), "no CONNACK within 30 s");
         }
         Ok(())
     }
@@ -192,6 +210,9 @@ impl Net {
             }
             if event.is_readable() {
                 self.connections[index].read(index, scenario, &mut net, &mut self.chunk)?;
+                if self.connections[index].stream.wants_write() {
+                    net.dirty.push(index);
+                }
             }
         }
         scenario.on_tick(&mut net, Instant::now());
@@ -212,6 +233,7 @@ impl Net {
         stream.set_nodelay(true)?;
         let both = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut stream, Token(index), both)?;
+        let stream = Stream::new(stream, self.tls.as_ref(), "redialled")?;
         let version = self.connections[index].version;
         self.connections[index] = Connection { stream, version, input: Vec::new(), blocked: true };
         Ok(())
@@ -219,25 +241,28 @@ impl Net {
 
     fn flush(&mut self, index: usize) -> anyhow::Result<()> {
         let (connection, out) = (&mut self.connections[index], &mut self.outputs[index]);
-        if out.is_empty() || connection.blocked {
+        if connection.blocked {
             return Ok(());
         }
         let mut written = 0;
-        while written < out.len() {
+        while written < out.len() || connection.stream.wants_write() {
             match connection.stream.write(&out[written..]) {
                 Ok(count) => written += count,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // Reading tells the scenario.
-                Err(error) if is_closed(&error) => written = out.len(),
+                Err(error) if is_closed(&error) => {
+                    out.clear();
+                    return Ok(());
+                }
                 Err(error) => return Err(error).context("write to the broker"),
             }
         }
         out.drain(..written);
-        if !out.is_empty() {
+        if !out.is_empty() || connection.stream.wants_write() {
             // Edge-triggered: asking again makes the next writable moment an event.
             connection.blocked = true;
             let both = Interest::READABLE | Interest::WRITABLE;
-            self.poll.registry().reregister(&mut connection.stream, Token(index), both)?;
+            self.poll.registry().reregister(&mut connection.stream.socket, Token(index), both)?;
         }
         Ok(())
     }

@@ -7,9 +7,11 @@ mod boot;
 mod broker;
 mod clients;
 mod cluster;
+mod compare;
 mod cut;
 mod event_loop;
 mod fleet;
+mod handshakes;
 mod listing;
 mod logins;
 mod logins_http;
@@ -19,9 +21,11 @@ mod page;
 mod pair;
 mod process;
 mod proxy;
+mod ranking;
 mod report;
 mod retained;
 mod scenario;
+mod tls;
 mod wire;
 mod workload;
 
@@ -30,7 +34,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 
-use broker::Recipe;
+use broker::{Recipe, WIDEST_WINDOW, WINDOW};
 use wire::Version;
 
 #[derive(Parser)]
@@ -48,13 +52,12 @@ enum Task {
     Run(RunArgs),
     /// The same, and puts the results into docs/benchmarks.md.
     Report(RunArgs),
+    /// One table of SpanMQ beside its peers, without and with TLS.
+    Compare(CompareArgs),
 }
 
 #[derive(clap::Args)]
-struct RunArgs {
-    /// Names from `bench list`, or `all`, which leaves out those that need root.
-    #[arg(required = true)]
-    workloads: Vec<String>,
+struct Brokers {
     /// The spanmq binary; build it with `cargo build --release`.
     #[arg(long, default_value = "target/release/spanmq")]
     spanmq: String,
@@ -64,6 +67,79 @@ struct RunArgs {
     /// Leaves mosquitto out.
     #[arg(long)]
     no_mosquitto: bool,
+    /// The mosquitto binary for single brokers; bridges use the installed one.
+    #[arg(long, value_name = "PATH", default_value = "mosquitto")]
+    mosquitto: String,
+    /// Adds FlashMQ, and widens the in-flight window of all single brokers to 65,535.
+    #[arg(long, value_name = "PATH")]
+    flashmq: Option<String>,
+}
+
+impl Brokers {
+    /// Ours first.
+    fn recipes(&self) -> anyhow::Result<Vec<Recipe>> {
+        anyhow::ensure!(
+            std::path::Path::new(&self.spanmq).is_file(),
+            "{} is not there; build it with `cargo build --release -p spanmq`",
+            self.spanmq
+        );
+        let window = if self.flashmq.is_some() { WIDEST_WINDOW } else { WINDOW };
+        let mut recipes = vec![Recipe::spanmq_with(&self.spanmq, window)];
+        recipes.extend(self.flashmq.as_deref().map(Recipe::flashmq));
+        if !self.no_mosquitto {
+            recipes.push(Recipe::mosquitto_with(&self.mosquitto, window));
+        }
+        for text in &self.other {
+            let (name, command) = text.split_once('=').context("--other wants name=command")?;
+            recipes.push(Recipe::other(name, command));
+        }
+        Ok(recipes)
+    }
+}
+
+#[derive(clap::Args)]
+struct CompareArgs {
+    /// Only these of q0, q1, pp, fan, fanin, lat, big, conn, sub, ret, hs; only `plain` or `tls`.
+    rows: Vec<String>,
+    #[command(flatten)]
+    brokers: Brokers,
+    /// Interleaved rounds.
+    #[arg(long, default_value_t = 5)]
+    rounds: usize,
+    /// Measured seconds of each run.
+    #[arg(long, default_value_t = 1)]
+    seconds: u64,
+    /// MQTT version: 311 or 5.
+    #[arg(long, default_value = "311", value_parser = ["311", "5"])]
+    mqtt: String,
+    /// Also puts the table into this page, unless a run failed.
+    #[arg(long)]
+    report: Option<std::path::PathBuf>,
+}
+
+impl CompareArgs {
+    fn run(self) -> anyhow::Result<()> {
+        let (chosen, recipes) = (compare::select(&self.rows)?, self.brokers.recipes()?);
+        // A wrong path shows now, not after ten minutes.
+        recipes.iter().try_for_each(|recipe| broker::Broker::start(recipe).map(drop))?;
+        let conditions = page::Conditions::now(&recipes, self.rounds, self.seconds, &self.mqtt);
+        let length = Duration::from_secs(self.seconds);
+        let (table, failures) =
+            compare::run(&chosen, &recipes, self.rounds, version(&self.mqtt), length);
+        println!("{table}\n{}", conditions.0);
+        anyhow::ensure!(failures.is_empty(), "these runs failed:\n{}", failures.join("\n"));
+        let write = |path| page::write(path, &conditions, &[("compare".to_owned(), table)]);
+        self.report.as_deref().map_or(Ok(()), write)
+    }
+}
+
+#[derive(clap::Args)]
+struct RunArgs {
+    /// Names from `bench list`, or `all`, which leaves out those that need root.
+    #[arg(required = true)]
+    workloads: Vec<String>,
+    #[command(flatten)]
+    brokers: Brokers,
     /// Interleaved rounds.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
@@ -91,7 +167,7 @@ impl RunArgs {
     }
 
     fn version(&self) -> Version {
-        if self.mqtt == "5" { Version::V5 } else { Version::V311 }
+        version(&self.mqtt)
     }
 
     fn length(&self) -> Duration {
@@ -103,14 +179,21 @@ impl RunArgs {
             let known = name == "all" || workloads().any(|(w, _)| w == name);
             anyhow::ensure!(known, "no workload {name:?}; `bench list` shows them");
         }
-        anyhow::ensure!(
-            std::path::Path::new(&self.spanmq).is_file(),
-            "{} is not there; build it with `cargo build --release -p spanmq`",
-            self.spanmq
-        );
         Ok(())
     }
 }
+
+fn version(mqtt: &str) -> Version {
+    if mqtt == "5" { Version::V5 } else { Version::V311 }
+}
+
+/// Sections of the page that a command of their own fills, and their meanings.
+const SECTIONS: &[(&str, &str)] = &[(
+    "compare",
+    "One node each. µs are the broker's CPU time per delivery or operation. The best is bold, \
+         and a ratio above 1 means that SpanMQ is worse. TLS is 1.3 with ECDSA P-256, X25519 and \
+         AES-128-GCM; a broker that did not resume every session has no figure for that",
+)];
 
 /// All names and meanings.
 fn workloads() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
@@ -125,6 +208,7 @@ fn main() -> anyhow::Result<()> {
             }
             return Ok(());
         }
+        Task::Compare(args) => return args.run(),
         Task::Run(args) => args,
         Task::Report(args) => {
             let page = args.report.or_else(|| Some("docs/benchmarks.md".into()));
@@ -135,17 +219,10 @@ fn main() -> anyhow::Result<()> {
     if args.workloads.iter().any(|name| name.starts_with("lwan")) {
         ocean::enter()?;
     }
-    let mut recipes = vec![Recipe::spanmq(&args.spanmq)];
-    if !args.no_mosquitto {
-        recipes.push(Recipe::mosquitto());
-    }
-    for text in &args.other {
-        let (name, command) = text.split_once('=').context("--other wants name=command")?;
-        recipes.push(Recipe { name: name.into(), command: command.into(), config: None });
-    }
+    let recipes = args.brokers.recipes()?;
     let conditions = page::Conditions::now(&recipes, args.rounds, args.seconds, &args.mqtt);
     let outcomes = single_brokers(&args, &recipes)?;
-    let runs = between_places(&args)?;
+    let runs = between_places(&args, &recipes)?;
     if !args.json {
         if !outcomes.is_empty() {
             println!("{}", report::table(&outcomes, &recipes));
@@ -184,7 +261,7 @@ fn single_brokers(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<work
         for round in 1..=args.rounds {
             for recipe in recipes {
                 eprintln!("{name}, round {round} of {}: {}", args.rounds, recipe.name);
-                let outcome = workload::run(name, recipe, args.version(), args.length())?;
+                let outcome = workload::run(name, recipe, false, args.version(), args.length())?;
                 if args.json {
                     println!("{}", serde_json::to_string(&outcome)?);
                 }
@@ -195,10 +272,10 @@ fn single_brokers(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<work
     Ok(outcomes)
 }
 
-fn between_places(args: &RunArgs) -> anyhow::Result<Vec<report::Run>> {
+fn between_places(args: &RunArgs, recipes: &[Recipe]) -> anyhow::Result<Vec<report::Run>> {
     let mut runs = Vec::new();
     for (name, _) in across::workloads().filter(|(name, _)| args.wants(name)) {
-        let setups = across::setups(name, &args.spanmq, !args.no_mosquitto, &args.across);
+        let setups = across::setups(name, &args.brokers.spanmq, recipes, &args.across);
         for round in 1..=args.rounds {
             for setup in &setups {
                 eprintln!("{name}, round {round} of {}: {}", args.rounds, setup.name());

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use crate::broker::Recipe;
 
 /// What the numbers of one call hold for.
-pub(crate) struct Conditions(String);
+pub(crate) struct Conditions(pub(crate) String);
 
 impl Conditions {
     /// Machine, versions and command. Taken before the first run, so that the load is not our own.
@@ -28,7 +28,7 @@ impl Conditions {
              MQTT {mqtt}, {rounds} rounds of {seconds} s, medians"
         );
         for recipe in recipes {
-            let _ = write!(text, "; {}{}", recipe.name, version(recipe));
+            let _ = write!(text, "; {}", recipe.title());
         }
         let revision = Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
         let revision = revision.map(|output| output.stdout).unwrap_or_default();
@@ -53,6 +53,7 @@ pub(crate) fn write(
     };
     for (workload, table) in tables {
         let meaning = crate::workloads()
+            .chain(crate::SECTIONS)
             .find(|(name, _)| name == workload)
             .map_or("", |(_, meaning)| meaning);
         let body = format!("### {workload}\n{meaning}.\n\n{table}\n{}\n", conditions.0);
@@ -70,14 +71,6 @@ fn merge(page: &str, workload: &str, body: &str) -> String {
         Some((from, to)) => format!("{}{begin}{body}{}", &page[..from], &page[to..]),
         None => format!("{}\n\n{begin}{body}{end}", page.trim_end()),
     }
-}
-
-fn version(recipe: &Recipe) -> String {
-    let program = recipe.command.split_whitespace().next().unwrap_or_default();
-    let flag = if recipe.name == "mosquitto" { "-h" } else { "version" };
-    let output = Command::new(program).arg(flag).output().map(|o| o.stdout).unwrap_or_default();
-    let text = String::from_utf8_lossy(&output);
-    text.lines().next().map_or_else(String::new, |line| format!(" ({})", line.trim()))
 }
 
 #[cfg(test)]

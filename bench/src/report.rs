@@ -16,7 +16,7 @@ pub(crate) struct Run {
     pub(crate) numbers: Numbers,
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
+pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
@@ -105,7 +105,7 @@ pub(crate) fn numbers(runs: &[Run]) -> String {
 }
 
 /// Three digits of a small number, no fraction of a big one.
-fn cell(value: f64) -> String {
+pub(crate) fn cell(value: f64) -> String {
     match value.abs() {
         _ if value.is_nan() => "–".to_owned(),
         size if size >= 100.0 || value.fract() == 0.0 => format!("{value:.0}"),

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-use crate::event_loop::{Net, Outputs, Scenario};
-use crate::pair::{Pair, Setup};
+use crate::broker::Broker;
+use crate::event_loop::{Outputs, Scenario};
 use crate::process::Watched as _;
 use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
@@ -79,26 +79,25 @@ impl Scenario for Keeping {
     }
 }
 
-pub(crate) fn run(setup: &Setup, version: Version) -> anyhow::Result<Numbers> {
-    let pair = Pair::start(setup, "#", false)?;
-    let mut net = Net::new()?;
+pub(crate) fn run(broker: &Broker, version: Version) -> anyhow::Result<Numbers> {
+    let mut net = broker.net()?;
     let names: Vec<String> = (0..=PUBLISHERS).map(|number| format!("bench-{number}")).collect();
-    net.connect(&pair.from, version, &names, 90, false)?;
+    net.connect(&[broker.address], version, &names, 90, false)?;
     let sent = vec![0; PUBLISHERS];
     let mut keeping = Keeping { version, sent, stored: 0, read: 0, phase: Phase::Storing };
-    let (start, cpu) = (Instant::now(), pair.cpu()?);
+    let (start, cpu) = (Instant::now(), broker.cpu()?);
     net.run(&mut keeping, LIMIT)?;
-    let (stored, stored_cpu) = (start.elapsed(), pair.cpu()?);
+    let (stored, stored_cpu) = (start.elapsed(), broker.cpu()?);
     keeping.phase = Phase::Subscribing;
     net.run(&mut keeping, LIMIT)?;
     let read = start.elapsed().saturating_sub(stored);
     let all = (PUBLISHERS * EACH) as f64;
     let each = |time: Duration| time.as_secs_f64() * 1e6 / all;
     Ok(vec![
-        ("replay, CPU µs each", each(pair.cpu()?.saturating_sub(stored_cpu))),
+        ("replay, CPU µs each", each(broker.cpu()?.saturating_sub(stored_cpu))),
         ("replayed/s", all / read.as_secs_f64()),
         ("store, CPU µs each", each(stored_cpu.saturating_sub(cpu))),
         ("stored/s", all / stored.as_secs_f64()),
-        ("memory MB", pair.memory()? as f64 / 1e6),
+        ("memory MB", broker.memory()? as f64 / 1e6),
     ])
 }

@@ -6,7 +6,6 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 
 use crate::broker::{Broker, Recipe};
-use crate::event_loop::Net;
 use crate::process::Watched;
 use crate::scenario::{Messages, Shape, Subscribing};
 use crate::wire::Version;
@@ -73,10 +72,11 @@ pub(crate) fn shape(workload: &str) -> Option<Shape> {
 pub(crate) fn run(
     workload: &str,
     recipe: &Recipe,
+    is_tls: bool,
     version: Version,
     length: Duration,
 ) -> anyhow::Result<Outcome> {
-    let broker = Broker::start(recipe)?;
+    let broker = Broker::start_with(recipe, is_tls)?;
     let measure = Measure::start(&broker, workload, &recipe.name)?;
     match (workload, shape(workload)) {
         (_, Some(shape)) => messages(&broker, shape, workload, version, length, measure),
@@ -148,7 +148,7 @@ fn messages(
     length: Duration,
     measure: Measure,
 ) -> anyhow::Result<Outcome> {
-    let mut net = Net::new()?;
+    let mut net = broker.net()?;
     let total = shape.publishers + shape.subscribers;
     let names: Vec<String> = (0..total).map(|i| format!("bench-{i}")).collect();
     net.connect(&[broker.address], version, &names, 90, false)?;
@@ -161,9 +161,9 @@ fn messages(
     let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
     net.run(&mut subscribing, Duration::from_secs(30))?;
     let topics: Vec<String> = (0..shape.publishers).map(|i| format!("bench/{i}")).collect();
-    // A second of warm-up, then the measured window.
+    // A short warm-up, then the measured window.
     let limit = length + Duration::from_secs(30);
-    let warm_up = Duration::from_secs(1).min(length);
+    let warm_up = Duration::from_secs(1).min(length / 5);
     net.run(&mut Messages::new(shape.clone(), version, topics.clone(), warm_up), limit)?;
     if let Some(rate) = shape.rate {
         net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
@@ -179,8 +179,11 @@ fn messages(
 
 fn connects(broker: &Broker, version: Version, measure: Measure) -> anyhow::Result<Outcome> {
     const COUNT: usize = 10_000;
+    // A broker may listen before it has started; the rest of its start must not count.
+    broker.net()?.connect(&[broker.address], version, &["first".to_owned()], 1, false)?;
+    let measure = measure.again(broker)?;
     let before = measure.memory;
-    let mut net = Net::new()?;
+    let mut net = broker.net()?;
     let names: Vec<String> = (0..COUNT).map(|i| format!("bench-{i}")).collect();
     net.connect(&[broker.address], version, &names, 90, false)?;
     let mut outcome = measure.end(broker, net.len() as u64)?;
@@ -196,7 +199,7 @@ fn subscriptions(
 ) -> anyhow::Result<Outcome> {
     const CLIENTS: usize = 100;
     const EACH: usize = 1_000;
-    let mut net = Net::new()?;
+    let mut net = broker.net()?;
     let names: Vec<String> = (0..CLIENTS).map(|i| format!("bench-{i}")).collect();
     net.connect(&[broker.address], version, &names, 90, false)?;
     let filters = (0..CLIENTS).map(|c| (0..EACH).map(|i| filter(c, i)).collect()).collect();

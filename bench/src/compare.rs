@@ -1,0 +1,121 @@
+//! `bench compare`: single brokers side by side, without and with TLS, in one table.
+
+use std::time::Duration;
+
+use crate::broker::{Broker, Recipe};
+use crate::ranking::Best::{self, High, Low};
+use crate::report::Numbers;
+use crate::wire::Version;
+use crate::{handshakes, ranking, retained, workload};
+
+/// Workload, name of its figure, which end wins, and label.
+const ROWS: &[(&str, &str, Best, &str)] = &[
+    ("q0", "cpu", Low, "50 pairs, QoS 0, µs"),
+    ("q1", "cpu", Low, "50 pairs, QoS 1, µs"),
+    ("pp", "cpu", Low, "one message in flight, µs"),
+    ("fan", "cpu", Low, "1 to 1,000, µs"),
+    ("fanin", "cpu", Low, "1,000 to a shared group of 10, QoS 1, µs"),
+    ("lat", "cpu", Low, "QoS 1 at 5,000/s, µs"),
+    ("lat", "p99", Low, "p99 latency, ms"),
+    ("big", "cpu", Low, "64 KiB, QoS 1, µs"),
+    ("conn", "rate", High, "10,000 connects, per second"),
+    ("conn", "memory", Low, "memory of each, KB"),
+    ("sub", "cpu", Low, "100,000 subscriptions, µs"),
+    ("ret", "stored/s", High, "10,000 retained, stored per second"),
+    ("ret", "replayed/s", High, "replayed per second"),
+    ("hs", "rate", High, "2,000 full handshakes, per second"),
+    ("hs", "cpu", Low, "full handshake, µs"),
+    ("hs", "resumed rate", High, "2,000 resumptions, per second"),
+    ("hs", "resumed cpu", Low, "resumption, µs"),
+];
+
+/// The workloads that `names` choose, each with whether it runs over TLS.
+pub(crate) fn select(names: &[String]) -> anyhow::Result<Vec<(&'static str, bool)>> {
+    let mut known: Vec<&str> = ROWS.iter().map(|row| row.0).collect();
+    known.dedup();
+    let transports = ["plain", "tls"];
+    for name in names {
+        let is_known = known.iter().chain(&transports).any(|known| known == name);
+        anyhow::ensure!(is_known, "no row {name:?}; there are {}, plain, tls", known.join(", "));
+    }
+    let named = |word: &&str| names.iter().any(|name| name == word);
+    let wants = |word: &str, among: &[&str]| named(&word) || !among.iter().any(named);
+    let mut chosen = Vec::new();
+    for transport in transports.into_iter().filter(|word| wants(word, &transports)) {
+        let workloads = known.iter().filter(|word| wants(word, &known));
+        chosen.extend(workloads.map(|workload| (*workload, transport == "tls")));
+    }
+    chosen.retain(|run| *run != ("hs", false));
+    anyhow::ensure!(!chosen.is_empty(), "hs needs TLS; leave out `plain`");
+    Ok(chosen)
+}
+
+/// The table, and the runs that failed: one of them does not cost the figures of all others.
+pub(crate) fn run(
+    chosen: &[(&str, bool)],
+    recipes: &[Recipe],
+    rounds: usize,
+    version: Version,
+    length: Duration,
+) -> (String, Vec<String>) {
+    let title = |recipe: &Recipe| recipe.title().replace("spanmq", "SpanMQ");
+    let mut table = ranking::header(&recipes.iter().map(title).collect::<Vec<_>>());
+    let mut failures = Vec::new();
+    for &(workload, is_tls) in chosen {
+        let name = format!("{}{workload}", if is_tls { "TLS " } else { "" });
+        let mut runs = vec![Vec::new(); recipes.len()];
+        for round in 1..=rounds {
+            let brokers = recipes.iter().zip(&mut runs);
+            for (recipe, runs) in brokers.filter(|(recipe, _)| !is_tls || recipe.tls.is_some()) {
+                eprintln!("{name}, round {round} of {rounds}: {}", recipe.name);
+                let numbers = once(workload, recipe, is_tls, version, length);
+                runs.push(numbers.unwrap_or_else(|error| {
+                    failures.push(format!("{name}, {}: {error:#}", recipe.name));
+                    Vec::new()
+                }));
+            }
+        }
+        for (_, figure, best, label) in ROWS.iter().filter(|row| row.0 == workload) {
+            let pick =
+                |run: &Numbers| run.iter().find(|n| n.0 == *figure).map_or(f64::NAN, |n| n.1);
+            let values = runs.iter().map(|runs| runs.iter().map(pick).collect()).collect();
+            table += &ranking::row(&format!("{name}: {label}"), *best, values);
+        }
+    }
+    (table, failures)
+}
+
+fn once(
+    workload: &str,
+    recipe: &Recipe,
+    is_tls: bool,
+    version: Version,
+    length: Duration,
+) -> anyhow::Result<Numbers> {
+    let outcome = match workload {
+        "ret" => return retained::run(&Broker::start_with(recipe, is_tls)?, version),
+        "hs" => return handshakes::run(&Broker::start_with(recipe, is_tls)?, version),
+        _ => workload::run(workload, recipe, is_tls, version, length)?,
+    };
+    let mut numbers = vec![("cpu", outcome.cpu_us_each), ("rate", outcome.per_second)];
+    numbers.extend(outcome.latency_us.map(|[_, p99, _]| ("p99", p99 as f64 / 1e3)));
+    numbers.extend(outcome.bytes_each.map(|bytes| ("memory", bytes / 1e3)));
+    Ok(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_narrow_workloads_and_transports_independently() {
+        let of = |text: &str| {
+            select(&text.split_whitespace().map(String::from).collect::<Vec<_>>()).ok()
+        };
+        assert_eq!(of("").map(|all| all.len()), Some(21));
+        assert_eq!(of("hs q0"), Some(vec![("q0", false), ("q0", true), ("hs", true)]));
+        assert_eq!(of("lat plain"), Some(vec![("lat", false)]));
+        assert_eq!(of("hs plain"), None);
+        assert_eq!(of("q9"), None);
+    }
+}

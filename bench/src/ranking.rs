@@ -1,0 +1,72 @@
+//! The table of `bench compare`: a row per figure, a column per broker, SpanMQ first.
+
+use crate::report::{cell, median};
+
+/// Which end of a figure wins.
+#[derive(Clone, Copy)]
+pub(crate) enum Best {
+    Low,
+    High,
+}
+
+pub(crate) fn header(brokers: &[String]) -> String {
+    let rule = "---|".repeat(brokers.len() + 2);
+    format!("| | {} | SpanMQ ÷ best peer |\n|{rule}\n", brokers.join(" | "))
+}
+
+/// `rounds` are by broker, NaN where a round gave no figure; such a broker is not ranked. The ratio
+/// of rates is inverted, so that above 1 always means that SpanMQ is worse.
+pub(crate) fn row(label: &str, best: Best, rounds: Vec<Vec<f64>>) -> String {
+    let whole = |all: Vec<f64>| if all.iter().any(|v| v.is_nan()) { f64::NAN } else { median(all) };
+    let values: Vec<f64> = rounds.into_iter().map(whole).collect();
+    let cost = |value: &f64| match best {
+        Best::Low => *value,
+        Best::High => value.recip(),
+    };
+    let least = |values: &[f64]| values.iter().map(cost).fold(f64::NAN, f64::min);
+    let show = |value: &f64| match cost(value) <= least(&values) {
+        true => format!("**{}**", grouped(*value)),
+        false => grouped(*value),
+    };
+    let cells: Vec<String> = values.iter().map(show).collect();
+    let ratio = cost(&values[0]) / least(&values[1..]);
+    let ratio = if ratio.is_finite() { format!("{ratio:.2}") } else { "–".to_owned() };
+    format!("| {label} | {} | {ratio} |\n", cells.join(" | "))
+}
+
+/// [`cell`] with commas between thousands.
+pub(crate) fn grouped(value: f64) -> String {
+    match value.round() as u64 {
+        whole @ 1_000.. => format!("{},{:03}", grouped((whole / 1_000) as f64), whole % 1_000),
+        _ => cell(value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_median_of_a_cost_is_bold() {
+        let rounds = vec![vec![1.5, 90.0, 1.0], vec![6.0], vec![3.0]];
+        assert_eq!(row("q0", Best::Low, rounds), "| q0 | **1.50** | 6 | 3 | 0.50 |\n");
+    }
+
+    #[test]
+    fn a_lower_rate_gives_a_ratio_above_one() {
+        let rounds = vec![vec![501_000.0], vec![1_002_000.0], vec![7.0]];
+        assert_eq!(row("r", Best::High, rounds), "| r | 501,000 | **1,002,000** | 7 | 2.00 |\n");
+    }
+
+    #[test]
+    fn a_broker_that_lacks_a_round_is_not_ranked() {
+        let rounds = vec![vec![4.0], vec![1.0, 1.0, f64::NAN], vec![2.0]];
+        assert_eq!(row("r", Best::Low, rounds), "| r | 4 | – | **2** | 2.00 |\n");
+    }
+
+    #[test]
+    fn a_ratio_needs_both_sides() {
+        assert_eq!(row("r", Best::Low, vec![vec![], vec![2.0]]), "| r | – | **2** | – |\n");
+        assert_eq!(row("r", Best::Low, vec![vec![2.0]]), "| r | **2** | – |\n");
+    }
+}
