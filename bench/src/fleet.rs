@@ -15,6 +15,8 @@ use crate::process::{Process, Watched};
 
 /// A start, a join or a link on a busy machine may take so long.
 pub(crate) const SETTLE: Duration = Duration::from_secs(60);
+/// The default of `cluster.voters_max`.
+const VOTERS_MAX: usize = 5;
 const KEY: &str = "bench:bench-secret-on-loopback-only";
 /// Links may link, everybody may do everything else.
 const ACL: &str = "\
@@ -117,9 +119,9 @@ impl Fleet {
         self.has_copies()
     }
 
-    /// Waits until every member votes.
+    /// Waits until as many members vote as may.
     pub(crate) fn all_vote(&self) -> anyhow::Result<()> {
-        let (name, size) = (self.name, self.nodes.len());
+        let (name, size) = (self.name, self.nodes.len().min(VOTERS_MAX));
         eventually(SETTLE, || {
             let members = self.get("/nodes")?;
             let rows = members.as_array().map_or(&[][..], Vec::as_slice);
@@ -159,6 +161,29 @@ impl Fleet {
         Ok(())
     }
 
+    /// Kills all nodes, starts them at once with their data and ports, and tells how long it takes
+    /// from then until all of them accept clients.
+    pub(crate) fn time_to_ready(&mut self, binary: &str) -> anyhow::Result<Duration> {
+        self.nodes.iter_mut().for_each(|node| node.process.kill());
+        let start = Instant::now();
+        for node in 0..self.nodes.len() {
+            let Addresses { api, cluster, .. } = &self.nodes[node].addresses;
+            let listen = [self.mqtt()[node].to_string(), api.to_string(), cluster.clone()];
+            self.nodes[node].process = self.spawn(binary, node + 1, listen)?;
+        }
+        for node in &mut self.nodes {
+            let url = format!("http://{}/api/v5/readyz?verbose", node.addresses.api);
+            eventually(SETTLE * 2, || {
+                node.process.still_runs()?;
+                let mut response = agent().get(&url).call()?;
+                let checks = response.body_mut().read_to_string()?;
+                anyhow::ensure!(response.status() == 200, "not ready: {checks}");
+                Ok(())
+            })?;
+        }
+        Ok(start.elapsed())
+    }
+
     /// Who leads, by what `node` knows.
     pub(crate) fn leader(&self, node: usize) -> anyhow::Result<usize> {
         leader(self.nodes[node].addresses.api)
@@ -184,7 +209,7 @@ impl Fleet {
     pub(crate) fn know_routes(&self, count: usize, limit: Duration) -> anyhow::Result<()> {
         for node in 0..self.nodes.len() {
             eventually(limit, || {
-                let known = self.routes(node)?;
+                let known = self.gauge(node, "spanmq_routes")?;
                 anyhow::ensure!(known >= count, "node {node} knows {known} of {count} routes");
                 Ok(())
             })?;
@@ -192,32 +217,42 @@ impl Fleet {
         Ok(())
     }
 
-    fn routes(&self, node: usize) -> anyhow::Result<usize> {
+    /// Clients connected to all nodes.
+    pub(crate) fn connections(&self) -> anyhow::Result<usize> {
+        (0..self.nodes.len()).map(|node| self.gauge(node, "spanmq_connections")).sum()
+    }
+
+    fn gauge(&self, node: usize, name: &str) -> anyhow::Result<usize> {
         let api = self.nodes[node].addresses.api;
         let request = agent().get(format!("http://{api}/api/v5/prometheus/stats"));
         let mut response = request.header("authorization", authorization()).call()?;
         let text = response.body_mut().read_to_string()?;
-        let count = text.lines().find_map(|line| line.strip_prefix("spanmq_routes "));
-        Ok(count.context("spanmq_routes is missing")?.trim().parse()?)
+        let count = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Ok(count.with_context(|| format!("{name} is missing"))?.trim().parse()?)
     }
 
-    fn start_node(&self, binary: &str, number: usize) -> anyhow::Result<Node> {
+    fn spawn(&self, binary: &str, number: usize, listen: [String; 3]) -> anyhow::Result<Process> {
+        let [mqtt, api, cluster] = listen;
         let (host, data) = (self.host, self.dir.path().join(format!("n{number}")));
         let join = self.nodes.first().map(|n| format!("--join {}", n.addresses.cluster));
         let command = format!(
             "{binary} start --config {}/spanmq.conf --dev --exit-with-stdin --node-name \
-             n{number}@{host} --cluster-name {} --data-dir {} --listen-mqtt {host}:0 \
-             --listen-api {host}:0 --listen-cluster {host}:0 {}",
+             n{number}@{host} --cluster-name {} --data-dir {} --listen-mqtt {mqtt} \
+             --listen-api {api} --listen-cluster {cluster} {}",
             self.dir.path().display(),
             self.name,
             data.display(),
             join.as_deref().unwrap_or("--init"),
         );
-        let file: PathBuf = data.join("addresses.json");
+        Process::start(&ocean::command_at(host, &command), &data.with_extension("log"))
+    }
+
+    fn start_node(&self, binary: &str, number: usize) -> anyhow::Result<Node> {
+        let file: PathBuf = self.dir.path().join(format!("n{number}/addresses.json"));
         // Of an earlier run.
         let _ = fs::remove_file(&file);
-        let command = ocean::command_at(host, &command);
-        let mut process = Process::start(&command, &data.with_extension("log"))?;
+        let any_port = std::array::from_fn(|_| format!("{}:0", self.host));
+        let mut process = self.spawn(binary, number, any_port)?;
         let start = Instant::now();
         loop {
             let text = fs::read(&file).unwrap_or_default();

@@ -8,6 +8,7 @@ mod broker;
 mod clients;
 mod cluster;
 mod compare;
+mod curves;
 mod cut;
 mod event_loop;
 mod fleet;
@@ -24,6 +25,7 @@ mod proxy;
 mod ranking;
 mod report;
 mod retained;
+mod scale;
 mod scenario;
 mod tls;
 mod wire;
@@ -54,6 +56,16 @@ enum Task {
     Report(RunArgs),
     /// One table of SpanMQ beside its peers, without and with TLS.
     Compare(CompareArgs),
+    /// Memory, CPU at rest and time to ready of six nodes, by the number of idle connections.
+    Scale(scale::Args),
+    /// A child process of `scale`.
+    #[command(hide = true)]
+    Hold {
+        address: std::net::SocketAddr,
+        count: usize,
+        #[arg(long)]
+        keep: bool,
+    },
 }
 
 #[derive(clap::Args)]
@@ -188,12 +200,19 @@ fn version(mqtt: &str) -> Version {
 }
 
 /// Sections of the page that a command of their own fills, and their meanings.
-const SECTIONS: &[(&str, &str)] = &[(
-    "compare",
-    "One node each. µs are the broker's CPU time per delivery or operation. The best is bold, \
+const SECTIONS: &[(&str, &str)] = &[
+    (
+        "compare",
+        "One node each. µs are the broker's CPU time per delivery or operation. The best is bold, \
          and a ratio above 1 means that SpanMQ is worse. TLS is 1.3 with ECDSA P-256, X25519 and \
          AES-128-GCM; a broker that did not resume every session has no figure for that",
-)];
+    ),
+    (
+        "scale",
+        "Idle connections without subscriptions or pings, spread over six nodes. Memory and CPU are \
+         those of all nodes. For the restart all are killed, and ready means `/readyz` of the last",
+    ),
+];
 
 /// All names and meanings.
 fn workloads() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
@@ -209,6 +228,8 @@ fn main() -> anyhow::Result<()> {
             return Ok(());
         }
         Task::Compare(args) => return args.run(),
+        Task::Scale(args) => return scale::run(&args),
+        Task::Hold { address, count, keep } => return scale::hold(address, count, keep),
         Task::Run(args) => args,
         Task::Report(args) => {
             let page = args.report.or_else(|| Some("docs/benchmarks.md".into()));
