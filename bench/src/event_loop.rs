@@ -145,7 +145,7 @@ impl Net {
         while scenario.done < names.len() {
             while next < names.len() && next - scenario.done < window {
                 let address = addresses[next % addresses.len()];
-                let dial = || std::net::TcpStream::connect(address);
+                let dial = || dial(address, next / addresses.len());
                 let stream = ocean::beside(address.ip(), dial)?.context("broker refuses TCP")?;
                 stream.set_nodelay(true)?;
                 stream.set_nonblocking(true)?;
@@ -266,6 +266,19 @@ impl Net {
         }
         Ok(())
     }
+}
+
+/// Connection `number` to `address`. Linux searches long for a port once half of its 28,000 lead
+/// to one server, so late connections come from another loopback address, one for each server.
+fn dial(address: SocketAddr, number: usize) -> std::io::Result<std::net::TcpStream> {
+    if number < 10_000 {
+        return std::net::TcpStream::connect(address);
+    }
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None)?;
+    let [high, low] = address.port().to_be_bytes();
+    socket.bind(&SocketAddr::from(([127, high, low, 1], 0)).into())?;
+    socket.connect(&address.into())?;
+    Ok(socket.into())
 }
 
 fn is_closed(error: &std::io::Error) -> bool {

@@ -29,6 +29,9 @@ pub(crate) struct Args {
     /// Connections in all; a process needs descriptors for a sixth of them.
     #[arg(long, value_delimiter = ',', default_values_t = [1_000, 10_000, 30_000, 100_000])]
     sizes: Vec<usize>,
+    /// Only this kind of sessions.
+    #[arg(long, value_parser = ["clean", "persistent"])]
+    sessions: Option<String>,
     /// Seconds over which CPU at rest is measured.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
@@ -42,6 +45,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let conditions = Conditions::now(&[Recipe::spanmq(&args.spanmq)], 1, args.seconds, "5");
     let mut points = Vec::new();
     for (sessions, keep) in [("clean", false), ("persistent", true)] {
+        if args.sessions.as_ref().is_some_and(|only| only != sessions) {
+            continue;
+        }
         for &size in &args.sizes {
             let numbers = once(args, size, keep).with_context(|| format!("{size} {sessions}"))?;
             eprintln!("{size} {sessions}: {numbers:.2?}");
