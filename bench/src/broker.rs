@@ -120,7 +120,10 @@ impl Recipe {
             "{binary} start --config {{dir}}/broker.conf --dev --init --node-name bench@127.0.0.1 --data-dir {{dir}}/data \
              --listen-mqtt 127.0.0.1:{{port}} --listen-api 127.0.0.1:0 --listen-cluster 127.0.0.1:0"
         );
-        let config = format!("mqtt.max_inflight = {window}\nlog.console.level = error\n");
+        let config = format!(
+            "mqtt.max_inflight = {window}\nmqtt.max_awaiting_rel = {window}\n\
+             log.console.level = error\n"
+        );
         let tls = "listeners.ssl.default { bind = \"{host}:{tls_port}\", ssl_options {\n\
                    certfile = \"{dir}/cert.pem\", keyfile = \"{dir}/key.pem\" } }\n";
         Self { config: Some(config), tls: Some(tls), ..Self::other("spanmq", &command) }

@@ -85,6 +85,11 @@ impl Messages {
         }
     }
 
+    /// Another run on the same connections. Packet ids go on, as the last may still be in use.
+    pub(crate) fn again(self, length: Duration) -> Self {
+        Self { next_id: self.next_id, ..Self::new(self.shape, self.version, self.topics, length) }
+    }
+
     pub(crate) fn delivered(&self) -> u64 {
         self.delivered
     }

@@ -164,12 +164,13 @@ fn messages(
     // A short warm-up, then the measured window.
     let limit = length + Duration::from_secs(30);
     let warm_up = Duration::from_secs(1).min(length / 5);
-    net.run(&mut Messages::new(shape.clone(), version, topics.clone(), warm_up), limit)?;
+    let mut warming = Messages::new(shape.clone(), version, topics, warm_up);
+    net.run(&mut warming, limit)?;
     if let Some(rate) = shape.rate {
         net.tick_every(Duration::from_secs_f64(1.0 / rate))?;
     }
     let measure = measure.again(broker)?;
-    let mut scenario = Messages::new(shape, version, topics, length);
+    let mut scenario = warming.again(length);
     net.run(&mut scenario, limit)?;
     let mut outcome = measure.end(broker, scenario.delivered())?;
     let at = |p| scenario.latency.value_at_quantile(p);
