@@ -1,4 +1,11 @@
-use crate::{AliasesIn, ConnectTerms, Limits, ProtocolVersion, aliases_out::AliasesOut};
+//! The terms of one connection, and the packets that a session sends on it.
+
+use std::sync::Arc;
+
+use crate::aliases::AliasesOut;
+use crate::{
+    AliasUse, AliasesIn, Limits, Message, ProtocolVersion, QoS, SessionExpiry, SubscriptionIds,
+};
 
 /// What a session knows of its present connection. All of it ends with the connection.
 #[derive(Debug)]
@@ -31,4 +38,69 @@ impl Connection {
             aliases_in: AliasesIn::new(aliases),
         }
     }
+}
+
+/// What the client said in CONNECT, as far as its session is concerned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConnectTerms {
+    /// What it speaks.
+    pub version: ProtocolVersion,
+    /// Unacknowledged PUBLISH it takes (v5, absent is 65,535; 0 is a protocol error for the shell).
+    pub receive_max: u16,
+    /// Largest packet it takes (v5).
+    pub packet_size_max: Option<u32>,
+    /// Topic aliases it takes (v5).
+    pub topic_alias_max: u16,
+    /// Unacknowledged PUBLISH that it may send, if that is not what [`crate::Limits`] say (v5).
+    pub send_max: Option<u16>,
+    /// How long its session is to stay, already capped.
+    pub expiry: SessionExpiry,
+}
+
+impl ConnectTerms {
+    /// Those of a v3 client, or of a v5 client without properties.
+    #[must_use]
+    pub const fn plain(version: ProtocolVersion, expiry: SessionExpiry) -> Self {
+        Self {
+            version,
+            receive_max: u16::MAX,
+            packet_size_max: None,
+            topic_alias_max: 0,
+            send_max: None,
+            expiry,
+        }
+    }
+}
+
+/// A packet that a session wants written.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Outgoing {
+    /// PUBLISH to the client.
+    Publish(OutgoingPublish),
+    /// PUBREL 0x00, sent again after a reconnect [MQTT-4.4.0-1].
+    Pubrel {
+        /// The flow it continues.
+        packet_id: u16,
+    },
+}
+
+/// Everything that a PUBLISH to one client has besides the shared message.
+#[derive(Debug, Clone, PartialEq)]
+pub struct OutgoingPublish {
+    /// Topic, payload and properties.
+    pub message: Arc<Message>,
+    /// For QoS 1 and 2, else `None`.
+    pub packet_id: Option<u16>,
+    /// QoS of this delivery.
+    pub qos: QoS,
+    /// Retain flag of this delivery.
+    pub retain: bool,
+    /// Whether it may have been sent before [MQTT-3.3.1-1].
+    pub dup: bool,
+    /// Subscription identifiers (v5).
+    pub subscription_ids: SubscriptionIds,
+    /// Message expiry interval to send (v5); replaces that of the message.
+    pub message_expiry: Option<u32>,
+    /// Topic alias (v5).
+    pub alias: AliasUse,
 }

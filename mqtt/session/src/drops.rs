@@ -1,4 +1,4 @@
-use crate::DropReason;
+//! Whether a session took a message, and why not.
 
 /// Messages that did not reach a session, counted by reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -26,5 +26,67 @@ impl Drops {
     /// All reasons that occurred.
     pub fn iter(&self) -> impl Iterator<Item = (DropReason, u32)> + '_ {
         DropReason::ALL.into_iter().zip(self.0).filter(|(_, count)| *count > 0)
+    }
+}
+
+/// What became of a message that a session was given.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivered {
+    /// It waits in memory. Pump the session if it is connected.
+    Queued,
+    /// Memory is full: only its entry is kept, and the store must hold the message until
+    /// [`crate::Session::refill`] asks for it.
+    Spilled,
+    /// It had the message before the node was restarted; this is the repeat of a QoS 2 PUBLISH
+    /// that was never answered.
+    Repeat,
+    /// The session does not have it; counted.
+    Dropped(DropReason),
+}
+
+/// Why a message did not reach a session. Every case is counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[repr(u8)]
+pub enum DropReason {
+    /// QoS 0 and nobody is connected.
+    Offline,
+    /// The inbox (or spill) of the session is full.
+    QueueFull,
+    /// It made room for a newer one: QoS 0 for QoS 1 and 2, any if the oldest is to give way.
+    Evicted,
+    /// Its expiry interval passed before delivery began [MQTT-3.3.2-5].
+    Expired,
+    /// Larger than the client's maximum packet size [MQTT-3.1.2-25].
+    TooLarge,
+    /// It waited in the store, and the store does not have it any more.
+    Lost,
+    /// The session lives elsewhere by now (newer epoch).
+    Moved,
+}
+
+impl DropReason {
+    /// All reasons, in the order of their counters.
+    pub const ALL: [Self; 7] = [
+        Self::Offline,
+        Self::QueueFull,
+        Self::Evicted,
+        Self::Expired,
+        Self::TooLarge,
+        Self::Lost,
+        Self::Moved,
+    ];
+
+    /// Its label in metrics.
+    #[must_use]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Offline => "offline",
+            Self::QueueFull => "queue_full",
+            Self::Evicted => "evicted",
+            Self::Expired => "expired",
+            Self::TooLarge => "too_large",
+            Self::Lost => "lost",
+            Self::Moved => "moved",
+        }
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-use crate::{FlowId, InboundDecision, MessageId, PublishAnswer, QoS, reason};
+use crate::{MessageId, QoS, reason};
 
 #[derive(Debug, Clone, Copy)]
 struct Flow {
@@ -292,4 +292,65 @@ impl Inbound {
         }
         Some(flow)
     }
+}
+
+/// Names one QoS 1 or 2 PUBLISH of the client while it is being routed.
+///
+/// A packet id alone would not do: the answer of a slow destination may come after a reconnect, when
+/// the client uses the same id for something else.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct FlowId {
+    /// The client's packet id.
+    pub packet_id: u16,
+    /// QoS of the PUBLISH: 1 or 2.
+    pub qos: QoS,
+    /// Which connection of this session began it.
+    pub run: u32,
+}
+
+/// What to do with a QoS 1 or 2 PUBLISH from the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InboundDecision {
+    /// Route it. Then tell the session with [`crate::Session::publish_held`] or
+    /// [`crate::Session::publish_refused`].
+    Route(FlowId),
+    /// It was routed before [MQTT-4.3.3-10]: answer PUBREC 0x00 now, route nothing.
+    Repeat,
+    /// It is being routed; the answer follows when that ends. Route nothing.
+    Pending,
+    /// Too many QoS 2 ids wait for their PUBREL: answer PUBREC with this code (0x97); 3.1.1 has none
+    /// and is closed.
+    Refuse(u8),
+    /// End the connection with this code (0x93).
+    Close(u8),
+}
+
+/// Under which name a flow is routed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Begun {
+    /// The id of its message.
+    pub message: MessageId,
+    /// It was routed before under this id, see [`crate::Message::repeated`].
+    pub repeated: bool,
+    /// The journal knows it.
+    pub noted: bool,
+}
+
+/// The packet that answers a PUBLISH of the client, on its present connection. The reason code is
+/// the shell's: 0x00, 0x10 (nobody subscribed) or the refusal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PublishAnswer {
+    /// For QoS 1.
+    Puback,
+    /// For QoS 2.
+    Pubrec,
+}
+
+/// What to answer to a PUBREL of the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PubrelOutcome {
+    /// PUBCOMP 0x00.
+    Complete,
+    /// PUBCOMP 0x92 (3.1.1: plain PUBCOMP).
+    Unknown,
 }

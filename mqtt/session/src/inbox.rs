@@ -5,11 +5,15 @@
 //! MQTT promises order per topic and QoS only [MQTT-4.6.0-6]; while the window has room, both
 //! leave in the common order of arrival all the same.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
+use spanmq_topic::SharedFilter;
 
-use crate::{InboxEntry, Limits, Message, MessageId, queued::Queued};
+use crate::{Limits, Message, MessageId, QoS, SubscriptionIds};
 
 /// Capacity that an empty queue may keep.
 const IDLE_CAPACITY: usize = 64;
@@ -329,5 +333,47 @@ impl Inbox {
 
     pub(crate) const fn spilled_bytes(&self) -> u64 {
         self.spilled_bytes
+    }
+}
+
+/// One message in the queue of one session, without the message: what the journal keeps for each
+/// session, while the body is kept once for all of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxEntry {
+    /// Place in this session's order; grows, unique among what waits or is in flight.
+    pub seq: u64,
+    /// Which message.
+    pub message: MessageId,
+    /// Its [`crate::Message::weight`].
+    pub size: u32,
+    /// QoS of this delivery.
+    pub qos: QoS,
+    /// Retain flag of this delivery.
+    pub retain: bool,
+    /// Subscription identifiers to send.
+    pub ids: SubscriptionIds,
+    /// The shared subscription it was picked for, if any.
+    pub shared: Option<Arc<SharedFilter>>,
+}
+
+/// An entry whose message is in memory.
+#[derive(Debug, Clone)]
+pub(crate) struct Queued {
+    pub(crate) entry: InboxEntry,
+    pub(crate) message: Arc<Message>,
+}
+
+impl Queued {
+    pub(crate) fn size(&self) -> u64 {
+        u64::from(self.entry.size)
+    }
+
+    /// Whether it waited too long: by its own interval [MQTT-3.3.2-5], or by our cap (L8). The cap
+    /// leaves out retained messages: they may be old before they begin to wait.
+    pub(crate) fn is_expired(&self, now: Instant, cap_s: Option<u32>) -> bool {
+        let waited = || now.saturating_duration_since(self.message.received);
+        self.message.is_expired(now)
+            || !self.entry.retain
+                && cap_s.is_some_and(|cap| waited() >= Duration::from_secs(u64::from(cap)))
     }
 }

@@ -1,3 +1,5 @@
+//! The limits of topics, sessions and queues.
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -62,10 +64,6 @@ pub struct Limits {
     /// Whether QoS 0 messages wait (in memory) for a persistent session that is offline.
     /// Default: no [MQTT 5.0 §3.1.2.11.2 leaves the choice].
     pub store_offline_qos0: bool,
-    /// Retained messages in all. Default: 1,000,000.
-    pub retained_messages_max: u32,
-    /// Bytes of all retained messages. Default: 1 GiB.
-    pub retained_bytes_max: u64,
     /// Bytes of one retained message. Default: 1 MiB.
     pub retained_message_bytes_max: u32,
     /// Payload bytes of a will. Default: 64 KiB.
@@ -101,8 +99,6 @@ impl Default for Limits {
             spill_bytes_max: 64 * MIB,
             overflow: Overflow::DropOldest,
             store_offline_qos0: false,
-            retained_messages_max: 1_000_000,
-            retained_bytes_max: 1024 * MIB,
             retained_message_bytes_max: 1024 * 1024,
             will_bytes_max: 64 * 1024,
             session_expiry_max_s: Some(WEEK_S),

@@ -1,8 +1,12 @@
+//! The subscriptions of a session and their options.
+
 use std::collections::HashMap;
+use std::sync::Arc;
 
-use spanmq_topic::Subscription;
+use serde::{Deserialize, Serialize};
+use spanmq_topic::{SharedFilter, Subscription};
 
-use crate::{Limits, SubscribeError, Subscribed, SubscriptionOptions};
+use crate::{Limits, QoS, reason};
 
 /// The subscriptions of one session.
 #[derive(Debug, Default)]
@@ -63,5 +67,234 @@ impl Subscriptions {
             self.by_filter.iter().map(|(filter, options)| (filter.clone(), *options)).collect();
         all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         all
+    }
+}
+
+/// A subscription was accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Subscribed {
+    /// The options that it replaced [MQTT-3.8.4-3]; no new route is needed then.
+    pub before: Option<SubscriptionOptions>,
+    /// Whether the retained messages of the filter are to be delivered now.
+    pub wants_retained: bool,
+}
+
+/// Why a subscription was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SubscribeError {
+    /// The session has as many as it may (L6).
+    #[error("the session already has {max} subscriptions; unsubscribe some or raise the limit")]
+    TooMany {
+        /// The limit.
+        max: u32,
+    },
+    /// A protocol error: the connection ends [MQTT-3.8.3-4].
+    #[error("a shared subscription cannot have no-local")]
+    SharedNoLocal,
+}
+
+impl SubscribeError {
+    /// The code in SUBACK, or of the DISCONNECT if [`Self::closes`].
+    #[must_use]
+    pub const fn reason_code(self) -> u8 {
+        match self {
+            Self::TooMany { .. } => reason::QUOTA_EXCEEDED,
+            Self::SharedNoLocal => reason::PROTOCOL_ERROR,
+        }
+    }
+
+    /// Whether the connection must end.
+    #[must_use]
+    pub const fn closes(self) -> bool {
+        matches!(self, Self::SharedNoLocal)
+    }
+}
+
+/// What a client asked for with one topic filter (MQTT 5.0 §3.8.3.1).
+///
+/// For 3.1.1 only `qos` is given; the other defaults are that version's behaviour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SubscriptionOptions {
+    /// Highest QoS it wants [MQTT-3.8.4-8].
+    pub qos: QoS,
+    /// Nothing it published itself [MQTT-3.8.3-3].
+    pub no_local: bool,
+    /// Keep the retain flag as published [MQTT-3.3.1-13].
+    pub retain_as_published: bool,
+    /// Which retained messages it wants now.
+    pub retain_handling: RetainHandling,
+    /// Its number for this subscription, 1–268,435,455.
+    pub id: Option<u32>,
+}
+
+impl SubscriptionOptions {
+    /// What a matching message is delivered with; `None` if the client itself published it and
+    /// does not want that (`own`: publisher and subscriber have the same client id).
+    ///
+    /// Cost: no allocation.
+    #[must_use]
+    pub fn matched(&self, own: bool) -> Option<MatchedOptions> {
+        (!(own && self.no_local)).then(|| MatchedOptions {
+            qos: self.qos,
+            retain: if self.retain_as_published {
+                crate::RetainFlag::AsPublished
+            } else {
+                crate::RetainFlag::Clear
+            },
+            ids: self.id.into(),
+            shared: None,
+        })
+    }
+}
+
+/// When a SUBSCRIBE brings the retained messages of its filter (MQTT 5.0 §3.8.3.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[repr(u8)]
+pub enum RetainHandling {
+    /// Always [MQTT-3.3.1-9].
+    #[default]
+    Send = 0,
+    /// Only if the subscription did not exist [MQTT-3.3.1-10].
+    SendIfNew = 1,
+    /// Never [MQTT-3.3.1-11].
+    Skip = 2,
+}
+
+impl RetainHandling {
+    /// `None` for 3, a protocol error (MQTT 5.0 §3.8.3.1).
+    #[must_use]
+    pub const fn from_u8(bits: u8) -> Option<Self> {
+        match bits {
+            0 => Some(Self::Send),
+            1 => Some(Self::SendIfNew),
+            2 => Some(Self::Skip),
+            _ => None,
+        }
+    }
+
+    /// Whether a subscription gets the retained messages of its filter. Shared ones never do
+    /// (MQTT 5.0 §4.8.2).
+    #[must_use]
+    pub const fn wants(self, existed: bool, shared: bool) -> bool {
+        match self {
+            _ if shared => false,
+            Self::Send => true,
+            Self::SendIfNew => !existed,
+            Self::Skip => false,
+        }
+    }
+}
+
+/// With what one session gets one message: the sum of its matching subscriptions.
+///
+/// Overlapping subscriptions give one copy with the highest QoS and all identifiers; the other
+/// choice of the spec, a copy for each, would multiply traffic [MQTT-3.3.4-2]. A shared
+/// subscription is a delivery of its own, as it may go to any member of its group.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct MatchedOptions {
+    /// Highest QoS wanted; the delivery has the lower of this and the published one.
+    pub qos: QoS,
+    /// What the retain flag of the delivery says.
+    pub retain: RetainFlag,
+    /// Identifiers of all matching subscriptions [MQTT-3.3.4-4].
+    pub ids: SubscriptionIds,
+    /// The shared subscription for which the session was picked, if any.
+    pub shared: Option<Arc<SharedFilter>>,
+}
+
+impl MatchedOptions {
+    /// Adds another matching subscription of the same session.
+    pub fn merge(&mut self, other: &Self) {
+        self.qos = self.qos.max(other.qos);
+        self.retain = self.retain.max(other.retain);
+        self.ids.append(&other.ids);
+    }
+
+    /// These options for a retained message that answers a SUBSCRIBE (MQTT 5.0 §3.3.1.3).
+    #[must_use]
+    pub fn for_retained(mut self) -> Self {
+        self.retain = RetainFlag::Set;
+        self
+    }
+
+    /// These options for the member of a shared group.
+    #[must_use]
+    pub fn for_shared(mut self, filter: Arc<SharedFilter>) -> Self {
+        self.shared = Some(filter);
+        self
+    }
+}
+
+/// The retain flag of a delivery (MQTT 5.0 §3.3.1.3). Ordered: the later one wins a merge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum RetainFlag {
+    /// 0: an ordinary delivery [MQTT-3.3.1-12].
+    #[default]
+    Clear,
+    /// As the publisher set it [MQTT-3.3.1-13].
+    AsPublished,
+    /// 1: a retained message sent because of a SUBSCRIBE (§3.3.1.3).
+    Set,
+}
+
+impl RetainFlag {
+    /// The flag to send for a message that was published with `published`.
+    #[must_use]
+    pub const fn apply(self, published: bool) -> bool {
+        match self {
+            Self::Clear => false,
+            Self::AsPublished => published,
+            Self::Set => true,
+        }
+    }
+}
+
+/// The subscription identifiers of all subscriptions that one delivery answers (MQTT 5.0 §3.3.4).
+///
+/// One identifier, the usual case, costs no allocation; cloning never does.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum SubscriptionIds {
+    /// No matching subscription has one.
+    #[default]
+    None,
+    /// Exactly one.
+    One(u32),
+    /// Several, in the order in which the subscriptions matched.
+    Many(Arc<[u32]>),
+}
+
+impl SubscriptionIds {
+    /// The identifiers as a slice.
+    #[must_use]
+    pub fn as_slice(&self) -> &[u32] {
+        match self {
+            Self::None => &[],
+            Self::One(id) => std::slice::from_ref(id),
+            Self::Many(ids) => ids,
+        }
+    }
+
+    /// Adds those of another subscription. The same number given twice is kept twice: a client
+    /// may give one number to several subscriptions, and the spec allows to repeat it.
+    pub fn append(&mut self, other: &Self) {
+        *self = match (&*self, other) {
+            (_, Self::None) => return,
+            (Self::None, other) => other.clone(),
+            (one, other) => {
+                Self::Many(one.as_slice().iter().chain(other.as_slice()).copied().collect())
+            }
+        };
+    }
+
+    /// Bytes they take in a PUBLISH.
+    #[must_use]
+    pub fn wire_len(&self) -> usize {
+        self.as_slice().iter().map(|id| 1 + crate::packet_size::varint_len(*id as usize)).sum()
+    }
+}
+
+impl From<Option<u32>> for SubscriptionIds {
+    fn from(id: Option<u32>) -> Self {
+        id.map_or(Self::None, Self::One)
     }
 }

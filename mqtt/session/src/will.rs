@@ -1,13 +1,13 @@
-use std::{sync::Arc, time::Duration};
+//! The will, and when it is published.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
 use spanmq_topic::TopicName;
 
-use crate::{
-    CloseCause, Limits, Message, MessageId, Origin, Properties, Publisher, QoS, SessionExpiry,
-    WillVerdict,
-};
+use crate::{Limits, Message, MessageId, Origin, Properties, Publisher, QoS, SessionExpiry};
 
 /// What a client wants published when it goes (MQTT 5.0 §3.1.2.5).
 #[derive(Debug, Clone, PartialEq)]
@@ -83,4 +83,31 @@ impl Will {
             repeated: false,
         }
     }
+}
+
+/// Why a connection ended, as far as its will is concerned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CloseCause {
+    /// The client sent DISCONNECT 0x00, or any DISCONNECT of 3.1.1.
+    Disconnect,
+    /// The client sent DISCONNECT 0x04.
+    DisconnectWithWill,
+    /// Anything else: silence, errors, kicks, a closed socket, a shutdown of the server.
+    Broken,
+    /// A new connection of the same client takes the session over and keeps it.
+    TakenOver,
+    /// A new connection of the same client starts clean: the session ends.
+    TakenOverClean,
+}
+
+/// What becomes of a will when its connection has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WillVerdict {
+    /// It is forgotten [MQTT-3.14.4-3].
+    Discard,
+    /// Publish it now.
+    Publish,
+    /// Publish it then, unless the session ends sooner (then at once) or a connection resumes the
+    /// session before (then never, [MQTT-3.1.3-9]).
+    PublishAt(Instant),
 }

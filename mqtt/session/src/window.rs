@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::{queued::Queued, released::Released};
+use crate::inbox::Queued;
 
 /// A PUBLISH without its PUBACK or PUBREC.
 #[derive(Debug)]
@@ -196,4 +196,35 @@ const fn successor(packet_id: u16) -> u16 {
 /// Steps of [`successor`] from one id to another.
 pub(crate) const fn distance(from: u16, to: u16) -> u16 {
     if to >= from { to - from } else { to.wrapping_sub(from).wrapping_sub(1) }
+}
+
+/// A QoS 2 flow towards the client whose PUBREC came: PUBREL is out, PUBCOMP is awaited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Released {
+    pub(crate) packet_id: u16,
+    pub(crate) seq: u64,
+}
+
+/// What a PUBACK or PUBCOMP of the client did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AckOutcome {
+    /// The flow is over; there is room in the window: pump.
+    Done,
+    /// No such packet id. Harmless (a late repeat).
+    Unknown,
+    /// The packet id belongs to the other kind of flow: protocol error, close with 0x82.
+    WrongFlow,
+}
+
+/// What to answer to a PUBREC of the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PubrecOutcome {
+    /// Send PUBREL 0x00 [MQTT-4.3.3-4], also to a repeated PUBREC.
+    Release,
+    /// The client refused the message: the flow is over, nothing to send; pump.
+    Ended,
+    /// No such packet id: PUBREL 0x92 (3.1.1: plain PUBREL), unless the PUBREC itself was a refusal.
+    Unknown,
+    /// The packet id belongs to a QoS 1 flow: protocol error, close with 0x82.
+    WrongFlow,
 }

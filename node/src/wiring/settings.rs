@@ -228,7 +228,6 @@ fn sessions(config: &Config) -> Limits {
         OrInfinity::Finite(most) if most > 0 => most,
         _ => u32::MAX,
     };
-    let retained_max = unless_zero(retainer.backend.max_retained_messages);
     Limits {
         topic_bytes_max: u16::try_from(limits.topic_bytes).unwrap_or(u16::MAX),
         topic_levels_max: u16::try_from(mqtt.max_topic_levels).unwrap_or(u16::MAX),
@@ -248,8 +247,6 @@ fn sessions(config: &Config) -> Limits {
             SessionOverflow::DropOldest => Overflow::DropOldest,
         },
         store_offline_qos0: mqtt.mqueue_store_qos0,
-        retained_messages_max: u32::try_from(retained_max).unwrap_or(u32::MAX),
-        retained_bytes_max: retainer.backend.max_retained_bytes.0,
         retained_message_bytes_max: u32::try_from(unless_zero(retainer.max_payload_size.0))
             .unwrap_or(u32::MAX),
         will_bytes_max: u32::try_from(limits.will.0).unwrap_or(u32::MAX),

@@ -42,7 +42,6 @@ fn zero_is_no_limit_where_emqx_means_that() {
     let limits = sessions(&config);
     assert_eq!(limits.inbox_messages_max, u32::MAX);
     assert_eq!(limits.filters_per_session_max, u32::MAX);
-    assert_eq!(limits.retained_messages_max, u32::MAX);
     assert_eq!(limits.retained_message_bytes_max, u32::MAX);
     let replicated = replicated_limits(&config, spanmq_state::command::Limits::default());
     assert_eq!(replicated.retained_count_max, u64::MAX);

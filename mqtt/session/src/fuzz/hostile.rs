@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use spanmq_clock::Instant;
 
-use super::{bytes::Bytes, world};
+use super::{Bytes, world};
 use crate::{
     ConnectTerms, FlowId, InboundDecision, JournalOp, MatchedOptions, ProtocolVersion, QoS,
     Session, SessionExpiry, SessionMeta,

@@ -7,13 +7,12 @@
 //! nothing lost that was not counted, and that a replay of the journal equals the session.
 #![allow(clippy::panic, reason = "a broken promise is what the fuzzer looks for")]
 
-mod bytes;
 mod client;
 mod hostile;
 mod publisher;
 mod world;
 
-use self::{bytes::Bytes, world::World};
+use self::world::World;
 
 /// Steps of one life; more input is ignored.
 const STEPS_MAX: usize = 4_000;
@@ -76,6 +75,25 @@ pub fn session_codec(data: &[u8]) {
         assert_eq!(decode_message(&again, now, Duration::ZERO).ok(), Some(message));
     }
     let _ = decode_export(data, now);
+}
+
+/// The input, byte by byte; zeros after its end.
+pub(super) struct Bytes<'a>(&'a [u8]);
+
+impl<'a> Bytes<'a> {
+    pub(super) const fn new(data: &'a [u8]) -> Self {
+        Self(data)
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn next(&mut self) -> u8 {
+        let Some((first, rest)) = self.0.split_first() else { return 0 };
+        self.0 = rest;
+        *first
+    }
 }
 
 #[cfg(test)]

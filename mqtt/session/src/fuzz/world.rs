@@ -37,8 +37,6 @@ pub(super) const LIMITS: Limits = Limits {
     spill_bytes_max: 4_000,
     overflow: Overflow::DropNewest,
     store_offline_qos0: false,
-    retained_messages_max: 4,
-    retained_bytes_max: 4_000,
     retained_message_bytes_max: 1_000,
     will_bytes_max: 100,
     session_expiry_max_s: None,

@@ -1,3 +1,5 @@
+//! The session's side of QoS 1 and 2 publishes from its client.
+
 use spanmq_clock::Instant;
 
 use super::Session;

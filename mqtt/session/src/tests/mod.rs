@@ -12,7 +12,6 @@ mod inbox;
 mod packet_size;
 mod replay;
 mod resume;
-mod retained;
 mod rig;
 mod session_expiry;
 mod shared;

@@ -1,8 +1,12 @@
-use serde::{Deserialize, Serialize};
+//! The changes of a session as the store keeps them, and a whole session in that form.
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
 use spanmq_topic::Subscription;
 
-use crate::{InboxEntry, MessageId, SessionMeta, SubscriptionOptions};
+use crate::{InboxEntry, Message, MessageId, SessionExpiry, SubscriptionOptions};
 
 /// One change to a persistent session that must survive a restart.
 ///
@@ -108,5 +112,50 @@ impl JournalOp {
     #[must_use]
     pub const fn may_wait(&self) -> bool {
         matches!(self, Self::Acked { .. })
+    }
+}
+
+/// What is known of a session besides its subscriptions and messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionMeta {
+    /// Grows with each take-over in the cluster; a session with a lower one is void.
+    pub epoch: u64,
+    /// The principal that made it; only the same may take it over (A6). `None`: anonymous.
+    pub owner: Option<Arc<str>>,
+    /// How long it stays after its connection ended.
+    pub expiry: SessionExpiry,
+    /// Wall clock when its connection ended, in milliseconds since 1970; `None` while connected.
+    pub offline_since_ms: Option<u64>,
+}
+
+/// A session on its way to another worker or node.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SessionExport {
+    /// Whose it is.
+    pub client_id: Arc<str>,
+    /// Its state.
+    pub ops: Vec<JournalOp>,
+    /// The messages in memory that `ops` name; those that wait in the old owner's store follow on
+    /// their own (see [`Self::missing`]).
+    pub messages: Vec<Arc<Message>>,
+}
+
+impl SessionExport {
+    /// The messages by their ids.
+    #[must_use]
+    pub fn by_id(&self) -> HashMap<MessageId, Arc<Message>> {
+        self.messages.iter().map(|message| (message.id, Arc::clone(message))).collect()
+    }
+
+    /// The ids that `messages` lacks: the new owner's store needs them before the new session
+    /// asks for them ([`crate::Session::refill`]).
+    #[must_use]
+    pub fn missing(&self) -> Vec<MessageId> {
+        let known = self.by_id();
+        let named = self.ops.iter().filter_map(|op| match op {
+            JournalOp::Enqueued(entry) => Some(entry.message),
+            _ => None,
+        });
+        named.filter(|id| !known.contains_key(id)).collect()
     }
 }

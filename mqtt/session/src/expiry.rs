@@ -1,3 +1,5 @@
+//! How long a session outlives its connection.
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};

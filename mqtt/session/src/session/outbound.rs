@@ -1,0 +1,445 @@
+//! Messages towards the client: queued, sent, acknowledged, or reclaimed for another member.
+
+use std::sync::Arc;
+
+use spanmq_clock::Instant;
+use spanmq_topic::SharedFilter;
+
+use super::Session;
+use crate::connection::Connection;
+use crate::inbox::{Placement, Queued};
+use crate::window::Released;
+use crate::{
+    AckOutcome, Delivered, DropReason, InboxEntry, JournalOp, MatchedOptions, Message, MessageId,
+    Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch, packet_size, reason,
+};
+
+/// Messages that may come again; of further ones a repeat is not known.
+const EXPECTED_MAX: usize = 65_536;
+
+impl Session {
+    /// Takes a message that matched a subscription of this session.
+    ///
+    /// Hot path: no allocation beyond growth of the queue and of `ops`.
+    pub fn deliver(
+        &mut self,
+        now: Instant,
+        message: &Arc<Message>,
+        options: &MatchedOptions,
+        ops: &mut Vec<JournalOp>,
+    ) -> Delivered {
+        if !self.taken.is_empty() && self.taken.remove(&message.id) {
+            return Delivered::Repeat;
+        }
+        let qos = message.qos.min(options.qos);
+        if let Some(reason) = self.refusal(now, message, qos) {
+            return self.dropped(reason);
+        }
+        let queued = self.queue_up(message, options, qos);
+        let journaled = (self.is_persistent() && qos.is_acknowledged())
+            .then(|| JournalOp::Enqueued(queued.entry.clone()));
+        let delivered = match self.place(now, queued, ops) {
+            Placement::Memory => Delivered::Queued,
+            Placement::Spilled => Delivered::Spilled,
+            Placement::Full => return self.dropped(DropReason::QueueFull),
+        };
+        ops.extend(journaled);
+        delivered
+    }
+
+    /// These messages were taken, but whoever sent them could not be told so: they may come again,
+    /// which is a [`Delivered::Repeat`] then. Not those that wait in the store, which has lost them.
+    pub fn expect_again(&mut self, messages: impl IntoIterator<Item = MessageId>) {
+        for id in messages {
+            if self.taken.len() < EXPECTED_MAX && !self.inbox.is_spilled(id) {
+                self.taken.insert(id);
+            }
+        }
+    }
+
+    /// Why the session does not even queue a message.
+    fn refusal(&self, now: Instant, message: &Message, qos: QoS) -> Option<DropReason> {
+        if self.moved {
+            return Some(DropReason::Moved);
+        }
+        let stores_qos0 = self.limits.store_offline_qos0 && self.is_persistent();
+        if !qos.is_acknowledged() && self.connection.is_none() && !stores_qos0 {
+            return Some(DropReason::Offline);
+        }
+        message.is_expired(now).then_some(DropReason::Expired)
+    }
+
+    fn dropped(&mut self, reason: DropReason) -> Delivered {
+        self.drops.add(reason);
+        Delivered::Dropped(reason)
+    }
+
+    fn queue_up(&mut self, message: &Arc<Message>, options: &MatchedOptions, qos: QoS) -> Queued {
+        let entry = InboxEntry {
+            seq: self.next_seq,
+            message: message.id,
+            size: u32::try_from(message.weight()).unwrap_or(u32::MAX),
+            qos,
+            retain: options.retain.apply(message.retain),
+            ids: options.ids.clone(),
+            shared: options.shared.clone(),
+        };
+        self.next_seq += 1;
+        Queued { entry, message: Arc::clone(message) }
+    }
+
+    fn place(&mut self, now: Instant, queued: Queued, ops: &mut Vec<JournalOp>) -> Placement {
+        if self.inbox.is_full(&self.limits) && self.inbox.sweep_is_due(now) {
+            self.sweep(now, ops);
+        }
+        let may_spill = self.is_persistent();
+        // For a shared message another member is better than the loss of an older one.
+        let shared = queued.entry.shared.is_some();
+        let drop_oldest = self.limits.overflow == Overflow::DropOldest && !shared;
+        let drops = &mut self.drops;
+        self.inbox.push(queued, may_spill, drop_oldest, &self.limits, |evicted| {
+            drops.add(DropReason::Evicted);
+            if may_spill && evicted.qos.is_acknowledged() {
+                ops.push(JournalOp::Dropped { seq: evicted.seq });
+            }
+        })
+    }
+
+    /// Drops what waited too long. For sessions that are offline or stuck: call it every minute
+    /// or so. (Nothing that has expired is ever sent, whether this was called or not.)
+    pub fn sweep(&mut self, now: Instant, ops: &mut Vec<JournalOp>) {
+        let journaled = self.is_persistent();
+        let drops = &mut self.drops;
+        self.inbox.expire(now, self.limits.message_expiry_max_s, |entry| {
+            drops.add(DropReason::Expired);
+            if journaled && entry.qos.is_acknowledged() {
+                ops.push(JournalOp::Dropped { seq: entry.seq });
+            }
+        });
+    }
+
+    /// Asks for messages that wait in the store, once the memory has drained. Answer with
+    /// [`Self::loaded`], in the same order.
+    pub fn refill(&mut self, out: &mut Vec<MessageId>) {
+        self.inbox.refill(&self.limits, out);
+    }
+
+    /// Takes what the store had for [`Self::refill`]; `None` for a message that it lost. Then pump.
+    pub fn loaded(
+        &mut self,
+        messages: impl IntoIterator<Item = (MessageId, Option<Arc<Message>>)>,
+        ops: &mut Vec<JournalOp>,
+    ) {
+        for (id, message) in messages {
+            if let Some(lost) = self.inbox.load(id, message) {
+                self.drops.add(DropReason::Lost);
+                self.log(ops, || JournalOp::Dropped { seq: lost.seq });
+            }
+        }
+        self.inbox.end_of_load();
+    }
+}
+
+/// Bytes of a PUBREL without properties.
+const PUBREL_LEN: usize = 4;
+
+impl Session {
+    /// Moves messages from the inbox into the window and yields the packets to write, in order.
+    ///
+    /// After a reconnect it first repeats what is in flight [MQTT-4.4.0-1]: PUBRELs in the order
+    /// of their PUBRECs and whatever the room, PUBLISHes with DUP in the order of their first sending
+    /// within the
+    /// receive maximum of the new connection. `room` are the bytes that the output buffer takes;
+    /// the last packet may exceed it. Returns the bytes of the yielded packets.
+    pub fn pump(
+        &mut self,
+        now: Instant,
+        room: usize,
+        out: &mut Vec<Outgoing>,
+        ops: &mut Vec<JournalOp>,
+    ) -> usize {
+        if self.connection.is_none() {
+            return 0;
+        }
+        let mut used = 0;
+        while let Some(packet_id) = self.window.next_pubrel() {
+            out.push(Outgoing::Pubrel { packet_id });
+            used += PUBREL_LEN;
+        }
+        while used < room {
+            match self.next_packet(now, out, ops) {
+                0 => break,
+                bytes => used += bytes,
+            }
+        }
+        used
+    }
+
+    /// Yields one packet and returns its bytes; 0 if there is nothing to send now.
+    fn next_packet(
+        &mut self,
+        now: Instant,
+        out: &mut Vec<Outgoing>,
+        ops: &mut Vec<JournalOp>,
+    ) -> usize {
+        match self.repeat(now, out, ops) {
+            0 => {}
+            bytes => return bytes,
+        }
+        // New messages stay behind those that are still to be repeated [MQTT-4.6.0-1].
+        let window_has_room = self.window.next_unsent().is_none() && self.window_has_room();
+        self.first_send(now, window_has_room, out, ops)
+    }
+
+    /// A message that was never sent; only QoS 0 while the window has no room.
+    fn first_send(
+        &mut self,
+        now: Instant,
+        window_has_room: bool,
+        out: &mut Vec<Outgoing>,
+        ops: &mut Vec<JournalOp>,
+    ) -> usize {
+        while let Some(queued) = self.inbox.pop(window_has_room) {
+            let Some(connection) = &mut self.connection else { return 0 };
+            let len = publish_len(connection, &queued);
+            let refused = if queued.is_expired(now, self.limits.message_expiry_max_s) {
+                Some(DropReason::Expired)
+            } else {
+                (len > connection.packet_size_max).then_some(DropReason::TooLarge)
+            };
+            if let Some(reason) = refused {
+                self.drop_queued(&queued, reason, ops);
+                continue;
+            }
+            let Queued { entry, message } = queued;
+            let mut packet = publish(connection, now, &entry, message);
+            if entry.qos.is_acknowledged() {
+                let message = packet.message.clone();
+                packet.packet_id = Some(self.launch(Queued { entry, message }, ops));
+            }
+            out.push(Outgoing::Publish(packet));
+            return len;
+        }
+        0
+    }
+
+    /// Puts a message in flight; yields its packet id.
+    fn launch(&mut self, queued: Queued, ops: &mut Vec<JournalOp>) -> u16 {
+        let seq = queued.entry.seq;
+        let packet_id = self.window.launch(queued);
+        self.log(ops, || JournalOp::InFlight { seq, packet_id });
+        packet_id
+    }
+
+    /// Repeats PUBLISHes of earlier connections while the window has room.
+    fn repeat(&mut self, now: Instant, out: &mut Vec<Outgoing>, ops: &mut Vec<JournalOp>) -> usize {
+        while self.window_has_room() {
+            let Some(connection) = &mut self.connection else { return 0 };
+            let Some(flight) = self.window.next_unsent() else { return 0 };
+            let len = publish_len(connection, &flight.queued);
+            if len > connection.packet_size_max {
+                match self.skip_repeat(out, ops) {
+                    0 => continue,
+                    bytes => return bytes,
+                }
+            }
+            let Queued { entry, message } = &flight.queued;
+            let mut packet = publish(connection, now, entry, message.clone());
+            packet.packet_id = Some(flight.packet_id);
+            packet.dup = true;
+            self.window.mark_sent();
+            out.push(Outgoing::Publish(packet));
+            return len;
+        }
+        0
+    }
+
+    /// The next repeat has become too large for the client: it counts as sent and received
+    /// [MQTT-3.1.2-25]. QoS 2 needs its PUBREL all the same: an earlier connection may have brought
+    /// the PUBLISH, and then the client keeps the packet id until it is released.
+    fn skip_repeat(&mut self, out: &mut Vec<Outgoing>, ops: &mut Vec<JournalOp>) -> usize {
+        self.drops.add(DropReason::TooLarge);
+        let index = self.window.sent();
+        let Some(flight) = self.window.next_unsent() else { return 0 };
+        if flight.queued.entry.qos != QoS::ExactlyOnce {
+            self.end_flight(index, ops);
+            return 0;
+        }
+        let Some(Released { packet_id, seq }) = self.window.release(index) else { return 0 };
+        self.log(ops, || JournalOp::Released { seq, packet_id });
+        // All earlier PUBRELs went out before the first PUBLISH was looked at.
+        out.push(Outgoing::Pubrel { packet_id });
+        PUBREL_LEN
+    }
+
+    /// Room for one more flow: in the client's receive maximum [MQTT-3.3.4-9], and in our bytes.
+    fn window_has_room(&self) -> bool {
+        let Some(connection) = &self.connection else { return false };
+        let in_use = self.window.in_use();
+        let repeating = self.window.next_unsent().is_some();
+        in_use < connection.window_max
+            && (repeating || in_use == 0 || self.window.bytes() < self.limits.inbox_bytes_max)
+    }
+
+    fn drop_queued(&mut self, queued: &Queued, reason: DropReason, ops: &mut Vec<JournalOp>) {
+        self.drops.add(reason);
+        if queued.entry.qos.is_acknowledged() {
+            self.log(ops, || JournalOp::Dropped { seq: queued.entry.seq });
+        }
+    }
+}
+
+/// Bytes of the packet if it sets an alias; with a known alias it is shorter.
+fn publish_len(connection: &Connection, queued: &Queued) -> usize {
+    packet_size::publish_len(
+        connection.version,
+        &queued.message,
+        queued.entry.qos != QoS::AtMostOnce,
+        !connection.aliases_out.is_off(),
+        queued.entry.ids.wire_len(),
+    )
+}
+
+/// The packet, still without packet id.
+fn publish(
+    connection: &mut Connection,
+    now: Instant,
+    entry: &InboxEntry,
+    message: Arc<Message>,
+) -> OutgoingPublish {
+    let v5 = connection.version.is_v5();
+    OutgoingPublish {
+        packet_id: None,
+        qos: entry.qos,
+        retain: entry.retain,
+        dup: false,
+        subscription_ids: if v5 { entry.ids.clone() } else { Default::default() },
+        message_expiry: if v5 { message.remaining_expiry(now) } else { None },
+        alias: connection.aliases_out.take(&message.topic),
+        message,
+    }
+}
+
+impl Session {
+    /// PUBACK of the client. Its reason code does not matter: a refusal ends the flow too
+    /// [MQTT-4.4.0-2], and a shared message is not given to another member [MQTT-4.8.2-6].
+    pub fn on_puback(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) -> AckOutcome {
+        let Some(index) = self.window.find(packet_id) else {
+            return match self.window.find_released(packet_id) {
+                Some(_) => AckOutcome::WrongFlow,
+                None => AckOutcome::Unknown,
+            };
+        };
+        if self.window.unacked()[index].queued.entry.qos != QoS::AtLeastOnce {
+            return AckOutcome::WrongFlow;
+        }
+        self.end_flight(index, ops);
+        AckOutcome::Done
+    }
+
+    /// PUBREC of the client (`code` 0 for 3.1.1).
+    pub fn on_pubrec(
+        &mut self,
+        packet_id: u16,
+        code: u8,
+        ops: &mut Vec<JournalOp>,
+    ) -> PubrecOutcome {
+        let Some(index) = self.window.find(packet_id) else {
+            return match self.window.find_released(packet_id) {
+                Some(_) => PubrecOutcome::Release,
+                None => PubrecOutcome::Unknown,
+            };
+        };
+        if self.window.unacked()[index].queued.entry.qos != QoS::ExactlyOnce {
+            return PubrecOutcome::WrongFlow;
+        }
+        if reason::is_failure(code) {
+            self.end_flight(index, ops);
+            return PubrecOutcome::Ended;
+        }
+        if let Some(Released { packet_id, seq }) = self.window.release(index) {
+            self.log(ops, || JournalOp::Released { seq, packet_id });
+        }
+        PubrecOutcome::Release
+    }
+
+    /// PUBCOMP of the client; its reason code does not matter, the flow is over.
+    pub fn on_pubcomp(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) -> AckOutcome {
+        let Some(index) = self.window.find_released(packet_id) else {
+            return match self.window.find(packet_id) {
+                Some(_) => AckOutcome::WrongFlow,
+                None => AckOutcome::Unknown,
+            };
+        };
+        if let Some(Released { packet_id, seq }) = self.window.remove_released(index) {
+            self.log(ops, || JournalOp::Acked { seq, packet_id });
+        }
+        AckOutcome::Done
+    }
+
+    pub(super) fn end_flight(&mut self, index: usize, ops: &mut Vec<JournalOp>) {
+        if let Some(flight) = self.window.remove(index) {
+            let (seq, packet_id) = (flight.queued.entry.seq, flight.packet_id);
+            self.log(ops, || JournalOp::Acked { seq, packet_id });
+        }
+    }
+}
+
+impl Session {
+    /// Gives back what this session was picked for as member of shared groups and has not
+    /// acknowledged: all that waits in memory, and QoS 1 in flight. QoS 2 in flight stays: it may
+    /// only go to this client [MQTT-4.8.2-4] [MQTT-4.8.2-5]. What waits in the store stays too.
+    ///
+    /// Call it when the connection or the session has ended, with `elsewhere` telling whether a
+    /// message can go to another member of its group now. Only such messages are redelivered, each
+    /// with the entry that ends it in the journal: write it when the other member has the message.
+    pub fn reclaim_shared(
+        &mut self,
+        mut elsewhere: impl FnMut(&SharedFilter, &Message, QoS) -> bool,
+        out: &mut Vec<Redispatch>,
+    ) {
+        self.reclaim_in_flight(&mut elsewhere, out);
+        let journaled = self.is_persistent();
+        self.inbox.retain(|queued| {
+            let Some(mut redispatch) = redispatch(queued, &mut elsewhere) else { return true };
+            if journaled && queued.entry.qos.is_acknowledged() {
+                redispatch.op = Some(JournalOp::Dropped { seq: queued.entry.seq });
+            }
+            out.push(redispatch);
+            false
+        });
+    }
+
+    fn reclaim_in_flight(
+        &mut self,
+        elsewhere: &mut impl FnMut(&SharedFilter, &Message, QoS) -> bool,
+        out: &mut Vec<Redispatch>,
+    ) {
+        let mut index = 0;
+        let mut ops = Vec::new();
+        while let Some(flight) = self.window.unacked().get(index) {
+            let queued = Some(&flight.queued).filter(|queued| queued.entry.qos == QoS::AtLeastOnce);
+            match queued.and_then(|queued| redispatch(queued, elsewhere)) {
+                Some(redispatch) => {
+                    self.end_flight(index, &mut ops);
+                    out.push(Redispatch { op: ops.pop(), ..redispatch });
+                }
+                None => index += 1,
+            }
+        }
+    }
+}
+
+fn redispatch(
+    queued: &Queued,
+    elsewhere: &mut impl FnMut(&SharedFilter, &Message, QoS) -> bool,
+) -> Option<Redispatch> {
+    let shared = queued.entry.shared.as_ref();
+    let filter = shared.filter(|shared| elsewhere(shared, &queued.message, queued.entry.qos))?;
+    Some(Redispatch {
+        filter: Arc::clone(filter),
+        message: Arc::clone(&queued.message),
+        qos: queued.entry.qos,
+        op: None,
+    })
+}
