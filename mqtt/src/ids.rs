@@ -1,4 +1,4 @@
-//! Random numbers and message ids.
+//! Message ids.
 
 use spanmq_session::MessageId;
 
@@ -11,7 +11,7 @@ pub(crate) struct MessageIds {
 
 impl MessageIds {
     pub(crate) fn new() -> Self {
-        Self { prefix: random_u64().to_be_bytes(), next: 0 }
+        Self { prefix: rand::random(), next: 0 }
     }
 
     pub(crate) fn next(&mut self) -> MessageId {
@@ -22,10 +22,4 @@ impl MessageIds {
         low.copy_from_slice(&self.next.to_be_bytes());
         MessageId(id)
     }
-}
-
-/// Random enough for ids and seeds: the standard hasher is keyed by the operating system.
-pub(crate) fn random_u64() -> u64 {
-    use std::hash::{BuildHasher, RandomState};
-    RandomState::new().hash_one(crate::clock::expiry_clock_ms())
 }

@@ -1,4 +1,6 @@
 //! Log lines about what clients do wrong: one for each, but not as many as they like.
+//!
+//! One budget for all clients, without a lock. Links have a limit of their own, per event and link (O-4).
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -15,7 +15,6 @@ use tokio::sync::oneshot;
 use crate::broker::BrokerHandle;
 use crate::codec::{self, Connect, Version, kind};
 use crate::config::{ListenerConfig, Transport};
-use crate::ids::random_u64;
 use crate::net::listener::ListenerState;
 use crate::net::socket;
 use crate::net::transport::Opened;
@@ -90,7 +89,7 @@ impl Opening {
     pub(crate) fn open(self, shared: &Shared) -> (Opened, Box<Connect>, Arc<Client>) {
         let Self { username, peer, pipe } = self;
         let config = ListenerConfig::new(LISTENER, peer, Transport::Tcp);
-        let client_id = format!("{LISTENER}-{:016x}", random_u64());
+        let client_id = format!("{LISTENER}-{:016x}", rand::random::<u64>());
         let client = Client {
             client_id: client_id.as_str().into(),
             username: Some(username),

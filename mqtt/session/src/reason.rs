@@ -5,6 +5,10 @@
 pub const SUCCESS: u8 = 0x00;
 /// 0x82: the peer broke the protocol.
 pub const PROTOCOL_ERROR: u8 = 0x82;
+/// 0x87: the client lacks the right.
+pub const NOT_AUTHORIZED: u8 = 0x87;
+/// 0x88: the node stops, or the cluster cannot answer.
+pub const SERVER_UNAVAILABLE: u8 = 0x88;
 /// 0x8E: another connection took this session over.
 pub const SESSION_TAKEN_OVER: u8 = 0x8E;
 /// 0x92: an answer to a packet id that is not in use.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ntex_io::{Io, Sealed};
+use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
 use spanmq_session::{ConnectTerms, Publisher, SessionExpiry, Will};
 use spanmq_state::Epoch;
 use spanmq_state::command::Subscription;
@@ -15,7 +16,6 @@ use super::refusal::Refusal;
 use super::relay;
 use crate::codec::{self, ConnAck, Connect, Encoder};
 use crate::config::UsernameSource;
-use crate::ids::random_u64;
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
 use crate::ports::{Action, Authenticated, Client, Credentials, Pipe, Refused, UNCLAIMED};
@@ -34,12 +34,9 @@ const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Grace of the keep-alive has this floor (L5).
 const SILENCE_FLOOR: Duration = Duration::from_secs(2);
 
-const NOT_AUTHORIZED: u8 = 0x87;
-const SERVER_UNAVAILABLE: u8 = 0x88;
 const SERVER_BUSY: u8 = 0x89;
 const BAD_AUTH_METHOD: u8 = 0x8C;
 const TOPIC_INVALID: u8 = 0x90;
-const QUOTA_EXCEEDED: u8 = 0x97;
 
 /// Where a client that may connect is served.
 pub(crate) enum Admission {
@@ -293,7 +290,7 @@ fn assign_client_id(known: Option<&Client>) -> String {
     if let Some(known) = known {
         return known.client_id.to_string();
     }
-    format!("auto-{:016x}{:016x}", random_u64(), random_u64())
+    format!("auto-{:032x}", rand::random::<u128>())
 }
 
 async fn authenticate(

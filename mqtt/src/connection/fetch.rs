@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use spanmq_session::reason::SERVER_UNAVAILABLE;
 use spanmq_session::{ConnectTerms, MessageId, SessionExport};
 use spanmq_state::Epoch;
 use tokio::sync::oneshot;
@@ -10,7 +11,7 @@ use tokio::sync::oneshot;
 use crate::ports::Client;
 use crate::worker::barrier::Barrier;
 use crate::worker::clients::Claim;
-use crate::worker::directory::{Claimed, SERVER_UNAVAILABLE};
+use crate::worker::directory::Claimed;
 use crate::worker::handover::claimant::take_from_node;
 use crate::worker::mail::{Mail, SlotKey};
 use crate::worker::shared::Shared;

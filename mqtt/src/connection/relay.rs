@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ntex_bytes::BufMut as _;
 use ntex_io::{Io, IoStatusUpdate, Sealed};
+use spanmq_session::reason::{PACKET_TOO_LARGE, SERVER_UNAVAILABLE};
 use spanmq_state::NodeId;
 use tokio::io::ReadBuf;
 use tokio::sync::oneshot;
@@ -28,7 +29,6 @@ use crate::net::listener::Permit;
 use crate::net::socket;
 use crate::net::transport::Opened;
 use crate::ports::{Client, Pipe};
-use crate::worker::directory::SERVER_UNAVAILABLE;
 use crate::worker::shared::Shared;
 use crate::worker::{Close, WorkerCell};
 
@@ -40,7 +40,6 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 const FAILOVER_LIMIT: Duration = Duration::from_secs(9);
 /// Pause before such a home is asked again.
 const OFFER_PAUSE: Duration = Duration::from_millis(20);
-const PACKET_TOO_LARGE: u8 = 0x95;
 /// Bytes passed on at once.
 const PORTION: usize = 16 * 1024;
 

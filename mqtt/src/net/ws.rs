@@ -1,7 +1,7 @@
 //! MQTT over WebSocket (MQTT 5.0 §6): the HTTP upgrade, and a filter between frames and bytes.
 //!
-//! Hand-rolled because a filter of ntex-io must work on its buffers: frames may be cut anywhere,
-//! and one MQTT packet may span frames [MQTT-6.0.0-2].
+//! `tungstenite` reads and writes frame headers. Payloads are streamed here, as its reader buffers whole
+//! frames: they may be cut anywhere, and one MQTT packet may span frames [MQTT-6.0.0-2].
 
 use std::cell::RefCell;
 use std::io;
@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use ntex_bytes::{BufMut, BytePages, BytesMut};
 use ntex_io::{Filter, FilterBuf, FilterLayer, Io, Layer};
 use sha1::{Digest, Sha1};
+use tungstenite::protocol::frame::FrameHeader;
 
 use super::wrong_protocol;
 use crate::config::WsConfig;
@@ -82,6 +83,7 @@ fn take_request(buf: &mut BytesMut) -> io::Result<Option<String>> {
 }
 
 /// The response to an upgrade request, or the status that refuses it.
+/// Not `httparse`: it would save no code here, and it refuses sloppy header lines that we accept.
 pub(crate) fn answer(request: &str, config: &WsConfig) -> Result<String, &'static str> {
     let mut lines = request.split("\r\n");
     let mut words = lines.next().unwrap_or_default().split(' ');
@@ -333,45 +335,30 @@ fn protocol_error(text: &'static str) -> io::Error {
 
 /// Reads the head of a frame; `None` while it is incomplete (RFC 6455 §5.2).
 fn head(source: &[u8]) -> io::Result<Option<Head>> {
-    let &[first, second, ref rest @ ..] = source else { return Ok(None) };
+    let &[first, second, ..] = source else { return Ok(None) };
     if first & 0x70 != 0 {
         return Err(protocol_error("reserved bits of a frame"));
     }
     if second & 0x80 == 0 {
         return Err(protocol_error("a client must mask its frames"));
     }
-    let (len, bytes) = match second & 0x7f {
-        126 => match rest.first_chunk::<2>() {
-            Some(len) => (u64::from(u16::from_be_bytes(*len)), 4),
-            None => return Ok(None),
-        },
-        127 => match rest.first_chunk::<8>() {
-            Some(len) => (u64::from_be_bytes(*len), 10),
-            None => return Ok(None),
-        },
-        len => (u64::from(len), 2),
-    };
-    let Some(mask) = source.get(bytes..).and_then(|rest| rest.first_chunk::<4>()) else {
-        return Ok(None);
-    };
-    let (fin, opcode) = (first & 0x80 != 0, first & 0x0f);
-    Ok(Some(Head { fin, opcode, len, mask: *mask, bytes: bytes + 4 }))
+    let mut cursor = io::Cursor::new(source);
+    // Reading from a slice, only a reserved opcode fails.
+    let parsed = FrameHeader::parse(&mut cursor)
+        .map_err(|_| protocol_error("only binary frames carry MQTT"))?;
+    let Some((header, len)) = parsed else { return Ok(None) };
+    let (mask, bytes) = (header.mask.unwrap_or_default(), cursor.position() as usize);
+    Ok(Some(Head { fin: header.is_final, opcode: header.opcode.into(), len, mask, bytes }))
 }
 
 /// Writes the head of an unmasked, whole frame.
 fn put_head(opcode: u8, len: usize, to: &mut BytePages) {
-    let first = 0x80 | opcode;
-    match len {
-        0..=125 => to.put_slice(&[first, len as u8]),
-        126..=65_535 => {
-            to.put_slice(&[first, 126]);
-            to.put_slice(&(len as u16).to_be_bytes());
-        }
-        _ => {
-            to.put_slice(&[first, 127]);
-            to.put_slice(&(len as u64).to_be_bytes());
-        }
-    }
+    let header = FrameHeader { opcode: opcode.into(), ..FrameHeader::default() };
+    let mut bytes = [0; 10];
+    header
+        .format(len as u64, &mut &mut bytes[..])
+        .expect("an unmasked header has 10 bytes at most");
+    to.put_slice(&bytes[..header.len(len as u64)]);
 }
 
 #[cfg(test)]

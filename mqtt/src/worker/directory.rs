@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use spanmq_session::codec::encode_message;
+use spanmq_session::reason::{NOT_AUTHORIZED, SERVER_UNAVAILABLE};
 use spanmq_session::{ConnectTerms, MessageId, Publisher, SessionExpiry, Will};
 use spanmq_state::command::{
     Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
@@ -15,9 +16,6 @@ use super::{Presence, WorkerCell, ask};
 use crate::clock::expiry_clock_ms;
 use crate::codec::Connect;
 use crate::ports::{Client, ProposeError, UNCLAIMED};
-
-const NOT_AUTHORIZED: u8 = 0x87;
-pub(crate) const SERVER_UNAVAILABLE: u8 = 0x88;
 
 /// What the directory said.
 pub(crate) struct Claimed {

@@ -80,9 +80,9 @@ use crate::routing::view::ViewReader;
 pub(crate) use attach::Attach;
 pub(crate) use close_reason::{Close, CloseReason};
 pub(crate) use presence::Presence;
-pub(crate) use publish::lane_of;
 pub(crate) use queries::Wanted;
 pub(crate) use slot::Step;
+pub(crate) use spanmq_queue::lane_of;
 
 /// The state of one worker thread.
 pub(crate) struct Worker {

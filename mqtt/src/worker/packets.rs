@@ -11,12 +11,12 @@ use spanmq_session::{
 };
 use spanmq_topic::{TopicName, check_limits};
 
+use super::Worker;
 use super::bridge::is_notice;
 use super::close_reason::{Close, CloseReason};
 use super::mail::SlotKey;
 use super::slot::{ReadyAnswer, Step};
 use super::ticket::Owner;
-use super::{Worker, publish};
 use crate::codec::{self, Encoder, Frame, Packet, PublishIn, Version, kind};
 use crate::config::DenyAction;
 use crate::ports::{Action, Outcome};
@@ -244,7 +244,7 @@ impl Worker {
         packet: &PublishIn<'_>,
         qos: QoS,
     ) -> Result<Option<Option<FlowId>>, Close> {
-        let Some(id) = packet.packet_id.filter(|_| publish::wants_answer(qos)) else {
+        let Some(id) = packet.packet_id.filter(|_| qos.is_acknowledged()) else {
             return Ok(Some(None));
         };
         let Some(slot) = self.slots.get_mut(key) else { return Ok(None) };

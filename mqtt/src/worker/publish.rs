@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use spanmq_queue::Gather;
+use spanmq_queue::{Gather, lane_of};
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
 use spanmq_state::NodeId;
 use spanmq_topic::{SharedFilter, TopicFilter};
@@ -296,15 +296,6 @@ fn reordered(mut forwards: Vec<Forward>) -> Vec<Forward> {
     forwards
 }
 
-/// What a client sends keeps its order on the way to others, also across its connections and restarts
-/// of the node: what was held for somebody who was unreachable goes through the same hands as what follows.
-pub(crate) fn lane_of(client_id: &str) -> u64 {
-    use std::hash::{DefaultHasher, Hash, Hasher};
-    let mut hasher = DefaultHasher::new();
-    client_id.hash(&mut hasher);
-    hasher.finish()
-}
-
 impl super::slot::Conn {
     /// Puts an answer in its place and writes those that are next in order.
     fn answer(&mut self, flow: spanmq_session::FlowId, ready: ReadyAnswer) {
@@ -346,9 +337,4 @@ impl super::slot::Conn {
     pub(super) fn owe(&mut self, flow: spanmq_session::FlowId) {
         self.answers.push_back(Answer { flow, ready: None });
     }
-}
-
-/// Whether a level needs an answer.
-pub(crate) fn wants_answer(qos: QoS) -> bool {
-    qos.is_acknowledged()
 }

@@ -4,11 +4,10 @@
 use spanmq_session::{Message, QoS, Redispatch};
 use spanmq_topic::SharedFilter;
 
-use super::Worker;
 use super::group_routing::members_of;
 use super::mail::SlotKey;
-use super::publish::lane_of;
 use super::ticket::Owner;
+use super::{Worker, lane_of};
 use crate::ports::Outcome;
 
 /// A message under way from a persistent session to a member elsewhere. The journal keeps it until

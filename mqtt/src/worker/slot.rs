@@ -245,6 +245,7 @@ impl Conn {
 }
 
 /// The slots of a worker. A key outlives its session harmlessly: the generation differs.
+/// Not `slotmap`: the subscription table looks slots up by a bare 32-bit index, which its keys hide.
 #[derive(Default)]
 pub(crate) struct Slots {
     entries: Vec<SlotCell>,

@@ -3,7 +3,8 @@
 
 use std::num::NonZeroU16;
 
-use spanmq_session::{MatchedOptions, SubscriptionOptions, reason};
+use spanmq_session::reason::{self, NOT_AUTHORIZED};
+use spanmq_session::{MatchedOptions, SubscriptionOptions};
 use spanmq_state::Command;
 use spanmq_state::command::{SessionCommand, SubscriptionChange};
 use spanmq_topic::{Subscription, TopicFilter, check_limits};
@@ -18,7 +19,6 @@ use crate::ports::{Action, Outcome, stored_form};
 use crate::routing::visibility::RouteOutcome;
 
 const FILTER_INVALID: u8 = 0x8F;
-const NOT_AUTHORIZED: u8 = 0x87;
 const NO_SUBSCRIPTION: u8 = 0x11;
 const UNSPECIFIED: u8 = 0x80;
 const NO_MAJORITY: u8 = 0x83;

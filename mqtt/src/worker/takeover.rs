@@ -162,6 +162,18 @@ impl Worker {
             self.refuse_buffered(buffer);
             return None;
         };
+        Some(self.install(session, &client, &messages, buffer, seen))
+    }
+
+    /// Gives a session that has arrived its slot and what was buffered. It has no connection yet.
+    pub(super) fn install(
+        &mut self,
+        session: Session,
+        client: &Arc<Client>,
+        messages: &[Arc<Message>],
+        buffer: SlotKey,
+        seen: HashSet<MessageId>,
+    ) -> SlotKey {
         let mut slot = Slot::new(session, client.clone());
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         let ends_at = slot.ends_at;
@@ -170,10 +182,10 @@ impl Worker {
         if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);
         }
-        self.journal_whole(key, &messages);
+        self.journal_whole(key, messages);
         let buffer = self.take_buffer(buffer);
         self.deliver_buffered(buffer, key, seen);
-        Some(key)
+        key
     }
 
     /// The move has failed: what was buffered is held by nobody.

@@ -2,12 +2,12 @@
 //! comes is stuck as soon as it has as many of them as it allows itself. So its connection ends: it comes
 //! again, and sends the message again. That waits until it would be let in again.
 
+use spanmq_session::reason::NOT_AUTHORIZED;
+
 use super::Worker;
 use super::close_reason::Close;
 use super::mail::SlotKey;
 use crate::ports::{NOT_RETAINED, Outcome};
-
-const NOT_AUTHORIZED: u8 = 0x87;
 
 /// A connection that is owed an answer which it cannot be given.
 pub(super) struct V3Refusal {

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use spanmq_clock::Instant;
 use spanmq_session::codec::{decode_export, encode_export};
+use spanmq_session::reason::SERVER_UNAVAILABLE;
 use spanmq_session::{
     ConnectTerms, JournalOp, Message, MessageId, Origin, ProtocolVersion, Publisher, QoS,
     SessionExport,
@@ -36,7 +37,6 @@ use super::owner::forget;
 use super::steps::subscriptions_of;
 use crate::clock::expiry_clock_ms;
 use crate::config::Orphans;
-use crate::ids::random_u64;
 use crate::ports::{Client, Done, Forward, Outcome, Outcomes, from_stored};
 use crate::worker::WorkerCell;
 use crate::worker::barrier::Barrier;
@@ -48,7 +48,6 @@ use crate::worker::takeover::Transfer;
 
 /// Version of [`encode_transfer`].
 const VERSION: u8 = 1;
-const SERVER_UNAVAILABLE: u8 = 0x88;
 
 /// Moves the session of a claim here and installs it; then it waits on this worker, without a
 /// connection. To be run to its end, whatever becomes of the connection that asked for it.
@@ -229,12 +228,8 @@ pub(crate) async fn fence(shared: &Arc<Shared>, to: NodeId) -> bool {
 
 /// A message that nobody wants; it only has a place in the order.
 fn nothing() -> Forward {
-    let mut id = [0; 16];
-    let (high, low) = id.split_at_mut(8);
-    high.copy_from_slice(&random_u64().to_be_bytes());
-    low.copy_from_slice(&random_u64().to_be_bytes());
     let message = Message {
-        id: MessageId(id),
+        id: MessageId(rand::random()),
         topic: TopicName::new("$SYS/fence").expect("a topic name"),
         payload: Bytes::new(),
         qos: QoS::AtLeastOnce,

@@ -13,13 +13,11 @@ use spanmq_state::{Epoch, NodeId};
 use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes};
 use crate::worker::Worker;
 use crate::worker::attach::rebuild;
-use crate::worker::clients::Place;
 use crate::worker::late_messages::is_acknowledged;
 use crate::worker::mail::{Mail, SlotKey, TicketAddress};
 use crate::worker::shared::Shared;
 use crate::worker::slot::{Handed, Slot, Subscriptions};
 use crate::worker::takeover::Transfer;
-use crate::worker::timers::Due;
 
 impl Worker {
     /// The session's place, if it is here and older than `epoch`.
@@ -127,19 +125,7 @@ impl Worker {
             }
             session
         });
-        let mut slot = Slot::new(session, client.clone());
-        slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
-        let ends_at = slot.ends_at;
-        let (key, _) = self.adopt(slot);
-        self.shared.clients.put(client.client_id.clone(), Place { worker: self.id, key });
-        if let Some(at) = ends_at {
-            // In case its connection has gone meanwhile.
-            self.timers.add(at, key, Due::SessionEnd);
-        }
-        self.journal_whole(key, &messages);
-        let buffer = self.take_buffer(buffer);
-        self.deliver_buffered(buffer, key, seen);
-        key
+        self.install(session, client, &messages, buffer, seen)
     }
 
     /// Somebody claimed the session before this node had installed it.
