@@ -121,7 +121,7 @@ impl Opening {
             request_response_info: false,
             has_auth_method: false,
         };
-        let listener = Arc::new(ListenerState::new(config, None));
+        let listener = Arc::new(ListenerState::new(config, None, &shared.limits));
         let io = socket::open_relayed(
             Box::new(pipe),
             listener.io_config.clone(),

@@ -302,3 +302,26 @@ fn a_full_group_makes_its_publishers_wait_and_loses_nothing() {
         assert_eq!((publisher.read_kind(4).id(), 0), (id, 0));
     }
 }
+
+// L9
+#[test]
+fn the_output_limit_decides_how_much_is_written_for_a_client_that_does_not_read() {
+    // 32 MiB: more than the buffers of the operating system take.
+    const MESSAGES: u16 = 128;
+    let sent_with = |output_bytes_max| {
+        let broker = TestBroker::with(|config| {
+            (config.workers, config.limits.output_bytes_max) = (1, output_bytes_max);
+        });
+        let mut subscriber = Client::v5(broker.address(), "subscriber");
+        subscriber.subscribe("t", 0);
+        let mut publisher = Client::v5(broker.address(), "publisher");
+        for id in 1..=MESSAGES {
+            publisher.publish(2, "t", id, &vec![0; 256 << 10]);
+            publisher.read_kind(4);
+        }
+        publisher.assert_silent();
+        broker.handle.metrics().messages_sent.get()
+    };
+    assert!(sent_with(1 << 20) < u64::from(MESSAGES));
+    assert_eq!(sent_with(256 << 20), u64::from(MESSAGES));
+}

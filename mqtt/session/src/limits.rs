@@ -76,7 +76,7 @@ pub struct Limits {
     pub message_expiry_max_s: Option<u32>,
     /// Seconds a will may be delayed. Default: 7 days.
     pub will_delay_max_s: u32,
-    /// Bytes in the output buffer of one connection; above it nothing more is pumped. Default: 1 MiB.
+    /// Bytes in the output buffer of one connection; pumping pauses at a quarter of it. Default: 1 MiB.
     pub output_bytes_max: u64,
 }
 

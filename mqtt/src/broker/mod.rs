@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use spanmq_queue::Gather;
-use spanmq_session::Message;
+use spanmq_session::{Limits, Message};
 use spanmq_state::NodeId;
 
 use self::instance::{Instance, Listening, Role, Site, Starting};
@@ -100,7 +100,8 @@ impl Broker {
         ports: Ports,
         role: Role,
     ) -> Result<BrokerHandle, StartError> {
-        let listeners = config.listeners.iter().map(bind).collect::<Result<Vec<_>, _>>()?;
+        let listeners = config.listeners.iter().map(|listener| bind(listener, &config.limits));
+        let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let bound = listeners.iter().map(|listener| listener.bound.clone()).collect();
         let acceptors = listeners.iter().filter_map(|listener| listener.state.tls.as_ref());
         let certificates = acceptors.map(|tls| tls.certificate().clone()).collect();
@@ -114,7 +115,7 @@ impl Broker {
     }
 }
 
-fn bind(config: &ListenerConfig) -> Result<Listening, StartError> {
+fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartError> {
     let (listener, address) = (config.name.clone(), config.bind);
     let tls = match &config.transport {
         Transport::Tcp | Transport::Ws(_) => None,
@@ -132,7 +133,7 @@ fn bind(config: &ListenerConfig) -> Result<Listening, StartError> {
     };
     tracing::info!(listener = %bound.name, address = %bound.address, "listening");
     let config = ListenerConfig { bind: bound.address, ..config.clone() };
-    Ok(Listening { state: Arc::new(ListenerState::new(config, tls)), socket, bound })
+    Ok(Listening { state: Arc::new(ListenerState::new(config, tls, limits)), socket, bound })
 }
 
 /// As the standard library does it, but for the backlog: it takes 128, and a fleet that reconnects at

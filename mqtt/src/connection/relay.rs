@@ -215,7 +215,7 @@ impl RelayedConnection {
         if !is_here || shared.forced_close(true).is_some() || pipe.try_write(&[TAKEN]).ok()? == 0 {
             return None;
         }
-        let listener = shared.remote_listeners.find(&greeting);
+        let listener = shared.remote_listeners.find(&greeting, &shared.limits);
         let config = listener.io_config.clone();
         let io = socket::open_relayed(pipe, config, shared.metrics.clone()).seal();
         let peer = greeting.client.peer?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use spanmq_session::Limits;
 
 use super::listener::ListenerState;
 use crate::codec::Connect;
@@ -95,7 +96,7 @@ const LISTENERS_MAX: usize = 64;
 pub(crate) struct RemoteListeners(Mutex<Vec<Arc<ListenerState>>>);
 
 impl RemoteListeners {
-    pub(crate) fn find(&self, greeting: &Greeting) -> Arc<ListenerState> {
+    pub(crate) fn find(&self, greeting: &Greeting, limits: &Limits) -> Arc<ListenerState> {
         let mut known = self.0.lock();
         if let Some(listener) = known.iter().find(|known| greeting.came_by(&known.config)) {
             return listener.clone();
@@ -103,7 +104,7 @@ impl RemoteListeners {
         if known.len() >= LISTENERS_MAX {
             known.clear();
         }
-        let listener = Arc::new(ListenerState::new(greeting.listener(), None));
+        let listener = Arc::new(ListenerState::new(greeting.listener(), None, limits));
         known.push(listener.clone());
         listener
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use governor::clock::{Clock, DefaultClock};
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use parking_lot::Mutex;
+use spanmq_session::Limits;
 
 use super::socket::Lingering;
 use super::tls::Acceptor;
@@ -30,8 +31,8 @@ pub(crate) struct ListenerState {
 }
 
 impl ListenerState {
-    pub(crate) fn new(config: ListenerConfig, tls: Option<Acceptor>) -> Self {
-        let io_config = crate::net::socket::io_config(&config.transport);
+    pub(crate) fn new(config: ListenerConfig, tls: Option<Acceptor>, limits: &Limits) -> Self {
+        let io_config = crate::net::socket::io_config(&config.transport, limits.output_bytes_max);
         Self { config, tls, io_config, connections: AtomicUsize::new(0) }
     }
 }
@@ -216,7 +217,7 @@ mod tests {
     fn listener() -> Arc<ListenerState> {
         let bind = "127.0.0.1:0".parse().unwrap();
         let config = ListenerConfig::new("test", bind, Transport::Tcp);
-        Arc::new(ListenerState::new(config, None))
+        Arc::new(ListenerState::new(config, None, &Limits::default()))
     }
 
     #[test]

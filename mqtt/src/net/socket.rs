@@ -317,18 +317,20 @@ async fn throw_away(stream: &RefCell<Stream>) {
 /// Bytes read at once.
 pub(crate) const READ_BYTES: usize = 16 * 1024;
 
-/// Output above which a connection is not pumped any more and not read from (L9). Two ticks of
-/// pumping fit between this mark and the limit of 1 MiB.
-const WRITE_HIGH_BYTES: usize = 256 * 1024;
+/// The least output at which a connection pauses, however low its limit is.
+const WRITE_HIGH_BYTES_MIN: usize = 4 * 1024;
 
 /// Output pages that a worker keeps for the next to write: as many connections as one tick may answer.
 const PAGES_KEPT: usize = 1_024;
 
 /// Settings of the library's buffers. Its own time-outs stay off: the connection's task has them.
-pub(crate) fn io_config(transport: &Transport) -> SharedCfg {
+pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedCfg {
+    // Above this mark a connection is neither pumped nor read (L9). The rest of the limit is room for the
+    // last pump and for output that waits for the store.
+    let write_high = usize::try_from(output_bytes_max / 4).unwrap_or(usize::MAX);
     let io = IoConfig::new()
         .set_read_buf(READ_BYTES, 1_024, 64)
-        .set_write_buf(WRITE_HIGH_BYTES, 1_024, 16)
+        .set_write_buf(write_high.max(WRITE_HIGH_BYTES_MIN), 1_024, 16)
         .set_write_page_size(page_size(transport))
         .set_disconnect_timeout(Seconds(2));
     SharedCfg::new("mqtt").add(io).into()
