@@ -17,7 +17,7 @@ use support::{OneNode, TestBroker, block_on, eventually, forward};
 /// A claim of another node, newer than anything here.
 const CLAIM: u64 = 1_000;
 /// A node that may hold something for the session.
-const OWING: u64 = 7;
+const PENDING_SOURCE: u64 = 7;
 
 fn start(node: &Arc<OneNode>, dir: &std::path::Path) -> TestBroker {
     let dir = Some(dir.to_owned());
@@ -65,9 +65,11 @@ fn what_came_behind_the_copy_follows_the_session_also_after_a_restart() {
     drop(broker);
     // What an earlier run has left is in the store only, and so is what comes behind it.
     let broker = start(&node, dir.path());
-    assert!(block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![OWING])).is_some());
+    assert!(
+        block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![PENDING_SOURCE])).is_some()
+    );
     publish(&broker, 4..=6);
-    broker.node.take_session("keeper", OWING);
+    broker.node.take_session("keeper", PENDING_SOURCE);
     block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
     assert_eq!(following(&broker), [4, 5, 6]);
     broker.handle.followed("keeper", 1);
@@ -85,12 +87,14 @@ fn what_a_node_brings_for_a_session_that_left_follows_it_also_after_a_restart() 
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path());
     leave_waiting(&broker, 1);
-    assert!(block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![OWING])).is_some());
-    broker.node.take_session("keeper", OWING);
+    assert!(
+        block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![PENDING_SOURCE])).is_some()
+    );
+    broker.node.take_session("keeper", PENDING_SOURCE);
     block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
     drop(broker);
     let broker = start(&node, dir.path());
-    assert_eq!(broker.handle.pending_sources().0, [OWING].into());
+    assert_eq!(broker.handle.pending_sources().0, [PENDING_SOURCE].into());
     let held = Arc::new(AtomicBool::new(false));
     let done = Done::new({
         let held = held.clone();
@@ -98,13 +102,13 @@ fn what_a_node_brings_for_a_session_that_left_follows_it_also_after_a_restart() 
             held.store(outcomes.is_some_and(|of| of.get(0) == Outcome::Held), Ordering::SeqCst);
         }
     });
-    broker.handle.receive_peer(OWING, vec![forward(9, 0)], done);
+    broker.handle.receive_peer(PENDING_SOURCE, vec![forward(9, 0)], done);
     eventually("it follows", || following(&broker) == [9]);
     assert!(!held.load(Ordering::SeqCst), "its node keeps it until the session has it");
     broker.handle.followed("keeper", 1);
     eventually("it is held", || held.load(Ordering::SeqCst));
     let (_, mark) = broker.handle.pending_sources();
-    block_on(broker.handle.settled(OWING, mark));
+    block_on(broker.handle.settled(PENDING_SOURCE, mark));
     drop(broker);
     assert!(
         start(&node, dir.path()).handle.pending_sources().0.is_empty(),

@@ -107,7 +107,7 @@ async fn fetch(
     Ok(Fetched::Nothing)
 }
 
-/// Moves a session from another worker of this node; the steps are those of `worker::moving`.
+/// Moves a session from another worker of this node; the steps are those of `worker::takeover`.
 async fn move_here(
     worker: &WorkerCell,
     shared: &Shared,

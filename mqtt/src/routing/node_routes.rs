@@ -1,9 +1,7 @@
 //! The one owner of "which workers of this node want which filter".
 //!
 //! Workers report the first and last subscriber of a filter; they are summed up per node, in the
-//! node's worker view at once. A task proposes the node's first and last to
-//! Raft in batches, and answers each worker in the order of its batches, when the change is
-//! visible.
+//! node's worker view at once. `announce` proposes the node's first and last to Raft.
 
 use std::collections::HashMap;
 use std::sync::Arc;

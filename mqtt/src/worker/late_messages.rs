@@ -6,6 +6,8 @@
 //! former node keeps the session's filters, gives on what those nodes bring, and answers for it
 //! only when the new node has it. It ends when each of them has let a fence pass.
 //!
+//! To be deleted with `handover`.
+//!
 //! Pure but for the lock, and for the journal, which keeps what nobody else has (`journal`). `T` is
 //! who waits for the answer.
 

@@ -114,63 +114,63 @@ mod tests {
 
     #[test]
     fn who_had_a_message_is_known_also_after_it_was_asked() {
-        let mut qos2_history = Qos2History::default();
-        qos2_history.note(id(1), false, "a");
-        assert!(qos2_history.had(id(1), true, "a"));
-        assert!(!qos2_history.had(id(1), true, "b"));
-        assert!(!qos2_history.had(id(2), true, "a"));
-        qos2_history.note(id(2), false, "a");
-        assert!(qos2_history.had(id(2), true, "a"));
-        assert!(qos2_history.had(id(1), true, "a"));
+        let mut history = Qos2History::default();
+        history.note(id(1), false, "a");
+        assert!(history.had(id(1), true, "a"));
+        assert!(!history.had(id(1), true, "b"));
+        assert!(!history.had(id(2), true, "a"));
+        history.note(id(2), false, "a");
+        assert!(history.had(id(2), true, "a"));
+        assert!(history.had(id(1), true, "a"));
     }
 
     #[test]
     fn what_comes_behind_its_own_repeat_is_known_too() {
-        let mut qos2_history = Qos2History::default();
-        assert!(!qos2_history.had(id(1), false, "a"));
-        qos2_history.note(id(1), true, "a");
-        assert!(qos2_history.had(id(1), false, "a"));
-        assert!(!qos2_history.had(id(1), false, "b") && !qos2_history.had(id(2), false, "a"));
+        let mut history = Qos2History::default();
+        assert!(!history.had(id(1), false, "a"));
+        history.note(id(1), true, "a");
+        assert!(history.had(id(1), false, "a"));
+        assert!(!history.had(id(1), false, "b") && !history.had(id(2), false, "a"));
         for number in 2..2 + REPEATS_MAX as u128 {
-            qos2_history.note(id(number), true, "a");
+            history.note(id(number), true, "a");
         }
-        assert!(!qos2_history.had(id(1), false, "a"), "the oldest is forgotten first");
+        assert!(!history.had(id(1), false, "a"), "the oldest is forgotten first");
     }
 
     #[test]
     fn what_an_earlier_copy_of_a_session_had_is_not_what_the_present_one_has() {
-        let mut qos2_history = Qos2History::default();
-        qos2_history.note(id(1), false, "a");
-        qos2_history.note(id(1), false, "b");
-        qos2_history.note(id(2), true, "a");
-        assert!(qos2_history.had(id(1), true, "a"));
-        qos2_history.forget("a");
-        assert!(!qos2_history.had(id(1), true, "a") && !qos2_history.had(id(2), false, "a"));
-        assert!(qos2_history.had(id(1), true, "b"));
-        qos2_history.note(id(1), true, "a");
-        assert!(qos2_history.had(id(1), true, "a") && qos2_history.had(id(1), false, "a"));
+        let mut history = Qos2History::default();
+        history.note(id(1), false, "a");
+        history.note(id(1), false, "b");
+        history.note(id(2), true, "a");
+        assert!(history.had(id(1), true, "a"));
+        history.forget("a");
+        assert!(!history.had(id(1), true, "a") && !history.had(id(2), false, "a"));
+        assert!(history.had(id(1), true, "b"));
+        history.note(id(1), true, "a");
+        assert!(history.had(id(1), true, "a") && history.had(id(1), false, "a"));
     }
 
     #[test]
     fn sessions_that_come_without_end_take_no_memory_without_end() {
-        let mut qos2_history = Qos2History::default();
-        qos2_history.note(id(1), false, "a");
+        let mut history = Qos2History::default();
+        history.note(id(1), false, "a");
         for number in 0..=DELIVERIES_MAX {
-            qos2_history.forget(&number.to_string());
+            history.forget(&number.to_string());
         }
-        assert!(qos2_history.begins.len() <= DELIVERIES_MAX / 2 + 1);
-        assert!(!qos2_history.had(id(1), true, "a"), "so it would be given again, not lost");
-        qos2_history.note(id(2), false, "a");
-        assert!(qos2_history.had(id(2), true, "a"));
+        assert!(history.begins.len() <= DELIVERIES_MAX / 2 + 1);
+        assert!(!history.had(id(1), true, "a"), "so it would be given again, not lost");
+        history.note(id(2), false, "a");
+        assert!(history.had(id(2), true, "a"));
     }
 
     #[test]
     fn the_oldest_is_forgotten_first() {
-        let mut qos2_history = Qos2History::default();
+        let mut history = Qos2History::default();
         for number in 0..=DELIVERIES_MAX as u128 {
-            qos2_history.note(id(number), false, "a");
+            history.note(id(number), false, "a");
         }
-        assert!(!qos2_history.had(id(0), true, "a"));
-        assert!(qos2_history.had(id(1), true, "a"));
+        assert!(!history.had(id(0), true, "a"));
+        assert!(history.had(id(1), true, "a"));
     }
 }

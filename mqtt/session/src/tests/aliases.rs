@@ -1,6 +1,6 @@
 use spanmq_topic::TopicName;
 
-use crate::{AliasError, AliasUse, AliasesIn, aliases_out::AliasesOut};
+use crate::{AliasError, AliasUse, AliasesIn, aliases::AliasesOut};
 
 fn topic(name: &str) -> TopicName {
     name.parse().unwrap()

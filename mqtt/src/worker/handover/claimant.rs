@@ -1,5 +1,5 @@
 //! A session moves here from another node without missing or repeating a message (docs/guarantees.md).
-//! The steps are those of `worker::moving`, with fences in the place of barriers: a fence of each node,
+//! The steps are those of `worker::takeover`, with fences in the place of barriers: a fence of each node,
 //! behind all that it has routed, comes to one node.
 //!
 //! 1. The former owner closes the connection and notes which messages the session still gets.
