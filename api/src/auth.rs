@@ -12,22 +12,14 @@ use base64::Engine as _;
 use spanmq_access::{ApiKey, Role};
 use spanmq_api_model::AuditEntry;
 
-use crate::access::login;
 use crate::audit::AuditBody;
-use crate::dashboard;
 use crate::error::{ApiError, ApiResult};
-use crate::question::rfc3339;
+use crate::logins::Caller;
+use crate::paths::{BASE, is_below, is_followed};
 use crate::records::StoredKey;
-use crate::server::{BASE, Shared, now_ms};
-
-/// The caller, once known.
-#[derive(Debug, Clone)]
-pub(crate) struct Caller {
-    /// Key or user name.
-    pub(crate) name: String,
-    /// Id of the login; none for an API key.
-    pub(crate) login: Option<String>,
-}
+use crate::shared::Shared;
+use crate::time::{now_ms, rfc3339};
+use crate::{logins, paths};
 
 /// Paths that answer without credentials.
 const OPEN: &[&str] = &["/livez", "/readyz", "/login", "/login/oidc", "/login/oidc/start"];
@@ -59,7 +51,7 @@ pub(crate) async fn guard(
     };
     let mut stale = false;
     // The web UI is no secret; what it shows comes from the API.
-    if !OPEN.contains(&path.as_str()) && !dashboard::is_page(&whole) {
+    if !OPEN.contains(&path.as_str()) && !paths::is_page(&whole) {
         let identity = match identify(&shared, &request).await {
             Ok(identity) => identity,
             Err(refusal) => return refuse(entry, refusal).await,
@@ -76,7 +68,7 @@ pub(crate) async fn guard(
         }
         request.extensions_mut().insert(identity.caller);
     }
-    let shown = is_read(request.method()) && !dashboard::is_page(&whole);
+    let shown = is_read(request.method()) && !paths::is_page(&whole);
     let mut response = next.call(request).await?;
     if shown && response.status().is_success() {
         shared.freshness.mark(&*shared.node, response.headers_mut(), stale);
@@ -143,7 +135,7 @@ async fn identify(shared: &Shared, request: &ServiceRequest) -> ApiResult<Identi
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (kind, text) = header.and_then(|text| text.split_once(' ')).ok_or_else(no_header)?;
     if kind.eq_ignore_ascii_case("bearer") {
-        let (caller, role) = login::check(shared, text.trim()).await?;
+        let (caller, role) = logins::check(shared, text.trim()).await?;
         return Ok(Identity { caller, role, key: None });
     }
     if !kind.eq_ignore_ascii_case("basic") {
@@ -171,15 +163,6 @@ fn permit(identity: &Identity, method: &Method, path: &str) -> ApiResult<()> {
     }
     may(identity.role, method, path)?;
     covers(key, path)
-}
-
-/// Records that this node must not show or change as they were a moment ago. Links see to it themselves.
-const FOLLOWED: &[&str] =
-    &["/users", "/api_key", "/authentication", "/authorization/rules", "/retainer", "/sites"];
-
-/// Whether a read there is linearizable unless the caller says `?consistency=local`.
-pub(crate) fn is_followed(path: &str) -> bool {
-    FOLLOWED.iter().any(|start| is_below(path, start))
 }
 
 /// Waits until this node has applied what the leader had; whether a read has to do without. Nothing is
@@ -261,11 +244,6 @@ fn covers(key: &ApiKey, path: &str) -> ApiResult<()> {
     let needed = scope.unwrap_or("none: only keys without scopes may");
     let message = format!("The scopes of this key do not cover it; it needs {needed}");
     Err(ApiError::new(403, "UNAUTHORIZED_ROLE", message))
-}
-
-/// `start` itself or something under it, and not a longer word.
-fn is_below(path: &str, start: &str) -> bool {
-    path.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 #[cfg(test)]

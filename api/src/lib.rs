@@ -10,52 +10,40 @@
 //! OpenAPI document are made; what is shown without a majority is marked.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
-mod about;
-mod access;
 mod audit;
 mod auth;
 mod body;
-mod clients;
-mod compress;
-mod console;
-mod dashboard;
-#[cfg(feature = "testing")]
-mod debug;
+mod config;
 mod error;
 mod faults;
-mod health;
+mod handlers;
 mod history;
-mod links;
-mod live;
-mod maintenance;
-mod messages;
-mod metrics;
-mod nodes;
-mod openapi;
-mod operations;
+mod logins;
 mod paging;
+mod passwords;
+mod paths;
 pub mod ports;
-mod prometheus;
 mod question;
 mod records;
-mod retained;
 mod server;
-mod sites;
+mod shared;
 mod stale;
 mod table;
-mod viewer;
+mod time;
+mod token;
 mod waiting;
 
-pub use access::{BootstrapError, FirstAdmin, OidcConfig, bootstrap_admin};
 pub use audit::AuditLog;
+pub use config::{ApiConfig, HttpsConfig, OidcConfig};
+pub use handlers::access::{BootstrapError, FirstAdmin, bootstrap_admin};
 pub use history::History;
-pub use openapi::openapi_json;
 pub use question::{
     answer,
     links::{LinkValues, link_values},
 };
 pub use records::{ClusterRules, has_mqtt_users, mqtt_user};
-pub use server::{Api, ApiConfig, HttpsConfig, serve};
+pub use server::openapi::openapi_json;
+pub use server::{Api, serve};
 /// What a waiting node can be asked for.
 pub use spanmq_api_model::{HomeCopy, HomeInfo, HomeState, HomesInfo, InitCluster, JoinCluster};
 pub use waiting::{WaitingNode, serve_waiting};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use spanmq_access::{ApiKey, PasswordHash, Role, User};
-use spanmq_state::{AccessKind, AccessRecord, Millis, Revision, State};
+use spanmq_state::command::AccessCommand;
+use spanmq_state::{AccessKind, AccessRecord, Millis, Revision, SecretText, State};
 
 const MQTT: &str = "mqtt/";
 const DASHBOARD: &str = "dashboard/";
@@ -273,6 +274,17 @@ fn with_prefix<'a>(
         let rest = name.strip_prefix(prefix).filter(|_| *of == kind)?;
         Some((rest.to_owned(), record))
     })
+}
+
+pub(crate) fn put_command(
+    kind: AccessKind,
+    name: String,
+    record: String,
+    create_only: bool,
+    expected: Option<Revision>,
+) -> AccessCommand {
+    let record = SecretText::new(record);
+    AccessCommand::Put { kind, name: name.into(), record, create_only, expected }
 }
 
 #[cfg(test)]

@@ -1,118 +1,30 @@
 //! The HTTP server.
 
+pub(crate) mod compress;
+pub(crate) mod dashboard;
+pub(crate) mod openapi;
+pub(crate) mod sampler;
+pub(crate) mod viewer;
+
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::middleware::{NormalizePath, TrailingSlash, from_fn};
 use actix_web::{App, HttpServer, web};
 use spanmq_supervisor::restarting;
-use tokio::sync::Semaphore;
 
-use crate::access::{LocalLogins, Oidc, OidcConfig, Passwords};
 use crate::auth;
-use crate::console::Console;
-use crate::dashboard;
+use crate::config::ApiConfig;
 use crate::error::ApiError;
-use crate::live::Live;
-use crate::openapi;
+use crate::handlers::access::Oidc;
+use crate::handlers::console::Console;
+use crate::handlers::live::Live;
+use crate::paths::BASE;
 use crate::ports::Node;
+use crate::shared::Shared;
 use crate::stale::{self, Freshness};
-
-/// Under which everything is.
-pub(crate) const BASE: &str = "/api/v5";
-
-/// Callers that wait for this node to catch up.
-const CATCHING_UP_MAX: usize = 4;
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(1);
-
-/// How the API is served.
-#[derive(Debug, Clone)]
-pub struct ApiConfig {
-    /// Where plain HTTP binds, if it is on; port 0 takes a free one.
-    pub bind: Option<SocketAddr>,
-    /// Worker threads. Default: 2.
-    pub workers: usize,
-    /// `api.links_style = "emqx"`.
-    pub links_style_emqx: bool,
-    /// Life of a login since its last use (`dashboard.token_expired_time`). Default: 60 min.
-    pub token_life: Duration,
-    /// Bytes of a request body (A2). Default: 1 MiB.
-    pub body_bytes_max: usize,
-    /// The configuration file is the truth about links: changes are refused (409,
-    /// `cluster.links_source = file`). Default: no.
-    pub links_are_of_the_file: bool,
-    /// HTTPS beside plain HTTP. Default: none.
-    pub https: Option<HttpsConfig>,
-    /// Serve the web UI from this folder, for those who develop it. Default: the embedded one.
-    pub dashboard_dir: Option<PathBuf>,
-    /// Files and folders that no backup gives away, whatever a link names as its certificates: this
-    /// node's own keys. Default: none.
-    pub own_secrets: Vec<PathBuf>,
-    /// Login by OpenID Connect. Default: none.
-    pub oidc: Option<OidcConfig>,
-}
-
-/// The HTTPS listener.
-#[derive(Debug, Clone)]
-pub struct HttpsConfig {
-    /// Where it binds.
-    pub bind: SocketAddr,
-    /// Certificates and rules.
-    pub tls: Arc<rustls::ServerConfig>,
-    /// Longest time for the TLS handshake.
-    pub handshake_timeout: Duration,
-}
-
-impl ApiConfig {
-    /// With defaults.
-    #[must_use]
-    pub fn new(bind: SocketAddr) -> Self {
-        let token_life = Duration::from_secs(3_600);
-        Self {
-            bind: Some(bind),
-            workers: 2,
-            links_style_emqx: false,
-            token_life,
-            body_bytes_max: 1 << 20,
-            links_are_of_the_file: false,
-            https: None,
-            dashboard_dir: None,
-            own_secrets: Vec::new(),
-            oidc: None,
-        }
-    }
-}
-
-/// What handlers share.
-pub(crate) struct Shared {
-    pub(crate) node: Arc<dyn Node>,
-    pub(crate) config: ApiConfig,
-    pub(crate) passwords: Passwords,
-    pub(crate) local_logins: LocalLogins,
-    pub(crate) started: Instant,
-    pub(crate) live: Live,
-    pub(crate) console: Console,
-    pub(crate) oidc: Option<Arc<Oidc>>,
-    pub(crate) freshness: Arc<Freshness>,
-    catching_up: Semaphore,
-}
-
-impl Shared {
-    /// Waits until this node has applied what the leader had: a key or login that is not known here
-    /// may have been made on another node a moment ago. False: nothing new is to be expected. Few
-    /// ask the leader at a time, because strangers can cause it. The others queue within the time limit:
-    /// a page behind a load balancer makes many requests right after its login.
-    pub(crate) async fn catch_up(&self) -> bool {
-        let barrier = async {
-            let _turn = self.catching_up.acquire().await;
-            self.node.barrier().await
-        };
-        matches!(tokio::time::timeout(CATCH_UP_LIMIT, barrier).await, Ok(Ok(())))
-    }
-}
 
 /// A running server.
 pub struct Api {
@@ -167,25 +79,17 @@ pub fn serve(config: ApiConfig, node: Arc<dyn Node>) -> std::io::Result<Api> {
     actix_web::rt::spawn(restarting("API freshness", move || {
         stale::watch(watched.clone(), member.clone())
     }));
-    actix_web::rt::spawn(restarting("metrics history", move || {
-        crate::history::record(sampled.clone())
-    }));
-    let shared = web::Data::new(Shared {
-        console: Console::default(),
-        oidc: config.oidc.clone().map(Oidc::new),
-        passwords: Passwords::new(node.clone()),
-        node,
-        freshness,
-        config,
-        local_logins: LocalLogins::default(),
-        started: Instant::now(),
-        live: Live::default(),
-        catching_up: Semaphore::new(CATCHING_UP_MAX),
-    });
+    actix_web::rt::spawn(restarting("metrics history", move || sampler::record(sampled.clone())));
+    let (console, live) = (web::Data::new(Console::default()), web::Data::new(Live::default()));
+    let oidc = web::Data::new(config.oidc.clone().map(Oidc::new));
+    let shared = web::Data::new(Shared::new(node, config, freshness));
     let server =
         HttpServer::new(move || {
             App::new()
                 .app_data(shared.clone())
+                .app_data(console.clone())
+                .app_data(live.clone())
+                .app_data(oidc.clone())
                 .app_data(web::PayloadConfig::new(body_bytes_max))
                 .app_data(web::QueryConfig::default().error_handler(|error, _| {
                     ApiError::bad_request(format!("Query: {error}")).into()
@@ -197,15 +101,9 @@ pub fn serve(config: ApiConfig, node: Arc<dyn Node>) -> std::io::Result<Api> {
                 .service(web::scope(BASE).configure(|config| {
                     openapi::table().install(config);
                     #[cfg(feature = "testing")]
-                    crate::debug::install(config);
+                    crate::handlers::debug::install(config);
                 }))
                 .default_service(web::to(dashboard::page_or_unknown))
         });
     listen!(server, &listening)
-}
-
-/// Wall clock, in milliseconds since 1970.
-pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

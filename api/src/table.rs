@@ -23,8 +23,8 @@ use utoipa::openapi::{
 };
 use utoipa::{IntoParams, PartialSchema as _, ToSchema};
 
-use crate::auth::is_followed;
 use crate::error::ApiError;
+use crate::paths::is_followed;
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
@@ -151,7 +151,7 @@ impl Op {
     }
 }
 
-struct Entry {
+struct Endpoint {
     path: &'static str,
     method: HttpMethod,
     op: Op,
@@ -168,7 +168,7 @@ struct Methods {
 #[derive(Default)]
 pub(crate) struct Table {
     resources: Vec<Methods>,
-    entries: Vec<Entry>,
+    entries: Vec<Endpoint>,
 }
 
 /// `table.get(path, op, handler)` and so on.
@@ -202,7 +202,7 @@ impl Table {
             }
             None => self.resources.push(Methods { path, routes: vec![route], allow: name }),
         }
-        self.entries.push(Entry { path, method, op });
+        self.entries.push(Endpoint { path, method, op });
     }
 
     /// One resource per path: another method is 405, not 404.

@@ -12,9 +12,11 @@ use base64::Engine as _;
 use spanmq_api_model::{InitCluster, InitClusterAnswer, JoinCluster, Readiness, ReadyQuery};
 
 use crate::body::Body;
+use crate::config::ApiConfig;
 use crate::error::{ApiError, ApiResult};
+use crate::paths::BASE;
 use crate::ports::BoxFuture;
-use crate::server::{Api, ApiConfig, BASE, listen};
+use crate::server::{Api, listen};
 
 /// The node, before it serves.
 pub trait WaitingNode: Send + Sync + 'static {

@@ -13,8 +13,8 @@ use spanmq_state::command::AlarmCommand;
 use spanmq_supervisor::Supervisor;
 
 use crate::wiring::access::Access;
+use crate::wiring::links::records::now_ms;
 use crate::wiring::peers::PeerPort;
-use crate::wiring::records::now_ms;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// How long a limit must not have been hit.
@@ -28,11 +28,11 @@ const RENEWED: Duration = Duration::from_secs(10);
 struct Limit {
     name: &'static str,
     message: &'static str,
-    sign: Sign,
+    trigger: Trigger,
 }
 
 /// How a limit shows that it was reached.
-enum Sign {
+enum Trigger {
     /// Hits so far.
     Hits(fn(&Sources) -> u64),
     /// Queues that are full now, by the name of their node.
@@ -72,7 +72,7 @@ const LIMITS: [Limit; 9] = [
         name: "auth_service_failing",
         message: "an HTTP authentication, authorization or JWKS service is down, too slow or sends \
                   unusable responses: the log names the service and the cause",
-        sign: Sign::Hits(|of| {
+        trigger: Trigger::Hits(|of| {
             of.access.services().iter().map(|kind| kind.failed + kind.busy).sum()
         }),
     },
@@ -80,31 +80,31 @@ const LIMITS: [Limit; 9] = [
         name: "session_queue_full",
         message: "queues of sessions are full, and messages are lost or refused: a client is away or \
                   slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",
-        sign: Sign::Queues(Sources::full_sessions),
+        trigger: Trigger::Queues(Sources::full_sessions),
     },
     Limit {
         name: "retained_full",
         message: "retained messages are refused: see retainer.max_payload_size and \
                   retainer.backend",
-        sign: Sign::Hits(|of| of.metrics.retained_refused.get()),
+        trigger: Trigger::Hits(|of| of.metrics.retained_refused.get()),
     },
     Limit {
         name: "peer_queue_full",
         message: "messages for another member are refused: it has been unreachable for too long, \
                   or limits.peer_spool_bytes is too small",
-        sign: Sign::Hits(|of| of.peers.refused()),
+        trigger: Trigger::Hits(|of| of.peers.refused()),
     },
     Limit {
         name: "peer_sessions_full",
         message: "sessions of another member lose their oldest messages: it has been unreachable for \
                   too long, or limits.peer_spool_bytes is too small",
-        sign: Sign::Queues(Sources::full_peers),
+        trigger: Trigger::Queues(Sources::full_peers),
     },
     Limit {
         name: "connections_full",
         message: "connections are refused: see limits.max_connections, pending_connections, \
                   connections_per_address and the listeners' max_connections",
-        sign: Sign::Hits(|of| {
+        trigger: Trigger::Hits(|of| {
             let metrics = &of.metrics;
             metrics.refused_total.get()
                 + metrics.refused_pending.get()
@@ -114,20 +114,20 @@ const LIMITS: [Limit; 9] = [
     Limit {
         name: "worker_inbox_full",
         message: "the node has more messages to route than its cores can do",
-        sign: Sign::Hits(|of| of.metrics.worker_inbox_full.get()),
+        trigger: Trigger::Hits(|of| of.metrics.worker_inbox_full.get()),
     },
     Limit {
         name: "memory_high",
         message: "memory is above limits.memory_high_percent: new connections and publishes are \
                   refused",
         // Each look above the mark counts.
-        sign: Sign::Hits(|of| of.broker.looks_above_memory_mark()),
+        trigger: Trigger::Hits(|of| of.broker.looks_above_memory_mark()),
     },
     Limit {
         name: "part_restarted",
         message: "a part of the node panicked and was started again: please report what the log \
                   says above `panicked`",
-        sign: Sign::Hits(|_| spanmq_supervisor::restarts()),
+        trigger: Trigger::Hits(|_| spanmq_supervisor::restarts()),
     },
 ];
 
@@ -205,9 +205,9 @@ async fn look(raft: RaftNode, sources: Arc<Sources>) {
         tokio::time::sleep(PERIOD).await;
         for (limit, watch) in LIMITS.iter().zip(&mut watches) {
             let now = Instant::now();
-            let (change, full) = match limit.sign {
-                Sign::Hits(hits) => (watch.look(now, hits(&sources)), Full::new()),
-                Sign::Queues(queues) => {
+            let (change, full) = match limit.trigger {
+                Trigger::Hits(hits) => (watch.look(now, hits(&sources)), Full::new()),
+                Trigger::Queues(queues) => {
                     let full = queues(&sources);
                     (watch.look_at_queues(now, &full), full)
                 }

@@ -10,7 +10,7 @@ use spanmq_config::{
 use spanmq_mqtt::config::Transport;
 
 use crate::wiring::access::{self, Access};
-use crate::wiring::{https, oidc, settings};
+use crate::wiring::settings::{self, https, oidc};
 
 /// What a node can be started with.
 pub(crate) struct Checked {

@@ -19,7 +19,8 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{RaftNode, StartError};
 use spanmq_supervisor::{Critical, Supervisor};
 
-use crate::wiring::{records::now_ms, settings};
+use crate::wiring::links::records::now_ms;
+use crate::wiring::settings;
 
 /// How often the disk is looked at.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -35,14 +36,14 @@ const FULL: &str = "the disk is full: new clients and messages that must be kept
 
 /// What one look has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Look {
+struct DiskStatus {
     /// Bytes that may still be written, where the system tells.
     free: Option<u64>,
     /// The Raft log and the session journal take what comes.
     written: bool,
 }
 
-impl Look {
+impl DiskStatus {
     fn is_full(self) -> bool {
         !self.written || self.free.is_some_and(|free| free < ROOM_MIN)
     }
@@ -54,7 +55,7 @@ pub(crate) struct Disk(Arc<Mutex<Option<u64>>>);
 
 impl Disk {
     /// Since when the disk is full, if it is.
-    fn note(&self, look: Look, now_ms: u64) {
+    fn note(&self, look: DiskStatus, now_ms: u64) {
         let mut since = self.0.lock();
         match (look.is_full(), *since) {
             (true, None) => {
@@ -99,7 +100,7 @@ impl Disk {
                     let looking = folder.clone();
                     let free = tokio::task::spawn_blocking(move || looking.free());
                     let written = !raft.is_disk_full() && broker.keeps();
-                    kept.note(Look { free: free.await.ok().flatten(), written }, now_ms());
+                    kept.note(DiskStatus { free: free.await.ok().flatten(), written }, now_ms());
                     tokio::time::sleep(PERIOD).await;
                 }
             }
@@ -177,7 +178,7 @@ pub(crate) async fn start_raft(config: &Config) -> anyhow::Result<RaftNode> {
                         error,
                         "the disk is full; free some space, the start waits for it"
                     );
-                    crate::service::ready(&format!(
+                    crate::systemd::ready(&format!(
                         "not serving yet: the disk of {} is full; free some space",
                         dir.display()
                     ));
@@ -218,14 +219,14 @@ mod tests {
     #[test]
     fn a_full_disk_is_told_from_the_first_look_to_the_first_with_room() {
         let disk = Disk::default();
-        let look = |free, written| Look { free: Some(free), written };
+        let look = |free, written| DiskStatus { free: Some(free), written };
         disk.note(look(ROOM_MIN, true), 1);
         assert!(disk.ready().is_ok() && disk.alarms().is_empty());
         disk.note(look(ROOM_MIN - 1, true), 2);
         disk.note(look(1 << 40, false), 3);
         assert!(disk.ready().is_err_and(|why| why.contains("the disk is full")));
         assert_eq!(disk.alarms().iter().map(|alarm| alarm.since_ms).collect::<Vec<_>>(), [2]);
-        disk.note(Look { free: None, written: true }, 4);
+        disk.note(DiskStatus { free: None, written: true }, 4);
         assert!(disk.ready().is_ok() && disk.alarms().is_empty());
     }
 

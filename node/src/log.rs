@@ -16,12 +16,10 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use crate::reload::SetLevel;
-
 /// Lines that may wait; more are lost, and their number is told.
 const LINES_WAITING_MAX: usize = 32_768;
 /// How often it is looked whether lines were lost.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_PERIOD: Duration = Duration::from_secs(10);
 
 /// Writes the lines, as long as it is here.
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
@@ -82,7 +80,7 @@ impl Log {
             async move {
                 let mut told = 0;
                 loop {
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_PERIOD).await;
                     let lines = lost.dropped_lines();
                     if lines > told {
                         tracing::warn!(
@@ -120,3 +118,6 @@ fn filter(config: &Config) -> Targets {
         .with_target("openraft", LevelFilter::OFF)
         .with_targets(quiet.map(|library| (library, LevelFilter::WARN)))
 }
+
+/// Changes what is logged.
+pub(crate) type SetLevel = Box<dyn Fn(&Config) + Send>;

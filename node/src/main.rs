@@ -2,19 +2,21 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
-mod away;
+mod api_port;
+mod bootstrap;
 mod checked;
 mod disk;
-mod forming;
 mod homes;
+mod housekeeping;
 mod link_topics;
 mod log;
 mod preflight;
+mod process;
 mod reload;
 mod seed;
-mod service;
 mod start;
-mod upkeep;
+mod systemd;
+mod unreachable;
 mod watch;
 mod wiring;
 
@@ -26,7 +28,7 @@ fn main() -> ExitCode {
     spanmq_cli::run(&Program {
         start,
         check: |inputs| checked::read(inputs).map(|checked| checked.loaded),
-        demo: |args| spanmq_demo::run(args, watch::available_memory()),
+        demo: |args| spanmq_demo::run(args, process::available_memory()),
     })
     .into()
 }
@@ -43,7 +45,7 @@ fn start(args: StartArgs) -> Exit {
         Ok(()) => Exit::Ok,
         Err(error) => {
             let reason = format!("{error:#}");
-            service::failed(&reason);
+            systemd::failed(&reason);
             spanmq_cli::fail(reason)
         }
     }

@@ -14,7 +14,7 @@ use spanmq_config::Config;
 const MEMORY_MIN_MIB: u64 = 64;
 
 /// Tries every port before the data folder is opened, so that a node which cannot serve neither
-/// founds nor joins a cluster.
+/// bootstraps nor joins a cluster.
 ///
 /// # Errors
 /// The first port that is in use, with its setting.
@@ -52,7 +52,7 @@ pub(crate) fn ports(config: &Config) -> anyhow::Result<()> {
 pub(crate) fn memory() {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
-    let least = limit.into_iter().chain(crate::watch::available_memory()).min();
+    let least = limit.into_iter().chain(crate::process::available_memory()).min();
     if let Some(mib) = least.map(|bytes| bytes >> 20).filter(|mib| *mib < MEMORY_MIN_MIB) {
         tracing::error!(
             "too little memory: {mib} MiB are available, and below {MEMORY_MIN_MIB} MiB the node may \

@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use spanmq_config::{Config, Effective, Inputs, Loaded, load};
+use spanmq_config::{Effective, Inputs, Loaded, load};
 use spanmq_mqtt::{BrokerHandle, ServerCertificate};
 use spanmq_raft::RaftNode;
 use spanmq_supervisor::restarting;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::log::SetLevel;
 use crate::seed::seed_keys;
 use crate::wiring::access::Access;
 
@@ -24,9 +25,6 @@ const FOLLOWED: &[&str] = &[
     LOG_LEVEL,
 ];
 const LOG_LEVEL: &str = "log.console.level";
-
-/// Changes what is logged.
-pub(crate) type SetLevel = Box<dyn Fn(&Config) + Send>;
 
 /// What a reload reaches.
 pub(crate) struct Reload {

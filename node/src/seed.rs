@@ -14,7 +14,7 @@ use spanmq_raft::{ProposeError, RaftNode};
 use spanmq_state::command::{ClusterCommand, LinkCommand, LinkReply, LinkSpec};
 use spanmq_state::{Command, Reply, SecretText, State};
 
-use crate::wiring::api::ApiPort;
+use crate::api_port::ApiPort;
 use crate::wiring::{access, settings};
 
 /// No default password anywhere: the first one comes from the configuration, or is random and
@@ -22,7 +22,7 @@ use crate::wiring::{access, settings};
 pub(crate) async fn first_administrator(port: &ApiPort, config: &Config) -> anyhow::Result<()> {
     let dashboard = &config.dashboard;
     let password = match &dashboard.default_password {
-        Some(secret) => Some(spanmq_access::Secret::new(settings::read_secret(secret)?)),
+        Some(secret) => Some(spanmq_access::Secret::new(settings::secret::read_secret(secret)?)),
         None => None,
     };
     let name = dashboard.default_username.as_str();
@@ -70,13 +70,13 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     if config.cluster.links_source == LinksSource::File {
         let invited = invitation::acceptance(raft)?.map(|accepted| accepted.link);
         let links = config.cluster.links.configs().chain(&invited);
-        let links = links.map(crate::wiring::api::spec).collect();
+        let links = links.map(crate::api_port::spec).collect();
         commands.push(Command::Link(LinkCommand::ReplaceAll { links, expected: None }));
     } else if first {
-        let specs = config.cluster.links.configs().map(crate::wiring::api::spec);
+        let specs = config.cluster.links.configs().map(crate::api_port::spec);
         commands.extend(specs.map(|spec| Command::Link(LinkCommand::Create(spec))));
     } else {
-        let specs: Vec<_> = config.cluster.links.configs().map(crate::wiring::api::spec).collect();
+        let specs: Vec<_> = config.cluster.links.configs().map(crate::api_port::spec).collect();
         let differing = differing(&specs, &raft.state());
         if !differing.is_empty() {
             tracing::info!(

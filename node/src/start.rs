@@ -20,6 +20,7 @@ use spanmq_supervisor::Supervisor;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::broadcast::error::RecvError;
 
+use crate::api_port::{ApiPort, QUESTION, QuorumLoss};
 use crate::checked::Checked;
 use crate::disk::{self, Disk};
 use crate::homes::{Homes, Launcher};
@@ -27,20 +28,21 @@ use crate::log::Log;
 use crate::reload::{Followers, Reload};
 use crate::seed::{first_administrator, put_limits, seed};
 use crate::wiring::access::{Access, AccessPort};
-use crate::wiring::api::{Alone, ApiPort, QUESTION};
-use crate::wiring::durable::DurableHub;
+use crate::wiring::home_router::HomeRouter;
+use crate::wiring::links::durable::DurableHub;
 use crate::wiring::links::{LinkPort, LinkingPorts};
 use crate::wiring::peers::{self, PeerPort};
-use crate::wiring::ways::Ways;
-use crate::wiring::{Slot, countdown, handover, https, links, settings};
-use crate::{alarms, away, forming, link_topics, preflight, service, upkeep, watch};
+use crate::wiring::sessions::{countdown, handover};
+use crate::wiring::settings::{self, https};
+use crate::wiring::{Slot, links};
+use crate::{alarms, bootstrap, housekeeping, link_topics, preflight, systemd, unreachable, watch};
 
 /// How long clients may take to be told good-bye.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 /// Heartbeats of remote actors are reported to the leader so often (W-28).
-const BEATS_PERIOD: Duration = Duration::from_secs(2);
+const HEARTBEATS_PERIOD: Duration = Duration::from_secs(2);
 /// Kind of heartbeat reports on the query stream.
-const BEATS: u16 = spanmq_raft::APPLICATION_KINDS + 3;
+const HEARTBEATS: u16 = spanmq_raft::APPLICATION_KINDS + 3;
 
 /// Runs a node until it is told to stop.
 ///
@@ -83,12 +85,12 @@ pub(crate) fn run(
         let starting = Node::start(config, access, reload, runtime.handle().clone(), dashboard_dir);
         let node = tokio::select! {
             node = starting => node.map_err(|error| preflight::advise(error, &data_dir))?,
-            never = service::while_starting() => match never {},
+            never = systemd::while_starting() => match never {},
             // It may wait for its cluster for ever.
             () = &mut stop => return Ok(()),
         };
         node.announce()?;
-        service::feed_watchdog(node.raft.clone(), runtime.handle().clone());
+        systemd::feed_watchdog(node.raft.clone(), runtime.handle().clone());
         let expelled = tokio::select! {
             () = &mut stop => Ok(()),
             expelled = expelled(&node.raft) => expelled,
@@ -148,8 +150,8 @@ impl Node {
         handover::serve(&raft, &broker_slot);
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
-        let api = forming::until_member(&raft, &config, https.clone()).await?;
-        watch::keep_clock(&config, &supervisor);
+        let api = bootstrap::until_member(&raft, &config, https.clone()).await?;
+        watch::persist_clock(&config, &supervisor);
         let name: Arc<str> = config.node.name.as_str().into();
         let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
         let access_port = AccessPort { access: access.clone(), raft: raft.clone() };
@@ -168,7 +170,7 @@ impl Node {
         linking_slot.set(linking.clone());
         follow_links(&raft, &linking, link_port, &config, &supervisor);
         follow_remotes(&raft, &linking, &supervisor);
-        report_beats(&raft, &linking, config.links.actor_ttl, &supervisor);
+        report_heartbeats(&raft, &linking, config.links.actor_ttl, &supervisor);
 
         let audit = Arc::new(AuditLog::open(&config.node.data_dir.join("audit"))?);
         let port = Arc::new(ApiPort {
@@ -180,9 +182,9 @@ impl Node {
             audit: audit.clone(),
             name,
             cluster: config.cluster.name.as_str().into(),
-            alone: Alone::default(),
+            quorum_loss: QuorumLoss::default(),
             history: Arc::default(),
-            certificates: crate::wiring::certificates::Certificates::new(&config, https),
+            certificates: crate::api_port::certificates::Certificates::new(&config, https),
             disk: Disk::watch(&config.node.data_dir, &raft, &broker, &supervisor),
         });
         serve_questions(&raft, port.clone());
@@ -190,8 +192,8 @@ impl Node {
         put_limits(&raft, &config).await;
         first_administrator(&port, &config).await?;
         alarms::watch(&raft, &broker, peers, port.access.clone(), &supervisor);
-        away::watch(&raft, &homes, &supervisor);
-        upkeep::start(&raft, &broker, &port, &config, &supervisor);
+        unreachable::watch(&raft, &homes, &supervisor);
+        housekeeping::start(&raft, &broker, &port, &config, &supervisor);
         link_topics::publish(port.clone(), broker.clone(), &supervisor);
         let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, port)
             .context("the API cannot listen where `dashboard.listeners` says")?;
@@ -221,7 +223,7 @@ impl Node {
             tracing::error!(error, "scripts do not find the addresses of this node");
         }
         tokio::task::spawn_blocking(move || disk::keep_reserve(&dir));
-        let seen = |address: &SocketAddr| forming::seen_by_others(&self.config, *address);
+        let seen = |address: &SocketAddr| bootstrap::seen_by_others(&self.config, *address);
         let mqtt = self.broker.bound().iter().filter_map(|listener| {
             Some(format!("{}://{}", listener.transport, seen(&listener.address)?))
         });
@@ -250,14 +252,14 @@ impl Node {
         }
         writeln!(out, "cluster {}", addresses.cluster)?;
         let (node, cluster) = (self.config.node.name.as_str(), self.config.cluster.name.as_str());
-        service::ready(&format!("{node} serves as a member of {cluster}"));
+        systemd::ready(&format!("{node} serves as a member of {cluster}"));
         Ok(())
     }
 
     /// Links, sessions, listeners, HTTP, Raft, in this order.
     async fn stop(self) {
         tracing::info!("stopping");
-        service::stopping();
+        systemd::stopping();
         #[cfg(feature = "testing")]
         let _ = tokio::task::spawn_blocking(|| fail::fail_point!("node::stop")).await;
         self.linking.stop().await;
@@ -284,10 +286,10 @@ fn launcher(
     access: AccessPort,
 ) -> anyhow::Result<Launcher> {
     let (raft, name) = (access.raft.clone(), Arc::<str>::from(config.node.name.as_str()));
-    let ways = Ways::new(raft.clone(), name.clone());
+    let router = HomeRouter::new(raft.clone(), name.clone());
     let parts = peers::Parts {
         raft: raft.clone(),
-        ways: ways.clone(),
+        router: router.clone(),
         runtime: runtime.clone(),
         broker: broker.clone(),
         supervisor: supervisor.clone(),
@@ -302,7 +304,7 @@ fn launcher(
         peers: PeerPort::new(parts, &config.node.data_dir)?,
         raft,
         name,
-        ways,
+        router,
         links: links.clone(),
         access: Arc::new(access),
         lost_after: config.cluster.lost_after,
@@ -360,18 +362,18 @@ async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
 async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, cluster: Arc<str>) {
     let mut applied = raft.applied();
     let mut seen = None;
-    let mut read = links::Entries::default();
+    let mut read = links::list::LinkList::default();
     loop {
         let found = {
             let state = raft.state();
-            port.border.follow_level(&state);
+            port.policy.follow_level(&state);
             let revisions: Vec<u64> = state.links().list().map(|l| l.revision).collect();
             let version = (state.links().revision(), revisions);
             (seen.as_ref() != Some(&version))
                 .then(|| (read.of(state.links().list(), &cluster), version))
         };
         if let Some((entries, version)) = found {
-            port.border.follow_links(&entries);
+            port.policy.follow_links(&entries);
             if seen.is_none() {
                 #[cfg(feature = "testing")]
                 let _ = tokio::task::spawn_blocking(|| fail::fail_point!("links::list")).await;
@@ -383,7 +385,7 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
             seen = Some(version);
         }
         // One change is seen at once; of many in a row, one look sees them all.
-        tokio::time::sleep(watch::LOOK_PAUSE).await;
+        tokio::time::sleep(watch::DEBOUNCE).await;
         if applied.changed().await.is_err() {
             return;
         }
@@ -391,16 +393,16 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
 }
 
 /// Sends what was heard of remote actors to the leader, all actors together.
-fn report_beats(
+fn report_heartbeats(
     raft: &RaftNode,
     linking: &Arc<Linking>,
     actor_ttl: Duration,
     supervisor: &Supervisor,
 ) {
     // Two reports must fit between a heartbeat and the end of the actor's time.
-    let period = BEATS_PERIOD.min(actor_ttl / 6);
+    let period = HEARTBEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
-    raft.peers().on_query(BEATS, move |_, body| {
+    raft.peers().on_query(HEARTBEATS, move |_, body| {
         if let Ok(beats) = serde_json::from_slice::<Vec<Beat>>(&body) {
             receiving.heard(beats);
         }
@@ -408,11 +410,11 @@ fn report_beats(
     });
     let (raft, linking) = (raft.clone(), linking.clone());
     supervisor.spawn("heartbeats of remotes", move || {
-        gather_beats(raft.clone(), linking.clone(), period)
+        gather_heartbeats(raft.clone(), linking.clone(), period)
     });
 }
 
-async fn gather_beats(raft: RaftNode, linking: Arc<Linking>, period: Duration) {
+async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Duration) {
     loop {
         tokio::time::sleep(period).await;
         #[cfg(feature = "testing")]
@@ -426,7 +428,7 @@ async fn gather_beats(raft: RaftNode, linking: Arc<Linking>, period: Duration) {
         } else if let Some(leader) = raft.status().leader {
             let body = serde_json::to_vec(&beats).unwrap_or_default().into();
             // Lost reports are made up for by the next ones.
-            let _ = raft.peers().query(leader, BEATS, body, BEATS_PERIOD).await;
+            let _ = raft.peers().query(leader, HEARTBEATS, body, HEARTBEATS_PERIOD).await;
         }
     }
 }
@@ -481,9 +483,10 @@ fn start_linking(
         durable: DurableHub::start(raft, supervisor),
         node: config.node.name.as_str().into(),
     });
-    let settings = settings::linking(config, raft.id(), crate::wiring::border::signature(raft));
+    let settings =
+        settings::linking(config, raft.id(), crate::wiring::links::policy::signature(raft));
     let linking = Arc::new(Linking::start(&settings, ports.ports(), runtime.clone())?);
     homes.copy_link_buffers(&linking);
-    crate::wiring::runner::serve(raft, linking.clone());
+    crate::wiring::links::cluster_port::serve(raft, linking.clone());
     Ok(linking)
 }

@@ -4,20 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
-use nix::sys::time::TimeValLike;
 use parking_lot::Mutex;
-use spanmq_api::ports::ProcessView;
 use spanmq_config::Config;
 use spanmq_mqtt::config::MemoryGauge;
 use spanmq_mqtt::{BrokerHandle, KeptClock};
 use spanmq_raft::RaftNode;
 use spanmq_supervisor::{Supervisor, restarting};
 
+use crate::process::{machine_memory, resident_memory};
 use crate::wiring::access::Access;
 
 /// Between two looks at a state that changes all the time.
-pub(crate) const LOOK_PAUSE: Duration = Duration::from_millis(10);
+pub(crate) const DEBOUNCE: Duration = Duration::from_millis(10);
 /// How often it is seen whether a restart would find the clock where it is.
 const CLOCK_PERIOD: Duration = Duration::from_secs(10);
 /// How often memory is looked at.
@@ -36,7 +34,8 @@ pub(crate) fn follow_rules(
     let keys = access.clone();
     supervisor.spawn("JWKS", move || keys.clone().refresh_keys());
     let (hub, sessions) = (raft.clone(), broker.clone());
-    supervisor.spawn("sites", move || crate::wiring::sites::sweep(hub.clone(), sessions.clone()));
+    supervisor
+        .spawn("sites", move || crate::wiring::access::sites::sweep(hub.clone(), sessions.clone()));
     let (raft, access, broker) = (raft.clone(), access.clone(), broker.clone());
     supervisor.spawn("access rules", move || rules(raft.clone(), access.clone(), broker.clone()));
 }
@@ -50,7 +49,7 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
             broker.rights_changed();
         }
         // One change is seen at once; of many in a row, one look sees them all.
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(DEBOUNCE).await;
         if applied.changed().await.is_err() {
             return;
         }
@@ -58,7 +57,7 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
 }
 
 /// The time by which sessions end goes on from the run before.
-pub(crate) fn keep_clock(config: &Config, supervisor: &Supervisor) {
+pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
     let clock = Arc::new(Mutex::new(KeptClock::resume(config.node.data_dir.join("clock"))));
     supervisor.spawn("clock", move || {
         let clock = clock.clone();
@@ -95,72 +94,4 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
             }
         }
     }));
-}
-
-/// Of the container, else of the machine; none where neither can be read.
-fn machine_memory() -> Option<u64> {
-    let cgroup = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
-    let cgroup = cgroup.and_then(|text| text.trim().parse().ok());
-    cgroup.or_else(|| kibibytes("/proc/meminfo", "MemTotal:"))
-}
-
-/// What could still be used, of the container or of the machine, whichever has less.
-pub(crate) fn available_memory() -> Option<u64> {
-    let cgroup = |name: &str| std::fs::read_to_string(format!("/sys/fs/cgroup/memory.{name}")).ok();
-    let bytes = |text: String| text.trim().parse::<u64>().ok();
-    let container = || {
-        let (max, used) = (bytes(cgroup("max")?)?, bytes(cgroup("current")?)?);
-        // Cached files make room when somebody needs it.
-        let stat = cgroup("stat")?;
-        let cached = stat.lines().find_map(|line| line.strip_prefix("file "))?.parse().ok()?;
-        Some(max.saturating_sub(used.saturating_sub(cached)))
-    };
-    container().into_iter().chain(kibibytes("/proc/meminfo", "MemAvailable:")).min()
-}
-
-pub(crate) fn resident_memory() -> Option<u64> {
-    kibibytes("/proc/self/status", "VmRSS:")
-}
-
-/// What the process uses, as far as the system tells.
-pub(crate) fn process() -> ProcessView {
-    let usage = getrusage(UsageWho::RUSAGE_SELF).ok();
-    let time = |at: nix::sys::time::TimeVal| {
-        let micros = u64::try_from(at.num_microseconds()).unwrap_or(0);
-        Duration::from_micros(micros)
-    };
-    let descriptors = std::fs::read_dir("/proc/self/fd").ok();
-    ProcessView {
-        cpu: usage.map(|usage| time(usage.user_time()) + time(usage.system_time())),
-        memory_bytes: resident_memory(),
-        // Reading the folder takes one itself.
-        descriptors: descriptors.map(|open| open.count().saturating_sub(1) as u64),
-        descriptors_max: getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft),
-    }
-}
-
-fn kibibytes(file: &str, key: &str) -> Option<u64> {
-    let text = std::fs::read_to_string(file).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
-    let kibibytes: u64 = line.trim().trim_end_matches("kB").trim().parse().ok()?;
-    Some(kibibytes * 1024)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn this_process_uses_less_memory_than_there_is() {
-        let (used, total) = (resident_memory().unwrap(), machine_memory().unwrap());
-        assert!(used > 0 && used < total);
-    }
-
-    #[test]
-    fn this_process_has_used_time_and_descriptors() {
-        let process = process();
-        assert!(process.cpu.unwrap() > Duration::ZERO);
-        let (open, max) = (process.descriptors.unwrap(), process.descriptors_max.unwrap());
-        assert!(open >= 3 && open < max, "{open} of {max}");
-    }
 }

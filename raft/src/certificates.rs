@@ -6,11 +6,9 @@ use std::{sync::Arc, time::Duration};
 use spanmq_port::{CaError, Credentials, Security};
 use time::OffsetDateTime;
 
-use crate::{
-    core::{Core, Phase},
-    formation::CERTIFICATES,
-    options::PortSecurity,
-};
+use crate::core::{Core, Phase};
+use crate::options::PortSecurity;
+use crate::stage::CERTIFICATES;
 
 /// Pause between two looks; a third of the certificate's year is left when it is renewed.
 const PAUSE: Duration = Duration::from_secs(6 * 3_600);
@@ -45,13 +43,13 @@ fn renew(core: &Core, now: OffsetDateTime) -> Result<bool, CaError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Formation, RaftNode, RaftOptions};
+    use crate::{RaftNode, RaftOptions, StartMode};
 
     #[tokio::test]
     async fn a_certificate_is_replaced_when_a_third_of_its_time_is_left() {
         let dir = tempfile::tempdir().unwrap();
         let mut options = RaftOptions::new(dir.path(), "n1@a", "east", ([127, 0, 0, 1], 0).into());
-        options.formation = Formation::Init;
+        options.start_mode = StartMode::Init;
         let node = RaftNode::start(options).unwrap();
         node.ready().await.unwrap();
         let core = node.core();

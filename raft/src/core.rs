@@ -19,24 +19,19 @@ use spanmq_state::{
     Batch, Command,
     command::{FEATURES, JOINT_LEVEL, NUMBERED_LEVEL},
 };
-use tokio::{
-    runtime::RuntimeFlavor,
-    sync::{Notify, watch},
-};
+use tokio::sync::{Notify, watch};
 
-use crate::{
-    handlers::Handlers,
-    identity::{DataDir, NodeIdentity},
-    joint::{Joint, Written},
-    leading::Leading,
-    lease::{HeldLease, LeaseTime},
-    log::LogStore,
-    machine::Replica,
-    options::{Announcement, RaftOptions},
-    transfer::Receiver,
-    turns::Turns,
-    types::{NodeId, NodeInfo, Raft},
-};
+use crate::blocking::block_in_place;
+use crate::identity::{DataDir, NodeIdentity};
+use crate::lease::{Grantor, HeldLease, LeaseTime};
+use crate::log::LogStore;
+use crate::machine::Replica;
+use crate::options::{Announcement, RaftOptions};
+use crate::registry::Handlers;
+use crate::sequencer::Sequencer;
+use crate::transfer::Receiver;
+use crate::types::{NodeId, NodeInfo, Raft};
+use crate::write_queue::{WriteQueue, Written};
 
 pub(crate) type Metrics = openraft::RaftMetrics<NodeId, NodeInfo>;
 
@@ -77,9 +72,9 @@ pub(crate) struct Core {
     /// What else others are told of this node.
     pub(crate) told: Mutex<Announcement>,
     pub(crate) lease: Arc<HeldLease>,
-    pub(crate) leading: Mutex<Option<Leading>>,
+    pub(crate) leader_state: Mutex<Option<LeaderState>>,
     /// Somebody reported progress, or leadership changed.
-    pub(crate) leading_changed: Notify,
+    pub(crate) leader_state_changed: Notify,
     pub(crate) handlers: Handlers,
     pub(crate) receiver: Receiver,
     /// Batches that this run has proposed.
@@ -89,9 +84,9 @@ pub(crate) struct Core {
     /// This run has its number for good; see `place`.
     pub(crate) run: tokio::sync::OnceCell<()>,
     /// The order of what members propose.
-    pub(crate) turns: Turns,
+    pub(crate) sequencer: Sequencer,
     /// On its way into our log.
-    pub(crate) joint: Joint,
+    pub(crate) write_queue: WriteQueue,
     /// The highest feature level seen; see [`Core::level`].
     pub(crate) level: AtomicU32,
     /// We lead, but let another node take over: entries would renew the others' trust in us.
@@ -99,7 +94,7 @@ pub(crate) struct Core {
     pub(crate) phase: watch::Sender<Phase>,
     /// One membership change at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Held by who asks to be let in, and by who founds a cluster: each speaks to the same nodes, one
+    /// Held by who asks to join, and by who bootstraps a cluster: each speaks to the same nodes, one
     /// without a cluster id and one with a new one.
     pub(crate) asking: tokio::sync::Mutex<()>,
 }
@@ -153,7 +148,7 @@ impl Core {
     pub(crate) fn write(&self, batch: Batch) -> Written {
         let is_numbered = matches!(batch.commands.first(), Some(Command::Numbered(_)));
         let shares = is_numbered && self.level() >= JOINT_LEVEL;
-        self.joint.write(batch, shares)
+        self.write_queue.write(batch, shares)
     }
 
     /// Whether changes are to go into our own log.
@@ -183,7 +178,7 @@ impl Core {
         &self,
         change: impl FnOnce(&mut NodeIdentity),
     ) -> Result<(), crate::IdentityError> {
-        aside(|| {
+        block_in_place(|| {
             let _turn = self.writing_identity.lock();
             let mut changed = self.identity.lock().clone();
             change(&mut changed);
@@ -208,15 +203,6 @@ impl Core {
     ) -> bool {
         let mut metrics = self.metrics.clone();
         tokio::time::timeout(limit, metrics.wait_for(holds)).await.is_ok_and(|found| found.is_ok())
-    }
-}
-
-/// Does what may wait for a disk, while the other tasks of this thread go on.
-pub(crate) fn aside<T>(work: impl FnOnce() -> T) -> T {
-    let flavor = tokio::runtime::Handle::try_current().map(|handle| handle.runtime_flavor());
-    match flavor {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
-        _ => work(),
     }
 }
 
@@ -282,13 +268,13 @@ impl KnownMembers {
 }
 
 /// What the port asks of the members.
-pub(crate) struct Acquainted {
+pub(crate) struct PortMembership {
     pub(crate) known: Arc<KnownMembers>,
     pub(crate) lease: Arc<HeldLease>,
     pub(crate) me: NodeId,
 }
 
-impl Membership for Acquainted {
+impl Membership for PortMembership {
     fn known(&self, node: PortNodeId) -> Known {
         match self.known.members.load().get(&node.0) {
             Some(instance) => Known::Member(InstanceId(*instance)),
@@ -305,4 +291,10 @@ impl Membership for Acquainted {
     fn sought(&self, by: &Hello) {
         self.known.sought.send_replace(Some(by.clone()));
     }
+}
+
+/// What the leader of one term keeps.
+pub(crate) struct LeaderState {
+    pub(crate) term: u64,
+    pub(crate) grantor: Grantor,
 }

@@ -1,54 +1,20 @@
 //! Who answers what on the cluster port: Raft's own requests here, the others' by registration.
 
 use std::{
-    collections::HashMap,
-    future::Future,
-    pin::Pin,
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
-use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use spanmq_membership::JoinRequest;
 use spanmq_port::{PeerId, RequestError, RequestHandler, WireHandler, WireInbound};
 
-use crate::{
-    codec,
-    core::Core,
-    kinds,
-    leader::{self, LeaderError, LeaderRequest},
-    leading, place,
-    types::{NodeId, TypeConfig},
-};
-
-type Answer = Pin<Box<dyn Future<Output = Result<Bytes, RequestError>> + Send>>;
-type QueryHandler = Arc<dyn Fn(NodeId, Bytes) -> Answer + Send + Sync>;
-
-/// What other crates have registered.
-#[derive(Default)]
-pub(crate) struct Handlers {
-    queries: RwLock<HashMap<u16, QueryHandler>>,
-    wires: RwLock<Option<Arc<dyn WireHandler>>>,
-}
-
-impl Handlers {
-    /// From now on `handler` answers queries of `kind`; a second one replaces the first.
-    pub(crate) fn on_query<F, A>(&self, kind: u16, handler: F)
-    where
-        F: Fn(NodeId, Bytes) -> A + Send + Sync + 'static,
-        A: Future<Output = Result<Bytes, RequestError>> + Send + 'static,
-    {
-        let handler: QueryHandler = Arc::new(move |from, body| Box::pin(handler(from, body)));
-        self.queries.write().insert(kind, handler);
-    }
-
-    pub(crate) fn on_wire(&self, handler: Arc<dyn WireHandler>) {
-        *self.wires.write() = Some(handler);
-    }
-}
+use crate::core::Core;
+use crate::leader::{self, LeaderError, LeaderRequest};
+use crate::types::{NodeId, TypeConfig};
+use crate::{codec, kinds, lease_tasks};
 
 fn core_of(core: &Weak<Core>) -> Result<Arc<Core>, RequestError> {
     core.upgrade().ok_or_else(|| RequestError::failed(kinds::STOPPING, "this node is stopping"))
@@ -92,7 +58,7 @@ impl RequestHandler for RaftRequests {
                 let answer = core.raft.vote(request).await.map_err(stopped)?;
                 Ok(codec::encode(&answer).into())
             }
-            kinds::LEASE => leading::answer_lease(&core, from.node_id.0, &body),
+            kinds::LEASE => lease_tasks::answer_lease(&core, from.node_id.0, &body),
             kind => Err(RequestError::UnknownKind { kind }),
         }
     }
@@ -173,7 +139,7 @@ impl RequestHandler for Joins {
 /// A member that was removed meanwhile does not come in again this way.
 async fn moved(core: &Arc<Core>, from: &PeerId, body: &[u8]) -> Result<Bytes, RequestError> {
     // The leader may have to wait until it knows that nobody answers at the old address.
-    let limit = core.options.propose_timeout + place::left_after(core);
+    let limit = core.options.propose_timeout + leader::left_after(core);
     match core.members().contains_key(&from.node_id.0) {
         true => admit(core, from, body, limit).await,
         false => Err(RequestError::failed(

@@ -1,7 +1,7 @@
 //! Who this node is: one file in the data directory, and a lock so that only one process uses it.
 //!
 //! The identity is made with the directory and never changes, except that it learns its cluster
-//! when it founds or joins one, and counts its starts. Flags that contradict it are refused, flags
+//! when it bootstraps or joins one, and counts its starts. Flags that contradict it are refused, flags
 //! that repeat it are harmless (J2, J4, J6; C2, C4).
 
 use std::{

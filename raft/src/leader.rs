@@ -5,20 +5,18 @@ use std::{
     time::Duration,
 };
 
-use openraft::error::RaftError;
 use serde::{Deserialize, Serialize};
-use spanmq_membership::{JoinRequest, MembershipRefusal, Wish};
+use spanmq_membership::{Goal, JoinRequest, MembershipRefusal};
 use spanmq_port::{NodeId as PortNodeId, RequestError};
 use spanmq_state::{Applied, Batch, Command};
 use tokio::time::Instant;
 
-use crate::{
-    changing::bring_about,
-    codec,
-    core::{Core, Metrics},
-    kinds, leading, place,
-    types::NodeId,
-};
+use crate::blocking::fail_point;
+use crate::core::{Core, Metrics};
+use crate::leader_log::{not_leader, read_index, refused, write};
+use crate::reconfigure::reconfigure;
+use crate::types::NodeId;
+use crate::{codec, kinds, lease_tasks};
 
 /// Pause before asking again: the port dials, an election runs.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -192,11 +190,11 @@ pub(crate) async fn answer(
     match request {
         LeaderRequest::Propose(batch) => write(core, batch).await.map(LeaderAnswer::Applied),
         LeaderRequest::AwaitVisible { index } => {
-            leading::await_visible(core, index, None).await.map_err(|_| not_leader())?;
+            lease_tasks::await_visible(core, index, None).await.map_err(|_| not_leader())?;
             Ok(LeaderAnswer::Done)
         }
         LeaderRequest::AwaitVisibleWithout { index, without } => {
-            let visible = leading::await_visible(core, index, Some(without)).await;
+            let visible = lease_tasks::await_visible(core, index, Some(without)).await;
             visible.map(|()| LeaderAnswer::Done).map_err(|_| not_leader())
         }
         LeaderRequest::ReadIndex => read_index(core).await.map(LeaderAnswer::Index),
@@ -206,61 +204,8 @@ pub(crate) async fn answer(
     }
 }
 
-pub(crate) fn not_leader() -> RequestError {
-    RequestError::failed(kinds::NOT_LEADER, "this node does not lead")
-}
-
-pub(crate) fn stopping(error: impl std::fmt::Display) -> RequestError {
-    RequestError::failed(kinds::STOPPING, error.to_string())
-}
-
-pub(crate) fn refused(refusal: &MembershipRefusal) -> RequestError {
-    RequestError::failed(kinds::REFUSED, refusal.to_string())
-}
-
-/// Proposes one entry and waits until it is applied here.
-pub(crate) async fn write(core: &Core, batch: Batch) -> Result<Applied, RequestError> {
-    let term = core.metrics.borrow().current_term;
-    let of = match batch.commands.first() {
-        Some(Command::Numbered(of)) => Some(*of),
-        _ => None,
-    };
-    if let Some(of) = &of {
-        let applied = || core.replica.read().last_proposed(of.node);
-        if !core.turns.wait(term, of, applied).await || !core.takes_changes() {
-            return Err(not_leader());
-        }
-    }
-    // Another entry could only wait, with its caller (P11).
-    let written = (!core.log.disk_full()).then(|| core.write(batch));
-    // Also of what is refused, as it does not come again.
-    if let Some(of) = &of {
-        core.turns.over(term, of);
-    }
-    let Some(written) = written else {
-        return Err(RequestError::failed(kinds::DISK_FULL, "the leader's disk is full"));
-    };
-    match written.await {
-        Ok(written) => written.map_err(|error| RequestError::failed(kinds::UNKNOWN_OUTCOME, error)),
-        Err(_) => Err(stopping("Raft has ended")),
-    }
-}
-
-/// Asks a quorum whether we still lead; up to here the log has to be applied for a fresh read. Also
-/// before each change of the membership: Raft works at once with one that is in its own log only, and a
-/// leader that is cut off must not take such a one (J7).
-pub(crate) async fn read_index(core: &Core) -> Result<u64, RequestError> {
-    // openraft says nothing while its log waits for the disk.
-    let asked = tokio::time::timeout(core.options.propose_timeout, core.raft.get_read_log_id());
-    match asked.await {
-        Ok(Ok((index, _))) => Ok(index.map_or(0, |id| id.index)),
-        Ok(Err(RaftError::Fatal(error))) => Err(stopping(error)),
-        Ok(Err(RaftError::APIError(_))) | Err(_) => Err(not_leader()),
-    }
-}
-
 async fn admit(core: &Core, request: JoinRequest) -> Result<LeaderAnswer, RequestError> {
-    place::check_left(core, &request).await.map_err(|refusal| refused(&refusal))?;
+    check_left(core, &request).await.map_err(|refusal| refused(&refusal))?;
     let _one = core.changing.lock().await;
     read_index(core).await?;
     let members = core.members();
@@ -268,17 +213,10 @@ async fn admit(core: &Core, request: JoinRequest) -> Result<LeaderAnswer, Reques
         spanmq_membership::admit(&members, &request).map_err(|refusal| refused(&refusal))?;
     tracing::info!(node = request.node, name = %request.info.name, ?admission, "a node asks to be a member");
     fail_point("join::asked").await;
-    let wish = Wish::Member { node: request.node, info: request.info };
-    bring_about(core, &wish).await?;
+    let goal = Goal::Member { node: request.node, info: request.info };
+    reconfigure(core, &goal).await?;
     fail_point("join::added").await;
     Ok(LeaderAnswer::Done)
-}
-
-/// A place where the chaos suite holds up a task without holding up its thread.
-pub(crate) async fn fail_point(name: &'static str) {
-    #[cfg(feature = "testing")]
-    let _ = tokio::task::spawn_blocking(move || fail::fail_point!(name)).await;
-    let _ = name;
 }
 
 /// Asked twice, or asked again after a lost answer, it does no harm.
@@ -286,7 +224,7 @@ async fn remove(core: &Core, node: NodeId) -> Result<LeaderAnswer, RequestError>
     let _one = core.changing.lock().await;
     read_index(core).await?;
     tracing::info!(node, "removing a member");
-    bring_about(core, &Wish::Gone(node)).await?;
+    reconfigure(core, &Goal::Gone(node)).await?;
     Ok(LeaderAnswer::Done)
 }
 
@@ -349,4 +287,33 @@ async fn hand_over(core: &Core, target: NodeId) -> bool {
         }
     }
     false
+}
+
+/// On the leader: whether nobody answers any more where the member was that wants to move.
+pub(crate) async fn check_left(
+    core: &Core,
+    request: &JoinRequest,
+) -> Result<(), MembershipRefusal> {
+    let Some(known) = core.members().remove(&request.node) else { return Ok(()) };
+    if request.node == core.me {
+        let here = core.info();
+        return match request.info == here {
+            true => Ok(()),
+            false => Err(MembershipRefusal::AnswersElsewhere { name: here.name, addr: here.addr }),
+        };
+    }
+    let Some(peer) = core.pool.get(PortNodeId(request.node)) else { return Ok(()) };
+    if known.addr == request.info.addr || known.instance != request.info.instance {
+        return Ok(());
+    }
+    let mut state = peer.state();
+    match tokio::time::timeout(left_after(core), state.wait_for(|state| !state.is_up())).await {
+        Ok(_) => Ok(()),
+        Err(_) => Err(MembershipRefusal::AnswersElsewhere { name: known.name, addr: known.addr }),
+    }
+}
+
+/// A connection may outlive its machine for so long.
+pub(crate) fn left_after(core: &Core) -> Duration {
+    core.options.port.dead_after + core.options.port.ping_every
 }

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use spanmq_state::{Batch, Cluster, Command, command::ClusterCommand};
 
-use crate::{core::Core, leader};
+use crate::core::Core;
+use crate::leader_log;
 
 /// Pause between two looks.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ pub(crate) async fn follow(core: Arc<Core>) {
         let due = due(core.replica.read().cluster(), id);
         let Some(command) = due else { continue };
         tracing::info!(?command, "all members are ready for it");
-        if let Err(error) = leader::write(&core, Batch::from(Command::Cluster(command))).await {
+        if let Err(error) = leader_log::write(&core, Batch::from(Command::Cluster(command))).await {
             tracing::debug!(%error, "tried again later");
         }
     }

@@ -4,10 +4,10 @@
 //! talk to the other nodes. It lives on a tokio runtime of its own (threads `raft`), with one plain
 //! thread for the log (`raft-log`), so that nothing on the publish path shares a thread with it.
 //!
-//! Where the decisions are, all pure: who is let in, who votes, who founds a cluster
-//! (`spanmq-membership`), who may acknowledge (`lease`), what goes into one entry (`batcher`, `joint`), what a command does (`spanmq-state`). The rest
+//! Where the decisions are, all pure: who may join, who votes, who bootstraps a cluster
+//! (`spanmq-membership`), who may acknowledge (`lease`), what goes into one entry (`batcher`, `group_commit`), what a command does (`spanmq-state`). The rest
 //! carries them out: `log` and `machine` under openraft, `network` and `transfer` between nodes,
-//! `formation` from an empty directory to a member, `leader` for what only the leader can do.
+//! `bootstrap` and `join` from an empty directory to a member, `leader` for what only the leader can do.
 //!
 //! *Invariants:* the log and the vote are fsynced before anybody hears of them (docs/guarantees.md); a node
 //! without its Raft data never speaks under its old id (J4); a lease never outlives what its
@@ -16,22 +16,23 @@
 // openraft's traits return its large errors; they occur when the node stops.
 #![allow(clippy::result_large_err)]
 
+mod address;
 mod batcher;
+mod blocking;
+mod bootstrap;
 mod certificates;
-mod changing;
 mod codec;
-mod collecting;
 mod core;
 mod fatal;
-mod formation;
-mod founding;
+mod group_commit;
 mod handlers;
 mod identity;
-mod joint;
+mod join;
 mod kinds;
 mod leader;
-mod leading;
+mod leader_log;
 mod lease;
+mod lease_tasks;
 mod levels;
 mod log;
 mod machine;
@@ -42,29 +43,33 @@ mod options;
 mod order;
 mod pace;
 mod peers;
-mod place;
 mod propose;
+mod reconfigure;
 mod recover;
+mod registry;
+mod route_gc;
+mod sequencer;
+mod stage;
 mod start;
 mod status;
 mod tasks;
 mod transfer;
-mod turns;
 mod types;
+mod write_queue;
 
 pub use batcher::BatchLimits;
 pub use core::Phase;
 pub use fatal::{FatalCause, FatalHook};
-pub use formation::FormationError;
 pub use identity::IdentityError;
 pub use kinds::APPLICATION_KINDS;
 pub use lease::{HeldLease, LAG_MAX, LEASE, LeaseTime};
 pub use machine::{AppliedEvents, StateRef};
 pub use node::{MembershipError, RaftNode};
-pub use options::{Announcement, Formation, PortSecurity, RaftOptions};
+pub use options::{Announcement, PortSecurity, RaftOptions, StartMode};
 pub use peers::Peers;
 pub use propose::{ProposeError, Proposed};
 pub use recover::{RecoverError, Stopped};
+pub use stage::JoinError;
 pub use start::StartError;
 pub use status::{MemberStatus, Role, Status};
 pub use types::NodeId;

@@ -5,12 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use spanmq_membership::Stage;
 use spanmq_port::{NodeId as PortNodeId, PeerState, RequestError};
 
-use crate::{
-    core::{Core, Metrics, Phase},
-    formation::set_stage,
-    kinds, leading,
-    types::{LogId, NodeId},
-};
+use crate::core::{Core, Metrics, Phase};
+use crate::stage::set_stage;
+use crate::types::{LogId, NodeId};
+use crate::{kinds, lease_tasks};
 
 /// How long a voter may take to say that we were removed.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -80,7 +78,7 @@ async fn says_removed(core: &Core, voter: NodeId) -> bool {
     if let PeerState::Down { removed_us, .. } = &*peer.state().borrow() {
         return *removed_us;
     }
-    let asked = peer.raft(kinds::LEASE, leading::lease_request(0), ASK_TIMEOUT).await;
+    let asked = peer.raft(kinds::LEASE, lease_tasks::lease_request(0), ASK_TIMEOUT).await;
     matches!(asked, Err(RequestError::Failed { code: kinds::REMOVED, .. }))
 }
 

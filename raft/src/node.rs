@@ -16,26 +16,19 @@ use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
 };
 
-use crate::{
-    RaftOptions,
-    core::{Core, Phase},
-    formation::{self, FormationError},
-    founding,
-    identity::DataDir,
-    leader::{self, LeaderError, LeaderRequest},
-    leading,
-    lease::{HeldLease, LeaseTime},
-    machine::{AppliedEvents, StateRef},
-    members,
-    options::Announcement,
-    peers::Peers,
-    place,
-    propose::{self, HANDED_OVER_MAX, Proposal, ProposeError, Proposed},
-    start::{self, StartError},
-    status::{self, Status},
-    tasks,
-    types::NodeId,
-};
+use crate::core::{Core, Phase};
+use crate::identity::DataDir;
+use crate::leader::{self, LeaderError, LeaderRequest};
+use crate::lease::{HeldLease, LeaseTime};
+use crate::machine::{AppliedEvents, StateRef};
+use crate::options::Announcement;
+use crate::peers::Peers;
+use crate::propose::{self, HANDED_OVER_MAX, Proposal, ProposeError, Proposed};
+use crate::stage::JoinError;
+use crate::start::{self, StartError};
+use crate::status::{self, Status};
+use crate::types::NodeId;
+use crate::{RaftOptions, address, bootstrap, join, lease_tasks, members, tasks};
 
 /// Threads of the runtime that Raft and the cluster port live on, where there are cores for them: they
 /// wake each other all the time.
@@ -126,7 +119,7 @@ impl RaftNode {
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
         tasks::spawn(&handle, &core, "proposals", move |core| propose::gather(core, queue.clone()));
         tasks::spawn_all(&handle, &core);
-        handle.spawn(formation::form(core.clone()));
+        handle.spawn(start::enter_cluster(core.clone()));
         let runtime = Mutex::new(Some(runtime));
         Ok(Self(Arc::new(Inner { core, views, proposals, handle, runtime })))
     }
@@ -169,28 +162,28 @@ impl RaftNode {
     /// `alone` also when a node that was named to it (`--join`) does not answer.
     ///
     /// # Errors
-    /// [`FormationError`] when it, or one that was named to it, belongs to a cluster already.
-    pub async fn init_cluster(&self, alone: bool) -> Result<(), FormationError> {
+    /// [`JoinError`] when it, or one that was named to it, belongs to a cluster already.
+    pub async fn init_cluster(&self, alone: bool) -> Result<(), JoinError> {
         let core = self.0.core.clone();
-        self.form(async move { founding::init(&core, alone).await }).await
+        self.enter_cluster(async move { bootstrap::init(&core, alone).await }).await
     }
 
     /// `cluster join`: joins the cluster of `seeds`, on a node that waits without `--join`.
     ///
     /// # Errors
-    /// [`FormationError`]; the node then waits on.
+    /// [`JoinError`]; the node then waits on.
     pub async fn join_cluster(
         &self,
         seeds: Vec<String>,
         token: Option<JoinToken>,
         timeout: Duration,
-    ) -> Result<(), FormationError> {
+    ) -> Result<(), JoinError> {
         let core = self.0.core.clone();
-        self.form(async move {
+        self.enter_cluster(async move {
             if *core.phase.borrow() != Phase::Waiting {
-                return Err(FormationError::NotWaiting);
+                return Err(JoinError::NotWaiting);
             }
-            let joined = formation::join(&core, &seeds, token.as_ref(), Some(timeout)).await;
+            let joined = join::join(&core, &seeds, token.as_ref(), Some(timeout)).await;
             if joined.is_err() {
                 core.phase.send_replace(Phase::Waiting);
             }
@@ -200,16 +193,16 @@ impl RaftNode {
     }
 
     /// One step at a time, which comes to its end also when the asker gives up.
-    async fn form(
+    async fn enter_cluster(
         &self,
-        step: impl Future<Output = Result<(), FormationError>> + Send + 'static,
-    ) -> Result<(), FormationError> {
+        step: impl Future<Output = Result<(), JoinError>> + Send + 'static,
+    ) -> Result<(), JoinError> {
         let core = self.0.core.clone();
         let done = self.0.handle.spawn(async move {
-            let Ok(_one) = core.changing.try_lock() else { return Err(FormationError::Busy) };
+            let Ok(_one) = core.changing.try_lock() else { return Err(JoinError::Busy) };
             step.await
         });
-        done.await.unwrap_or_else(|_| Err(FormationError::Raft("this node is stopping".into())))
+        done.await.unwrap_or_else(|_| Err(JoinError::Raft("this node is stopping".into())))
     }
 
     /// Changes the replicated state; resolves when the change is applied on *this* node, also
@@ -284,7 +277,7 @@ impl RaftNode {
     /// [`ProposeError::NoQuorum`]: what this node has may be old; [`ProposeError::Stopping`].
     pub async fn read_barrier(&self) -> Result<u64, ProposeError> {
         let core = self.0.core.clone();
-        let waited = self.0.handle.spawn(async move { place::read_barrier(&core).await });
+        let waited = self.0.handle.spawn(async move { address::read_barrier(&core).await });
         waited.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
@@ -292,7 +285,7 @@ impl RaftNode {
     pub fn announce(&self, change: impl FnOnce(&mut Announcement)) {
         let core = self.0.core.clone();
         change(&mut core.told.lock());
-        self.0.handle.spawn(async move { formation::tell(&core).await });
+        self.0.handle.spawn(async move { join::tell(&core).await });
     }
 
     /// The replicated state as applied here, held still while the answer lives: be quick, apply
@@ -335,7 +328,7 @@ impl RaftNode {
     /// Members that have been without a lease for [`RaftOptions::gone_after`]: their wills and
     /// sessions are for others to take over. Only the leader knows; elsewhere empty.
     pub fn members_without_lease(&self) -> Vec<NodeId> {
-        leading::without_lease(&self.0.core)
+        lease_tasks::without_lease(&self.0.core)
     }
 
     /// Index of the next entry to be applied, now and with every change: entries below it are.

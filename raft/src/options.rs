@@ -11,7 +11,7 @@ use crate::{batcher::BatchLimits, fatal::FatalHook};
 /// How a node with an empty data directory comes to its cluster. A directory that belongs to a
 /// cluster is started as it is; the flags are then ignored with a notice (J6).
 #[derive(Debug, Clone, Default)]
-pub enum Formation {
+pub enum StartMode {
     /// `--init`: make a new cluster, of which this node is the first member.
     Init,
     /// `--join`: ask these members, in turn, until one lets us in.
@@ -76,7 +76,7 @@ pub struct RaftOptions {
     pub listen: SocketAddr,
     /// `host:port` given to other members; `None` = the address in use.
     pub advertise: Option<String>,
-    pub formation: Formation,
+    pub start_mode: StartMode,
     pub security: PortSecurity,
     /// What the cluster's own CA is made of, where all nodes were given the same. Default: none, the
     /// first node makes a CA.
@@ -121,7 +121,7 @@ impl RaftOptions {
             cluster_name: cluster_name.into(),
             listen,
             advertise: None,
-            formation: Formation::Wait,
+            start_mode: StartMode::Wait,
             security: PortSecurity::ClusterCa,
             secret: None,
             announcement: Announcement::default(),

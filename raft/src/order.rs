@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How batches go at the moment; it changes only when none is under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Mode {
     /// Into our own log, several at a time.
     Direct,
-    /// By asking whoever leads, who keeps them in order ([`crate::turns`]).
+    /// By asking whoever leads, who keeps them in order ([`crate::sequencer`]).
     Asked,
 }
 
 /// Batches of type `S` by their numbers.
 #[derive(Debug)]
 pub(crate) struct Order<S> {
-    way: Way,
+    mode: Mode,
     /// Whose answer is awaited.
     numbers: BTreeSet<u64>,
     /// To go again.
@@ -27,20 +27,20 @@ pub(crate) struct Order<S> {
 
 impl<S> Order<S> {
     pub(crate) fn new() -> Self {
-        Self { way: Way::Asked, numbers: BTreeSet::new(), lost: BTreeMap::new() }
+        Self { mode: Mode::Asked, numbers: BTreeSet::new(), lost: BTreeMap::new() }
     }
 
     /// How the next batch may go, if one may. `idle`: none is under way.
-    pub(crate) fn way(&mut self, leads: bool, idle: bool) -> Option<Way> {
+    pub(crate) fn mode(&mut self, leads: bool, idle: bool) -> Option<Mode> {
         let direct = leads && self.lost.is_empty();
         if idle {
-            self.way = if direct { Way::Direct } else { Way::Asked };
+            self.mode = if direct { Mode::Direct } else { Mode::Asked };
         }
-        let open = match self.way {
-            Way::Direct => direct,
-            Way::Asked => idle || (!leads && self.lost.is_empty()),
+        let open = match self.mode {
+            Mode::Direct => direct,
+            Mode::Asked => idle || (!leads && self.lost.is_empty()),
         };
-        open.then_some(self.way)
+        open.then_some(self.mode)
     }
 
     /// Whether what goes now has to be over before anything else goes.
@@ -80,31 +80,31 @@ mod tests {
     #[test]
     fn the_way_changes_only_when_nothing_is_under_way() {
         let mut order = Order::<&str>::new();
-        assert_eq!(order.way(true, true), Some(Way::Direct));
-        assert_eq!(order.way(true, false), Some(Way::Direct));
-        assert_eq!(order.way(false, false), None, "what is under way may still be lost");
-        assert_eq!(order.way(false, true), Some(Way::Asked));
-        assert_eq!(order.way(false, false), Some(Way::Asked), "the leader keeps the order");
-        assert_eq!(order.way(true, false), None, "also when we lead by now");
-        assert_eq!(order.way(true, true), Some(Way::Direct));
+        assert_eq!(order.mode(true, true), Some(Mode::Direct));
+        assert_eq!(order.mode(true, false), Some(Mode::Direct));
+        assert_eq!(order.mode(false, false), None, "what is under way may still be lost");
+        assert_eq!(order.mode(false, true), Some(Mode::Asked));
+        assert_eq!(order.mode(false, false), Some(Mode::Asked), "the leader keeps the order");
+        assert_eq!(order.mode(true, false), None, "also when we lead by now");
+        assert_eq!(order.mode(true, true), Some(Mode::Direct));
     }
 
     #[test]
     fn what_lost_its_leader_goes_again_in_order_before_anything_new() {
         let mut order = Order::new();
-        order.way(true, true);
+        order.mode(true, true);
         assert_eq!([1, 2, 3].map(|number| order.begin(number)), [1, 1, 1]);
         order.ended(3, Some("third"));
-        assert_eq!(order.way(true, false), None, "the others may be lost, too");
+        assert_eq!(order.mode(true, false), None, "the others may be lost, too");
         order.ended(1, None);
         order.ended(2, Some("second"));
         for batch in [(2, "second"), (3, "third")] {
-            assert_eq!(order.way(true, true), Some(Way::Asked));
+            assert_eq!(order.mode(true, true), Some(Mode::Asked));
             assert_eq!(order.again(), Some(batch.1));
-            assert_eq!(order.way(true, false), None, "one at a time");
+            assert_eq!(order.mode(true, false), None, "one at a time");
             order.ended(batch.0, None);
         }
-        assert_eq!((order.way(true, true), order.again()), (Some(Way::Direct), None));
+        assert_eq!((order.mode(true, true), order.again()), (Some(Mode::Direct), None));
         assert_eq!(order.begin(4), 4, "all before it are answered");
     }
 }

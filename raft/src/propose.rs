@@ -12,14 +12,12 @@ use std::{
 use spanmq_state::{Applied, Batch, Command, Reply, command::Numbered};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use crate::{
-    batcher::{Batcher, NotTaken, Weight},
-    codec,
-    core::Core,
-    joint::Written,
-    leader::{self, LeaderAnswer, LeaderError, LeaderRequest},
-    order::{Order, Way},
-};
+use crate::batcher::{Batcher, NotTaken, Weight};
+use crate::codec;
+use crate::core::Core;
+use crate::leader::{self, LeaderAnswer, LeaderError, LeaderRequest};
+use crate::order::{Mode, Order};
+use crate::write_queue::Written;
 
 /// Proposals that were handed over but not yet weighed into the batcher.
 pub(crate) const HANDED_OVER_MAX: usize = 16_384;
@@ -115,13 +113,13 @@ pub(crate) async fn gather(core: Arc<Core>, proposals: Arc<Mutex<mpsc::Receiver<
     let (done, mut finished) = mpsc::unbounded_channel();
     let mut order = Order::new();
     loop {
-        let way = order.way(core.takes_changes(), batcher.is_idle());
-        if let Some(way) = way {
+        let mode = order.mode(core.takes_changes(), batcher.is_idle());
+        if let Some(mode) = mode {
             let again = order.is_repeating();
-            batcher.set_in_flight_limit(match way {
-                Way::Direct => core.options.batch.in_flight,
-                Way::Asked if core.numbers_batches() && !again => ASKED_MAX,
-                Way::Asked => 1,
+            batcher.set_in_flight_limit(match mode {
+                Mode::Direct => core.options.batch.in_flight,
+                Mode::Asked if core.numbers_batches() && !again => ASKED_MAX,
+                Mode::Asked => 1,
             });
             if let Some(sent) = order.again() {
                 batcher.started();
@@ -129,10 +127,10 @@ pub(crate) async fn gather(core: Arc<Core>, proposals: Arc<Mutex<mpsc::Receiver<
             }
             while let Some(batch) = batcher.take(Instant::now()) {
                 let sent = number(&core, batch, &mut order);
-                send(&core, sent, way, &done);
+                send(&core, sent, mode, &done);
             }
         }
-        let due = batcher.due_at().filter(|_| way.is_some());
+        let due = batcher.due_at().filter(|_| mode.is_some());
         tokio::select! {
             proposal = proposals.recv() => match proposal {
                 Some(proposal) => {
@@ -192,8 +190,8 @@ fn number(core: &Core, proposals: Vec<Proposal>, order: &mut Order<Sent>) -> Sen
     Sent { number, batch: Batch::new(commands), shares, deadline, open: false }
 }
 
-fn send(core: &Arc<Core>, sent: Sent, way: Way, done: &mpsc::UnboundedSender<Ended>) {
-    if way == Way::Direct {
+fn send(core: &Arc<Core>, sent: Sent, mode: Mode, done: &mpsc::UnboundedSender<Ended>) {
+    if mode == Mode::Direct {
         if core.log.disk_full() {
             let _ = done.send(Ended { number: sent.number, lost: None });
             return resolve(sent.shares, Err(ProposeError::DiskFull));

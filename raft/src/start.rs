@@ -6,27 +6,30 @@ use std::sync::{
 };
 
 use parking_lot::Mutex;
-use spanmq_membership::{Unfit, check_start};
-use spanmq_port::{InstanceId, NodeId as PortNodeId, PeerPool, PortContext, Security};
+use spanmq_membership::{ClusterIdentity, Resume, UnusableData, check_start};
+use spanmq_port::{
+    ClusterId, Credentials, InstanceId, NodeId as PortNodeId, PeerPool, PortContext, Security,
+};
 use spanmq_state::view::ViewReaderFactory;
 use tokio::sync::watch;
 
-use crate::{
-    IdentityError, RaftOptions,
-    core::{Acquainted, Core, KnownMembers, Phase},
-    fatal::FatalHook,
-    handlers::Handlers,
-    identity::{DataDir, NodeIdentity},
-    joint::Joint,
-    lease::HeldLease,
-    log::{LogOpenError, LogOptions, LogStore},
-    machine::{self, Loaded, SnapshotError, StateMachine},
-    network::Networks,
-    options::PortSecurity,
-    transfer::Receiver,
-    turns::Turns,
-    types::{NodeId, Raft},
-};
+use crate::bootstrap::{bootstrap, initialize};
+use crate::core::{Core, KnownMembers, Phase, PortMembership};
+use crate::fatal::FatalHook;
+use crate::identity::{DataDir, NodeIdentity};
+use crate::join::{ask_seeds, become_member, join, listen};
+use crate::lease::HeldLease;
+use crate::log::{LogOpenError, LogOptions, LogStore};
+use crate::machine::{self, Loaded, SnapshotError, StateMachine};
+use crate::network::Networks;
+use crate::options::{PortSecurity, StartMode};
+use crate::registry::Handlers;
+use crate::sequencer::Sequencer;
+use crate::stage::{CERTIFICATES, JoinError, fail};
+use crate::transfer::Receiver;
+use crate::types::{NodeId, Raft};
+use crate::write_queue::WriteQueue;
+use crate::{IdentityError, RaftOptions};
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +78,7 @@ pub(crate) async fn open(
     let lease = Arc::new(HeldLease::default());
     let me = identity.node_id;
     log.resign(me);
-    let acquainted = Acquainted { known: known.clone(), lease: lease.clone(), me };
+    let acquainted = PortMembership { known: known.clone(), lease: lease.clone(), me };
     let context = port_context(&options, &identity, acquainted);
     let pool = PeerPool::new(context.clone());
     let config = options.raft_config().validate();
@@ -103,15 +106,15 @@ pub(crate) async fn open(
         advertised: Mutex::new(options.advertise.clone().unwrap_or_default()),
         told: Mutex::new(options.announcement.clone()),
         lease,
-        leading: Mutex::new(None),
-        leading_changed: tokio::sync::Notify::new(),
+        leader_state: Mutex::new(None),
+        leader_state_changed: tokio::sync::Notify::new(),
         handlers: Handlers::default(),
         receiver: Receiver::new(snapshots),
         proposed: AtomicU64::new(0),
         awaited: AtomicU64::new(0),
         run: tokio::sync::OnceCell::new(),
-        turns: Turns::default(),
-        joint: Joint::new(),
+        sequencer: Sequencer::default(),
+        write_queue: WriteQueue::new(),
         level: AtomicU32::new(0),
         handing_over: AtomicBool::new(false),
         phase: watch::Sender::new(Phase::Joining),
@@ -145,16 +148,16 @@ pub(crate) fn check_raft_data(
 ) -> Result<(), IdentityError> {
     let (node, dir) = (identity.node_name.clone(), dir.path().to_owned());
     check_start(identity.cluster.as_ref(), log.is_pristine()).map_err(|unfit| match unfit {
-        Unfit::RaftDataGone => IdentityError::RaftDataGone { node, dir },
-        Unfit::HasLeft => IdentityError::HasLeft { node, dir },
-        Unfit::IsSecond => IdentityError::IsSecond { node, dir },
+        UnusableData::RaftDataGone => IdentityError::RaftDataGone { node, dir },
+        UnusableData::HasLeft => IdentityError::HasLeft { node, dir },
+        UnusableData::IsSecond => IdentityError::IsSecond { node, dir },
     })
 }
 
 fn port_context(
     options: &RaftOptions,
     identity: &NodeIdentity,
-    acquainted: Acquainted,
+    acquainted: PortMembership,
 ) -> PortContext {
     let told = spanmq_port::Identity {
         cluster_id: identity.cluster.as_ref().map(|cluster| spanmq_port::ClusterId(cluster.id)),
@@ -185,4 +188,53 @@ async fn elect_at_once_if_alone(raft: &Raft, me: NodeId) {
     if alone && let Err(error) = raft.trigger().elect().await {
         tracing::error!(%error, "raft ended at its start");
     }
+}
+
+/// Brings the node to its cluster, as flags and data directory say.
+pub(crate) async fn enter_cluster(core: Arc<Core>) {
+    let cluster = core.identity.lock().cluster.clone();
+    let result = match (cluster, core.options.start_mode.clone()) {
+        (Some(cluster), start_mode) => resume(&core, &cluster, &start_mode).await,
+        (None, StartMode::Init) => bootstrap(&core).await,
+        (None, StartMode::Join { seeds, token, timeout }) => {
+            join(&core, &seeds, token.as_ref(), timeout).await
+        }
+        (None, StartMode::Wait) => {
+            core.phase.send_replace(Phase::Waiting);
+            return;
+        }
+    };
+    if let Err(error) = result {
+        fail(&core, &error);
+    }
+}
+
+async fn resume(
+    core: &Arc<Core>,
+    cluster: &ClusterIdentity,
+    start_mode: &StartMode,
+) -> Result<(), JoinError> {
+    if !matches!(start_mode, StartMode::Wait) {
+        tracing::info!(cluster = %cluster.name, "this node belongs to its cluster already; --init and --join are ignored");
+    }
+    if let PortSecurity::ClusterCa = core.options.security {
+        let loaded = Credentials::load(&core.dir.join(CERTIFICATES))?;
+        let credentials = loaded.ok_or(JoinError::CertificatesMissing)?;
+        core.context.replace_security(Security::Tls(credentials));
+    }
+    core.context.update_identity(|identity| identity.cluster_id = Some(ClusterId(cluster.id)));
+    listen(core, core.options.listen).await?;
+    let mut asked = Vec::new();
+    match cluster.stage.on_restart(core.log.has_begun()) {
+        Resume::Initialize => initialize(core, cluster).await?,
+        Resume::AskAgain => {
+            if let StartMode::Join { seeds, timeout, .. } = start_mode {
+                ask_seeds(core, seeds, *timeout).await?;
+                asked.clone_from(seeds);
+            }
+        }
+        Resume::Serve => {}
+    }
+    become_member(core, asked);
+    Ok(())
 }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
 
+use crate::core::Core;
 use crate::{
-    certificates, changing, collecting, core::Core, founding, joint, leading, levels, members,
-    place,
+    address, bootstrap, certificates, group_commit, lease_tasks, levels, members, reconfigure,
+    route_gc,
 };
 
 /// Runs `task` until it ends by itself, or the runtime does.
@@ -25,16 +26,16 @@ pub(crate) fn spawn<F>(
 
 /// Starts the tasks that need nothing but the node.
 pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) {
-    spawn(runtime, core, "entries", joint::write_entries);
+    spawn(runtime, core, "entries", group_commit::write_entries);
     spawn(runtime, core, "members", members::follow_members);
-    spawn(runtime, core, "voters", changing::settle_voters);
+    spawn(runtime, core, "voters", reconfigure::settle_voters);
     spawn(runtime, core, "removal", members::notice_removal);
-    spawn(runtime, core, "older cluster", founding::hear_of_older);
-    spawn(runtime, core, "place", place::hold);
+    spawn(runtime, core, "older cluster", bootstrap::detect_duplicate);
+    spawn(runtime, core, "place", address::hold);
     spawn(runtime, core, "levels", levels::follow);
     spawn(runtime, core, "certificates", certificates::renew_in_time);
-    spawn(runtime, core, "leadership", leading::follow_leadership);
-    spawn(runtime, core, "confirmation", leading::confirm_leadership);
-    spawn(runtime, core, "lease", leading::keep_lease);
-    spawn(runtime, core, "collection", collecting::collect_dead);
+    spawn(runtime, core, "leadership", lease_tasks::follow_leadership);
+    spawn(runtime, core, "confirmation", lease_tasks::confirm_leadership);
+    spawn(runtime, core, "lease", lease_tasks::renew_lease);
+    spawn(runtime, core, "collection", route_gc::collect_dead);
 }

@@ -10,13 +10,10 @@ use serde::{Deserialize, Serialize};
 use spanmq_port::{Peer, RequestError};
 use tokio::sync::Mutex;
 
-use crate::{
-    codec,
-    core::aside,
-    kinds,
-    machine::{self, SNAPSHOT_BYTES_MAX, SnapshotDir, SnapshotFile},
-    types::{NodeId, Raft, Snapshot, Vote},
-};
+use crate::blocking::block_in_place;
+use crate::machine::{self, SNAPSHOT_BYTES_MAX, SnapshotDir};
+use crate::types::{NodeId, Raft, Snapshot, SnapshotFile, Vote};
+use crate::{codec, kinds};
 
 const PART_BYTES: usize = 512 << 10;
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
@@ -126,7 +123,7 @@ impl Receiver {
             return Err(out_of_place());
         }
         // Half a megabyte into the page cache: not worth a thread of its own.
-        let written = aside(|| receiving.file.write_all(&part.data));
+        let written = block_in_place(|| receiving.file.write_all(&part.data));
         written.map_err(|error| refused(&error.to_string()))?;
         receiving.received = end;
         Ok(())

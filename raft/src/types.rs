@@ -1,8 +1,10 @@
 //! What openraft is made of here: which types its group carries.
 
-use spanmq_state::{Applied, Batch};
+use std::fs::File;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use crate::machine::SnapshotFile;
+use spanmq_state::{Applied, Batch};
 
 pub use spanmq_membership::NodeId;
 pub(crate) use spanmq_membership::NodeInfo;
@@ -25,3 +27,11 @@ pub(crate) type SnapshotMeta = openraft::SnapshotMeta<NodeId, NodeInfo>;
 pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
 pub(crate) type StorageError = openraft::StorageError<NodeId>;
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
+
+/// A whole snapshot, open for reading: it can be sent even after a newer one has replaced it.
+#[derive(Debug, Clone)]
+pub(crate) struct SnapshotFile {
+    pub(crate) path: PathBuf,
+    pub(crate) file: Arc<File>,
+    pub(crate) bytes: u64,
+}

@@ -11,7 +11,7 @@ use common::{
     Site, agree, eventually, holds, join, put, put_once, ready, route, setting, three, value,
     voters,
 };
-use spanmq_raft::{Formation, Phase, PortSecurity, ProposeError, RaftNode, Role};
+use spanmq_raft::{Phase, PortSecurity, ProposeError, RaftNode, Role, StartMode};
 use spanmq_state::view::Targets;
 
 fn sites() -> [Site; 3] {
@@ -66,7 +66,7 @@ async fn when_the_leader_dies_another_takes_over_and_nothing_is_lost() {
     put(&nodes[0], "after", "1").await;
     put(&nodes[1], "after", "2").await;
     assert_eq!(value(&nodes[1], "before").as_deref(), Some("1"));
-    let back = sites[dead].restart(Formation::Wait).await;
+    let back = sites[dead].restart(StartMode::Wait).await;
     ready(&[&back]).await;
     assert_eq!(value(&back, "after").as_deref(), Some("2"));
     agree(&[&nodes[0], &nodes[1], &back]).await;
@@ -123,7 +123,7 @@ async fn a_straggler_gets_a_snapshot_and_catches_up_without_new_writes() {
     // Twice the snapshot distance behind is what openraft sends a snapshot for.
     holds("the log is purged", || first.status().purged.is_some_and(|index| index > 60)).await;
     holds("on both", || second.status().purged.is_some_and(|index| index > 60)).await;
-    let third = sites[2].restart(Formation::Wait).await;
+    let third = sites[2].restart(StartMode::Wait).await;
     holds("it catches up", || value(&third, "n").as_deref() == Some("149")).await;
     assert!(third.status().snapshot.is_some());
     agree(&[&first, &second, &third]).await;
@@ -137,7 +137,7 @@ async fn all_nodes_restarted_at_once_serve_again() {
     drop(nodes);
     let mut back = Vec::new();
     for site in &sites {
-        back.push(site.restart(Formation::Wait).await);
+        back.push(site.restart(StartMode::Wait).await);
     }
     ready(&back.iter().collect::<Vec<_>>()).await;
     put(&back[1], "a", "2").await;
@@ -151,7 +151,7 @@ async fn a_member_that_comes_back_under_another_address_is_found_again() {
     third.shutdown().await;
     drop(third);
     sites[2].port = common::free_port();
-    let third = sites[2].restart(Formation::Wait).await;
+    let third = sites[2].restart(StartMode::Wait).await;
     ready(&[&third]).await;
     put(&third, "a", "1").await;
     agree(&[&first, &second, &third]).await;
@@ -191,12 +191,12 @@ async fn joining_through_a_node_that_is_cut_off_fails_in_time_and_changes_nothin
     let alone = nodes.remove(0);
     nodes.clear();
     let newcomer = Site::new("n4");
-    let formation = Formation::Join {
+    let start_mode = StartMode::Join {
         seeds: vec![alone.cluster_addr()],
         token: None,
         timeout: Some(Duration::from_secs(2)),
     };
-    let node = newcomer.start(formation);
+    let node = newcomer.start(start_mode);
     let reason = tokio::time::timeout(common::PATIENCE, node.ready()).await.unwrap().unwrap_err();
     assert!(reason.contains("no leader with a quorum"), "{reason}");
     assert_eq!(alone.status().members.len(), 3);
@@ -207,8 +207,8 @@ async fn joining_through_a_node_that_is_cut_off_fails_in_time_and_changes_nothin
 async fn nodes_with_equal_join_flags_wait_until_one_is_told_to_found_the_cluster() {
     let sites = sites();
     let seeds: Vec<String> = sites.iter().map(|site| format!("127.0.0.1:{}", site.port)).collect();
-    let formation = || Formation::Join { seeds: seeds.clone(), token: None, timeout: None };
-    let nodes: Vec<RaftNode> = sites.iter().map(|site| site.start(formation())).collect();
+    let start_mode = || StartMode::Join { seeds: seeds.clone(), token: None, timeout: None };
+    let nodes: Vec<RaftNode> = sites.iter().map(|site| site.start(start_mode())).collect();
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(nodes.iter().all(|node| *node.phase().borrow() == Phase::Joining));
     nodes[0].init_cluster(false).await.unwrap();
@@ -225,7 +225,7 @@ async fn nodes_with_equal_join_flags_wait_until_one_is_told_to_found_the_cluster
         std::fs::remove_dir_all(sites[0].data_dir()).ok()
     })
     .await;
-    let wiped = sites[0].start(formation());
+    let wiped = sites[0].start(start_mode());
     let reason = tokio::time::timeout(common::PATIENCE, wiped.ready()).await.unwrap().unwrap_err();
     assert!(reason.contains("belongs to member"), "{reason}");
     assert_eq!(wiped.status().cluster_id, None);
@@ -268,7 +268,7 @@ async fn a_node_with_a_damaged_log_does_not_start_and_the_others_go_on() {
     bytes[200] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
     eventually("it is refused", async || {
-        let refused = RaftNode::start(sites[2].options(Formation::Wait)).err()?;
+        let refused = RaftNode::start(sites[2].options(StartMode::Wait)).err()?;
         let cause = std::error::Error::source(&refused)?.to_string();
         assert!(cause.contains("damaged at offset") && cause.contains("spanmq repair"), "{cause}");
         Some(())
@@ -325,7 +325,7 @@ async fn a_removed_node_does_not_come_back_by_itself() {
     holds("it is told", || *third.phase().borrow() == Phase::Removed).await;
     drop(third);
     eventually("it does not start", async || {
-        let refused = RaftNode::start(sites[2].options(Formation::Wait)).err()?.to_string();
+        let refused = RaftNode::start(sites[2].options(StartMode::Wait)).err()?.to_string();
         refused.contains("has left its cluster").then_some(())
     })
     .await;
@@ -382,7 +382,7 @@ async fn with_tls_a_token_lets_a_node_in_and_a_node_without_one_stays_out() {
     let first = sites[0].init();
     ready(&[&first]).await;
     let token = first.join_token(None).unwrap();
-    let with_token = |token| Formation::Join {
+    let with_token = |token| StartMode::Join {
         seeds: vec![first.cluster_addr()],
         token,
         timeout: Some(common::PATIENCE),
@@ -396,7 +396,7 @@ async fn with_tls_a_token_lets_a_node_in_and_a_node_without_one_stays_out() {
     assert!(reason.contains("join token is needed"), "{reason}");
     second.shutdown().await;
     drop(second);
-    let second = sites[1].restart(Formation::Wait).await;
+    let second = sites[1].restart(StartMode::Wait).await;
     ready(&[&second]).await;
     put(&second, "a", "2").await;
     let _ = setting("unused", "1");
@@ -409,8 +409,8 @@ async fn with_the_token_of_another_cluster_a_node_is_refused_and_does_not_try_fo
     let (first, other) = (sites[0].init(), sites[1].init());
     ready(&[&first, &other]).await;
     let token = other.join_token(None).ok();
-    let formation = Formation::Join { seeds: vec![first.cluster_addr()], token, timeout: None };
-    let node = sites[2].start(formation);
+    let start_mode = StartMode::Join { seeds: vec![first.cluster_addr()], token, timeout: None };
+    let node = sites[2].start(start_mode);
     let reason = tokio::time::timeout(common::PATIENCE, node.ready()).await.unwrap().unwrap_err();
     assert!(
         reason.contains("does not belong to the cluster that made this join token"),
@@ -423,8 +423,8 @@ async fn with_the_token_of_another_cluster_a_node_is_refused_and_does_not_try_fo
 async fn of_two_that_are_told_to_found_the_cluster_at_once_at_most_one_does() {
     let sites = sites();
     let seeds: Vec<String> = sites.iter().map(|site| format!("127.0.0.1:{}", site.port)).collect();
-    let formation = || Formation::Join { seeds: seeds.clone(), token: None, timeout: None };
-    let nodes: Vec<RaftNode> = sites.iter().map(|site| site.start(formation())).collect();
+    let start_mode = || StartMode::Join { seeds: seeds.clone(), token: None, timeout: None };
+    let nodes: Vec<RaftNode> = sites.iter().map(|site| site.start(start_mode())).collect();
     for node in &nodes {
         holds("it listens", || !node.cluster_addr().is_empty()).await;
     }

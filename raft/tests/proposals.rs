@@ -6,7 +6,7 @@ mod common;
 use std::{cell::Cell, time::Duration};
 
 use common::{PATIENCE, Site, agree, eventually, holds, put, put_once, setting, three, value};
-use spanmq_raft::{Formation, RaftNode, Role};
+use spanmq_raft::{RaftNode, Role, StartMode};
 use spanmq_state::{
     AccessKind, Command, Reply, SecretText,
     command::{AccessCommand, AccessReply},
@@ -101,7 +101,7 @@ async fn changes_that_were_given_up_hold_up_none_that_come_after_them() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert!(put_once(&third, "k", "without a majority").await.is_err());
         let back =
-            [sites[0].restart(Formation::Wait).await, sites[1].restart(Formation::Wait).await];
+            [sites[0].restart(StartMode::Wait).await, sites[1].restart(StartMode::Wait).await];
         put(&third, "k", "with one").await;
         holds("others follow", || {
             back.iter().all(|node| value(node, "k").as_deref() == Some("with one"))

@@ -6,7 +6,7 @@ mod common;
 use std::time::Duration;
 
 use common::{Site, holds, join, put_once, ready, route, setting, value};
-use spanmq_raft::{Formation, IdentityError, Phase, ProposeError, RaftNode, Role, StartError};
+use spanmq_raft::{IdentityError, Phase, ProposeError, RaftNode, Role, StartError, StartMode};
 use spanmq_state::{Reply, command::ClusterReply, view::Targets};
 
 #[tokio::test]
@@ -80,7 +80,7 @@ async fn what_was_acknowledged_is_there_after_each_of_many_power_cuts() {
         put_once(&node, "round", &round.to_string()).await.unwrap();
         drop(node);
         // The same flags as at first are harmless (J6).
-        node = site.restart(Formation::Init).await;
+        node = site.restart(StartMode::Init).await;
         ready(&[&node]).await;
         assert_eq!(value(&node, "round"), Some(round.to_string()));
     }
@@ -99,7 +99,7 @@ async fn snapshots_are_taken_and_a_restart_begins_with_one() {
     let digest = node.status().digest;
     node.shutdown().await;
     drop(node);
-    let node = site.restart(Formation::Wait).await;
+    let node = site.restart(StartMode::Wait).await;
     ready(&[&node]).await;
     assert_eq!(value(&node, "n").as_deref(), Some("99"));
     holds("the same state again", || {
@@ -117,14 +117,14 @@ async fn a_restarted_node_serves_without_waiting_for_an_election() {
     node.shutdown().await;
     drop(node);
     site.tune = |options| options.election = Duration::from_secs(3_600);
-    let node = site.restart(Formation::Wait).await;
+    let node = site.restart(StartMode::Wait).await;
     ready(&[&node]).await;
 }
 
 #[tokio::test]
 async fn a_node_that_waits_founds_its_cluster_once() {
     let site = Site::new("n1");
-    let node = site.start(Formation::Wait);
+    let node = site.start(StartMode::Wait);
     holds("it waits", || *node.phase().borrow() == Phase::Waiting).await;
     assert_eq!(put_once(&node, "a", "1").await, Err(ProposeError::NotAMember));
     node.init_cluster(false).await.unwrap();
@@ -142,7 +142,7 @@ async fn a_single_node_may_move_to_another_address() {
     node.shutdown().await;
     drop(node);
     site.port = common::free_port();
-    let node = site.restart(Formation::Wait).await;
+    let node = site.restart(StartMode::Wait).await;
     ready(&[&node]).await;
     let addr = node.cluster_addr();
     holds("the membership follows", || node.status().members[0].addr == addr).await;
@@ -154,11 +154,11 @@ async fn a_directory_is_not_used_by_two_nodes_nor_under_another_name() {
     let site = Site::new("n1");
     let node = site.init();
     ready(&[&node]).await;
-    let refused = RaftNode::start(site.options(Formation::Init)).err().unwrap();
+    let refused = RaftNode::start(site.options(StartMode::Init)).err().unwrap();
     assert!(matches!(refused, StartError::Identity(IdentityError::InUse(_))), "{refused}");
     node.shutdown().await;
     drop(node);
-    let mut other = site.options(Formation::Init);
+    let mut other = site.options(StartMode::Init);
     other.node_name = "n9@test".into();
     common::eventually("the lock is free", async || {
         let refused = RaftNode::start(other.clone()).err().unwrap();
@@ -176,7 +176,7 @@ async fn a_member_that_lost_its_raft_data_does_not_start() {
     drop(node);
     std::fs::remove_dir_all(site.data_dir().join("raft")).unwrap();
     common::eventually("the lock is free", async || {
-        let refused = RaftNode::start(site.options(Formation::Init)).err().unwrap();
+        let refused = RaftNode::start(site.options(StartMode::Init)).err().unwrap();
         matches!(refused, StartError::Identity(IdentityError::RaftDataGone { .. })).then_some(())
     })
     .await;
@@ -185,16 +185,16 @@ async fn a_member_that_lost_its_raft_data_does_not_start() {
 #[tokio::test]
 async fn joining_nobody_fails_in_time_and_changes_nothing() {
     let site = Site::new("n1");
-    let formation = Formation::Join {
+    let start_mode = StartMode::Join {
         seeds: vec!["127.0.0.1:1".into()],
         token: None,
         timeout: Some(Duration::from_millis(500)),
     };
-    let node = site.start(formation);
+    let node = site.start(start_mode);
     let reason = node.ready().await.unwrap_err();
     assert!(reason.contains("no member let this node in"), "{reason}");
     drop(node);
-    let node = site.restart(Formation::Init).await;
+    let node = site.restart(StartMode::Init).await;
     ready(&[&node]).await;
     let _ = join(&[&node]);
 }

@@ -13,9 +13,9 @@ const LINKS_MAX: usize = 64;
 /// The name of a series, and how the values of two nodes combine.
 type Column = (&'static str, fn(f32, f32) -> f32);
 const SUM: fn(f32, f32) -> f32 = |a, b| a + b;
-pub(super) const TOTALS: [Column; 4] =
+pub(crate) const TOTALS: [Column; 4] =
     [("published", SUM), ("sent", SUM), ("received", SUM), ("clients", SUM)];
-pub(super) const OF_LINK: [Column; 7] = [
+pub(crate) const OF_LINK: [Column; 7] = [
     ("sent", SUM),
     ("received", SUM),
     ("buffered", SUM),
@@ -27,22 +27,22 @@ pub(super) const OF_LINK: [Column; 7] = [
 
 /// A node's counters and gauges at one moment.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Reading {
-    pub(super) unix_ms: u64,
+pub(crate) struct Reading {
+    pub(crate) unix_ms: u64,
     /// Rates go by this: nobody sets it.
-    pub(super) uptime: Duration,
-    pub(super) published: u64,
-    pub(super) clients: usize,
-    pub(super) links: BTreeMap<Arc<str>, LinkReading>,
+    pub(crate) uptime: Duration,
+    pub(crate) published: u64,
+    pub(crate) clients: usize,
+    pub(crate) links: BTreeMap<Arc<str>, LinkReading>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct LinkReading {
-    pub(super) sent: u64,
-    pub(super) received: u64,
-    pub(super) buffered: u64,
-    pub(super) lag_ms: u64,
-    pub(super) latency_us: Option<[u64; 3]>,
+pub(crate) struct LinkReading {
+    pub(crate) sent: u64,
+    pub(crate) received: u64,
+    pub(crate) buffered: u64,
+    pub(crate) lag_ms: u64,
+    pub(crate) latency_us: Option<[u64; 3]>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -118,7 +118,7 @@ pub(crate) struct Points {
 
 /// At most one sample per step, for a span of time.
 #[derive(Debug)]
-pub(super) struct Ring {
+pub(crate) struct Ring {
     step_ms: u64,
     span_ms: u64,
     last: Option<Reading>,
@@ -126,11 +126,11 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    pub(super) fn new(step_ms: u64, span_ms: u64) -> Self {
+    pub(crate) fn new(step_ms: u64, span_ms: u64) -> Self {
         Self { step_ms, span_ms, last: None, samples: VecDeque::new() }
     }
 
-    pub(super) fn note(&mut self, reading: &Reading) {
+    pub(crate) fn note(&mut self, reading: &Reading) {
         let step = reading.unix_ms / self.step_ms;
         if self.last.as_ref().is_some_and(|last| last.unix_ms / self.step_ms == step) {
             return;
@@ -142,7 +142,7 @@ impl Ring {
         self.samples.push_back(Sample::between(&before, reading, at_ms));
     }
 
-    pub(super) fn points(&self, now_ms: u64, link: Option<&str>) -> Points {
+    pub(crate) fn points(&self, now_ms: u64, link: Option<&str>) -> Points {
         let rows = self.samples.iter().map(|sample| (sample.at_ms, sample.values(link)));
         Points { now_ms, rows: rows.collect() }
     }
@@ -150,7 +150,7 @@ impl Ring {
 
 /// Adds nodes up by the clock of the one that asked. Ends at the last step that all have sampled: a sum
 /// over some of them would look like a drop in traffic.
-pub(super) fn merge(
+pub(crate) fn merge(
     nodes: impl Iterator<Item = Points>,
     columns: &[Column],
     now_ms: u64,

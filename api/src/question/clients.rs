@@ -7,8 +7,8 @@ use spanmq_mqtt::query::{
 };
 use spanmq_session::ProtocolVersion;
 
-use super::rfc3339_ms;
 use crate::ports::Node;
+use crate::time::rfc3339_ms;
 
 /// Which clients of a node: at most `limit` after `after`, by client id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

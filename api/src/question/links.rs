@@ -12,9 +12,9 @@ use spanmq_link_protocol::status::{
 };
 use spanmq_linking::{BoardView, BufferView, LatencyView, LinkEntry, Linking, Speaker};
 
-use super::{Question, Reply, ask_all, ask_some, rfc3339};
+use super::{Question, Reply, ask_all, ask_some};
 use crate::ports::Node;
-use crate::server::now_ms;
+use crate::time::{now_ms, rfc3339};
 
 /// States of `links` on every member, in the order of the names.
 pub(crate) async fn link_states(node: &dyn Node, links: &[String]) -> Vec<Vec<NodeLinkState>> {

@@ -1,17 +1,19 @@
 //! What only a node itself knows, asked by the API of any node and answered by the API of that one.
 
 pub(crate) mod clients;
+pub(crate) mod drain;
 pub(crate) mod links;
+pub(crate) mod numbers;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::maintenance;
-use crate::ports::Node;
-use crate::server::now_ms;
+use crate::ports::{Node, OwnAlarm, RuleFileView};
+use crate::time::{now_ms, rfc3339_ms};
 use clients::{ClientFilter, SubscriptionFilter};
+use spanmq_api_model::{AccessRules, AlarmView, RuleFile};
 
 /// A node that has not answered by then counts as unreachable.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
@@ -182,11 +184,11 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::LinkMetrics(link) => links::local_metrics(node, link),
         Question::ResetLinkMetrics(link) => links::local_reset(node, link),
         Question::Facts => Reply::rows(&Facts::of(node)),
-        Question::DrainState => Reply::rows(&maintenance::state(node)),
-        Question::Drain(wanted) => Reply::rows(&maintenance::drain(node, wanted)),
-        Question::OwnAlarms => Reply::rows(&crate::operations::own_alarms(node)),
-        Question::EndDrain => Reply::rows(&maintenance::end_drain(node)),
-        Question::Rules => Reply::rows(&crate::access::rules(node)),
+        Question::DrainState => Reply::rows(&drain::state(node)),
+        Question::Drain(wanted) => Reply::rows(&drain::drain(node, wanted)),
+        Question::OwnAlarms => Reply::rows(&own_alarms(node)),
+        Question::EndDrain => Reply::rows(&drain::end_drain(node)),
+        Question::Rules => Reply::rows(&rules(node)),
         Question::LinkEvents(link) => links::local_events(node, link),
         Question::LinkFiles(link) => links::local_files(node, link),
         Question::Clients(filter) => Reply::rows(&clients::local_clients(node, filter).await),
@@ -196,7 +198,7 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         Question::Kick { client_id, purge } => {
             Reply::Done(node.broker().kick(client_id.as_str().into(), *purge).await)
         }
-        Question::Numbers => Reply::rows(&crate::metrics::local(node).await),
+        Question::Numbers => Reply::rows(&numbers::local(node).await),
         Question::History { minutes, link } => {
             Reply::rows(&node.history().points(*minutes, link.as_deref()))
         }
@@ -271,12 +273,30 @@ pub(crate) async fn gather<T: serde::de::DeserializeOwned>(
     (rows, unreachable)
 }
 
-pub(crate) fn rfc3339(at: SystemTime) -> String {
-    humantime::format_rfc3339_millis(at).to_string()
+pub(crate) fn own_alarms(node: &dyn Node) -> Vec<AlarmView> {
+    let view = |alarm: OwnAlarm| AlarmView {
+        node: node.name().to_string(),
+        name: alarm.name.to_owned(),
+        message: alarm.message.to_owned(),
+        details: serde_json::json!({ "resource_id": alarm.name, "reason": "limit" }),
+        duration: now_ms().saturating_sub(alarm.since_ms),
+        activate_at: rfc3339_ms(alarm.since_ms),
+        deactivate_at: "infinity".to_owned(),
+    };
+    node.own_alarms().into_iter().map(view).collect()
 }
 
-pub(crate) fn rfc3339_ms(ms: u64) -> String {
-    rfc3339(SystemTime::UNIX_EPOCH + Duration::from_millis(ms))
+/// The rules of this node; asked by others too.
+pub(crate) fn rules(node: &dyn Node) -> AccessRules {
+    let view = node.access_rules();
+    let file =
+        |file: &RuleFileView| RuleFile { file: file.file.clone(), text: file.text.to_string() };
+    AccessRules {
+        node: node.name().to_string(),
+        no_match: view.no_match.to_owned(),
+        cluster_revision: view.cluster_revision,
+        files: view.files.iter().map(file).collect(),
+    }
 }
 
 #[cfg(test)]

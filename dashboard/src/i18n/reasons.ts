@@ -276,7 +276,7 @@ export const REASONS: Record<string, Entry> = {
   starting: { en: ["The link is starting."], zh: ["该连接正在启动。"] },
 };
 
-/** Alarms of nodes (node/src/alarms.rs, away.rs); the server tells them in English. */
+/** Alarms of nodes (node/src/alarms.rs, unreachable.rs); the server tells them in English. */
 export const ALARMS: Record<string, string> = {
   session_queue_full: "会话队列已满，消息被丢弃或拒绝：有客户端离线或处理过慢太久，或 mqtt.max_mqueue_len、limits.session_stored_* 过小。",
   session_copies_missing: "持久会话的副本数量不足：请在概览页的“会话归属”中查看缺少的副本，并恢复或添加节点。",

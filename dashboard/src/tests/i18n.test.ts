@@ -76,14 +76,14 @@ test("a reason keeps its detail and its lines to paste in Chinese", () => {
 });
 
 test("every answer of the topic tester is translated", () => {
-  const rust = readFileSync("../api/src/links/explain.rs", "utf8");
+  const rust = readFileSync("../api/src/handlers/links/explain.rs", "utf8");
   const said = [...rust.matchAll(/^ +\(\)(?: if [^=]+)? => "([^"]+)",/gm)].map((match) => match[1] ?? "");
   expect(said.length).toBeGreaterThan(5);
   expect(Object.keys(BECAUSE).sort()).toEqual(said.sort());
 });
 
 test("every alarm of a node is translated, and those of links by their reason", () => {
-  const rust = ["alarms", "away", "disk"].map((file) => readFileSync(`../node/src/${file}.rs`, "utf8")).join("");
+  const rust = ["alarms", "unreachable", "disk"].map((file) => readFileSync(`../node/src/${file}.rs`, "utf8")).join("");
   const names = [...rust.matchAll(/^(?: +name: |const NAME: &str = )"(\w+)"/gm)].map((match) => match[1] ?? "");
   expect(names.length).toBeGreaterThan(5);
   expect(Object.keys(ALARMS)).toEqual(expect.arrayContaining(names));

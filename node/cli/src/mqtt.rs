@@ -16,11 +16,10 @@ use rumqttc::v5::mqttbytes::{Error as PacketError, QoS};
 use rustls::{ClientConnection, StreamOwned};
 use rustls_pki_types::ServerName;
 
-use crate::advice::command;
-use crate::ask::secret_file;
-use crate::client::Failure;
-use crate::rows::printable;
-use crate::start::SecretArg;
+use crate::terminal::advice::command;
+use crate::terminal::failure::Failure;
+use crate::terminal::out::printable;
+use crate::terminal::prompt::{SecretArg, secret_file};
 use crate::{Exit, trust};
 
 /// Seconds, where nobody says another.

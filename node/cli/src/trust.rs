@@ -10,7 +10,7 @@ use rustls_pki_types::CertificateDer;
 use spanmq_tls::{ServerTrust, Source};
 
 use crate::Exit;
-use crate::client::Failure;
+use crate::terminal::failure::Failure;
 
 /// The certificates of a PEM file.
 ///

@@ -6,12 +6,12 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::check::Findings;
-use crate::error::Warning;
+use crate::error::{Warning, text};
+use crate::findings::Findings;
 use crate::model::Config;
 use crate::origin::{KeyPath, Node, NodeValue, Origin};
 use crate::scalars::bind;
-use crate::setting::{Effective, Scalar, text};
+use crate::setting::{Effective, Scalar};
 use crate::types::BindAddr;
 
 const LISTENERS: &str = "dashboard.listeners";

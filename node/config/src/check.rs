@@ -5,34 +5,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use crate::check_access;
-use crate::error::{ConfigError, Problem, Warning};
+use crate::error::{Problem, Warning};
+use crate::findings::{Findings, Origins};
 use crate::model::{Config, Durability, ServerTls, TlsVerify};
 use crate::origin::{KeyPath, Origin};
 use crate::types::BindAddr;
 use spanmq_link_protocol::config::{Secret, SecretSource};
-
-/// What the checks found.
-#[derive(Debug, Default)]
-pub(crate) struct Findings {
-    pub(crate) errors: Vec<ConfigError>,
-    pub(crate) warnings: Vec<Warning>,
-}
-
-impl Findings {
-    pub(crate) fn error(&mut self, origin: Origin, problem: Problem) {
-        self.errors.push(ConfigError { origin, problem });
-    }
-
-    pub(crate) fn conflict(&mut self, origin: Origin, message: impl Into<String>) {
-        self.error(origin, Problem::Conflict { message: message.into() });
-    }
-
-    pub(crate) fn missing(&mut self, origin: Origin, key: KeyPath, why: &str) {
-        self.error(origin, Problem::Missing { key, why: why.to_owned() });
-    }
-}
-
-pub(crate) type Origins<'a> = dyn Fn(&KeyPath) -> Origin + 'a;
 
 /// The rules that need no file.
 pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::Secret;
-use crate::check::{Findings, Origins};
 use crate::error::{Problem, Warning};
+use crate::findings::{Findings, Origins};
 use crate::model::{
     AclSourceType, AuthBackend, ClientTls, Config, JwtAlgorithm, Mechanism, TlsVerify,
 };

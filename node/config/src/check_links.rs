@@ -8,8 +8,9 @@ use spanmq_link_protocol::config::{
     ParseContext, ValidationError, check_list, parse_file, warnings,
 };
 
-use crate::check::{Findings, reason};
+use crate::check::reason;
 use crate::error::{Problem, Warning, closest};
+use crate::findings::Findings;
 use crate::model::{Config, LinkSeed};
 use crate::origin::{KeyPath, Origin};
 
@@ -79,8 +80,8 @@ fn text(body: &serde_json::Map<String, Value>) -> String {
     for (name, value) in body {
         match value {
             Value::Object(inner) if name == "reason" => reason = text(inner),
-            value if name == "reason" => reason = crate::setting::text(value),
-            value => details.push(format!("{name} = {}", crate::setting::text(value))),
+            value if name == "reason" => reason = crate::error::text(value),
+            value => details.push(format!("{name} = {}", crate::error::text(value))),
         }
     }
     match (reason.is_empty(), details.join(", ")) {

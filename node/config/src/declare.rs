@@ -119,7 +119,7 @@ macro_rules! choice {
                 value: &serde_json::Value,
                 _: &$crate::setting::Hint<'_, Self>,
             ) -> Result<Self, String> {
-                match $crate::setting::text(value).as_str() {
+                match $crate::error::text(value).as_str() {
                     $( $word $(| $alias)* => Ok(Self::$variant), )*
                     _ => Err(format!("one of {}", [$($word),*].join(", "))),
                 }

@@ -12,6 +12,7 @@ mod check_links;
 mod declare;
 mod env;
 mod error;
+mod findings;
 mod flags;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

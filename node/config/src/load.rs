@@ -6,16 +6,15 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::check::{self, Findings};
-use crate::check_links;
 use crate::error::{ConfigError, ConfigErrors, Problem, Warning};
+use crate::findings::Findings;
 use crate::flags::Flags;
 use crate::hocon::{Document, load_document};
-use crate::legacy;
 use crate::model::Config;
 use crate::origin::{KeyPath, Node, Origin};
 use crate::setting::{Effective, Reader, Setting};
 use crate::variables::Variables;
+use crate::{check, check_links, legacy};
 
 /// Lists that may be written as one section, without brackets, as in EMQX.
 const LISTS_OF_SECTIONS: [&str; 3] = ["authentication", "authorization.sources", "cluster.links"];

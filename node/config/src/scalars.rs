@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::setting::{Hint, Scalar, text};
+use crate::error::text;
+use crate::setting::{Hint, Scalar};
 use crate::types::{BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity};
 use crate::units::{parse_duration, parse_size, show_duration, show_size};
 use spanmq_link_protocol::config::Secret;

@@ -8,7 +8,7 @@ use std::path::Path;
 use indexmap::IndexMap;
 use serde_json::{Map, Value, json};
 
-use crate::error::{ConfigError, Problem, Warning, closest};
+use crate::error::{ConfigError, Problem, Warning, closest, text};
 use crate::origin::{KeyPath, Node, NodeValue, Origin};
 use crate::variables::Variables;
 
@@ -171,14 +171,6 @@ fn shape(node: &Node) -> String {
         NodeValue::Scalar(value) => text(value),
         NodeValue::List(_) => "a list".into(),
         NodeValue::Map(_) => "a section".into(),
-    }
-}
-
-/// A scalar as an operator would write it.
-pub(crate) fn text(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
     }
 }
 

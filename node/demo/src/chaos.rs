@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::clusters::{NAMES, NODES, Place};
-use crate::stage::Order;
+use crate::layout::{NAMES, NODES, NodeIndex};
+use crate::model::Order;
 
 /// Something is broken so often, and mended half a period later.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -30,7 +30,7 @@ impl Chaos {
         if let Some(mend) = self.mend.take() {
             return Some(mend);
         }
-        let place = Place { cluster: random % NAMES.len(), node: random / NAMES.len() % NODES };
+        let place = NodeIndex { cluster: random % NAMES.len(), node: random / NAMES.len() % NODES };
         let (fault, mend) = match self.cut_next {
             true => (Order::Cut(true), Order::Cut(false)),
             false => (Order::Kill(place), Order::Restart(place)),
@@ -50,7 +50,7 @@ mod tests {
         let t0 = Instant::now();
         let mut chaos = Chaos::new(t0);
         assert_eq!(chaos.step(t0, 1), None);
-        let place = Place { cluster: 1, node: 0 };
+        let place = NodeIndex { cluster: 1, node: 0 };
         let due = |n: u32| t0 + PERIOD / 2 * n;
         assert_eq!(chaos.step(due(1), 1), Some(Order::Kill(place)));
         assert_eq!(chaos.step(due(1), 0), None);

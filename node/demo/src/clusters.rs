@@ -6,13 +6,12 @@ use std::fs;
 use anyhow::Context;
 use serde_json::json;
 
-use crate::cables::Cables;
+use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::node::{Addresses, DemoNode};
-use crate::patience::Patience;
+use crate::proxies::Proxies;
 use crate::rest::Rest;
+use crate::wait::Waiter;
 
-pub(crate) const NAMES: [&str; 2] = ["us-east", "eu-west"];
-pub(crate) const NODES: usize = 3;
 /// What crosses the link, both ways.
 const TOPICS: [&str; 1] = ["fleet/#"];
 /// Rules of both clusters: links may link, everybody may do everything else.
@@ -20,38 +19,6 @@ const ACL: &str = "\
 {allow, {clientid, {re, \"^clink-\"}}, all, [\"$LINK/#\"]}.
 {allow, all, all, [\"#\"]}.
 ";
-
-/// A node: its cluster and its place there, both from 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
-    pub(crate) cluster: usize,
-    pub(crate) node: usize,
-}
-
-impl std::fmt::Display for Place {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "n{} of {}", self.node + 1, NAMES[self.cluster])
-    }
-}
-
-/// Ports and login, for those who want to look.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Layout {
-    pub(crate) mqtt: [[u16; NODES]; 2],
-    pub(crate) api: [[u16; NODES]; 2],
-    /// Of the user `admin`, and of the API key `demo`.
-    pub(crate) password: String,
-}
-
-impl std::fmt::Display for Layout {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for ((name, mqtt), api) in NAMES.iter().zip(&self.mqtt).zip(&self.api) {
-            let [a, b, c] = mqtt;
-            writeln!(f, "  {name}  MQTT ports {a} {b} {c}, web UI http://127.0.0.1:{}", api[0])?;
-        }
-        writeln!(f, "  user admin or API key demo, password {}", self.password)
-    }
-}
 
 /// What us-east knows of eu-west's wishes, by the node that is asked.
 fn routes_path() -> String {
@@ -61,16 +28,16 @@ fn routes_path() -> String {
 /// Both clusters; dropping them ends the processes and removes the folder.
 pub(crate) struct Clusters {
     nodes: Vec<Vec<DemoNode>>,
-    cables: Cables,
+    proxies: Proxies,
     password: String,
-    patience: Patience,
+    waiter: Waiter,
     // Dropped last: the nodes' folders lie in it.
     dir: tempfile::TempDir,
 }
 
 impl Clusters {
     /// Nothing runs yet.
-    pub(crate) fn new(patience: Patience) -> anyhow::Result<Self> {
+    pub(crate) fn new(waiter: Waiter) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("spanmq-demo-").tempdir();
         let dir = dir.context("no temporary folder can be made")?;
         let password = format!("demo-{:08x}", rand::random::<u32>());
@@ -87,7 +54,7 @@ impl Clusters {
             (1..=NODES).map(|n| DemoNode::new(folder, name, n)).collect()
         };
         let nodes = NAMES.into_iter().map(cluster).collect();
-        Ok(Self { nodes, cables: Cables::new()?, password, patience, dir })
+        Ok(Self { nodes, proxies: Proxies::new()?, password, waiter, dir })
     }
 
     /// The first node of each cluster, then all others at once.
@@ -96,14 +63,14 @@ impl Clusters {
             cluster[0].spawn()?;
         }
         for cluster in &mut self.nodes {
-            let seed = cluster[0].wait_ready(&self.patience)?.cluster.clone();
+            let seed = cluster[0].wait_ready(&self.waiter)?.cluster.clone();
             for node in &mut cluster[1..] {
                 node.join = Some(seed.clone());
                 node.spawn()?;
             }
         }
         for node in self.nodes.iter_mut().flatten() {
-            node.wait_ready(&self.patience)?;
+            node.wait_ready(&self.waiter)?;
         }
         Ok(self.layout())
     }
@@ -129,8 +96,8 @@ impl Clusters {
         std::thread::scope(|scope| {
             let there = scope.spawn(|| self.half_link(layout, 0));
             for node in 0..NODES {
-                let rest = Rest::new(layout, Place { cluster: 0, node });
-                self.patience.until("the link is not known everywhere", || {
+                let rest = Rest::new(layout, NodeIndex { cluster: 0, node });
+                self.waiter.until("the link is not known everywhere", || {
                     let known = there.is_finished() || rest.get(&routes_path()).is_ok();
                     Ok(known.then_some(()))
                 })?;
@@ -144,7 +111,7 @@ impl Clusters {
         let remote = 1 - local;
         let mut servers = Vec::new();
         for port in layout.mqtt[remote] {
-            servers.push(format!("127.0.0.1:{}", self.cables.lay(port)?));
+            servers.push(format!("127.0.0.1:{}", self.proxies.lay(port)?));
         }
         let body = json!({
             "name": NAMES[remote],
@@ -154,7 +121,7 @@ impl Clusters {
             "pool_size": 2,
             "inbound": { "clientid_prefix": format!("clink-{}-", NAMES[remote]) },
         });
-        let rest = Rest::new(layout, Place { cluster: local, node: 0 });
+        let rest = Rest::new(layout, NodeIndex { cluster: local, node: 0 });
         let (status, answer) = rest.post("/cluster/links", &body)?;
         anyhow::ensure!(status == 201, "the link was refused: {answer}");
         Ok(())
@@ -164,8 +131,8 @@ impl Clusters {
     /// earlier need not cross.
     pub(crate) fn wait_for_routes(&self, layout: &Layout, count: usize) -> anyhow::Result<()> {
         for node in 0..NODES {
-            let rest = Rest::new(layout, Place { cluster: 0, node });
-            self.patience.until("the subscriptions are not known to the other side", || {
+            let rest = Rest::new(layout, NodeIndex { cluster: 0, node });
+            self.waiter.until("the subscriptions are not known to the other side", || {
                 let learnt = rest.get(&routes_path())?["learnt"].take();
                 let filters = learnt.as_array().into_iter().flatten();
                 let filters: BTreeSet<_> = filters.map(|route| route["topic"].as_str()).collect();
@@ -175,28 +142,28 @@ impl Clusters {
         Ok(())
     }
 
-    pub(crate) fn kill(&mut self, place: Place) {
+    pub(crate) fn kill(&mut self, place: NodeIndex) {
         self.nodes[place.cluster][place.node].kill();
     }
 
-    pub(crate) fn restart(&mut self, place: Place) -> anyhow::Result<()> {
+    pub(crate) fn restart(&mut self, place: NodeIndex) -> anyhow::Result<()> {
         let node = &mut self.nodes[place.cluster][place.node];
         if !node.is_running() {
             node.spawn()?;
         }
-        node.wait_ready(&self.patience)?;
+        node.wait_ready(&self.waiter)?;
         Ok(())
     }
 
     /// Those that do not run.
-    pub(crate) fn killed(&self) -> Vec<Place> {
+    pub(crate) fn killed(&self) -> Vec<NodeIndex> {
         let all = (0..NAMES.len()).flat_map(|c| (0..NODES).map(move |n| (c, n)));
-        let all = all.map(|(cluster, node)| Place { cluster, node });
+        let all = all.map(|(cluster, node)| NodeIndex { cluster, node });
         all.filter(|place| !self.nodes[place.cluster][place.node].is_running()).collect()
     }
 
     pub(crate) fn cut(&self, cut: bool) {
-        self.cables.cut(cut);
+        self.proxies.cut(cut);
     }
 
     /// Ends all nodes and removes everything that was made.

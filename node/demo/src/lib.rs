@@ -1,25 +1,26 @@
 //! `spanmq demo`: two linked clusters of three nodes each on this machine, with trucks that publish
 //! in one and services that listen in the other.
 //!
-//! [`model`] holds what is shown and decides what a key does; [`stage`] starts, kills and cuts;
-//! [`face`] draws. This file is the loop between them.
+//! [`model`] holds what is shown and decides what a key does; [`controller`] starts, kills and cuts;
+//! [`ui`] draws. This file is the loop between them.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
-mod cables;
 mod chaos;
 mod checks;
 mod clusters;
-mod face;
+mod controller;
 mod keys;
+mod layout;
 mod ledger;
 mod model;
 mod node;
 mod observer;
-mod patience;
+mod proxies;
 mod rest;
 mod screen;
-mod stage;
 mod traffic;
+mod ui;
+mod wait;
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -32,10 +33,10 @@ use parking_lot::Mutex;
 use spanmq_cli::DemoArgs;
 
 use chaos::Chaos;
-use face::Face;
+use controller::Controller;
 use ledger::Ledger;
-use model::{Command, Event, Model, Phase};
-use stage::{News, Stage};
+use model::{Command, Event, Model, News, Phase};
+use ui::Ui;
 
 /// How often the picture is drawn anew.
 const PICTURE: Duration = Duration::from_millis(100);
@@ -59,25 +60,25 @@ pub fn run(args: &DemoArgs, available_memory: Option<u64>) -> anyhow::Result<boo
     let start = Instant::now();
     checks::machine(available_memory)?;
     let (tell, events) = channel();
-    let mut face = Face::open(args.plain, &tell)?;
+    let mut ui = Ui::open(args.plain, &tell)?;
     end_on_signal(tell.clone())?;
     let ledger = Arc::new(Mutex::new(Ledger::default()));
     // Dropped before the face: what it started is gone before the terminal is given back.
-    let stage = Stage::start(args.rate, ledger.clone(), tell.clone())?;
+    let controller = Controller::start(args.rate, ledger.clone(), tell.clone())?;
     let seconds = args.seconds.or(args.chaos.then_some(CHAOS_SECONDS));
     let mut show = Show {
         model: Model::new(start),
-        stage,
+        controller,
         ledger,
         tell,
         chaos: args.chaos.then(|| Chaos::new(start)),
         seconds: seconds.map(Duration::from_secs),
         ready: start,
     };
-    let shown = show.run(&mut face, &events);
-    let Show { model, stage, .. } = show;
-    drop(stage);
-    drop(face);
+    let shown = show.run(&mut ui, &events);
+    let Show { model, controller, .. } = show;
+    drop(controller);
+    drop(ui);
     // What the stage said while it cleaned up.
     let left = events.try_iter().find_map(|event| match event {
         Event::News(News::Failed(why)) => Some(why),
@@ -97,7 +98,7 @@ pub fn run(args: &DemoArgs, available_memory: Option<u64>) -> anyhow::Result<boo
 
 struct Show {
     model: Model,
-    stage: Stage,
+    controller: Controller,
     ledger: Arc<Mutex<Ledger>>,
     tell: Sender<Event>,
     chaos: Option<Chaos>,
@@ -107,14 +108,14 @@ struct Show {
 }
 
 impl Show {
-    fn run(&mut self, face: &mut Face, events: &Receiver<Event>) -> std::io::Result<()> {
+    fn run(&mut self, ui: &mut Ui, events: &Receiver<Event>) -> std::io::Result<()> {
         let mut next_picture = Instant::now();
         loop {
             let wait = next_picture.saturating_duration_since(Instant::now());
             let command = events.recv_timeout(wait).ok().and_then(|event| self.handle(event));
             if command.is_some_and(|command| self.perform(command)) {
                 self.count();
-                return face.show(&self.model, Instant::now());
+                return ui.show(&self.model, Instant::now());
             }
             if Instant::now() >= next_picture {
                 self.count();
@@ -122,7 +123,7 @@ impl Show {
                 if due.is_some_and(|command| self.perform(command)) {
                     return Ok(());
                 }
-                face.show(&self.model, Instant::now())?;
+                ui.show(&self.model, Instant::now())?;
                 next_picture = Instant::now() + PICTURE;
             }
         }
@@ -170,7 +171,7 @@ impl Show {
     /// True: the show is over.
     fn perform(&self, command: Command) -> bool {
         match command {
-            Command::Order(order) => self.stage.order(order),
+            Command::Order(order) => self.controller.order(order),
             Command::Browse(url) => browse(url, self.tell.clone()),
             Command::End => return true,
         }

@@ -4,9 +4,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::clusters::{Layout, NAMES, NODES, Place};
+use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::ledger::Numbers;
-use crate::stage::{News, Order};
 
 /// Rates are those of the last second; so many of them are kept for the curves.
 const SECONDS_KEPT: usize = 240;
@@ -92,7 +91,7 @@ pub(crate) struct Model {
     pub(crate) nodes: [[NodeState; NODES]; 2],
     pub(crate) views: [ClusterView; 2],
     pub(crate) is_cut: bool,
-    pub(crate) selected: Place,
+    pub(crate) selected: NodeIndex,
     pub(crate) numbers: Numbers,
     /// Published and crossed, second by second.
     pub(crate) rates: VecDeque<(u64, u64)>,
@@ -117,7 +116,7 @@ impl Model {
             nodes: [[NodeState::Running; NODES]; 2],
             views: Default::default(),
             is_cut: false,
-            selected: Place { cluster: 1, node: 0 },
+            selected: NodeIndex { cluster: 1, node: 0 },
             numbers: Numbers::default(),
             rates: VecDeque::new(),
             lines: VecDeque::new(),
@@ -155,7 +154,7 @@ impl Model {
     }
 
     fn press(&mut self, now: Instant, key: Key) -> Option<Command> {
-        let Place { cluster, node } = self.selected;
+        let NodeIndex { cluster, node } = self.selected;
         let order = match key {
             Key::OtherCluster => {
                 self.selected.cluster = 1 - cluster;
@@ -195,9 +194,9 @@ impl Model {
     }
 
     /// The selected node, if it is dead, else any other that is.
-    fn first_killed(&self) -> Option<Place> {
+    fn first_killed(&self) -> Option<NodeIndex> {
         let all = (0..NAMES.len()).flat_map(|c| (0..NODES).map(move |n| (c, n)));
-        let all = all.map(|(cluster, node)| Place { cluster, node });
+        let all = all.map(|(cluster, node)| NodeIndex { cluster, node });
         std::iter::once(self.selected).chain(all).find(|p| self.state(*p) == NodeState::Killed)
     }
 
@@ -208,11 +207,11 @@ impl Model {
         Some(Command::Browse(format!("http://127.0.0.1:{}", ports[alive])))
     }
 
-    fn state(&self, place: Place) -> NodeState {
+    fn state(&self, place: NodeIndex) -> NodeState {
         self.nodes[place.cluster][place.node]
     }
 
-    fn state_mut(&mut self, place: Place) -> &mut NodeState {
+    fn state_mut(&mut self, place: NodeIndex) -> &mut NodeState {
         &mut self.nodes[place.cluster][place.node]
     }
 
@@ -328,3 +327,36 @@ impl Model {
 #[cfg(test)]
 #[path = "model_tests.rs"]
 pub(crate) mod tests;
+
+/// What to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    Kill(NodeIndex),
+    Restart(NodeIndex),
+    /// Cuts (true) or heals the link.
+    Cut(bool),
+    /// Ends the traffic. `thorough`: heals everything first and waits for every message.
+    Finish {
+        thorough: bool,
+    },
+}
+
+/// What has happened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum News {
+    /// It goes on with this.
+    Step(&'static str),
+    /// Both clusters are there.
+    Formed(Layout),
+    /// Messages flow.
+    Ready,
+    Killed(NodeIndex),
+    Back(NodeIndex),
+    /// A node does not come back, and why.
+    Away(NodeIndex, String),
+    Cut(bool),
+    /// The traffic has ended.
+    Finished,
+    /// It cannot go on.
+    Failed(String),
+}

@@ -12,8 +12,8 @@ pub(crate) fn running(now: Instant) -> Model {
     model
 }
 
-const N1: Place = Place { cluster: 1, node: 0 };
-const N2: Place = Place { cluster: 1, node: 1 };
+const N1: NodeIndex = NodeIndex { cluster: 1, node: 0 };
+const N2: NodeIndex = NodeIndex { cluster: 1, node: 1 };
 
 fn numbers(published: u64, crossed: u64) -> Numbers {
     Numbers { published, acknowledged: published, crossed, ..Numbers::default() }
@@ -46,7 +46,7 @@ fn the_selection_stays_within_the_clusters() {
     for key in [Key::Up, Key::Down, Key::Down, Key::Down, Key::OtherCluster] {
         model.handle(t0, Event::Key(key));
     }
-    assert_eq!(model.selected, Place { cluster: 0, node: 2 });
+    assert_eq!(model.selected, NodeIndex { cluster: 0, node: 2 });
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail};
 
-use crate::patience::Patience;
+use crate::wait::Waiter;
 
 #[derive(Debug, Clone, serde::Deserialize)]
 pub(crate) struct Addresses {
@@ -82,10 +82,10 @@ impl DemoNode {
     }
 
     /// Waits until it serves clients.
-    pub(crate) fn wait_ready(&mut self, patience: &Patience) -> anyhow::Result<&Addresses> {
+    pub(crate) fn wait_ready(&mut self, waiter: &Waiter) -> anyhow::Result<&Addresses> {
         let file = self.dir.join("data/addresses.json");
         let what = format!("{} of {} does not get ready", self.name, self.cluster);
-        let addresses = patience.until(&what, || {
+        let addresses = waiter.until(&what, || {
             if let Some(status) = self.child.as_mut().and_then(|c| c.try_wait().ok().flatten()) {
                 self.child = None;
                 bail!("{} of {} ended ({status}): {}", self.name, self.cluster, self.last_words());

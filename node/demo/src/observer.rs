@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::Value;
 
-use crate::clusters::{Layout, NAMES, NODES, Place};
+use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::model::{ClusterView, Event};
 use crate::rest::Rest;
 
@@ -15,7 +15,7 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// One thread for each cluster, until nobody listens any more.
 pub(crate) fn start(layout: &Layout, tell: &Sender<Event>) -> anyhow::Result<()> {
     for cluster in 0..NAMES.len() {
-        let (rest, tell) = (Rest::new(layout, Place { cluster, node: 0 }), tell.clone());
+        let (rest, tell) = (Rest::new(layout, NodeIndex { cluster, node: 0 }), tell.clone());
         let thread = std::thread::Builder::new().name("demo-observer".into());
         let watch = move || {
             loop {

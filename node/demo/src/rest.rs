@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::clusters::{Layout, Place};
+use crate::layout::{Layout, NodeIndex};
 
 /// Nodes that ask each other wait for 5 s.
 const LIMIT: Duration = Duration::from_secs(6);
@@ -19,7 +19,7 @@ pub(crate) struct Rest {
 
 impl Rest {
     /// Asks this node first, then the others of its cluster.
-    pub(crate) fn new(layout: &Layout, first: Place) -> Self {
+    pub(crate) fn new(layout: &Layout, first: NodeIndex) -> Self {
         let login = STANDARD.encode(format!("demo:{}", layout.password));
         let agent = ureq::Agent::config_builder()
             .timeout_global(Some(LIMIT))

@@ -8,7 +8,7 @@ use ratatui::style::{Color, Style, Stylize as _};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, BorderType, Paragraph, Sparkline, Wrap};
 
-use crate::clusters::{NAMES, NODES, Place};
+use crate::layout::{NAMES, NODES, NodeIndex};
 use crate::model::{Model, NodeState, Phase};
 
 /// The smallest terminal that shows everything.
@@ -71,13 +71,13 @@ fn draw_title(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Instant) {
 }
 
 fn draw_cluster(frame: &mut Frame<'_>, area: Rect, model: &Model, cluster: usize) {
-    let nodes = (0..NODES).map(|node| node_line(model, Place { cluster, node }));
+    let nodes = (0..NODES).map(|node| node_line(model, NodeIndex { cluster, node }));
     let block = framed(format!(" {} ", NAMES[cluster]));
     frame.render_widget(Paragraph::new(nodes.collect::<Vec<_>>()).block(block), area);
 }
 
-fn node_line(model: &Model, place: Place) -> Line<'static> {
-    let Place { cluster, node } = place;
+fn node_line(model: &Model, place: NodeIndex) -> Line<'static> {
+    let NodeIndex { cluster, node } = place;
     let view = &model.views[cluster];
     let (sign, color, word) = match model.nodes[cluster][node] {
         _ if model.layout.is_none() => ("◌", Color::Yellow, "starting"),
@@ -213,8 +213,8 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, model: &Model) {
 mod tests {
     use super::*;
     use crate::ledger::Numbers;
+    use crate::model::News;
     use crate::model::{ClusterView, Event, tests::running};
-    use crate::stage::News;
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
 
@@ -232,7 +232,7 @@ mod tests {
         let memory = [Some(15_000_000); 3];
         let view = ClusterView { leader: Some(1), memory, link: "running".into(), routes: 3 };
         model.handle(t0, Event::Seen(0, view));
-        model.handle(t0, Event::News(News::Killed(Place { cluster: 1, node: 2 })));
+        model.handle(t0, Event::News(News::Killed(NodeIndex { cluster: 1, node: 2 })));
         let numbers = Numbers {
             published: 9_000,
             crossed: 8_990,

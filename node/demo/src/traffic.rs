@@ -16,7 +16,7 @@ use rumqttc::v5::mqttbytes::v5::{
 };
 
 use crate::ledger::Ledger;
-use crate::patience::Patience;
+use crate::wait::Waiter;
 use spanmq_cli::{Failure, MqttConnection};
 
 /// Trucks, and services.
@@ -79,14 +79,14 @@ impl Traffic {
 
     /// Stops publishing and waits until everything acknowledged has arrived, at most `limit`, and not
     /// when the demo is to end at once.
-    pub(crate) fn finish(&self, limit: Duration, patience: &Patience) {
+    pub(crate) fn finish(&self, limit: Duration, waiter: &Waiter) {
         self.shared.publishing.store(false, Ordering::Relaxed);
         let start = Instant::now();
         let is_open = || {
             let waiting = self.shared.ledger.lock().numbers(Instant::now()).waiting;
             waiting > 0 || self.trucks.iter().any(|truck| !truck.is_finished())
         };
-        while is_open() && start.elapsed() < limit && !patience.is_over() {
+        while is_open() && start.elapsed() < limit && !waiter.is_over() {
             std::thread::sleep(Duration::from_millis(10));
         }
     }

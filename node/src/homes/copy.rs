@@ -13,7 +13,7 @@ use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_state::{NodeId, Replica};
 
 use super::feed::Feeds;
-use super::standby::Preparation;
+use super::preparation::Preparation;
 use super::wire::{Answer, Hello, json};
 
 /// File beside the segments that holds the [`History`].

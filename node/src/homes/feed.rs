@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 
 use super::wire::{Answer, Hello, LAST, MORE, PIECE_BYTES, json};
 use super::{Homes, blocking};
-use crate::wiring::ways::Lane;
+use crate::wiring::home_router::Lane;
 
 /// Bytes read from the files at a time.
 const READ_BYTES: u64 = 512 << 10;

@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use super::{RETURN_LIMIT, blocking};
 use crate::wiring::access::AccessPort;
 use crate::wiring::broker::RaftPort;
-use crate::wiring::directory::Keeper;
+use crate::wiring::home_router::{HomeRouter, Served};
 use crate::wiring::links::LinkPort;
 use crate::wiring::peers::{Inherited, InstancePeers, PeerPort};
-use crate::wiring::ways::{Served, Ways};
+use crate::wiring::sessions::directory::DirectoryFollower;
 use crate::wiring::{Fence, settings};
 
 /// The id of a gateway. No node has it, so every route leads elsewhere.
@@ -32,7 +32,7 @@ const RETIRE_LIMIT: Duration = Duration::from_secs(3);
 pub(crate) struct Launcher {
     pub(crate) raft: RaftNode,
     pub(crate) name: Arc<str>,
-    pub(crate) ways: Arc<Ways>,
+    pub(crate) router: Arc<HomeRouter>,
     pub(crate) peers: Arc<PeerPort>,
     pub(crate) links: Arc<LinkPort>,
     pub(crate) access: Arc<AccessPort>,
@@ -184,10 +184,10 @@ impl Launcher {
         let served =
             Served { broker: broker.clone(), fence: fence.clone(), inboxes: Arc::default() };
         let (raft, runtime) = (self.raft.clone(), self.runtime.clone());
-        Keeper { raft, home, broker, fence, runtime }
+        DirectoryFollower { raft, home, broker, fence, runtime }
             .follow(self.lost_after, is_in_step, &self.supervisor)
             .await;
-        self.ways.served.send_modify(|all| drop(all.insert(home, served.clone())));
+        self.router.served.send_modify(|all| drop(all.insert(home, served.clone())));
         served
     }
 }

@@ -66,7 +66,7 @@ impl Homes {
 impl BufferCopies for LinkCopies {
     fn are_wanted(&self) -> bool {
         self.homes.copies_asked() > 1
-            && self.homes.ways.registers.borrow().contains_key(&self.homes.raft.id())
+            && self.homes.router.registers.borrow().contains_key(&self.homes.raft.id())
     }
 
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>) {
@@ -99,7 +99,7 @@ impl LinkCopies {
     async fn keep_one(self, batch: LinkBatch) {
         let me = batch.buffer.node;
         while !self.keep_here(batch.clone()).await
-            && let Some(home) = self.homes.ways.register(me)
+            && let Some(home) = self.homes.router.register(me)
         {
             if home.server != me {
                 let mut body = Vec::new();
@@ -119,7 +119,8 @@ impl LinkCopies {
     }
 
     async fn keep_here(&self, batch: LinkBatch) -> bool {
-        let Some(served) = self.homes.ways.served.borrow().get(&batch.buffer.node).cloned() else {
+        let Some(served) = self.homes.router.served.borrow().get(&batch.buffer.node).cloned()
+        else {
             return false;
         };
         tokio::select! {
@@ -169,7 +170,7 @@ impl LinkCopies {
                 |node| seen.get(&node).copied().filter(|_| !homes.is_up(node)).unwrap_or(now);
             seen = homes.members().into_iter().map(|node| (node, last_seen(node))).collect();
             let served: Vec<_> =
-                homes.ways.served.borrow().values().map(|it| it.broker.clone()).collect();
+                homes.router.served.borrow().values().map(|it| it.broker.clone()).collect();
             for broker in served {
                 // Listed before the buffers are asked, so that no batch is of a later run than the answer.
                 for (buffer, oldest) in broker.link_buffers() {

@@ -1,16 +1,17 @@
 //! Session homes: each node's session journal has copies on other nodes, and one of those serves its
 //! sessions when the node fails (`docs/session-homes.md`). `spanmq-replica` decides; this performs.
 //!
-//! Each node runs one task for each home (`duty`). It either serves the home (`serving`, `feed`), or keeps
+//! Each node runs one task for each home (`role`). It either serves the home (`serving`, `feed`), or keeps
 //! a copy (`copy`, `mirror`) and gets ready to take over (`standby`).
 
 mod copy;
-mod duty;
 mod feed;
 mod launcher;
 mod links;
 mod mirror;
+pub(crate) mod preparation;
 mod report;
+mod role;
 mod serving;
 mod standby;
 mod wire;
@@ -31,9 +32,9 @@ use spanmq_state::{Command, Home, NodeId, Reply};
 use spanmq_supervisor::Critical;
 
 use self::copy::JournalCopy;
-use self::duty::Duty;
 pub(crate) use self::launcher::Launcher;
-use crate::wiring::ways::{Lane, Ways};
+use crate::wiring::home_router::{HomeRouter, Lane};
+use role::HomeRole;
 
 /// How often a home is looked at when nothing happens.
 const TICK: Duration = Duration::from_millis(100);
@@ -47,7 +48,7 @@ const LEAVE_LIMIT: Duration = Duration::from_secs(3);
 /// The homes of the cluster, as one node takes part in them.
 pub(crate) struct Homes {
     raft: RaftNode,
-    ways: Arc<Ways>,
+    router: Arc<HomeRouter>,
     launcher: Launcher,
     /// All instances of the broker.
     pub(crate) broker: BrokerHandle,
@@ -68,10 +69,10 @@ impl Homes {
     /// # Errors
     /// A listener, or this node's own journal, cannot be opened.
     pub(crate) async fn start(config: &Config, launcher: Launcher) -> anyhow::Result<Arc<Self>> {
-        let (raft, ways) = (launcher.raft.clone(), launcher.ways.clone());
+        let (raft, router) = (launcher.raft.clone(), launcher.router.clone());
         let (me, data_dir) = (raft.id(), config.node.data_dir.clone());
         let own = Arc::new(JournalCopy::new(me, data_dir.join("sessions")));
-        let is_registered = ways.register(me).is_some();
+        let is_registered = router.register(me).is_some();
         if is_registered {
             own.open()?;
         } else {
@@ -80,7 +81,7 @@ impl Homes {
         let (broker, first) = launcher.start(config, is_registered).await?;
         let homes = Arc::new(Self {
             raft,
-            ways,
+            router,
             launcher,
             broker,
             data_dir,
@@ -93,11 +94,11 @@ impl Homes {
         homes.raft.peers().on_wire(Wires(homes.clone()));
         report::serve(&homes);
         standby::serve(&homes);
-        homes.spawn(homes.ways.clone().follow());
+        homes.spawn(homes.router.clone().follow());
         homes.spawn(homes.clone().tell_zone(config.node.zone.clone()));
-        homes.spawn(Duty::new(homes.clone(), me, own).run(first));
+        homes.spawn(HomeRole::new(homes.clone(), me, own).run(first));
         homes.spawn(homes.clone().follow());
-        let mut served = homes.ways.served.subscribe();
+        let mut served = homes.router.served.subscribe();
         let back = served.wait_for(|served| served.contains_key(&me));
         if tokio::time::timeout(RETURN_LIMIT, back).await.is_err() {
             tracing::warn!("this node's home is not back yet; clients are carried to its server");
@@ -116,13 +117,13 @@ impl Homes {
         let on_disk = std::fs::read_dir(&dir).into_iter().flatten().flatten();
         let mut ids: Vec<NodeId> =
             on_disk.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-        let mut registers = self.ways.registers.subscribe();
+        let mut registers = self.router.registers.subscribe();
         loop {
             ids.extend(registers.borrow_and_update().keys());
             for id in ids.drain(..) {
                 self.copies.lock().entry(id).or_insert_with(|| {
                     let copy = Arc::new(JournalCopy::new(self.raft.id(), dir.join(id.to_string())));
-                    self.spawn(Duty::new(self.clone(), id, copy.clone()).run(None));
+                    self.spawn(HomeRole::new(self.clone(), id, copy.clone()).run(None));
                     copy
                 });
             }
@@ -187,7 +188,7 @@ impl Homes {
     /// Homes that this node serves and should give to others before it stops.
     fn to_hand_over(&self) -> Vec<Home> {
         let me = self.raft.id();
-        let mut homes: Vec<_> = self.ways.registers.borrow().values().cloned().collect();
+        let mut homes: Vec<_> = self.router.registers.borrow().values().cloned().collect();
         homes.retain(|home| {
             home.server == me && home.in_sync.len() > 1 && self.has_sessions(home.id)
         });
@@ -240,7 +241,7 @@ impl WireHandler for Wires {
             Some((Lane::Journal, _)) => homes.spawn(mirror::follow(homes.clone(), wire)),
             Some((lane, number)) => {
                 let from = (from.node_id.0, from.node_name.as_str().into());
-                homes.launcher.runtime.spawn(homes.ways.clone().accept(from, lane, number, wire));
+                homes.launcher.runtime.spawn(homes.router.clone().accept(from, lane, number, wire));
             }
             None => tracing::warn!(lane, node = %from.node_id, "a wire of an unknown kind"),
         }

@@ -56,8 +56,8 @@ impl Homes {
     }
 
     fn report(&self, id: NodeId) -> Option<Report> {
-        let (copy, home) = (self.copies.lock().get(&id)?.clone(), self.ways.register(id)?);
-        let is_served = self.ways.served.borrow().contains_key(&id);
+        let (copy, home) = (self.copies.lock().get(&id)?.clone(), self.router.register(id)?);
+        let is_served = self.router.served.borrow().contains_key(&id);
         let feeds = copy.feeds.lock().upgrade().filter(|_| is_served);
         let copies = feeds.map(|feeds| {
             let nodes = self.place(&home, &self.members()).into_iter().chain(feeds.nodes());
@@ -108,11 +108,11 @@ impl Homes {
     /// All homes, each as its server sees it.
     pub(crate) async fn status(self: Arc<Self>) -> HomesInfo {
         let mut ids: BTreeSet<_> = self.members().into_iter().collect();
-        ids.extend(self.ways.registers.borrow().keys());
+        ids.extend(self.router.registers.borrow().keys());
         let asked = ids.into_iter().map(|id| {
             let homes = self.clone();
             async move {
-                match homes.ways.register(id) {
+                match homes.router.register(id) {
                     Some(home) => homes.registered(home).await,
                     None => homes.unregistered(id),
                 }
@@ -191,7 +191,7 @@ impl Homes {
 
     /// The servers of homes that have fewer copies than they should.
     pub(crate) fn short_of_copies(&self) -> BTreeSet<NodeId> {
-        let (due, registers) = (self.copies_due(), self.ways.registers.borrow().clone());
+        let (due, registers) = (self.copies_due(), self.router.registers.borrow().clone());
         let is_short =
             |home: &&Home| home.in_sync.iter().filter(|it| self.is_up(it.node)).count() < due;
         let alone = self.members().into_iter().filter(|id| due > 1 && !registers.contains_key(id));
@@ -200,7 +200,7 @@ impl Homes {
 
     /// Homes that still need this node: it serves them, or they would be left with a single copy.
     pub(crate) fn depending(&self) -> usize {
-        let (me, registers) = (self.raft.id(), self.ways.registers.borrow().clone());
+        let (me, registers) = (self.raft.id(), self.router.registers.borrow().clone());
         let elsewhere = (self.copies_asked() - 1).min(self.members().len().saturating_sub(1));
         let depends = |home: &&Home| {
             let others =

@@ -10,11 +10,11 @@ use spanmq_state::{Home, NodeId};
 use spanmq_supervisor::Critical;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::duty::Duty;
 use super::feed::Feeds;
 use super::launcher::Unregistered;
+use super::role::HomeRole;
 use super::{Homes, TICK, blocking};
-use crate::wiring::ways::Served;
+use crate::wiring::home_router::Served;
 
 /// A copy that has been out of order so long is replaced, if there is a node to spare. A restart is quicker.
 const REPLACE_AFTER: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ struct Serving {
     missing: i64,
 }
 
-impl Duty {
+impl HomeRole {
     /// Begins to make copies of a journal that the broker has been writing all along.
     pub(super) async fn serve_first(&mut self, home: Home, first: Unregistered) {
         let Unregistered { served, journal } = first;
@@ -123,7 +123,7 @@ impl Duty {
         serving.end().await;
         self.copy.end(&journal);
         // If this fails, the copies see that nobody serves, and one takes over.
-        if let Some((heir, now)) = heir.zip(homes.ways.register(self.id))
+        if let Some((heir, now)) = heir.zip(homes.router.register(self.id))
             && now.epoch == home.epoch
             && now.is_on(heir)
         {
@@ -133,7 +133,7 @@ impl Duty {
 
     async fn until_end(&mut self, begun: &Home, serving: &mut Serving, served: &Served) -> End {
         loop {
-            let home = self.homes.ways.register(self.id).filter(|home| home.epoch == begun.epoch);
+            let home = self.homes.router.register(self.id).filter(|home| home.epoch == begun.epoch);
             let Some(home) = home.filter(|home| self.copy.greeted_in() <= home.epoch) else {
                 #[cfg(feature = "mutants")]
                 if fail::eval("mutant::old-server-answers", |_| ()).is_some() {
@@ -160,7 +160,7 @@ impl Duty {
     /// that little comes twice.
     async fn close(&self, served: Served, handing_over: Option<&Serving>) {
         let homes = &self.homes;
-        homes.ways.served.send_modify(|all| drop(all.remove(&self.id)));
+        homes.router.served.send_modify(|all| drop(all.remove(&self.id)));
         if self.id == homes.raft.id() {
             let accepts_after = if homes.is_stopping() { Duration::MAX } else { Duration::ZERO };
             if let Err(error) = homes.launcher.gateway(&homes.broker, accepts_after).await {

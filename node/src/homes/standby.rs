@@ -6,23 +6,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use spanmq_port::RequestError;
 use spanmq_state::{Home, NodeId};
-use tokio::sync::{Notify, watch};
 
 use super::copy::JournalCopy;
 use super::launcher::Prepared;
+use super::preparation::{READY_LIMIT, WANTED_FOR};
 use super::wire::json;
 use super::{Homes, blocking};
 
 /// Kind of the question on the query stream: a home and the epoch to prepare for, as JSON. The answer says
 /// whether the standby is ready.
 const PREPARE: u16 = spanmq_raft::APPLICATION_KINDS + 19;
-/// How long the answer waits for that.
-const READY_LIMIT: Duration = Duration::from_millis(500);
-/// A standby ends when its server has not asked for it for so long.
-const WANTED_FOR: Duration = Duration::from_secs(5);
 /// Pause between the rounds of a standby. It is ready when a round takes no longer.
 const ROUND: Duration = Duration::from_millis(5);
 /// After so many rounds it is as close as it will get.
@@ -33,46 +28,6 @@ const READ_AHEAD_FROM: u64 = 64 << 20;
 const AFTER_A_MOVE: Duration = Duration::from_secs(3);
 /// Pause between two reads of a larger one.
 const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
-
-/// The standby of one copy.
-#[derive(Default)]
-pub(super) struct Preparation {
-    /// For which epoch it was last asked for, and when.
-    wanted: Mutex<Option<(u64, Instant)>>,
-    asked: Notify,
-    /// With its rounds so far. Locked during each of them.
-    standby: Mutex<Option<(Prepared, u32)>>,
-    /// The epoch that it is ready for.
-    ready: watch::Sender<Option<u64>>,
-}
-
-impl Preparation {
-    /// Waits for the round that is under way. Call it once the copy is lent, so that no other begins.
-    pub(super) fn take(&self) -> Option<Prepared> {
-        #[cfg(feature = "testing")]
-        fail::fail_point!("homes::serve");
-        let standby = self.standby.lock().take();
-        *self.wanted.lock() = None;
-        self.ready.send_replace(None);
-        standby.map(|(prepared, _)| prepared)
-    }
-
-    fn wanted(&self) -> Option<u64> {
-        self.wanted.lock().filter(|(_, at)| at.elapsed() < WANTED_FOR).map(|(epoch, _)| epoch)
-    }
-
-    /// Starts the standby, or keeps it for longer.
-    pub(super) fn want(&self, epoch: u64) {
-        *self.wanted.lock() = Some((epoch, Instant::now()));
-        self.asked.notify_one();
-    }
-
-    async fn request(&self, epoch: u64) -> bool {
-        self.want(epoch);
-        let mut ready = self.ready.subscribe();
-        tokio::time::timeout(READY_LIMIT, ready.wait_for(|it| *it == Some(epoch))).await.is_ok()
-    }
-}
 
 pub(super) fn serve(homes: &Arc<Homes>) {
     let asked = homes.clone();
@@ -99,11 +54,11 @@ impl Homes {
 
     /// Runs for as long as this node has the copy.
     pub(super) async fn read_ahead(self: Arc<Self>, home: NodeId, copy: Arc<JournalCopy>) {
-        let (mut pause, mut way) = (READ_AHEAD_EVERY, self.ways.way(home));
+        let (mut pause, mut location) = (READ_AHEAD_EVERY, self.router.location(home));
         while self.copies.lock().contains_key(&home) && !self.is_stopping() {
             let _ = tokio::time::timeout(pause, copy.preparation.asked.notified()).await;
-            let before = std::mem::replace(&mut way, self.ways.way(home));
-            if before != way && copy.preparation.wanted().is_none() {
+            let before = std::mem::replace(&mut location, self.router.location(home));
+            if before != location && copy.preparation.wanted().is_none() {
                 pause = AFTER_A_MOVE;
                 continue;
             }

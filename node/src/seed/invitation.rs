@@ -8,7 +8,7 @@ use spanmq_sites::Acceptance;
 use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
 use spanmq_state::{Command, Reply};
 
-use crate::wiring::api::spec;
+use crate::api_port::spec;
 
 /// A conflict with the stored links is logged: it must not keep the site from serving its clients.
 pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> {

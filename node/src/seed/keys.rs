@@ -16,7 +16,7 @@ const NOTE: &str = "key_file/";
 /// The keys that the file of one node had.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "v")]
-enum Note {
+enum FileKeys {
     #[serde(rename = "1")]
     V1 { keys: BTreeSet<String> },
 }
@@ -79,7 +79,7 @@ pub(super) fn plan(
     }
     if before != Some(&keys) {
         let note =
-            serde_json::to_string(&Note::V1 { keys }).expect("the note has string keys only");
+            serde_json::to_string(&FileKeys::V1 { keys }).expect("the note has string keys only");
         plan.commands.push(put(AccessKind::User, &format!("{NOTE}{node}"), note));
     }
     let gone = notes.keys().filter(|name| !members.contains(*name));
@@ -92,7 +92,7 @@ fn notes(state: &State) -> BTreeMap<&str, BTreeSet<String>> {
     let notes = state.access().iter().filter_map(|((kind, name), record)| {
         let node = name.strip_prefix(NOTE).filter(|_| *kind == AccessKind::User)?;
         let keys = match serde_json::from_str(record.record.reveal()) {
-            Ok(Note::V1 { keys }) => keys,
+            Ok(FileKeys::V1 { keys }) => keys,
             Err(_) => BTreeSet::new(),
         };
         Some((node, keys))

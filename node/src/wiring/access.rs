@@ -1,5 +1,15 @@
 //! The access control of a node, and how it authenticates a client; `authorize` has the other half.
 
+pub(crate) mod authorize;
+pub(crate) mod chain;
+pub(crate) mod logins;
+pub(crate) mod passwords;
+pub(crate) mod rules;
+pub(crate) mod services;
+pub(crate) mod sites;
+pub(crate) mod tokens;
+pub(crate) mod verdict;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +21,11 @@ use spanmq_config::{Config, KeyPath};
 use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Credentials};
 use spanmq_raft::RaftNode;
 
-use super::chain::{self, ChainStats, External, Outcome, SERVER_BUSY};
-use super::logins::{BAD_LOGIN, Claim, Logins};
-use super::passwords::{Busy, Check, Passwords};
-use super::rules::Rules;
-use super::sites;
+use chain::{ChainStats, External};
+use logins::{Claim, Logins};
+use passwords::{Busy, Check, Passwords};
+use rules::Rules;
+use verdict::{BAD_LOGIN, Outcome, SERVER_BUSY};
 
 /// Pause between two checks for a JWKS that is due.
 const KEYS_PERIOD: Duration = Duration::from_secs(1);

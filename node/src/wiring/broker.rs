@@ -110,9 +110,12 @@ impl RetainedSource for RaftPort {
         limit: usize,
     ) -> Option<RetainedPage> {
         match client_id.ends_with(spanmq_link_protocol::retained::READER_SUFFIX) {
-            true => {
-                Some(super::border::dated_page(&*self.raft.try_state()?, filter, cursor, limit))
-            }
+            true => Some(super::links::policy::dated_page(
+                &*self.raft.try_state()?,
+                filter,
+                cursor,
+                limit,
+            )),
             false => self.page(filter, cursor, limit),
         }
     }

@@ -1,5 +1,11 @@
 //! Linking and the rest of the node, in both directions.
 
+pub(crate) mod cluster_port;
+pub(crate) mod durable;
+pub(crate) mod list;
+pub(crate) mod policy;
+pub(crate) mod records;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
@@ -9,7 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use spanmq_clock::Instant;
 use spanmq_link_protocol::binding::ClientIdentity;
-use spanmq_link_protocol::config::{ParseContext, parse_stored};
 use spanmq_link_protocol::expiry::StoredActor;
 use spanmq_link_protocol::ids::is_forwarder;
 use spanmq_link_protocol::message::{
@@ -20,7 +25,7 @@ use spanmq_linking::ports::{
     self, BoxFuture, DurableStream, InterestEvent, InterestStream, Leader, Learnt, LocalInterest,
     LocalPublish, NoQuorum, OnOutcomes,
 };
-use spanmq_linking::{ControlPublish, InboundClient, LinkEntry, Linking, Outbound, Verdict};
+use spanmq_linking::{ControlPublish, InboundClient, Linking, Outbound, Verdict};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{
     self as mqtt, ControlKind, Done, LinkClient, LinkForward, LinkIn, LinkOffer, LinkOut, Outcome,
@@ -28,13 +33,13 @@ use spanmq_mqtt::ports::{
 };
 use spanmq_raft::RaftNode;
 use spanmq_session::Message;
-use spanmq_state::{Command, Link, Reply};
+use spanmq_state::{Command, Reply};
 use spanmq_topic::TopicName;
 
-use super::border::Border;
-use super::durable::DurableHub;
-use super::runner::ClusterPort;
-use super::{Slot, records};
+use super::Slot;
+use cluster_port::ClusterPort;
+use durable::DurableHub;
+use policy::LinkPolicy;
 
 /// Messages that wait for the links of a node that has just started; more are refused.
 const EARLY_MESSAGES_MAX: usize = 10_000;
@@ -51,7 +56,7 @@ pub(crate) struct LinkPort {
     /// What came before the links of this node were known and their buffers open; none: they are.
     early: Mutex<Option<Early>>,
     is_open: AtomicBool,
-    pub(crate) border: Border,
+    pub(crate) policy: LinkPolicy,
 }
 
 #[derive(Default)]
@@ -81,7 +86,7 @@ struct Received {
 impl LinkPort {
     pub(crate) fn new(linking: Slot<Arc<Linking>>, raft: &RaftNode) -> Self {
         let early = Mutex::new(Some(Early::default()));
-        Self { linking, early, is_open: AtomicBool::new(false), border: Border::new(raft) }
+        Self { linking, early, is_open: AtomicBool::new(false), policy: LinkPolicy::new(raft) }
     }
 
     /// The links are known and their buffers open: what has waited goes ahead of what comes now.
@@ -98,7 +103,7 @@ impl LinkPort {
             return done.answer(Outcomes::All(Outcome::Refused(mqtt::BUSY)));
         };
         let messages = batch.len();
-        let crossings = self.border.crossings.load_full();
+        let crossings = self.policy.crossings.load_full();
         let outbound = move |forward: LinkForward| Outbound {
             came_over: forward.message.origin.link().filter(|it| crossings.is_transit(it)).cloned(),
             links: forward.links,
@@ -160,23 +165,23 @@ impl LinkOut for LinkPort {
         routes: &mut dyn mqtt::RoutesReader,
         links: &mut Vec<Arc<str>>,
     ) {
-        self.border.choose(topic, routes, links);
+        self.policy.choose(topic, routes, links);
     }
 
     fn is_transit(&self, link: &str) -> bool {
-        self.border.crossings.load().is_transit(link)
+        self.policy.crossings.load().is_transit(link)
     }
 
     fn syncs_retained(&self, link: &str) -> bool {
-        self.border.crossings.load().syncs_retained(link)
+        self.policy.crossings.load().syncs_retained(link)
     }
 
     fn has_returned(&self, message: &Message) -> bool {
-        self.border.has_returned(message)
+        self.policy.has_returned(message)
     }
 
     fn stamped(&self, command: Command, message: &Message) -> Command {
-        self.border.stamped(command, message)
+        self.policy.stamped(command, message)
     }
 }
 
@@ -353,43 +358,4 @@ impl Leader for LinkingPorts {
         let held = state.remotes().peers().filter(|(_, peer)| peer.held_since_ms().is_some());
         held.map(|(name, _)| name.to_string()).collect()
     }
-}
-
-/// The replicated list as linking takes it. A link that has not changed is not read again: with a
-/// thousand links a change of one would cost as much as the start.
-#[derive(Default)]
-pub(crate) struct Entries {
-    read: BTreeMap<Arc<str>, (Arc<Link>, Option<LinkEntry>)>,
-}
-
-impl Entries {
-    /// A link that this build cannot read (it was written by a newer one) is left out and named in
-    /// the log.
-    pub(crate) fn of<'a>(
-        &mut self,
-        links: impl Iterator<Item = &'a Arc<Link>>,
-        local_cluster: &str,
-    ) -> Vec<LinkEntry> {
-        let mut before = std::mem::take(&mut self.read);
-        let read = links.map(|link| {
-            let known = before.remove(&link.name).filter(|(old, _)| Arc::ptr_eq(old, link));
-            let entry = known.map_or_else(|| entry(link, local_cluster), |(_, entry)| entry);
-            (link.clone(), entry)
-        });
-        let read: Vec<_> = read.collect();
-        self.read = read.iter().map(|row| (row.0.name.clone(), row.clone())).collect();
-        read.into_iter().filter_map(|(_, entry)| entry).collect()
-    }
-}
-
-fn entry(link: &Link, local_cluster: &str) -> Option<LinkEntry> {
-    let unreadable = |why: &dyn std::fmt::Debug| {
-        tracing::error!(link = %link.name, ?why, "the stored link cannot be read; it does not run here");
-    };
-    let value = serde_json::from_str(link.config.reveal()).map_err(|e| unreadable(&e)).ok()?;
-    let parsed = parse_stored(&value, ParseContext { local_cluster });
-    let mut config = parsed.map_err(|errors| unreadable(&errors)).ok()?;
-    config.enable = link.enable;
-    config.ps_actor_incarnation = link.counter;
-    Some(LinkEntry { config: Arc::new(config), paused: link.paused, revision: link.revision })
 }

@@ -1,41 +1,17 @@
 //! Connects the shells: each declares small traits for what it needs, here they are implemented.
 
 pub(crate) mod access;
-pub(crate) mod api;
-mod authorize;
-pub(crate) mod border;
 pub(crate) mod broker;
-mod carry;
-pub(crate) mod certificates;
-mod chain;
-pub(crate) mod countdown;
-#[cfg(feature = "testing")]
-mod debug;
-pub(crate) mod directory;
-pub(crate) mod durable;
-pub(crate) mod handover;
-pub(crate) mod https;
+pub(crate) mod home_router;
 mod inbox;
 pub(crate) mod links;
-mod listeners;
-mod logins;
-pub(crate) mod lost_clients;
-pub(crate) mod oidc;
-pub(crate) mod passwords;
 pub(crate) mod peers;
-pub(crate) mod records;
 mod regroup;
-mod roll;
-pub(crate) mod rules;
-pub(crate) mod runner;
-mod services;
+mod relay;
+pub(crate) mod sessions;
 pub(crate) mod settings;
-pub(crate) mod sites;
 mod spool;
 mod spool_work;
-mod tokens;
-pub(crate) mod ways;
-mod wills;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

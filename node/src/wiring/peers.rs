@@ -29,10 +29,10 @@ use spanmq_state::NodeId;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
 
-use super::carry::Carriers;
+use super::home_router::{HomeRouter, Lane, Location};
+use super::relay::Relays;
 use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
-use super::ways::{Lane, Way, Ways};
 use super::{Slot, regroup};
 
 /// Batches that wait for the task of a peer; each is one turn of one worker.
@@ -50,13 +50,13 @@ pub(crate) struct PeerPort {
     runtime: tokio::runtime::Handle,
     supervisor: Supervisor,
     queues: Mutex<HashMap<NodeId, mpsc::Sender<Batch>>>,
-    carriers: Carriers,
+    relays: Relays,
 }
 
 /// What all queues use.
 struct Common {
     raft: RaftNode,
-    ways: Arc<Ways>,
+    router: Arc<HomeRouter>,
     spools: PathBuf,
     fsync: bool,
     limits: Limits,
@@ -76,7 +76,7 @@ struct Batch {
 /// What the queues need of the node.
 pub(crate) struct Parts {
     pub(crate) raft: RaftNode,
-    pub(crate) ways: Arc<Ways>,
+    pub(crate) router: Arc<HomeRouter>,
     pub(crate) runtime: tokio::runtime::Handle,
     /// There are messages to be routed again only when it is set.
     pub(crate) broker: Slot<BrokerHandle>,
@@ -94,7 +94,7 @@ impl PeerPort {
     /// # Errors
     /// [`SegmentError`]: one of them cannot be read, and it may hold what was acknowledged.
     pub(crate) fn new(parts: Parts, data_dir: &Path) -> Result<Arc<Self>, SegmentError> {
-        let Parts { raft, ways, runtime, broker, supervisor, fsync, bytes_max, overflow } = parts;
+        let Parts { raft, router, runtime, broker, supervisor, fsync, bytes_max, overflow } = parts;
         let spools = data_dir.join("peers");
         let mut opened = HashMap::new();
         let left = std::fs::read_dir(&spools).into_iter().flatten().flatten();
@@ -102,10 +102,10 @@ impl PeerPort {
             opened.insert(node, PeerSpool::open(spool_dir(&spools, node), fsync)?);
         }
         let left: Vec<NodeId> = opened.keys().copied().collect();
-        let carriers = Carriers::new(ways.clone(), supervisor.clone());
+        let relays = Relays::new(router.clone(), supervisor.clone());
         let common = Common {
             raft,
-            ways,
+            router,
             spools,
             fsync,
             limits: Limits { bytes_max, overflow, ..Limits::default() },
@@ -115,7 +115,7 @@ impl PeerPort {
             opened: Mutex::new(opened),
         };
         let (common, queues) = (Arc::new(common), Mutex::new(HashMap::new()));
-        let port = Arc::new(Self { common, runtime, supervisor, queues, carriers });
+        let port = Arc::new(Self { common, runtime, supervisor, queues, relays });
         left.into_iter().for_each(|node| drop(port.queue(node)));
         Ok(port)
     }
@@ -165,7 +165,7 @@ fn set_outcome(gather: &BatchOutcomes, index: usize, outcome: Outcome) {
 struct PeerQueue {
     common: Arc<Common>,
     node: NodeId,
-    way: Way,
+    location: Location,
     machine: Sender<Token>,
     /// The machine's next sequence number, for the next run of the queue.
     next: Arc<AtomicU64>,
@@ -201,7 +201,7 @@ impl PeerQueue {
         let chosen = mpsc::channel(CHOSEN_WAITING_MAX);
         let (choosing, counted) = (None, Stats::default());
         Self {
-            way: common.ways.way(node),
+            location: common.router.location(node),
             common,
             node,
             machine,
@@ -227,7 +227,7 @@ impl PeerQueue {
     ) {
         let mut batches = batches.lock().await;
         let mut queue = Self::new(common, node, next, files).await;
-        let mut registers = queue.common.ways.registers.subscribe();
+        let mut registers = queue.common.router.registers.subscribe();
         queue.tick().await;
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -359,12 +359,12 @@ impl PeerQueue {
 
     /// Dials in a task of its own, so that the queue goes on meanwhile.
     fn open(&mut self) {
-        let (ways, way) = (self.common.ways.clone(), self.way);
+        let (router, location) = (self.common.router.clone(), self.location);
         let (mut sender, opening) = oneshot::channel();
         self.opening = Some(opening);
         tokio::spawn(async move {
             let session = tokio::select! {
-                session = ways.dial(way, Lane::Messages) => session,
+                session = router.dial(location, Lane::Messages) => session,
                 () = sender.closed() => None,
             };
             // The queue may have ended meanwhile.
@@ -382,8 +382,8 @@ impl PeerQueue {
 
     async fn tick(&mut self) {
         self.machine.set_replicated(self.is_replicated());
-        let way = self.common.ways.way(self.node);
-        if std::mem::replace(&mut self.way, way) != way {
+        let location = self.common.router.location(self.node);
+        if std::mem::replace(&mut self.location, location) != location {
             self.opening = None;
             self.acknowledged(None).await;
         }

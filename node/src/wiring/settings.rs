@@ -1,10 +1,16 @@
 //! From the configuration of a node to the settings of its parts.
 
+pub(crate) mod https;
+pub(crate) mod listeners;
+pub(crate) mod oidc;
+pub(crate) mod secret;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use secret::read_secret;
 use spanmq_api::ApiConfig;
 use spanmq_config::{
     Config, DenyAction as ConfigDeny, Durability as ConfigDurability, LinksSource,
@@ -20,10 +26,8 @@ use spanmq_mqtt::config::{
 };
 use spanmq_mqtt::rules::{ClientRules, RetainerRules};
 use spanmq_port::{ClusterSecret, Credentials, DialMap, GivenFiles, JoinToken};
-use spanmq_raft::{FatalHook, Formation, PortSecurity, RaftOptions};
+use spanmq_raft::{FatalHook, PortSecurity, RaftOptions, StartMode};
 use spanmq_session::{Limits, Overflow, QoS, SharedStrategy};
-
-use super::listeners;
 
 /// Descriptors kept for files, peers and the API (L4).
 const DESCRIPTORS_RESERVED: u64 = 256;
@@ -42,7 +46,7 @@ pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
         (None, 0) => None,
         (None, port) => Some(config.advertised(port).to_string()),
     };
-    (options.formation, options.secret) = formation(config)?;
+    (options.start_mode, options.secret) = start_mode(config)?;
     options.security = security(config)?;
     if let Some(path) = &cluster.dial_map {
         options.dial_map = DialMap::read(path)?;
@@ -60,7 +64,7 @@ pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
 }
 
 /// `--init` is the default for a first start without `--join` in `--dev`.
-fn formation(config: &Config) -> anyhow::Result<(Formation, Option<ClusterSecret>)> {
+fn start_mode(config: &Config) -> anyhow::Result<(StartMode, Option<ClusterSecret>)> {
     let join = &config.cluster.join;
     let text = join.token.as_ref().map(read_secret).transpose().context("cluster.join.token")?;
     let (token, secret) = match text {
@@ -75,13 +79,13 @@ fn formation(config: &Config) -> anyhow::Result<(Formation, Option<ClusterSecret
         !config.cluster.init || token.is_none(),
         "cluster.join.token: --init makes a new cluster, and this is the join token of one that exists; give it with --join, or a `spanmq cluster secret` with --init"
     );
-    let formation = match (config.cluster.init, seeds.is_empty()) {
-        (true, _) => Formation::Init,
-        (false, false) => Formation::Join { seeds, token, timeout: Some(join.timeout) },
-        (false, true) if config.dev => Formation::Init,
-        (false, true) => Formation::Wait,
+    let start_mode = match (config.cluster.init, seeds.is_empty()) {
+        (true, _) => StartMode::Init,
+        (false, false) => StartMode::Join { seeds, token, timeout: Some(join.timeout) },
+        (false, true) if config.dev => StartMode::Init,
+        (false, true) => StartMode::Wait,
     };
-    Ok((formation, secret))
+    Ok((start_mode, secret))
 }
 
 fn security(config: &Config) -> anyhow::Result<PortSecurity> {
@@ -99,18 +103,6 @@ fn security(config: &Config) -> anyhow::Result<PortSecurity> {
         member_name: None,
     };
     Ok(PortSecurity::Given(Credentials::given(&files)?))
-}
-
-/// A secret is literal, or `file://PATH`.
-pub(crate) fn read_secret(secret: &spanmq_config::Secret) -> anyhow::Result<String> {
-    let text = secret.reveal();
-    match text.strip_prefix("file://") {
-        Some(path) => {
-            let content = spanmq_text::read(path.as_ref()).with_context(|| path.to_owned())?;
-            Ok(content.trim_end().to_owned())
-        }
-        None => Ok(text.to_owned()),
-    }
 }
 
 pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
@@ -140,7 +132,7 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
                 ConfigDurability::LocalFsync => Durability::LocalFsync,
             },
             dir: Some(config.node.data_dir.join("sessions")),
-            taken_out_max: crate::watch::available_memory().map(|free| free / 2),
+            taken_out_max: crate::process::available_memory().map(|free| free / 2),
         },
         subscribe_visibility: match config.cluster.subscribe_visibility {
             SubscribeVisibility::Cluster => Visibility::Cluster,
@@ -318,12 +310,11 @@ pub(crate) fn api(
         body_bytes_max: usize::try_from(dashboard.max_body_size.0).unwrap_or(usize::MAX),
         links_are_of_the_file: config.cluster.links_source == LinksSource::File,
         own_secrets: spanmq_config::own_secrets(config),
-        https: super::https::config(config, certificate)?,
-        oidc: dashboard.oidc.as_ref().map(super::oidc::config).transpose()?,
+        https: https::config(config, certificate)?,
+        oidc: dashboard.oidc.as_ref().map(oidc::config).transpose()?,
         ..ApiConfig::new(http.bind.0)
     })
 }
 
 #[cfg(test)]
-#[path = "settings_tests.rs"]
 mod tests;

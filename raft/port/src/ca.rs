@@ -10,15 +10,13 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
-use ring::{
-    digest::{SHA256, digest},
-    hmac,
-};
+use ring::hmac;
 use rustls_pki_types::{
     CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer, pem::PemObject,
 };
 use time::OffsetDateTime;
 
+use crate::token::CaFingerprint;
 use crate::{
     error::CaError,
     secret::ClusterSecret,
@@ -34,33 +32,6 @@ const NODE_LIFETIME: time::Duration = time::Duration::days(365);
 /// Certificates begin a day early: clocks of new machines are often wrong.
 const BACKDATED: time::Duration = time::Duration::days(1);
 const NAME_CHARS_MAX: usize = 64;
-
-/// SHA-256 of the CA certificate (DER).
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct CaFingerprint(pub [u8; 32]);
-
-impl CaFingerprint {
-    /// The fingerprint of `certificate`.
-    pub fn of(certificate: &CertificateDer<'_>) -> Self {
-        let mut bytes = [0; 32];
-        for (to, from) in bytes.iter_mut().zip(digest(&SHA256, certificate).as_ref()) {
-            *to = *from;
-        }
-        Self(bytes)
-    }
-}
-
-impl fmt::Display for CaFingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&data_encoding::HEXLOWER.encode(&self.0))
-    }
-}
-
-impl fmt::Debug for CaFingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 /// Certificate and key of the cluster CA.
 pub struct ClusterCa {

@@ -13,13 +13,10 @@ use tokio::{
     time::{Instant, MissedTickBehavior},
 };
 
-use crate::{
-    counters::{Counters, add, count},
-    error::FrameError,
-    frame::{self, Frame, FrameDecoder, FrameKind},
-    queue::{Held, QueueRx},
-    tuning::PortTuning,
-};
+use crate::counters::{Counters, add, count};
+use crate::frame::{self, Frame, FrameDecoder, FrameError, FrameKind};
+use crate::queue::{Held, QueueRx};
+use crate::tuning::PortTuning;
 
 /// Frames that go out with one write.
 const BATCH_FRAMES_MAX: usize = 256;

@@ -4,14 +4,13 @@ use std::{fmt, sync::Arc};
 
 use tokio::sync::watch;
 
-use crate::{
-    counters::Counters,
-    credentials::Credentials,
-    dial_map::DialMap,
-    hello::{Hello, Purpose, Refusal, Side, Sought, check},
-    identity::{Identity, Membership},
-    tuning::PortTuning,
-};
+use crate::counters::Counters;
+use crate::credentials::Credentials;
+use crate::dial_map::DialMap;
+use crate::hello::{Hello, Purpose, Refusal, Side, Sought, check};
+use crate::identity::Identity;
+use crate::peer_info::Membership;
+use crate::tuning::PortTuning;
 
 /// How connections are protected.
 #[derive(Debug, Clone)]

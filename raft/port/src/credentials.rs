@@ -16,13 +16,11 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject
 use spanmq_tls::{Identity, Source};
 use time::OffsetDateTime;
 
-use crate::{
-    ca::{CaFingerprint, ClusterCa},
-    error::CaError,
-    secret::ClusterSecret,
-    tls::{self, TlsSettings},
-    token::JoinToken,
-};
+use crate::ca::ClusterCa;
+use crate::error::CaError;
+use crate::secret::ClusterSecret;
+use crate::tls::{self, TlsSettings};
+use crate::token::{CaFingerprint, JoinToken};
 
 const CA_FILE: &str = "cluster-ca.pem";
 const CA_KEY_FILE: &str = "cluster-ca.key";

@@ -10,17 +10,16 @@ use std::{
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
 
-use crate::{
-    connection::{CloseReason, FrameIo, Io},
-    context::{PortContext, Security},
-    dial_map::DialMap,
-    error::{DialError, is_tls},
-    frame::HANDSHAKE_FRAME_BYTES_MAX,
-    handshake::{self, Greeting, HandshakeError},
-    hello::{Purpose, Refusal, Sought},
-    identity::{NodeId, PeerId, PeerInfo},
-    tuning::PortTuning,
-};
+use crate::connection::{CloseReason, FrameIo, Io};
+use crate::context::{PortContext, Security};
+use crate::dial_map::DialMap;
+use crate::error::{DialError, is_tls};
+use crate::frame::HANDSHAKE_FRAME_BYTES_MAX;
+use crate::handshake::{self, Greeting, HandshakeError};
+use crate::hello::{Purpose, Refusal, Sought};
+use crate::identity::NodeId;
+use crate::peer_info::{PeerId, PeerInfo};
+use crate::tuning::PortTuning;
 
 /// Whom to reach and where.
 #[derive(Debug, Clone, PartialEq, Eq)]

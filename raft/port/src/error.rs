@@ -2,29 +2,11 @@
 
 use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
+use crate::frame::FrameError;
 use crate::{
     hello::Refusal,
     refused::{Meaning, Refused},
 };
-
-/// Bytes that are not a frame. The connection ends with it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FrameError {
-    #[error("a frame of {announced} bytes was announced, the limit is {limit}")]
-    TooLong { announced: u32, limit: u32 },
-    #[error("a frame of {announced} bytes was announced, too few for version and kind")]
-    TooShort { announced: u32 },
-    #[error(
-        "frame version {found} is unknown here; the other side is newer, or is not a SpanMQ node"
-    )]
-    Version { found: u8 },
-    #[error("frame kind {found} is unknown")]
-    Kind { found: u8 },
-    #[error("the body of a {kind} frame cannot be read")]
-    Body { kind: &'static str },
-    #[error("a {found} frame came where it does not belong")]
-    Unexpected { found: &'static str },
-}
 
 /// What went wrong with the cluster's certificates and keys.
 #[derive(Debug, thiserror::Error)]

@@ -7,8 +7,6 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::error::FrameError;
-
 /// The version byte of every frame.
 pub const FRAME_VERSION: u8 = 1;
 /// No frame is longer (C3); checked before memory is set aside for it.
@@ -178,6 +176,25 @@ impl FrameDecoder {
         }
         Ok(Some(Frame { kind, body }))
     }
+}
+
+/// Bytes that are not a frame. The connection ends with it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FrameError {
+    #[error("a frame of {announced} bytes was announced, the limit is {limit}")]
+    TooLong { announced: u32, limit: u32 },
+    #[error("a frame of {announced} bytes was announced, too few for version and kind")]
+    TooShort { announced: u32 },
+    #[error(
+        "frame version {found} is unknown here; the other side is newer, or is not a SpanMQ node"
+    )]
+    Version { found: u8 },
+    #[error("frame kind {found} is unknown")]
+    Kind { found: u8 },
+    #[error("the body of a {kind} frame cannot be read")]
+    Body { kind: &'static str },
+    #[error("a {found} frame came where it does not belong")]
+    Unexpected { found: &'static str },
 }
 
 #[cfg(test)]

@@ -4,7 +4,10 @@ use std::{fmt, future::Future, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 
-use crate::{error::RequestError, hello::Purpose, identity::PeerId, wire::WireInbound};
+use crate::error::RequestError;
+use crate::hello::Purpose;
+use crate::peer_info::PeerId;
+use crate::wire::WireInbound;
 
 /// Answers requests of one purpose (raft, query or join).
 pub trait RequestHandler: Send + Sync + 'static {

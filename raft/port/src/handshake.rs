@@ -8,14 +8,11 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::{
-    connection::{CloseReason, FrameIo},
-    context::PortContext,
-    error::FrameError,
-    frame::{Frame, FrameKind},
-    hello::{Hello, Purpose, Refusal, Side, Sought},
-    refused::{self, Meaning, Refused},
-};
+use crate::connection::{CloseReason, FrameIo};
+use crate::context::PortContext;
+use crate::frame::{Frame, FrameError, FrameKind};
+use crate::hello::{Hello, Purpose, Refusal, Side, Sought};
+use crate::refused::{self, Meaning, Refused};
 
 /// How long a refused peer gets to read the reason before the socket is closed under it.
 const LINGER: Duration = Duration::from_secs(1);

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     codec,
     identity::{ClusterId, Identity, InstanceId, Known, NodeId},
-    refused::Meaning,
 };
 
 /// The newest protocol that this build speaks.
@@ -153,17 +152,6 @@ pub enum Refusal {
         "this node has {limit} cluster connections, its limit; raise established_max or look for a peer that opens too many"
     )]
     TooManyConnections { limit: u32 },
-}
-
-impl Refusal {
-    /// What the other side can do.
-    pub fn meaning(&self) -> Meaning {
-        match self {
-            Self::NotReady | Self::TooManyConnections { .. } => Meaning::Later,
-            Self::Removed { .. } => Meaning::Removed,
-            _ => Meaning::Final,
-        }
-    }
 }
 
 /// Which end of the connection asks.

@@ -30,6 +30,7 @@ mod hello;
 mod identity;
 mod listen;
 mod peer;
+mod peer_info;
 mod pipes;
 mod pool;
 mod queue;
@@ -38,32 +39,32 @@ mod request;
 mod runs;
 mod secret;
 mod serve;
+mod task;
 mod tls;
 mod token;
 mod tuning;
 mod wire;
 
-pub use ca::{CaFingerprint, ClusterCa};
+pub use ca::ClusterCa;
 pub use context::{PortContext, Security};
 pub use counters::{Counters, CountersSnapshot};
 pub use credentials::{Credentials, GivenFiles};
 pub use dial_map::{DialMap, DialMapError};
 pub use enrol::{EnrolError, enrol};
-pub use error::{
-    CaError, DialError, FrameError, ListenError, RequestError, WireClosed, WireSendError,
-};
-pub use frame::{FRAME_BYTES_MAX, FRAME_VERSION, Frame, FrameDecoder, FrameKind};
+pub use error::{CaError, DialError, ListenError, RequestError, WireClosed, WireSendError};
+pub use frame::{FRAME_BYTES_MAX, FRAME_VERSION, Frame, FrameDecoder, FrameError, FrameKind};
 pub use handler::{Acceptor, RequestHandler, WireHandler};
 pub use hello::{
     Additions, Hello, PROTOCOL_OLDEST, PROTOCOL_VERSION, Purpose, Refusal, Side, Sought, check,
 };
-pub use identity::{ClusterId, Identity, InstanceId, Known, Membership, NodeId, PeerId, PeerInfo};
+pub use identity::{ClusterId, Identity, InstanceId, Known, NodeId};
 pub use listen::Port;
 pub use peer::{Peer, PeerState};
+pub use peer_info::{Membership, PeerId, PeerInfo};
 pub use pipes::{Pipe, Pipes, serve_pipes};
 pub use pool::PeerPool;
 pub use refused::{Meaning, Refused};
 pub use secret::ClusterSecret;
-pub use token::{JoinToken, TokenError};
+pub use token::{CaFingerprint, JoinToken, TokenError};
 pub use tuning::PortTuning;
 pub use wire::{Wire, WireAck, WireAcker, WireFrame, WireInbound, WireSession, WireTx};

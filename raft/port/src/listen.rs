@@ -14,24 +14,23 @@ use tokio::{
 };
 use tokio_rustls::LazyConfigAcceptor;
 
-use crate::{
-    connection::{CloseReason, FrameIo, Io},
-    context::{PortContext, Security},
-    counters::{Counters, count},
-    credentials::Credentials,
-    dial::{is_loopback, peer_id},
-    enrol::{self, NotEnrolled},
-    error::ListenError,
-    frame::HANDSHAKE_FRAME_BYTES_MAX,
-    handler::Acceptor,
-    handshake::{self, HandshakeError},
-    hello::{Hello, Purpose, Refusal},
-    identity::{NodeId, PeerId},
-    pool::AbortOnDrop,
-    refused::Meaning,
-    runs::Runs,
-    serve, tls, wire,
-};
+use crate::connection::{CloseReason, FrameIo, Io};
+use crate::context::{PortContext, Security};
+use crate::counters::{Counters, count};
+use crate::credentials::Credentials;
+use crate::dial::{is_loopback, peer_id};
+use crate::enrol::{self, NotEnrolled};
+use crate::error::ListenError;
+use crate::frame::HANDSHAKE_FRAME_BYTES_MAX;
+use crate::handler::Acceptor;
+use crate::handshake::{self, HandshakeError};
+use crate::hello::{Hello, Purpose, Refusal};
+use crate::identity::NodeId;
+use crate::peer_info::PeerId;
+use crate::refused::Meaning;
+use crate::runs::Runs;
+use crate::task::AbortOnDrop;
+use crate::{serve, tls, wire};
 
 /// The first byte of every TLS connection (a handshake record).
 const TLS_FIRST_BYTE: u8 = 0x16;
@@ -305,7 +304,7 @@ impl Shared {
     async fn serve(&self, id: u64, member: Member) {
         let Member { io, peer, permit } = member;
         let superseded = self.supersede(id, &peer);
-        let _place = Place { shared: self, id, peer: peer.clone() };
+        let _place = StreamSlot { shared: self, id, peer: peer.clone() };
         let (node, purpose) = (peer.node_id.0, peer.purpose);
         tracing::debug!(node, name = %peer.node_name, ?purpose, "peer connection taken");
         count(&self.counters.connected);
@@ -377,13 +376,13 @@ fn stream_key(id: u64, peer: &PeerId) -> (NodeId, Purpose) {
 }
 
 /// Gives up the place of a stream, unless a newer connection holds it.
-struct Place<'a> {
+struct StreamSlot<'a> {
     shared: &'a Shared,
     id: u64,
     peer: PeerId,
 }
 
-impl Drop for Place<'_> {
+impl Drop for StreamSlot<'_> {
     fn drop(&mut self) {
         let key = stream_key(self.id, &self.peer);
         let mut latest = lock(&self.shared.latest);

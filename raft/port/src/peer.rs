@@ -13,19 +13,17 @@ use tokio::{
     time::{Instant as TokioInstant, sleep},
 };
 
-use crate::{
-    connection::{self, CloseReason, FrameIo, Outbox},
-    context::PortContext,
-    counters::{Counters, count},
-    dial::{self, Target, chain},
-    error::{DialError, RequestError},
-    hello::Purpose,
-    identity::{NodeId, PeerId},
-    pool::AbortOnDrop,
-    request::{AnswerSink, RequestClient},
-    tuning::PortTuning,
-    wire::Wire,
-};
+use crate::connection::{self, CloseReason, FrameIo, Outbox};
+use crate::context::PortContext;
+use crate::counters::{Counters, count};
+use crate::dial::{self, Target, chain};
+use crate::error::{DialError, RequestError};
+use crate::hello::Purpose;
+use crate::identity::NodeId;
+use crate::peer_info::PeerId;
+use crate::request::{AnswerSink, RequestClient};
+use crate::task::AbortOnDrop;
+use crate::tuning::PortTuning;
 
 /// How a peer stands, by its raft connection. This is reachability, not membership or liveness.
 #[derive(Debug, Clone)]
@@ -238,9 +236,8 @@ impl Peer {
         request(self.0.query.clone(), kind, body, timeout).await
     }
 
-    /// The wire of lane `lane`; nothing is dialled before [`Wire::connect`]. One owner per lane.
-    pub fn wire(&self, lane: u16) -> Wire {
-        Wire::new(Arc::clone(&self.0.shared), lane)
+    pub(crate) fn shared(&self) -> &Arc<PeerShared> {
+        &self.0.shared
     }
 
     /// How the peer stands, now and with every change.

@@ -17,10 +17,8 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::{io::ReadBuf, sync::mpsc};
 
-use crate::{
-    error::FrameError,
-    wire::{WireAcker, WireInbound, WireSession, WireTx},
-};
+use crate::frame::FrameError;
+use crate::wire::{WireAcker, WireInbound, WireSession, WireTx};
 
 /// Bytes of a pipe that may be under way in one direction.
 const WINDOW: usize = 64 * 1024;

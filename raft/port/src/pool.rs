@@ -8,28 +8,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{runtime::Handle, task::JoinHandle, time::Instant};
+use tokio::{runtime::Handle, time::Instant};
 
-use crate::{
-    connection,
-    context::PortContext,
-    dial::{self, Target, chain},
-    error::{DialError, RequestError},
-    hello::Purpose,
-    identity::{NodeId, PeerId},
-    peer::Peer,
-    request::{AnswerSink, RequestClient},
-};
-
-/// Ends its task when dropped.
-#[derive(Debug)]
-pub(crate) struct AbortOnDrop<T>(pub(crate) JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
+use crate::connection;
+use crate::context::PortContext;
+use crate::dial::{self, Target, chain};
+use crate::error::{DialError, RequestError};
+use crate::hello::Purpose;
+use crate::identity::NodeId;
+use crate::peer::Peer;
+use crate::peer_info::PeerId;
+use crate::request::{AnswerSink, RequestClient};
+use crate::task::AbortOnDrop;
 
 /// The peers that this node dials; a cheap handle.
 #[derive(Debug, Clone)]

@@ -71,6 +71,17 @@ pub(crate) fn read(body: &[u8]) -> Refused {
     Refused { sentence, meaning }
 }
 
+impl Refusal {
+    /// What the other side can do.
+    pub fn meaning(&self) -> Meaning {
+        match self {
+            Self::NotReady | Self::TooManyConnections { .. } => Meaning::Later,
+            Self::Removed { .. } => Meaning::Removed,
+            _ => Meaning::Final,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

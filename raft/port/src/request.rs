@@ -16,13 +16,11 @@ use std::{
 use bytes::{Buf, BufMut, Bytes};
 use tokio::{sync::oneshot, time::Instant};
 
-use crate::{
-    connection::{self, CloseReason, FrameSink, OutFrame, Outbox},
-    error::{FrameError, RequestError},
-    frame::{Frame, FrameKind},
-    queue::{self, QueueTx},
-    tuning::PortTuning,
-};
+use crate::connection::{self, CloseReason, FrameSink, OutFrame, Outbox};
+use crate::error::RequestError;
+use crate::frame::{Frame, FrameError, FrameKind};
+use crate::queue::{self, QueueTx};
+use crate::tuning::PortTuning;
 
 /// Longest error text that crosses the wire.
 const FAILURE_TEXT_BYTES_MAX: usize = 1_024;
@@ -102,13 +100,13 @@ fn parse_answer(frame: Frame) -> Result<(u64, Result<Bytes, RequestError>), Fram
     Ok((id, Err(error)))
 }
 
-type Waiting = HashMap<u64, oneshot::Sender<Result<Bytes, RequestError>>>;
+type PendingRequests = HashMap<u64, oneshot::Sender<Result<Bytes, RequestError>>>;
 
 /// The asking end of one live connection.
 #[derive(Debug)]
 pub(crate) struct RequestClient {
     /// `None` once the connection has ended.
-    waiting: Mutex<Option<Waiting>>,
+    waiting: Mutex<Option<PendingRequests>>,
     next_id: AtomicU64,
     first: QueueTx<OutFrame>,
     rest: QueueTx<OutFrame>,
@@ -162,7 +160,7 @@ impl RequestClient {
         drop(self.waiting().take());
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Option<Waiting>> {
+    fn waiting(&self) -> MutexGuard<'_, Option<PendingRequests>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

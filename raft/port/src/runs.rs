@@ -6,10 +6,9 @@
 
 use std::collections::{HashMap, hash_map::Entry};
 
-use crate::{
-    hello::{Hello, Purpose, Refusal},
-    identity::{InstanceId, NodeId, PeerInfo},
-};
+use crate::hello::{Hello, Purpose, Refusal};
+use crate::identity::{InstanceId, NodeId};
+use crate::peer_info::PeerInfo;
 
 /// The nodes that are connected here, each with the run of it that speaks.
 #[derive(Debug, Default)]
@@ -80,11 +79,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::{
-        dial::peer_id,
-        handshake::Greeting,
-        identity::{Identity, PeerId},
-    };
+    use crate::dial::peer_id;
+    use crate::handshake::Greeting;
+    use crate::identity::Identity;
+    use crate::peer_info::PeerId;
 
     fn hello(run: u64, address: &str, purpose: Purpose) -> Hello {
         let identity = Identity {

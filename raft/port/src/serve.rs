@@ -5,18 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{
-    connection::{self, CloseReason, FrameIo, FrameSink, OutFrame, Outbox},
-    counters::{Counters, count},
-    error::{FrameError, RequestError},
-    frame::{Frame, FrameKind},
-    handler::DynRequestHandler,
-    hello::Purpose,
-    identity::PeerId,
-    queue::{self, QueueTx},
-    request::{RequestFrame, answer_frame},
-    tuning::PortTuning,
-};
+use crate::connection::{self, CloseReason, FrameIo, FrameSink, OutFrame, Outbox};
+use crate::counters::{Counters, count};
+use crate::error::RequestError;
+use crate::frame::{Frame, FrameError, FrameKind};
+use crate::handler::DynRequestHandler;
+use crate::hello::Purpose;
+use crate::peer_info::PeerId;
+use crate::queue::{self, QueueTx};
+use crate::request::{RequestFrame, answer_frame};
+use crate::tuning::PortTuning;
 
 /// Answers requests until the connection ends.
 pub(crate) async fn serve_requests(

@@ -23,7 +23,8 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-use crate::{ca::CaFingerprint, error::CaError};
+use crate::error::CaError;
+use crate::token::CaFingerprint;
 
 pub(crate) const ALPN_MEMBER: &[u8] = b"spanmq-member/1";
 pub(crate) const ALPN_ENROL: &[u8] = b"spanmq-enrol/1";

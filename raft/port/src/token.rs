@@ -12,8 +12,7 @@ use std::fmt;
 
 use data_encoding::BASE64URL_NOPAD;
 use ring::digest::{SHA256, digest};
-
-use crate::ca::CaFingerprint;
+use rustls_pki_types::CertificateDer;
 
 const PREFIX: &str = "spanmq-join-";
 const VERSION: u8 = 1;
@@ -138,6 +137,33 @@ fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
         *to = *from;
     }
     sum
+}
+
+/// SHA-256 of the CA certificate (DER).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct CaFingerprint(pub [u8; 32]);
+
+impl CaFingerprint {
+    /// The fingerprint of `certificate`.
+    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+        let mut bytes = [0; 32];
+        for (to, from) in bytes.iter_mut().zip(digest(&SHA256, certificate).as_ref()) {
+            *to = *from;
+        }
+        Self(bytes)
+    }
+}
+
+impl fmt::Display for CaFingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&data_encoding::HEXLOWER.encode(&self.0))
+    }
+}
+
+impl fmt::Debug for CaFingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 #[cfg(test)]

@@ -8,17 +8,15 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::{
-    connection::{self, CloseReason, FrameIo, FrameSink, OutFrame, Outbox},
-    counters::{Counters, count},
-    error::{FrameError, WireClosed, WireSendError},
-    frame::{Frame, FrameKind},
-    identity::PeerId,
-    peer::{Connected, PeerShared},
-    pool::AbortOnDrop,
-    queue::{self, Closed, QueueRx, QueueTx, TryPushError},
-    tuning::PortTuning,
-};
+use crate::connection::{self, CloseReason, FrameIo, FrameSink, OutFrame, Outbox};
+use crate::counters::{Counters, count};
+use crate::error::{WireClosed, WireSendError};
+use crate::frame::{Frame, FrameError, FrameKind};
+use crate::peer::{Connected, Peer, PeerShared};
+use crate::peer_info::PeerId;
+use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
+use crate::task::AbortOnDrop;
+use crate::tuning::PortTuning;
 
 /// One message of a wire. `body` shares the connection's read buffer: copy what is kept for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -367,5 +365,12 @@ impl FrameSink for WireSink {
         let (seq, body) = parse(frame.body, "wire")?;
         let pushed = self.0.push(WireFrame { seq, body }, cost).await;
         pushed.map_err(|Closed| CloseReason::Local("the receiver closed the wire"))
+    }
+}
+
+impl Peer {
+    /// The wire of lane `lane`; nothing is dialled before [`Wire::connect`]. One owner per lane.
+    pub fn wire(&self, lane: u16) -> Wire {
+        Wire::new(Arc::clone(self.shared()), lane)
     }
 }

@@ -5,6 +5,7 @@ use std::{path::Path, path::PathBuf, sync::Arc};
 use parking_lot::Mutex;
 use spanmq_segment::{Faults, SegmentError, SegmentLog, SegmentOptions};
 
+use super::writer::LogFiles;
 use super::{
     LogStore,
     marks::{self, Hint, MarkError},
@@ -71,14 +72,6 @@ pub(crate) enum LogOpenError {
     },
     #[error("cannot start the log thread")]
     Thread(#[source] std::io::Error),
-}
-
-/// The files of the log.
-pub(super) struct LogFiles {
-    pub(super) vote: PathBuf,
-    pub(super) purged: PathBuf,
-    pub(super) synced: Hint,
-    pub(super) committed: Hint,
 }
 
 impl LogStore {

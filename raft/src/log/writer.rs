@@ -1,6 +1,7 @@
 //! The thread that writes the log. All writes go through it, in order, so that a vote is never
 //! stored before an entry that came earlier.
 
+use std::path::PathBuf;
 use std::{
     io,
     sync::{
@@ -18,7 +19,9 @@ use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_supervisor::Critical;
 use tokio::sync::oneshot;
 
-use super::{marks, open::LogFiles, view::View};
+use super::marks;
+use super::marks::Hint;
+use super::view::View;
 use crate::{
     fatal::{FatalCause, FatalHook},
     types::{LogId, TypeConfig, Vote},
@@ -294,4 +297,12 @@ fn with_cause(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+/// The files of the log.
+pub(super) struct LogFiles {
+    pub(super) vote: PathBuf,
+    pub(super) purged: PathBuf,
+    pub(super) synced: Hint,
+    pub(super) committed: Hint,
 }

@@ -16,6 +16,7 @@ use std::{
     sync::Arc,
 };
 
+use crate::types::SnapshotFile;
 use crate::{codec, types::SnapshotMeta};
 
 const MAGIC: &[u8; 8] = b"SPANMQSS";
@@ -61,14 +62,6 @@ pub(super) fn io_error<'a>(
     file: &'a Path,
 ) -> impl FnOnce(io::Error) -> SnapshotError + 'a {
     move |source| SnapshotError::Io { action, file: file.to_owned(), source }
-}
-
-/// A whole snapshot, open for reading: it can be sent even after a newer one has replaced it.
-#[derive(Debug, Clone)]
-pub(crate) struct SnapshotFile {
-    pub(crate) path: PathBuf,
-    pub(crate) file: Arc<File>,
-    pub(crate) bytes: u64,
 }
 
 impl SnapshotFile {

@@ -10,17 +10,15 @@ use spanmq_state::{
 };
 use tokio::sync::watch;
 
-use super::{
-    build::{Current, SnapshotBuilder},
-    dir::SnapshotDir,
-    file::{self, SnapshotError, SnapshotFile},
-    replica::{Inner, Replica},
-};
-use crate::{
-    core::aside,
-    fatal::{FatalCause, FatalHook},
-    leader,
-    types::{Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig},
+use super::build::{Current, SnapshotBuilder};
+use super::dir::SnapshotDir;
+use super::file::{self, SnapshotError};
+use super::replica::{Inner, Replica};
+use crate::blocking;
+use crate::blocking::block_in_place;
+use crate::fatal::{FatalCause, FatalHook};
+use crate::types::{
+    Entry, LogId, Snapshot, SnapshotFile, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
 /// No snapshot is longer (C3).
@@ -172,7 +170,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         // The log goes on while applying stands still: this node lags and says so to nobody.
-        leader::fail_point("raft::apply").await;
+        blocking::fail_point("raft::apply").await;
         let mut replies = Vec::new();
         for entry in entries {
             let applied = self.apply_entry(entry)?;
@@ -215,7 +213,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
         let path = self.dir.temporary("receiving");
-        aside(|| file::create_private(&path).and_then(|_| SnapshotFile::open(&path)))
+        block_in_place(|| file::create_private(&path).and_then(|_| SnapshotFile::open(&path)))
             .map(Box::new)
             .map_err(|error| StorageIOError::write_snapshot(None, AnyError::new(&error)).into())
     }
@@ -226,7 +224,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Box<SnapshotFile>,
     ) -> Result<(), StorageError> {
         tracing::info!(%meta, "installing a snapshot");
-        leader::fail_point("raft::install").await;
+        blocking::fail_point("raft::install").await;
         let (meta, dir) = (meta.clone(), self.dir.clone());
         let signature = meta.signature();
         let installed = tokio::task::spawn_blocking(move || {
@@ -255,7 +253,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             (snapshot.meta.last_log_id, snapshot.meta.last_membership.clone());
         self.replica.replace(Inner { state, applied, membership });
         self.current.send_replace(Some(snapshot));
-        aside(|| self.dir.retain_newest())
+        block_in_place(|| self.dir.retain_newest())
             .unwrap_or_else(|error| tracing::warn!(%error, "old snapshots stay"));
         Ok(())
     }

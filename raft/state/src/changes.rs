@@ -3,10 +3,8 @@
 
 use std::sync::Arc;
 
-use crate::access::command::AccessKind;
-use crate::sessions::command::Holder;
-use crate::types::{Epoch, NodeId, Revision};
-use crate::view::ViewOp;
+use crate::route_entry::RouteEntry;
+use crate::types::{AccessKind, Epoch, Holder, NodeId, Revision};
 
 /// Gathered by [`State::apply`](crate::State::apply); the caller empties it after each apply.
 #[derive(Debug, Default)]
@@ -119,5 +117,40 @@ pub enum Event {
     Alarm {
         /// Its name.
         name: Arc<str>,
+    },
+}
+
+/// One change of the view, made by `State::apply`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ViewOp {
+    /// Who wants a filter inside the cluster; none = nobody.
+    Route {
+        /// The filter.
+        filter: Arc<str>,
+        /// The whole entry.
+        entry: Option<Arc<RouteEntry>>,
+    },
+    /// A remote wants a filter, or no more.
+    Learnt {
+        /// The filter.
+        filter: Arc<str>,
+        /// The remote's number.
+        slot: u16,
+        /// Whether it wants it.
+        present: bool,
+    },
+    /// A remote has this number; its routes count or not (disabled link).
+    Link {
+        /// The number.
+        slot: u16,
+        /// The link's name.
+        name: Arc<str>,
+        /// Whether messages go there.
+        matched: bool,
+    },
+    /// The number is free again; its filters were removed before.
+    LinkGone {
+        /// The number.
+        slot: u16,
     },
 }

@@ -4,8 +4,6 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::command::{Applied, Batch};
-
 /// Largest encoded batch or snapshot record accepted (the frame cap of C3).
 pub const ENCODED_MAX: usize = 16 << 20;
 
@@ -21,34 +19,6 @@ pub enum CodecError {
         /// How many.
         extra: usize,
     },
-}
-
-/// A batch as it lies in the log.
-#[must_use]
-pub fn encode_batch(batch: &Batch) -> Vec<u8> {
-    encode(batch)
-}
-
-/// The batch in `bytes`.
-///
-/// # Errors
-/// [`CodecError`] when the bytes are anything else. Look at [`Batch::is_supported`] afterwards.
-pub fn decode_batch(bytes: &[u8]) -> Result<Batch, CodecError> {
-    decode(bytes)
-}
-
-/// Replies as they travel from the leader to the proposer.
-#[must_use]
-pub fn encode_applied(applied: &Applied) -> Vec<u8> {
-    encode(applied)
-}
-
-/// The replies in `bytes`.
-///
-/// # Errors
-/// [`CodecError`] when the bytes are anything else.
-pub fn decode_applied(bytes: &[u8]) -> Result<Applied, CodecError> {
-    decode(bytes)
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {

@@ -6,18 +6,20 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::{CodecError, decode, encode};
+use crate::types::{Incarnation, NodeId};
+
 pub use crate::access::command::{AccessCommand, AccessReply};
 pub use crate::alarms::command::{AlarmCommand, AlarmReply};
 pub use crate::cluster::command::{ClusterCommand, ClusterReply, Limits, Member};
 pub use crate::links::command::{LinkCommand, LinkReply, LinkSpec};
-pub use crate::proposals::Numbered;
 pub use crate::remote::command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};
 pub use crate::retained::command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use crate::routes::command::{RouteChange, RouteCommand, RouteReply};
 pub use crate::sessions::command::{
-    Handover, Holder, SessionCommand, SessionReply, Subscription, SubscriptionChange, Will,
-    WillFate,
+    Handover, SessionCommand, SessionReply, Subscription, SubscriptionChange, Will, WillFate,
 };
+pub use crate::types::Holder;
 
 /// The version of the commands below. A batch of another version is not applied; see
 /// [`Batch::is_supported`].
@@ -160,4 +162,46 @@ pub enum Reply {
         /// any more. Then all commands of the batch have this reply.
         index: u64,
     },
+}
+
+/// A batch as it lies in the log.
+#[must_use]
+pub fn encode_batch(batch: &Batch) -> Vec<u8> {
+    encode(batch)
+}
+
+/// The batch in `bytes`.
+///
+/// # Errors
+/// [`CodecError`] when the bytes are anything else. Look at [`Batch::is_supported`] afterwards.
+pub fn decode_batch(bytes: &[u8]) -> Result<Batch, CodecError> {
+    decode(bytes)
+}
+
+/// Replies as they travel from the leader to the proposer.
+#[must_use]
+pub fn encode_applied(applied: &Applied) -> Vec<u8> {
+    encode(applied)
+}
+
+/// The replies in `bytes`.
+///
+/// # Errors
+/// [`CodecError`] when the bytes are anything else.
+pub fn decode_applied(bytes: &[u8]) -> Result<Applied, CodecError> {
+    decode(bytes)
+}
+
+/// Whose the commands behind it are. It says that they count once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Numbered {
+    /// The member that proposes.
+    pub node: NodeId,
+    /// Of that member; numbers begin anew with each.
+    pub incarnation: Incarnation,
+    /// Grows from batch to batch. A lower one never comes to the log for the first time behind a
+    /// higher one.
+    pub number: u64,
+    /// The proposer has heard what all lower ones led to, or no longer asks.
+    pub awaited: u64,
 }

@@ -24,6 +24,7 @@ mod links;
 mod proposals;
 mod remote;
 mod retained;
+mod route_entry;
 mod routes;
 mod sessions;
 mod shards;
@@ -33,26 +34,26 @@ mod state;
 mod types;
 pub mod view;
 
-pub use access::command::AccessKind;
 pub use access::{Access, AccessRecord};
 pub use alarms::{Alarm, Alarms};
 pub use changes::{Changes, Event};
 pub use cluster::home::{Home, Replica};
 pub use cluster::{Cluster, Identity, Setting};
-pub use codec::{
-    CodecError, ENCODED_MAX, decode_applied, decode_batch, encode_applied, encode_batch,
+pub use codec::{CodecError, ENCODED_MAX};
+pub use command::{
+    Applied, Batch, COMMAND_VERSION, Command, Reply, decode_applied, decode_batch, encode_applied,
+    encode_batch,
 };
-pub use command::{Applied, Batch, COMMAND_VERSION, Command, Reply};
 pub use digest::Digest;
 pub use links::{Link, Links};
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, Peer};
 pub use retained::{Retained, RetainedMessage, Stamp};
+pub use route_entry::{RouteEntry, SharedGroup};
 pub use routes::Routes;
-pub use routes::entry::{RouteEntry, SharedGroup};
 pub use routes::replace::NodeRun;
 pub use sessions::Sessions;
 pub use sessions::session::{NEVER_EXPIRES, PendingClaim, PendingWill, Session};
 pub use snapshot::{SNAPSHOT_VERSION, Snapshot, SnapshotDecoder, SnapshotError};
 pub use state::State;
-pub use types::{Epoch, Incarnation, Millis, NodeId, Opaque, Revision, SecretText};
+pub use types::{AccessKind, Epoch, Incarnation, Millis, NodeId, Opaque, Revision, SecretText};

@@ -7,25 +7,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use crate::command::Reply;
+use crate::command::{Numbered, Reply};
 use crate::digest::EntryHash;
 use crate::types::{Incarnation, NodeId};
-
-/// Whose the commands behind it are. It says that they count once.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Numbered {
-    /// The member that proposes.
-    pub node: NodeId,
-    /// Of that member; numbers begin anew with each.
-    pub incarnation: Incarnation,
-    /// Grows from batch to batch. A lower one never comes to the log for the first time behind a
-    /// higher one.
-    pub number: u64,
-    /// The proposer has heard what all lower ones led to, or no longer asks.
-    pub awaited: u64,
-}
 
 /// What one batch led to.
 #[derive(Debug, Clone, PartialEq)]

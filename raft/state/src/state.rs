@@ -4,8 +4,10 @@ use crate::access::Access;
 use crate::alarms::Alarms;
 use crate::changes::Changes;
 use crate::cluster::Cluster;
-use crate::command::{Batch, ClusterCommand, Command, LinkCommand, Numbered, Reply};
-use crate::command::{RouteCommand, RouteReply, SessionCommand, SessionReply};
+use crate::command::{
+    Batch, ClusterCommand, Command, LinkCommand, Numbered, Reply, RouteCommand, RouteReply,
+    SessionCommand, SessionReply,
+};
 use crate::digest::Digest;
 use crate::links::command::LinkReply;
 use crate::links::{LinkContext, LinkEffects, Links};
@@ -14,7 +16,6 @@ use crate::remote::{RemoteContext, Remotes};
 use crate::retained::Retained;
 use crate::routes::Routes;
 use crate::sessions::Sessions;
-use crate::snapshot::Snapshot;
 use crate::types::{Incarnation, NodeId};
 
 /// Everything the control group agrees on.
@@ -174,12 +175,6 @@ impl State {
             self.access.digest(),
             alarms,
         ])
-    }
-
-    /// The state at this index, to be encoded without a lock.
-    #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
-        Snapshot::new(self.clone())
     }
 
     /// The last numbered batch of a member that was applied, with that member's incarnation.

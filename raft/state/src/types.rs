@@ -75,3 +75,23 @@ impl fmt::Debug for Opaque {
         write!(f, "{} bytes", self.0.len())
     }
 }
+
+/// Which table a record is in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum AccessKind {
+    /// MQTT and dashboard users, by name; password hashed.
+    User,
+    /// API keys, by id; secret hashed.
+    ApiKey,
+    /// ACL overrides, by scope.
+    Acl,
+}
+
+/// A node that holds a session, and under which epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Holder {
+    /// The node.
+    pub node: NodeId,
+    /// The epoch its writes carry.
+    pub epoch: Epoch,
+}

@@ -7,7 +7,7 @@ use std::{
 };
 
 use spanmq_raft::{
-    FatalHook, Formation, PortSecurity, ProposeError, RaftNode, RaftOptions, StartError,
+    FatalHook, PortSecurity, ProposeError, RaftNode, RaftOptions, StartError, StartMode,
 };
 use spanmq_state::{
     Command, Reply,
@@ -66,11 +66,11 @@ impl Site {
         self.dir.path().join("data")
     }
 
-    pub fn options(&self, formation: Formation) -> RaftOptions {
+    pub fn options(&self, start_mode: StartMode) -> RaftOptions {
         let listen = ([127, 0, 0, 1], self.port).into();
         let mut options = RaftOptions::new(self.data_dir(), &self.name, "east", listen);
         options.security = PortSecurity::Dev;
-        options.formation = formation;
+        options.start_mode = start_mode;
         // The machine is slow and shared: a leader is not to be lost because a test compiles.
         options.heartbeat = Duration::from_millis(200);
         options.election = Duration::from_millis(2_000);
@@ -84,13 +84,13 @@ impl Site {
         options
     }
 
-    pub fn start(&self, formation: Formation) -> RaftNode {
+    pub fn start(&self, start_mode: StartMode) -> RaftNode {
         log_if_asked();
-        RaftNode::start(self.options(formation)).unwrap()
+        RaftNode::start(self.options(start_mode)).unwrap()
     }
 
     pub fn init(&self) -> RaftNode {
-        self.start(Formation::Init)
+        self.start(StartMode::Init)
     }
 
     pub fn join(&self, seeds: &[&RaftNode]) -> RaftNode {
@@ -98,8 +98,8 @@ impl Site {
     }
 
     /// Starts again once the last run's lock is gone.
-    pub async fn restart(&self, formation: Formation) -> RaftNode {
-        let options = self.options(formation);
+    pub async fn restart(&self, start_mode: StartMode) -> RaftNode {
+        let options = self.options(start_mode);
         eventually("the directory is free", async || match RaftNode::start(options.clone()) {
             Ok(node) => Some(node),
             Err(StartError::Identity(error)) if error.to_string().contains("another process") => {
@@ -111,9 +111,9 @@ impl Site {
     }
 }
 
-pub fn join(seeds: &[&RaftNode]) -> Formation {
+pub fn join(seeds: &[&RaftNode]) -> StartMode {
     let seeds = seeds.iter().map(|node| node.cluster_addr()).collect();
-    Formation::Join { seeds, token: None, timeout: Some(PATIENCE) }
+    StartMode::Join { seeds, token: None, timeout: Some(PATIENCE) }
 }
 
 pub fn setting(key: &str, value: &str) -> Command {

@@ -1,17 +1,17 @@
 //! Nodes that are told to make or to join a cluster, while they die, lose disks and messages.
 //!
 //! The decisions are those of `spanmq-membership` and the handshake of `spanmq-port`; their order is
-//! that of `raft/src/formation.rs` and `founding.rs`. Claimed (P10):
+//! that of `raft/src/join.rs` and `bootstrap.rs`. Claimed (P10):
 //! - nodes that were named to each other never make two clusters, also with a true `--alone`;
 //! - the second cluster of a first node that starts with `--init` and has lost its disk ends when a
 //!   member of the first reaches it;
 //! - a node belongs to one cluster until its disk is emptied, and votes in one;
 //! - a name has one member; who asks ends in or out, and what is left over can be removed.
 
+mod bootstrap;
 mod cluster;
-mod founding;
 mod group;
-mod joining;
+mod join;
 mod judge;
 mod node;
 mod older;
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use spanmq_membership::{Asking, JoinRequest, Return, Verdict, check_start};
+use spanmq_membership::{JoinAttempt, JoinRequest, Resume, Verdict, check_start};
 
 use super::Trace;
 use group::{ClusterId, Group};
@@ -88,11 +88,11 @@ enum Due {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Planted {
     Nothing,
-    /// A node founds a cluster without asking those that were named to it.
+    /// A node bootstraps a cluster without asking those that were named to it.
     AsksNobody,
     /// The leader lets everybody in.
     AdmitsAll,
-    /// A node that founds a second cluster does not hear of the first.
+    /// A node that bootstraps a second cluster does not hear of the first.
     HearsNobody,
 }
 
@@ -111,7 +111,7 @@ struct World {
     belonged: BTreeMap<[u8; 16], ClusterId>,
     /// The unit of the first node says `--init`.
     first_inits: bool,
-    /// Clusters that it has founded beside another.
+    /// Clusters that it has bootstrapped beside another.
     seconds: BTreeSet<ClusterId>,
     trace: Trace,
 }
@@ -270,12 +270,12 @@ impl World {
             node.process = Some(process);
             return self.found_unasked(place);
         }
-        match cluster.map(|known| known.stage.on_return(node.disk.has_raft)) {
-            Some(Return::Serve) => process.is_member = true,
-            Some(Return::Initialize) => self.soon(Due::Initialize { place, run }),
-            None | Some(Return::AskAgain) => {
+        match cluster.map(|known| known.stage.on_restart(node.disk.has_raft)) {
+            Some(Resume::Serve) => process.is_member = true,
+            Some(Resume::Initialize) => self.soon(Due::Initialize { place, run }),
+            None | Some(Resume::AskAgain) => {
                 let seeds = node.others().map(address).collect();
-                process.asking = Some(Asking::new(now, seeds, limit));
+                process.asking = Some(JoinAttempt::new(now, seeds, limit));
                 self.soon(Due::Step { place, run, task: Task::Join });
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use spanmq_membership::{Asking, ClusterIdentity, Greeting, NodeId, NodeInfo, Word};
+use spanmq_membership::{ClusterIdentity, Greeting, JoinAttempt, NodeId, NodeInfo, SeedStatus};
 use spanmq_port::{
     Hello, Identity, InstanceId, Known, Meaning, NodeId as PortNodeId, Purpose, Refusal,
 };
@@ -30,8 +30,8 @@ pub(super) enum Task {
 #[derive(Debug, Default)]
 pub(super) struct Process {
     pub(super) speaks_for: Option<ClusterId>,
-    pub(super) asking: Option<Asking>,
-    /// The cluster that it founds, and how many it has asked.
+    pub(super) asking: Option<JoinAttempt>,
+    /// The cluster that it bootstraps, and how many it has asked.
     pub(super) founding: Option<(ClusterId, usize)>,
     /// `--alone`.
     pub(super) alone: bool,
@@ -142,7 +142,7 @@ pub(super) fn greet(dialler: &Node, acceptor: &Node) -> Greeted {
 }
 
 impl Greeted {
-    /// For who wants to be let in (`greeting`, `raft/src/formation.rs`).
+    /// For who wants to join (`greeting`, `raft/src/join.rs`).
     pub(super) fn to_joiner(&self) -> Greeting {
         match self {
             Self::Welcome => Greeting::Welcome,
@@ -156,13 +156,13 @@ impl Greeted {
         }
     }
 
-    /// For who founds a cluster (`word`, `raft/src/founding.rs`).
-    pub(super) fn to_founder(&self) -> Word {
+    /// For who bootstraps a cluster (`seed_status`, `raft/src/bootstrap.rs`).
+    pub(super) fn to_founder(&self) -> SeedStatus {
         match self {
-            Self::Refused(Refusal::NotAMember { .. } | Refusal::Itself) => Word::NoCluster,
-            Self::Refused(Refusal::OtherCluster { .. }) | Self::Welcome => Word::Cluster,
-            Self::Refused(_) | Self::RefusedByPeer(_) => Word::Unlike,
-            Self::Silence => Word::Silence,
+            Self::Refused(Refusal::NotAMember { .. } | Refusal::Itself) => SeedStatus::NoCluster,
+            Self::Refused(Refusal::OtherCluster { .. }) | Self::Welcome => SeedStatus::Cluster,
+            Self::Refused(_) | Self::RefusedByPeer(_) => SeedStatus::Unlike,
+            Self::Silence => SeedStatus::Silence,
         }
     }
 }

@@ -1,8 +1,8 @@
-//! `--init` asks nobody, so a first node that has lost its disk founds a second cluster. The members
-//! of the first one dial it and say whom they expect (`hear_of_older`, `raft/src/founding.rs`).
+//! `--init` asks nobody, so a first node that has lost its disk bootstraps a second cluster. The members
+//! of the first one dial it and say whom they expect (`hear_of_older`, `raft/src/bootstrap.rs`).
 
 use rand::Rng as _;
-use spanmq_membership::{NodeId, NodeInfo, Stage, is_current, is_second};
+use spanmq_membership::{NodeId, NodeInfo, Stage, is_current, is_duplicate};
 use spanmq_port::{Purpose, Refusal, Side};
 
 use super::group::ClusterId;
@@ -20,7 +20,7 @@ impl World {
             self.seconds.insert(id);
         }
         let node = &mut self.nodes[place];
-        spanmq_membership::found(&mut node.disk.cluster, id, NAME);
+        spanmq_membership::bootstrap(&mut node.disk.cluster, id, NAME);
         if let Some(process) = &mut node.process {
             process.speaks_for = Some(id);
         }
@@ -58,9 +58,9 @@ impl World {
     pub(super) fn serves_second(&self) -> bool {
         let first = &self.nodes[FIRST];
         let cluster = first.disk.cluster.as_ref();
-        let is_second = cluster
+        let is_duplicate = cluster
             .is_some_and(|known| self.seconds.contains(&known.id) && known.stage != Stage::Second);
-        is_second && first.process.is_some()
+        is_duplicate && first.process.is_some()
     }
 }
 
@@ -72,5 +72,5 @@ fn hears(from: &Node, to: &Node, (id, info): (NodeId, &NodeInfo)) -> bool {
     let judged = spanmq_port::check(Side::Acceptor, &ours, &theirs, known);
     let me = to.info();
     matches!(judged, Err(Refusal::OtherCluster { .. }))
-        && is_second(to.disk.cluster.as_ref(), (to.disk.node_id, &me.name), (id, &info.name))
+        && is_duplicate(to.disk.cluster.as_ref(), (to.disk.node_id, &me.name), (id, &info.name))
 }

@@ -207,7 +207,7 @@ impl<'a> Resolver<'a> {
                     // As it was written: `0x10${a}`, `1.10${a}`.
                     (Piece::Bare(bare), _) => text.push_str(bare),
                     (_, Some(Node { value: NodeValue::Scalar(value), .. })) => {
-                        text.push_str(&crate::setting::text(value));
+                        text.push_str(&crate::error::text(value));
                     }
                     _ => {}
                 }

@@ -7,9 +7,8 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 
-use crate::error::{ConfigError, Problem, Warning};
+use crate::error::{ConfigError, Problem, Warning, text};
 use crate::origin::{KeyPath, Node, NodeValue};
-use crate::setting::text;
 use keys::KEYS;
 
 /// What a key of EMQX is here.

@@ -8,7 +8,8 @@ use serde_json::{Map, Value, json};
 use super::{TlsVerify, TlsVersion};
 use crate::Secret;
 use crate::declare::{choice, settings};
-use crate::setting::{Hint, Scalar, text};
+use crate::error::text;
+use crate::setting::{Hint, Scalar};
 use crate::types::{ByteSize, OrInfinity};
 
 choice! {

@@ -11,7 +11,8 @@ use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
 
 use super::{Batch, PeerPort};
-use crate::wiring::{carry, handover, wills};
+use crate::wiring::relay;
+use crate::wiring::sessions::{handover, wills};
 
 /// Connections that ended with the last server of a home: their wills are for the next one to publish.
 pub(crate) type Inherited = Arc<OnceLock<HashMap<Arc<str>, Epoch>>>;
@@ -38,11 +39,11 @@ impl Peers for InstancePeers {
     }
 
     fn node_of(&self, client_id: &str) -> Option<NodeId> {
-        carry::node_of(&self.port.common.raft, self.home, client_id)
+        relay::node_of(&self.port.common.raft, self.home, client_id)
     }
 
     fn relay(&self, to: NodeId, greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
-        Box::pin(self.port.carriers.carry(to, greeting))
+        Box::pin(self.port.relays.carry(to, greeting))
     }
 
     fn freeze(&self, from: Holder, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Option<Bytes>> {
@@ -82,9 +83,9 @@ impl Peers for InstancePeers {
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
         let raft = self.port.common.raft.clone();
         let broker =
-            self.port.common.ways.served.borrow().get(&self.home).map(|it| it.broker.clone());
+            self.port.common.router.served.borrow().get(&self.home).map(|it| it.broker.clone());
         // On our runtime: the state may be held for a moment.
-        let own = wills::Own {
+        let own = wills::LocalInstance {
             home: self.home,
             broker,
             inherited: self.inherited.get().and_then(|all| all.get(&client_id)).copied(),

@@ -166,7 +166,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::wiring::records;
+    use crate::wiring::links::records;
 
     fn subscribe(state: &mut State, index: u64, client_id: &str, filter: &str) {
         let mut apply = |index, command| {

@@ -5,18 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Revision, SecretText};
-
-/// Which table a record is in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum AccessKind {
-    /// MQTT and dashboard users, by name; password hashed.
-    User,
-    /// API keys, by id; secret hashed.
-    ApiKey,
-    /// ACL overrides, by scope.
-    Acl,
-}
+use crate::types::{AccessKind, Revision, SecretText};
 
 /// Changes of users, keys and rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

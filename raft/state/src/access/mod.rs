@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
-use crate::types::{Revision, SecretText};
-use command::{AccessCommand, AccessKind, AccessReply};
+use crate::types::{AccessKind, Revision, SecretText};
+use command::{AccessCommand, AccessReply};
 
 /// One user, key or rule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Cluster;
-use super::command::ClusterReply;
 use crate::types::NodeId;
 
 /// One node's copy of a journal.
@@ -48,44 +46,5 @@ impl Home {
     #[must_use]
     pub fn is_on(&self, node: NodeId) -> bool {
         self.in_sync.iter().any(|copy| copy.node == node)
-    }
-}
-
-impl Cluster {
-    /// All registered homes, by id. A node whose journal never had copies has no entry.
-    pub fn homes(&self) -> impl ExactSizeIterator<Item = &Home> {
-        self.homes.values()
-    }
-
-    /// One home.
-    #[must_use]
-    pub fn home(&self, id: NodeId) -> Option<&Home> {
-        self.homes.get(&id)
-    }
-
-    /// The node behind an id in a route or in the session directory.
-    #[must_use]
-    pub fn server_of(&self, home: NodeId) -> NodeId {
-        self.home(home).map_or(home, |home| home.server)
-    }
-
-    pub(super) fn put_home(&mut self, index: u64, new: &Home) -> ClusterReply {
-        let version = self.home(new.id).map_or(0, |old| old.version);
-        let is_taken = self.homes().any(|other| other.id != new.id && other.number == new.number);
-        if new.version.checked_sub(1) != Some(version) || is_taken {
-            return ClusterReply::Conflict;
-        }
-        self.homes.insert(new.id, new.clone());
-        ClusterReply::Done { revision: index }
-    }
-
-    pub(super) fn remove_home(&mut self, index: u64, id: NodeId) -> ClusterReply {
-        if self.member(id).is_some() {
-            return ClusterReply::Conflict;
-        }
-        match self.homes.remove(&id) {
-            Some(_) => ClusterReply::Done { revision: index },
-            None => ClusterReply::NotFound,
-        }
     }
 }

@@ -14,6 +14,7 @@ use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::types::{NodeId, Revision};
 use command::{ClusterCommand, ClusterReply, Limits, Member};
+use home::Home;
 
 /// A run-time setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -208,5 +209,44 @@ impl Cluster {
         self.features = level;
         changes.events.push(Event::Limits);
         ClusterReply::Done { revision: index }
+    }
+}
+
+impl Cluster {
+    /// All registered homes, by id. A node whose journal never had copies has no entry.
+    pub fn homes(&self) -> impl ExactSizeIterator<Item = &Home> {
+        self.homes.values()
+    }
+
+    /// One home.
+    #[must_use]
+    pub fn home(&self, id: NodeId) -> Option<&Home> {
+        self.homes.get(&id)
+    }
+
+    /// The node behind an id in a route or in the session directory.
+    #[must_use]
+    pub fn server_of(&self, home: NodeId) -> NodeId {
+        self.home(home).map_or(home, |home| home.server)
+    }
+
+    pub(crate) fn put_home(&mut self, index: u64, new: &Home) -> ClusterReply {
+        let version = self.home(new.id).map_or(0, |old| old.version);
+        let is_taken = self.homes().any(|other| other.id != new.id && other.number == new.number);
+        if new.version.checked_sub(1) != Some(version) || is_taken {
+            return ClusterReply::Conflict;
+        }
+        self.homes.insert(new.id, new.clone());
+        ClusterReply::Done { revision: index }
+    }
+
+    pub(crate) fn remove_home(&mut self, index: u64, id: NodeId) -> ClusterReply {
+        if self.member(id).is_some() {
+            return ClusterReply::Conflict;
+        }
+        match self.homes.remove(&id) {
+            Some(_) => ClusterReply::Done { revision: index },
+            None => ClusterReply::NotFound,
+        }
     }
 }

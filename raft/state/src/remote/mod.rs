@@ -12,12 +12,11 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::changes::{Changes, Event};
+use crate::changes::{Changes, Event, ViewOp};
 use crate::digest::EntryHash;
 use crate::links::Links;
 use crate::slots::lowest_free;
 use crate::types::{Incarnation, Millis};
-use crate::view::ViewOp;
 use command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};
 use peer::{Actor, Crossing, Edit, Peer};
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_topic::{NameTable, TopicName, check_name};
 
 use crate::changes::{Changes, Event};
-use crate::command::Limits;
+use crate::cluster::command::Limits;
 use crate::digest::EntryHash;
 use crate::shards::{SHARDS, Shards, shard_of};
 use crate::types::{Millis, Opaque, Revision};

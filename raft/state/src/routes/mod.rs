@@ -5,7 +5,6 @@
 //! between a collection and a return (P5).
 
 pub(crate) mod command;
-pub(crate) mod entry;
 pub(crate) mod replace;
 #[cfg(test)]
 mod tests;
@@ -15,13 +14,12 @@ use std::sync::Arc;
 
 use spanmq_topic::SteadyMap;
 
-use crate::changes::{Changes, Event};
+use crate::changes::{Changes, Event, ViewOp};
 use crate::digest::EntryHash;
+use crate::route_entry::{EntryPool, RouteEntry};
 use crate::shards::{SHARDS, Shards, page};
 use crate::types::{Incarnation, NodeId};
-use crate::view::ViewOp;
 use command::{RouteChange, RouteCommand, RouteReply};
-use entry::{EntryPool, RouteEntry};
 use replace::{NodeRun, RouteKey};
 
 #[derive(Debug, Clone, Default, PartialEq)]

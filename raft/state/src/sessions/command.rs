@@ -4,16 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Epoch, Millis, NodeId, Opaque};
-
-/// A node that holds a session, and under which epoch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Holder {
-    /// The node.
-    pub node: NodeId,
-    /// The epoch its writes carry.
-    pub epoch: Epoch,
-}
+use crate::types::{Epoch, Holder, Millis, NodeId, Opaque};
 
 /// The will of one connection, as far as another node needs it to publish it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,9 +8,8 @@ use spanmq_topic::{Subscription, TopicFilter};
 
 use crate::routes::command::RouteChange;
 use crate::sessions::Sessions;
-use crate::sessions::command::Holder;
 use crate::sessions::session::Session;
-use crate::types::{Epoch, NodeId};
+use crate::types::{Epoch, Holder, NodeId};
 
 impl Sessions {
     /// The persistent sessions of a home. Cost: one pass over the directory, if it has any.

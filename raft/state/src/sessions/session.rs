@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::EntryHash;
-use crate::sessions::command::{Holder, Subscription, Will};
-use crate::types::{Epoch, Millis, NodeId};
+use crate::sessions::command::{Subscription, Will};
+use crate::types::{Epoch, Holder, Millis, NodeId};
 
 /// Left-behind owners remembered per session; the oldest is forgotten beyond this.
 pub(crate) const ORPHANS_MAX: usize = 8;

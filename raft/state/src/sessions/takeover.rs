@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use crate::changes::{Changes, Event};
-use crate::sessions::command::{Handover, Holder, SessionCommand, SessionReply, WillFate};
+use crate::sessions::command::{Handover, SessionCommand, SessionReply, WillFate};
 use crate::sessions::session::{ORPHANS_MAX, PendingClaim, PendingWill, Session};
 use crate::sessions::{Ending, Sessions};
-use crate::types::Epoch;
+use crate::types::{Epoch, Holder};
 
 impl Sessions {
     /// Step 1.

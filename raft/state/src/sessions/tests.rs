@@ -1,6 +1,6 @@
 use super::*;
 use crate::routes::command::RouteChange;
-use command::{Handover, Holder, Subscription, Will};
+use command::{Handover, Subscription, Will};
 
 fn subscription(filter: &str) -> Subscription {
     Subscription { filter: filter.into(), options: 1, id: None }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::codec;
-use crate::routes::entry::RouteEntry;
+use crate::route_entry::RouteEntry;
 use crate::sessions::session::Session;
 use crate::snapshot::record::Record;
 use crate::snapshot::{

@@ -85,3 +85,11 @@ pub(crate) fn checksum(kind: u8, body: &[u8]) -> u32 {
     hasher.update(body);
     hasher.finalize()
 }
+
+impl State {
+    /// The state at this index, to be encoded without a lock.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot::new(self.clone())
+    }
+}

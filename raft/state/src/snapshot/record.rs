@@ -5,16 +5,15 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::access::AccessRecord;
-use crate::access::command::AccessKind;
 use crate::alarms::Alarm;
 use crate::cluster::{Identity, Setting};
 use crate::command::{Limits, Member, Reply};
 use crate::links::Link;
 use crate::remote::peer::Actor;
 use crate::retained::RetainedMessage;
-use crate::sessions::command::{Holder, Subscription, Will};
+use crate::sessions::command::{Subscription, Will};
 use crate::sessions::session::{PendingClaim, PendingWill};
-use crate::types::{Epoch, Incarnation, Millis, NodeId, Revision};
+use crate::types::{AccessKind, Epoch, Holder, Incarnation, Millis, NodeId, Revision};
 
 /// Group, and members per node.
 pub(crate) type GroupMembers = (Arc<str>, Vec<(NodeId, u32)>);

@@ -14,45 +14,11 @@ use std::sync::Arc;
 use left_right::{ReadHandle, ReadHandleFactory, WriteHandle};
 use spanmq_topic::TopicFilter;
 
-use crate::routes::entry::{RouteEntry, SharedGroup};
+use crate::changes::ViewOp;
+use crate::route_entry::{RouteEntry, SharedGroup};
 use crate::state::State;
 use crate::types::NodeId;
 use table::{Table, TableOp};
-
-/// One change of the view, made by [`State::apply`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ViewOp {
-    /// Who wants a filter inside the cluster; none = nobody.
-    Route {
-        /// The filter.
-        filter: Arc<str>,
-        /// The whole entry.
-        entry: Option<Arc<RouteEntry>>,
-    },
-    /// A remote wants a filter, or no more.
-    Learnt {
-        /// The filter.
-        filter: Arc<str>,
-        /// The remote's number.
-        slot: u16,
-        /// Whether it wants it.
-        present: bool,
-    },
-    /// A remote has this number; its routes count or not (disabled link).
-    Link {
-        /// The number.
-        slot: u16,
-        /// The link's name.
-        name: Arc<str>,
-        /// Whether messages go there.
-        matched: bool,
-    },
-    /// The number is free again; its filters were removed before.
-    LinkGone {
-        /// The number.
-        slot: u16,
-    },
-}
 
 /// Where a message goes. Reuse it: matching then allocates nothing.
 #[derive(Debug, Default)]

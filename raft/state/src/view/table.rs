@@ -6,9 +6,10 @@ use hashbrown::HashMap;
 use left_right::Absorb;
 use spanmq_topic::{FilterTable, TopicFilter};
 
-use crate::routes::entry::RouteEntry;
+use crate::changes::ViewOp;
+use crate::route_entry::RouteEntry;
 use crate::slots::SlotSet;
-use crate::view::{Explained, Targets, ViewOp};
+use crate::view::{Explained, Targets};
 
 /// Who wants a filter.
 #[derive(Clone, Default)]

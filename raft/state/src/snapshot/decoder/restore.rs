@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::alarms::Alarm;
 use crate::proposals::{Answered, Proposer};
 use crate::remote::peer::{Actor, Peer};
-use crate::routes::entry::{RouteEntry, SharedGroup};
+use crate::route_entry::{RouteEntry, SharedGroup};
 use crate::routes::replace::{NodeRun, Replacing};
 use crate::sessions::session::{ORPHANS_MAX, Session};
 use crate::shards::SHARDS;

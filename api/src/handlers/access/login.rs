@@ -1,0 +1,175 @@
+//! `/login`, `/logout`, and what a bearer token is worth.
+//!
+//! A login is a replicated record, so that every node knows it and a logout ends it everywhere. It
+//! lives for `dashboard.token_expired_time` since its last use, and at most a day. Without a quorum a
+//! login holds on the node that made it only: an operator must get in just then.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
+use spanmq_access::Role;
+use spanmq_api_model::{License, LoginAnswer, LoginRequest, LogoutRequest};
+use spanmq_state::AccessKind;
+
+use super::{random_text, role_name};
+use crate::body::Body;
+use crate::error::{ApiError, ApiResult};
+use crate::logins::{Caller, LIFE_MAX_MS, find_user, life_ms};
+use crate::records::{Login, put_command, token_name};
+use crate::shared::Shared;
+use crate::table::{Table, op};
+use crate::time::now_ms;
+use crate::token::{self, Claims};
+
+const ISSUER: &str = "SpanMQ";
+/// Logins per user; the oldest ends.
+const PER_USER_MAX: usize = 20;
+/// Expired logins that one new login removes.
+const SWEPT_MAX: usize = 100;
+/// Logins that only this node knows; more are refused.
+const LOCAL_MAX: usize = 64;
+
+pub(super) fn endpoints(table: &mut Table) {
+    table.post(
+        "/login",
+        op("access", "Trades a password for a bearer token.")
+            .open()
+            .body::<LoginRequest>()
+            .json::<LoginAnswer>(200)
+            .fails(&[401, 429, 503]),
+        login,
+    );
+    table.post(
+        "/logout",
+        op("access", "Ends the caller's login.").body::<LogoutRequest>().empty(204).fails(&[503]),
+        logout,
+    );
+}
+
+async fn login(
+    shared: web::Data<Shared>,
+    request: HttpRequest,
+    body: Body<LoginRequest>,
+) -> ApiResult<HttpResponse> {
+    let LoginRequest { username, password } = body.0;
+    let user = find_user(&shared, &username);
+    let from = address(&request);
+    let hash = user.as_ref().map(|user| user.password.clone());
+    let right = shared.passwords.check(&username, from, hash, password.reveal()).await?;
+    let user = user.filter(|_| right).ok_or_else(wrong)?;
+    let answer = admit(&shared, &request, new_login(&shared, &username), user.role).await?;
+    Ok(HttpResponse::Ok().json(LoginAnswer { password_generated: user.generated, ..answer }))
+}
+
+/// Stores the login of somebody who has proved who they are, and names them to the audit.
+pub(super) async fn admit(
+    shared: &Shared,
+    request: &HttpRequest,
+    login: Login,
+    role: Role,
+) -> ApiResult<LoginAnswer> {
+    let (id, username) = (random_text(16), login.username.clone());
+    let token = signed(&id, &login);
+    store(shared, id.clone(), login).await?;
+    request.extensions_mut().insert(Caller { name: username.clone(), login: Some(id) });
+    Ok(LoginAnswer {
+        token,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        license: License { edition: "opensource".to_owned() },
+        role: role_name(role),
+        password_expire_in_seconds: 0,
+        username,
+        password_generated: false,
+    })
+}
+
+fn wrong() -> ApiError {
+    ApiError::new(401, "BAD_USERNAME_OR_PWD", "Auth failed")
+}
+
+pub(super) fn address(request: &HttpRequest) -> IpAddr {
+    request.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip())
+}
+
+pub(super) fn new_login(shared: &Shared, username: &str) -> Login {
+    let now = now_ms();
+    Login {
+        v: Login::VERSION,
+        username: username.to_owned(),
+        key: random_text(32),
+        issued_ms: now,
+        expires_ms: now + life_ms(shared),
+        until_ms: now + LIFE_MAX_MS,
+        role: None,
+    }
+}
+
+fn signed(id: &str, login: &Login) -> String {
+    let claims = Claims {
+        iss: ISSUER.to_owned(),
+        sub: login.username.clone(),
+        jti: id.to_owned(),
+        iat: login.issued_ms / 1_000,
+        exp: login.until_ms / 1_000,
+    };
+    token::sign(&claims, login.key.as_bytes())
+}
+
+async fn store(shared: &Shared, id: String, login: Login) -> ApiResult<()> {
+    let now = now_ms();
+    let (mut own, mut expired) = (Vec::new(), Vec::new());
+    shared.node.read(&mut |state| {
+        own = Login::matching(state, |old| old.username == login.username && old.expires_ms > now);
+        // Anybody's: a user of single sign-on may never come back, and nobody deletes such a user.
+        expired = Login::matching(state, |old| old.expires_ms <= now);
+    });
+    let surplus = (own.len() + 1).saturating_sub(PER_USER_MAX);
+    let ended = own.iter().take(surplus).chain(expired.iter().take(SWEPT_MAX));
+    let mut commands: Vec<_> = ended.map(|(id, _)| delete_command(id)).collect();
+    let put = put_command(AccessKind::User, token_name(&id), login.to_record(), true, None);
+    commands.push(spanmq_state::Command::Access(put));
+    match shared.node.propose(commands).await {
+        Ok(_) => Ok(()),
+        Err(no_quorum) => {
+            let mut local = shared.local_logins.0.lock();
+            local.retain(|_, login| login.expires_ms > now);
+            if local.len() >= LOCAL_MAX {
+                return Err(no_quorum.into());
+            }
+            local.insert(id, login);
+            Ok(())
+        }
+    }
+}
+
+fn delete_command(id: &str) -> spanmq_state::Command {
+    spanmq_state::Command::Access(spanmq_state::command::AccessCommand::Delete {
+        kind: AccessKind::User,
+        name: token_name(id).into(),
+        expected: None,
+    })
+}
+
+async fn logout(
+    shared: web::Data<Shared>,
+    caller: web::ReqData<Caller>,
+    body: Body<LogoutRequest>,
+) -> ApiResult<HttpResponse> {
+    let id = caller.login.as_deref().filter(|_| body.0.username == caller.name);
+    let id = id.ok_or_else(|| ApiError::bad_request("username: log out with your own name"))?;
+    if shared.local_logins.0.lock().remove(id).is_none() {
+        shared.node.propose(vec![delete_command(id)]).await?;
+    }
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Ends all logins of a user: the password is another one, or the user is gone.
+pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<()> {
+    shared.local_logins.0.lock().retain(|_, login| login.username != username);
+    let mut ids = Vec::new();
+    shared.node.read(&mut |state| ids = Login::matching(state, |login| login.username == username));
+    if !ids.is_empty() {
+        shared.node.propose(ids.iter().map(|(id, _)| delete_command(id)).collect()).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,154 @@
+//! The ways in which providers differ. The browser flow tries a real one.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use serde_json::json;
+
+use super::*;
+use crate::ports::ProviderHttp;
+
+const ISSUER: &str = "https://id.example";
+const NOW_S: u64 = 1_000_000;
+
+/// A provider's three answers, as changes to ordinary ones.
+#[derive(Debug, Default)]
+struct Answers {
+    discovery: Value,
+    token: Value,
+    info: Value,
+}
+
+fn with(mut base: Value, changes: &Value) -> Value {
+    base.as_object_mut().unwrap().extend(changes.as_object().cloned().unwrap_or_default());
+    base
+}
+
+impl ProviderHttp for Answers {
+    fn call(&self, url: &str, _: Option<&str>, _: Option<&str>) -> Result<(u16, Vec<u8>), String> {
+        let body = match url.strip_prefix(ISSUER).unwrap() {
+            "/.well-known/openid-configuration" => {
+                let usual = json!({
+                    "issuer": ISSUER, "authorization_endpoint": format!("{ISSUER}/auth?p=1"),
+                    "token_endpoint": format!("{ISSUER}/token"),
+                    "userinfo_endpoint": format!("{ISSUER}/me"),
+                });
+                with(usual, &self.discovery)
+            }
+            "/token" => {
+                let nonce = protocol::nonce("v");
+                let usual =
+                    json!({ "iss": ISSUER, "aud": "mq", "sub": "7", "exp": NOW_S, "nonce": nonce });
+                let body = URL_SAFE_NO_PAD.encode(with(usual, &self.token).to_string());
+                json!({ "id_token": format!("h.{body}.s"), "access_token": "a" })
+            }
+            _ => with(json!({ "sub": "7" }), &self.info),
+        };
+        Ok((200, body.to_string().into_bytes()))
+    }
+}
+
+fn party(role_claim: &str, answers: Answers) -> Arc<Oidc> {
+    Oidc::new(OidcConfig {
+        issuer: ISSUER.into(),
+        client_id: "mq".into(),
+        client_secret: Some("a+b:c%".into()),
+        scopes: vec!["openid".into(), "groups".into()],
+        username_claim: "name".into(),
+        role_claim: role_claim.into(),
+        administrators: vec!["ops".into()],
+        viewers: vec!["staff".into()],
+        label: String::new(),
+        http: Arc::new(answers),
+    })
+}
+
+fn returned() -> OidcFinish {
+    let body = json!({ "authorization_code": "c", "code_verifier": "v", "redirect_uri": "r" });
+    serde_json::from_value(body).unwrap()
+}
+
+fn log_in(role_claim: &str, token: Value, info: Value) -> Result<(String, Role), Failure> {
+    party(role_claim, Answers { token, info, ..Answers::default() }).identify(&returned(), NOW_S)
+}
+
+#[test]
+fn the_role_is_found_in_a_list_a_single_value_a_nested_claim_and_a_url() {
+    for (name, claims) in [
+        ("groups", json!({ "groups": ["staff", "ops"] })),
+        ("groups", json!({ "groups": "ops" })),
+        ("access.mq.example.roles", json!({ "access": { "mq.example": { "roles": ["ops"] } } })),
+        ("https://a.example/roles", json!({ "https://a.example/roles": ["ops"] })),
+    ] {
+        let expected = Ok(("oidc:7".to_owned(), Role::Administrator));
+        assert_eq!(log_in(name, claims.clone(), Value::Null), expected, "{name} in the token");
+        assert_eq!(log_in(name, Value::Null, claims), expected, "{name} in the user info");
+    }
+}
+
+#[test]
+fn without_a_listed_group_nobody_comes_in() {
+    for claims in [json!({}), json!({ "groups": [] }), json!({ "groups": ["devops", "OPS"] })] {
+        assert!(matches!(log_in("groups", claims, Value::Null), Err(Failure::NoRole(_))));
+    }
+}
+
+#[test]
+fn user_info_neither_overrules_the_token_nor_speaks_for_somebody_else() {
+    let found = log_in(
+        "groups",
+        json!({ "groups": "staff" }),
+        json!({ "groups": "ops", "name": "admin\n" }),
+    );
+    assert_eq!(found, Ok(("oidc:admin".to_owned(), Role::Viewer)));
+    let other = log_in("groups", Value::Null, json!({ "groups": "ops", "sub": "8" }));
+    assert!(matches!(other, Err(Failure::Refused(_))));
+}
+
+#[test]
+fn a_token_must_be_ours_and_current_give_or_take_a_clock() {
+    let tried = |token: &Value| log_in("groups", token.clone(), json!({ "groups": "ops" }));
+    assert!(tried(&json!({ "aud": ["api", "mq"], "azp": "mq", "nbf": NOW_S + 30 })).is_ok());
+    for token in [
+        json!({ "iss": "https://other.example" }),
+        json!({ "aud": "other" }),
+        json!({ "aud": ["other", "mq"], "azp": "other" }),
+        json!({ "exp": NOW_S - 600 }),
+        json!({ "exp": null }),
+        json!({ "nonce": null }),
+        json!({ "nonce": protocol::nonce("another browser") }),
+    ] {
+        assert!(matches!(tried(&token), Err(Failure::Refused(_))), "{token}");
+    }
+}
+
+#[test]
+fn discovery_forgives_a_trailing_slash_but_no_other_issuer_and_no_plain_http() {
+    let read = |discovery| party("", Answers { discovery, ..Answers::default() }).provider();
+    assert!(read(json!({ "issuer": format!("{ISSUER}/") })).is_ok());
+    assert!(read(json!({ "issuer": "https://inner.example" })).is_err());
+    for url in ["http://id.example/token", "http://localhost.example/", "javascript:void(0)"] {
+        assert!(read(json!({ "token_endpoint": url })).is_err(), "{url}");
+        assert!(read(json!({ "authorization_endpoint": url })).is_err(), "{url}");
+    }
+}
+
+#[test]
+fn requests_keep_the_endpoints_query_and_encode_the_secret_as_the_provider_takes_it() {
+    let usual = party("", Answers::default());
+    let provider = usual.provider().unwrap();
+    let url = provider.login_url(&usual.config, "r", "s", "v");
+    assert!(url.contains("/auth?p=1&response_type=code&") && url.contains("&scope=openid+groups&"));
+    let (header, _) = provider.token_request(&usual.config, &returned());
+    assert_eq!(header, Some(format!("Basic {}", STANDARD.encode("mq:a%2Bb%3Ac%25"))));
+    let discovery = json!({ "token_endpoint_auth_methods_supported": ["client_secret_post"] });
+    let other = party("", Answers { discovery, ..Answers::default() });
+    let (header, form) = other.provider().unwrap().token_request(&other.config, &returned());
+    assert!(header.is_none() && form.ends_with("&client_id=mq&client_secret=a%2Bb%3Ac%25"));
+}
+
+#[test]
+fn a_proxys_error_page_is_not_taken_for_a_refusal() {
+    let read = |status, body: &str| protocol::read_answer("u", status, body.as_bytes());
+    assert!(matches!(read(200, "<html>"), Err(Failure::Provider(_))));
+    assert!(matches!(read(400, r#"{"error":"invalid_grant"}"#), Err(Failure::Refused(_))));
+}

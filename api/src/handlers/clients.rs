@@ -1,0 +1,313 @@
+//! `/clients`, `/subscriptions`, `/routes`.
+
+use std::collections::HashSet;
+
+use actix_web::{HttpResponse, web};
+use spanmq_api_model::{
+    Client, ClientsQuery, GroupMembers, KickQuery, Page, PageMeta, Route, RouteGroup, RoutesQuery,
+    Subscription, SubscriptionsQuery,
+};
+use spanmq_mqtt::query::first;
+use spanmq_state::{NodeId, RouteEntry, State};
+
+use crate::error::{ApiError, ApiResult};
+use crate::paging::{self, limit_of};
+use crate::question::clients::{ClientFilter, SubscriptionFilter};
+use crate::question::{Question, Reply, ask_all, gather};
+use crate::shared::Shared;
+use crate::table::{Table, op};
+
+pub(crate) fn endpoints(table: &mut Table) {
+    table.get(
+        "/clients",
+        op("clients", "Lists clients and waiting sessions of all nodes, by client id.")
+            .query::<ClientsQuery>()
+            .page::<Client>()
+            .fails(&[400]),
+        clients,
+    );
+    table.get(
+        "/clients/{clientid}",
+        op("clients", "Shows a client.").json::<Client>(200).fails(&[404, 503]),
+        client,
+    );
+    table.delete(
+        "/clients/{clientid}",
+        op("clients", "Disconnects a client (0x98) and ends its session.")
+            .query::<KickQuery>()
+            .empty(204)
+            .fails(&[400, 404, 503]),
+        kick,
+    );
+    table.get(
+        "/clients/{clientid}/subscriptions",
+        op("clients", "Lists the subscriptions of a client.")
+            .list::<Subscription>(200)
+            .fails(&[404, 503]),
+        subscriptions_of,
+    );
+    table.get(
+        "/subscriptions",
+        op("clients", "Lists subscriptions of all nodes, by client id and filter.")
+            .query::<SubscriptionsQuery>()
+            .page::<Subscription>()
+            .fails(&[400]),
+        subscriptions,
+    );
+    table.get(
+        "/routes",
+        op("clients", "Lists topic filters with the nodes that want them.")
+            .query::<RoutesQuery>()
+            .page::<Route>()
+            .fails(&[400]),
+        routes,
+    );
+}
+
+async fn clients(
+    shared: web::Data<Shared>,
+    query: web::Query<ClientsQuery>,
+) -> ApiResult<HttpResponse> {
+    let query = query.into_inner();
+    let limit = limit_of(query.limit)?;
+    let connected = match query.conn_state.as_deref() {
+        None => None,
+        Some("connected") => Some(true),
+        Some("disconnected") => Some(false),
+        Some(_) => {
+            return Err(ApiError::bad_request("conn_state: use connected or disconnected"));
+        }
+    };
+    let filter = ClientFilter {
+        client_id: query.clientid,
+        like_client_id: query.like_clientid,
+        username: query.username,
+        like_username: query.like_username,
+        connected,
+        links: query.links,
+        limit: limit + 1,
+        ..ClientFilter::default()
+    };
+    let (node, cursor) = (query.node.as_deref(), query.cursor.as_deref());
+    if query.congested_first == Some(true) {
+        return Ok(HttpResponse::Ok().json(congested_first(&shared, filter, node, cursor).await?));
+    }
+    let after = paging::decode::<1>(cursor)?.map(|[after]| after);
+    let (data, unreachable) = sorted(&shared, ClientFilter { after, ..filter }, node).await;
+    let page = page(data, limit, unreachable, |last| paging::encode(&[&last.clientid]));
+    Ok(HttpResponse::Ok().json(page))
+}
+
+/// Two lists in a row; the cursor says in which of them the last page ended.
+async fn congested_first(
+    shared: &Shared,
+    filter: ClientFilter,
+    node: Option<&str>,
+    cursor: Option<&str>,
+) -> ApiResult<Page<Client>> {
+    let cursor = paging::decode::<2>(cursor)?;
+    let in_first = cursor.as_ref().is_none_or(|[_, congestion]| !congestion.is_empty());
+    let after = cursor.map(|[after, _]| after);
+    let part = |congested| {
+        let after = after.clone().filter(|_| congested == in_first);
+        sorted(shared, ClientFilter { congested: Some(congested), after, ..filter.clone() }, node)
+    };
+    let first = async { if in_first { part(true).await.0 } else { Vec::new() } };
+    let (mut data, (mut rest, unreachable)) = tokio::join!(first, part(false));
+    // Version 0.1.0 answers both questions alike, and a session may have recovered between them.
+    data.retain(|client| client.congestion.is_some());
+    let listed: HashSet<&str> = data.iter().map(|client| client.clientid.as_str()).collect();
+    rest.retain(|client| !listed.contains(client.clientid.as_str()));
+    data.extend(rest);
+    let cursor = |last: &Client| {
+        paging::encode(&[&last.clientid, last.congestion.as_deref().unwrap_or_default()])
+    };
+    Ok(page(data, filter.limit - 1, unreachable, cursor))
+}
+
+/// Clients by id, and the nodes that did not answer.
+async fn sorted(
+    shared: &Shared,
+    filter: ClientFilter,
+    node: Option<&str>,
+) -> (Vec<Client>, Vec<String>) {
+    let (rows, unreachable) =
+        gather::<Vec<Client>>(&*shared.node, &Question::Clients(filter), node).await;
+    let mut data: Vec<Client> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
+    data.sort_by(|a, b| (&a.clientid, &a.node).cmp(&(&b.clientid, &b.node)));
+    (data, unreachable)
+}
+
+/// Cuts one row too many off and says that there is more.
+pub(crate) fn page<T>(
+    mut data: Vec<T>,
+    limit: usize,
+    unreachable: Vec<String>,
+    cursor: impl Fn(&T) -> String,
+) -> Page<T> {
+    let hasnext = data.len() > limit;
+    data.truncate(limit);
+    let cursor = data.last().filter(|_| hasnext).map(cursor);
+    Page { data, meta: PageMeta { limit, hasnext, cursor, unreachable } }
+}
+
+async fn find(shared: &Shared, client_id: &str) -> ApiResult<Client> {
+    let question = Question::Clients(ClientFilter {
+        client_id: Some(client_id.to_owned()),
+        limit: 1,
+        ..ClientFilter::default()
+    });
+    let (rows, unreachable) = gather::<Vec<Client>>(&*shared.node, &question, None).await;
+    // During a take-over two nodes may know it; the newer ownership counts.
+    let found = rows.into_iter().flat_map(|(_, rows)| rows).max_by_key(|client| client.epoch);
+    found.ok_or_else(|| absent(shared, client_id, &unreachable))
+}
+
+/// A client that the directory places on a node that does not answer is not "not found".
+fn absent(shared: &Shared, client_id: &str, unreachable: &[String]) -> ApiError {
+    let owner = owner(shared, client_id);
+    match owner.filter(|owner| unreachable.contains(owner)) {
+        Some(owner) => ApiError::unavailable(format!(
+            "The client belongs to node {owner}, which does not answer"
+        )),
+        None => ApiError::not_found(format!("Client not found: {client_id}")),
+    }
+}
+
+fn owner(shared: &Shared, client_id: &str) -> Option<String> {
+    let mut owner = None;
+    shared.node.read(&mut |state| {
+        let node = state.sessions().get(client_id).map(|session| session.owner.node);
+        owner = node.map(|node| node_name(state, node));
+    });
+    owner
+}
+
+async fn client(
+    shared: web::Data<Shared>,
+    client_id: web::Path<String>,
+) -> ApiResult<HttpResponse> {
+    Ok(HttpResponse::Ok().json(find(&shared, &client_id).await?))
+}
+
+async fn kick(
+    shared: web::Data<Shared>,
+    client_id: web::Path<String>,
+    query: web::Query<KickQuery>,
+) -> ApiResult<HttpResponse> {
+    let (client_id, purge) = (client_id.into_inner(), query.purge.unwrap_or(true));
+    let question = Question::Kick { client_id: client_id.clone(), purge };
+    let replies = ask_all(&*shared.node, &question).await;
+    if replies.iter().any(|(_, reply)| matches!(reply, Some(Reply::Done(true)))) {
+        return Ok(HttpResponse::NoContent().finish());
+    }
+    let silent = replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name);
+    Err(absent(&shared, &client_id, &silent.collect::<Vec<_>>()))
+}
+
+async fn subscriptions_of(
+    shared: web::Data<Shared>,
+    client_id: web::Path<String>,
+) -> ApiResult<HttpResponse> {
+    let client = find(&shared, &client_id).await?;
+    let question = Question::Subscriptions(SubscriptionFilter {
+        client_id: Some(client.clientid),
+        limit: usize::MAX,
+        ..SubscriptionFilter::default()
+    });
+    let node = Some(client.node.as_str());
+    let (rows, _) = gather::<Vec<Subscription>>(&*shared.node, &question, node).await;
+    let rows: Vec<_> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
+    Ok(HttpResponse::Ok().json(rows))
+}
+
+async fn subscriptions(
+    shared: web::Data<Shared>,
+    query: web::Query<SubscriptionsQuery>,
+) -> ApiResult<HttpResponse> {
+    let query = query.into_inner();
+    let limit = limit_of(query.limit)?;
+    let after = paging::decode::<2>(query.cursor.as_deref())?.map(|[id, filter]| (id, filter));
+    let question = Question::Subscriptions(SubscriptionFilter {
+        client_id: query.clientid,
+        filter: query.topic,
+        matches: query.match_topic,
+        links: query.links,
+        after,
+        limit: limit + 1,
+    });
+    let node = query.node.as_deref();
+    let (rows, unreachable) = gather::<Vec<Subscription>>(&*shared.node, &question, node).await;
+    let mut data: Vec<Subscription> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
+    data.sort_by(|a, b| (&a.clientid, &a.topic).cmp(&(&b.clientid, &b.topic)));
+    let cursor = |last: &Subscription| paging::encode(&[&last.clientid, &last.topic]);
+    Ok(HttpResponse::Ok().json(page(data, limit, unreachable, cursor)))
+}
+
+/// From the replicated state as this node has it.
+async fn routes(
+    shared: web::Data<Shared>,
+    query: web::Query<RoutesQuery>,
+) -> ApiResult<HttpResponse> {
+    let limit = limit_of(query.limit)?;
+    let after = paging::decode::<1>(query.cursor.as_deref())?.map(|[after]| after);
+    let mut state = None;
+    shared.node.read(&mut |now| state = Some(now.clone()));
+    let state = state.ok_or_else(|| ApiError::internal("The state cannot be read"))?;
+    // All filters are looked at: beside the HTTP workers, on a copy that shares the tables.
+    let found = web::block(move || first_routes(&state, &query, after.as_deref(), limit + 1)).await;
+    let found = found.map_err(|_| ApiError::internal("The routes cannot be read"))?;
+    let page = page(found, limit, Vec::new(), |last| paging::encode(&[&last.topic]));
+    Ok(HttpResponse::Ok().json(page))
+}
+
+/// At most `limit` routes after `after`, by filter.
+fn first_routes(
+    state: &State,
+    query: &RoutesQuery,
+    after: Option<&str>,
+    limit: usize,
+) -> Vec<Route> {
+    let leads_to = |entry: &RouteEntry, name: &str| {
+        let members =
+            entry.groups().iter().flat_map(|group| group.members.iter().map(|(id, _)| id));
+        entry.nodes().iter().chain(members).any(|id| node_name(state, *id) == name)
+    };
+    let wanted = |filter: &str, entry: &RouteEntry| {
+        query.topic.as_ref().is_none_or(|topic| topic == filter)
+            && after.is_none_or(|after| filter > after)
+            && query.like_topic.as_ref().is_none_or(|part| filter.contains(part.as_str()))
+            && query.node.as_ref().is_none_or(|node| leads_to(entry, node))
+    };
+    let mut found: Vec<(&str, &RouteEntry)> = match &query.topic {
+        Some(topic) => {
+            state.routes().get(topic).map(|entry| (topic.as_str(), &**entry)).into_iter().collect()
+        }
+        None => state.routes().iter().map(|(filter, entry)| (&**filter, &**entry)).collect(),
+    };
+    found.retain(|(filter, entry)| wanted(filter, entry));
+    first(&mut found, limit, |a, b| a.0.cmp(b.0));
+    found.into_iter().map(|(filter, entry)| route(state, filter, entry)).collect()
+}
+
+/// Nodes by name.
+fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
+    let group = |group: &std::sync::Arc<spanmq_state::SharedGroup>| {
+        let members = group.members.iter().map(|(node, members)| GroupMembers {
+            node: node_name(state, *node),
+            members: *members,
+        });
+        let mut nodes: Vec<GroupMembers> = members.collect();
+        nodes.sort_by(|a, b| a.node.cmp(&b.node));
+        RouteGroup { group: group.group.to_string(), nodes }
+    };
+    let mut nodes: Vec<String> = entry.nodes().iter().map(|node| node_name(state, *node)).collect();
+    nodes.sort_unstable();
+    Route { topic: filter.to_owned(), nodes, groups: entry.groups().iter().map(group).collect() }
+}
+
+/// The name of a member, or its number when it has left.
+pub(crate) fn node_name(state: &State, node: NodeId) -> String {
+    let member = state.cluster().member(state.cluster().server_of(node));
+    member.map_or_else(|| node.to_string(), |member| member.name.to_string())
+}

@@ -1,0 +1,206 @@
+//! `/console`: publish and subscribe from the web UI. For logged-in administrators, recorded in the
+//! audit like every POST, and at rates that suit a person. Programs use MQTT or `/publish`.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use actix_web::{Error, HttpRequest, HttpResponse, web};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::stream;
+use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use serde_json::json;
+use spanmq_api_model::{ConsoleSubscribe, PublishRequest, PublishResult};
+use spanmq_mqtt::tap::{Sink, Tap, Tapped};
+use spanmq_topic::TopicFilter;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
+
+use super::messages;
+use crate::body::Body;
+use crate::error::{ApiError, ApiResult};
+use crate::logins;
+use crate::logins::Caller;
+use crate::shared::Shared;
+use crate::table::{Table, op};
+use crate::time::{now_ms, rfc3339_ms};
+
+/// Publishes and new subscriptions of one node; more get 429.
+const REQUESTS_PER_MINUTE: NonZeroU32 = NonZeroU32::new(60).expect("it is not zero");
+/// Messages of one subscription; more are skipped and counted.
+const MESSAGES_PER_SECOND: NonZeroU32 = NonZeroU32::new(50).expect("it is not zero");
+/// Messages that wait for a slow browser; more are skipped and counted.
+const QUEUED_MAX: usize = 100;
+/// Longer payloads are cut.
+const PAYLOAD_BYTES_MAX: usize = 4_096;
+/// Subscriptions of one node; more get 429.
+const STREAMS_MAX: usize = 8;
+/// A forgotten tab does not draw messages from other nodes and clusters for longer.
+const STREAM_LIFE: Duration = Duration::from_secs(15 * 60);
+/// The count of skipped messages is sent so often, which also shows that a browser has gone.
+const PERIOD: Duration = Duration::from_secs(1);
+/// For the cluster to confirm a subscription.
+const SUBSCRIBE_LIMIT: Duration = Duration::from_secs(12);
+
+/// The limits of one node.
+pub(crate) struct Console {
+    requests: DefaultDirectRateLimiter,
+    streams: Arc<Semaphore>,
+}
+
+impl Default for Console {
+    fn default() -> Self {
+        let requests = RateLimiter::direct(Quota::per_minute(REQUESTS_PER_MINUTE));
+        Self { requests, streams: Arc::new(Semaphore::new(STREAMS_MAX)) }
+    }
+}
+
+impl Console {
+    fn admit(&self) -> ApiResult<()> {
+        let refuse = |_| {
+            too_many(format!(
+                "The console takes {REQUESTS_PER_MINUTE} requests a minute; wait, or use an MQTT client"
+            ))
+        };
+        self.requests.check().map_err(refuse)
+    }
+}
+
+fn too_many(message: String) -> ApiError {
+    ApiError::new(429, "TOO_MANY_REQUESTS", message).retry_after(1)
+}
+
+pub(crate) fn endpoints(table: &mut Table) {
+    table.post(
+        "/console/publish",
+        op("messages", "Publishes a message for an administrator: audited, 60 a minute.")
+            .body::<PublishRequest>()
+            .json::<PublishResult>(200)
+            .json::<PublishResult>(202)
+            .fails(&[429, 503]),
+        publish,
+    );
+    table.post(
+        "/console/subscribe",
+        op(
+            "messages",
+            "Subscribes for an administrator, for 15 minutes at most. Server-sent events: up to 50 \
+             `message` a second, and `skipped` with the number of the others.",
+        )
+        .body::<ConsoleSubscribe>()
+        .event_stream(200)
+        .fails(&[429, 503]),
+        subscribe,
+    );
+}
+
+async fn publish(
+    shared: web::Data<Shared>,
+    console: web::Data<Console>,
+    caller: web::ReqData<Caller>,
+    request: HttpRequest,
+    body: Body<PublishRequest>,
+) -> ApiResult<HttpResponse> {
+    console.admit()?;
+    messages::publish(shared, caller, request, body).await
+}
+
+/// A shared subscription would take messages away from its group, and `$LINK/` is the links' own.
+fn filter(text: &str) -> ApiResult<TopicFilter> {
+    if text.starts_with('$') && !text.starts_with("$SYS/") {
+        return Err(ApiError::bad_request(
+            "topic: of the filters that begin with $, only $SYS/ is allowed",
+        ));
+    }
+    TopicFilter::new(text).map_err(|error| ApiError::bad_request(format!("topic: {error}")))
+}
+
+async fn subscribe(
+    shared: web::Data<Shared>,
+    console: web::Data<Console>,
+    caller: web::ReqData<Caller>,
+    request: HttpRequest,
+    body: Body<ConsoleSubscribe>,
+) -> ApiResult<HttpResponse> {
+    let filter = filter(&body.0.topic)?;
+    console.admit()?;
+    let full = |_| too_many(format!("This node has {STREAMS_MAX} console subscriptions; stop one"));
+    let permit = console.streams.clone().try_acquire_owned().map_err(full)?;
+    let ((sender, events), (answer, mut answered)) = (mpsc::channel(QUEUED_MAX), mpsc::channel(1));
+    let skipped = Arc::<AtomicU64>::default();
+    let peer = request.peer_addr().unwrap_or(([0, 0, 0, 0], 0).into());
+    let tap = shared.node.broker().tap(
+        &filter,
+        &caller.name,
+        peer,
+        sink(answer, sender, skipped.clone()),
+    );
+    if timeout(SUBSCRIBE_LIMIT, answered.recv()).await != Ok(Some(true)) {
+        let message = "The broker refused the subscription; check that the cluster has a majority, \
+                       this node takes clients, and the mqtt settings allow the filter";
+        return Err(ApiError::new(503, "SUBSCRIPTION_REFUSED", message));
+    }
+    let (caller, began) = (caller.into_inner(), Instant::now());
+    let stream =
+        Stream { shared, caller, events, skipped, began, due: began, _held: (tap, permit) };
+    let events = stream::unfold(stream, |mut stream| async move {
+        Some((Ok::<_, Error>(web::Bytes::from(stream.next().await?)), stream))
+    });
+    Ok(HttpResponse::Ok()
+        .content_type("text/event-stream")
+        .insert_header(("cache-control", "no-store"))
+        .insert_header(("x-accel-buffering", "no"))
+        .streaming(events))
+}
+
+fn sink(answer: mpsc::Sender<bool>, events: mpsc::Sender<String>, skipped: Arc<AtomicU64>) -> Sink {
+    let rate = RateLimiter::direct(Quota::per_second(MESSAGES_PER_SECOND));
+    Box::new(move |tapped| match tapped {
+        Tapped::Subscribed(granted) => {
+            // The caller may have given up.
+            let _ = answer.try_send(granted);
+        }
+        Tapped::Message { topic, payload, retained } => {
+            let Some(room) = rate.check().ok().and_then(|()| events.try_reserve().ok()) else {
+                skipped.fetch_add(1, Ordering::Relaxed);
+                return;
+            };
+            let data = json!({
+                "at": rfc3339_ms(now_ms()),
+                "topic": topic,
+                "retained": retained,
+                "payload": STANDARD.encode(payload.get(..PAYLOAD_BYTES_MAX).unwrap_or(payload)),
+                "payload_bytes": payload.len(),
+            });
+            room.send(format!("event: message\ndata: {data}\n\n"));
+        }
+    })
+}
+
+struct Stream {
+    shared: web::Data<Shared>,
+    caller: Caller,
+    events: mpsc::Receiver<String>,
+    skipped: Arc<AtomicU64>,
+    began: Instant,
+    due: Instant,
+    _held: (Tap, OwnedSemaphorePermit),
+}
+
+impl Stream {
+    /// The next event; none when the time is up, or the login or the session has ended.
+    async fn next(&mut self) -> Option<String> {
+        if let Some(left) = self.due.checked_duration_since(Instant::now())
+            && let Ok(event) = timeout(left, self.events.recv()).await
+        {
+            return event;
+        }
+        self.due = Instant::now() + PERIOD;
+        let goes_on = self.began.elapsed() < STREAM_LIFE
+            && logins::is_administrator(&self.shared, &self.caller);
+        goes_on
+            .then(|| format!("event: skipped\ndata: {}\n\n", self.skipped.load(Ordering::Relaxed)))
+    }
+}

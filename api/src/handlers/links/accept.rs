@@ -1,0 +1,52 @@
+//! `POST /cluster/invitation`: a site logs in at its hub, and stores the link if it is let in.
+
+use std::sync::Arc;
+
+use actix_web::{HttpResponse, web};
+use spanmq_api_model::AcceptInvitation;
+use spanmq_link_protocol::config::PathBase;
+use spanmq_link_protocol::status::Dialect;
+use spanmq_sites::{Acceptance, Invitation};
+use spanmq_state::command::LinkCommand;
+
+use super::{test, write};
+use crate::body::Body;
+use crate::error::{ApiError, ApiResult};
+use crate::logins::Caller;
+use crate::shared::Shared;
+
+pub(super) async fn accept(
+    shared: web::Data<Shared>,
+    caller: web::ReqData<Caller>,
+    body: Body<AcceptInvitation>,
+) -> ApiResult<HttpResponse> {
+    let conflict = |why: &str| ApiError::new(409, "CONFLICT", format!("Not accepted: {why}"));
+    shared.node.barrier().await?;
+    let invitation = Invitation::parse(body.0.token.reveal())
+        .map_err(|error| ApiError::bad_request(format!("token: {error}")))?;
+    if shared.config.links_are_of_the_file {
+        return Err(conflict("`cluster.links_source` is `file`; set SPANMQ_LINK_TOKEN instead"));
+    }
+    let Acceptance { link, replaces, is_change, is_superseded } = invitation
+        .accept(&crate::handlers::sites::state(&shared), body.0.name.as_deref())
+        .map_err(|error| conflict(&error.to_string()))?;
+    if is_superseded {
+        return Err(conflict(&format!("link {} has a later invitation", link.name)));
+    }
+    write::check_nodes(&shared, &link, PathBase::Create).await?;
+    let link = Arc::new(link);
+    let probe = test::probe(&shared, link.clone()).await?;
+    if let Some((reason, message)) = probe.reason.zip(probe.message) {
+        return Err(ApiError::new(409, "NOT_ACCEPTED", format!("{reason}: {message}")));
+    }
+    if is_change {
+        let spec = write::spec(&link);
+        let (what, command) = match replaces {
+            None => ("Create", LinkCommand::Create(spec)),
+            expected => ("Update", LinkCommand::Update { spec, expected }),
+        };
+        let revision = write::propose(&shared, &caller, what, command).await?;
+        write::settled(&shared, &link, revision).await;
+    }
+    Ok(HttpResponse::Ok().json(write::show(&shared, &link.name, Dialect::Guide).await?))
+}

@@ -1,0 +1,180 @@
+//! `/publish`, `/publish/bulk`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::{HttpRequest, HttpResponse, web};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use spanmq_api_model::{PayloadEncoding, PublishProperties, PublishRequest, PublishResult};
+use spanmq_clock::Instant;
+use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
+use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
+use spanmq_topic::TopicName;
+
+use crate::body::{Body, Rows};
+use crate::error::{ApiError, ApiResult};
+use crate::logins::Caller;
+use crate::shared::Shared;
+use crate::table::{Table, op};
+use crate::time::now_ms;
+
+/// Messages in one bulk; the body has at most 1 MiB anyway.
+const BULK_MAX: usize = 10_000;
+/// How long a publish may take until every destination holds it.
+const HELD_LIMIT: Duration = Duration::from_secs(10);
+/// MQTT 5 reason code: no matching subscribers.
+const NO_SUBSCRIBERS: u8 = 0x10;
+
+pub(crate) fn endpoints(table: &mut Table) {
+    table.post(
+        "/publish",
+        op("messages", "Publishes a message; the answer comes when every destination holds it.")
+            .body::<PublishRequest>()
+            .json::<PublishResult>(200)
+            .json::<PublishResult>(202)
+            .fails(&[503]),
+        publish,
+    );
+    table.post(
+        "/publish/bulk",
+        op("messages", "Publishes messages in order.")
+            .body_list::<PublishRequest>()
+            .list::<PublishResult>(200)
+            .list::<PublishResult>(202)
+            .list::<PublishResult>(207)
+            .fails(&[503]),
+        publish_bulk,
+    );
+}
+
+pub(crate) async fn publish(
+    shared: web::Data<Shared>,
+    caller: web::ReqData<Caller>,
+    request: HttpRequest,
+    body: Body<PublishRequest>,
+) -> ApiResult<HttpResponse> {
+    let message = message(&shared, &caller, &request, body.0).map_err(ApiError::bad_request)?;
+    let id = message.id;
+    let outcome = send(&shared, vec![message]).await?.get(0).for_publisher();
+    let answer = result(id, outcome);
+    match outcome {
+        Outcome::Held => Ok(HttpResponse::Ok().json(answer)),
+        Outcome::NoSubscribers => Ok(HttpResponse::Accepted().json(answer)),
+        Outcome::Refused(code) => Err(ApiError::unavailable(format!(
+            "The message was refused with reason code {code:#04x}; try again"
+        ))),
+    }
+}
+
+async fn publish_bulk(
+    shared: web::Data<Shared>,
+    caller: web::ReqData<Caller>,
+    request: HttpRequest,
+    body: Rows<PublishRequest>,
+) -> ApiResult<HttpResponse> {
+    if body.0.len() > BULK_MAX {
+        return Err(ApiError::bad_request(format!("At most {BULK_MAX} messages at once")));
+    }
+    let mut messages = Vec::with_capacity(body.0.len());
+    for (index, one) in body.0.into_iter().enumerate() {
+        let made = message(&shared, &caller, &request, one);
+        messages.push(made.map_err(|why| ApiError::bad_request(format!("[{index}].{why}")))?);
+    }
+    let ids: Vec<MessageId> = messages.iter().map(|message| message.id).collect();
+    let outcomes = send(&shared, messages).await?;
+    let outcome = |index| outcomes.get(index).for_publisher();
+    let refused = (0..ids.len()).any(|index| matches!(outcome(index), Outcome::Refused(_)));
+    let wanted = (0..ids.len()).any(|index| outcome(index) == Outcome::Held);
+    let answers: Vec<_> = ids.iter().enumerate().map(|(n, id)| result(*id, outcome(n))).collect();
+    let mut response = match (refused, wanted || ids.is_empty()) {
+        (true, _) => HttpResponse::MultiStatus(),
+        (false, true) => HttpResponse::Ok(),
+        (false, false) => HttpResponse::Accepted(),
+    };
+    Ok(response.json(answers))
+}
+
+fn result(id: MessageId, outcome: Outcome) -> PublishResult {
+    let id = Some(id.to_string());
+    match outcome {
+        Outcome::Held => PublishResult { id, reason_code: None, message: None },
+        Outcome::NoSubscribers => PublishResult {
+            id,
+            reason_code: Some(NO_SUBSCRIBERS),
+            message: Some("no_matching_subscribers".to_owned()),
+        },
+        Outcome::Refused(code) => PublishResult {
+            id: None,
+            reason_code: Some(code),
+            message: Some("refused; try again".to_owned()),
+        },
+    }
+}
+
+async fn send(shared: &Shared, messages: Vec<Arc<Message>>) -> ApiResult<Outcomes> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let done = Done::new(move |outcomes: Option<Outcomes>| {
+        let _ = sender.send(outcomes);
+    });
+    shared.node.broker().publish(messages, done);
+    let late = || ApiError::unavailable("The message is not held everywhere yet; it may arrive");
+    let answered = tokio::time::timeout(HELD_LIMIT, receiver).await.map_err(|_| late())?;
+    answered.ok().flatten().ok_or_else(late)
+}
+
+/// # Errors
+/// The field and what is wrong with it.
+fn message(
+    shared: &Shared,
+    caller: &Caller,
+    request: &HttpRequest,
+    body: PublishRequest,
+) -> Result<Arc<Message>, String> {
+    let topic = TopicName::new(body.topic.as_str())
+        .map_err(|error| format!("topic: {:?} is not a topic name: {error}", body.topic))?;
+    if body.topic.starts_with('$') {
+        return Err("topic: topics that begin with $ are the broker's own".to_owned());
+    }
+    let payload = match body.payload_encoding {
+        PayloadEncoding::Plain => body.payload.into_bytes(),
+        PayloadEncoding::Base64 => STANDARD
+            .decode(body.payload.as_bytes())
+            .map_err(|error| format!("payload: it is not base64: {error}"))?,
+    };
+    let qos = QoS::from_u8(body.qos).ok_or_else(|| "qos: use 0, 1 or 2".to_owned())?;
+    Ok(Arc::new(Message {
+        id: MessageId(rand::random()),
+        topic,
+        payload: payload.into(),
+        qos,
+        retain: body.retain,
+        properties: properties(body.properties.unwrap_or_default())?,
+        from: body.clientid.unwrap_or_else(|| format!("rest@{}", shared.node.name())).into(),
+        publisher: Publisher {
+            username: Some(caller.name.as_str().into()),
+            peer: request.peer_addr(),
+            version: ProtocolVersion::V5,
+        },
+        timestamp_ms: now_ms(),
+        received: Instant::now(),
+        origin: Origin::Local,
+        repeated: false,
+    }))
+}
+
+fn properties(properties: PublishProperties) -> Result<Properties, String> {
+    if let Some(topic) = &properties.response_topic {
+        spanmq_topic::check_name(topic)
+            .map_err(|error| format!("properties.response_topic: {error}"))?;
+    }
+    let user = properties.user_properties.unwrap_or_default();
+    Ok(Properties {
+        payload_is_utf8: properties.payload_format_indicator.map(|format| format == 1),
+        message_expiry: properties.message_expiry_interval,
+        content_type: properties.content_type.map(Into::into),
+        response_topic: properties.response_topic.map(Into::into),
+        correlation_data: properties.correlation_data.map(|data| data.into_bytes().into()),
+        user: user.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+    })
+}

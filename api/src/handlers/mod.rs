@@ -1,0 +1,20 @@
+//! The endpoints, by resource. Each module declares its own in `endpoints`; only `server` uses them.
+
+pub(crate) mod about;
+pub(crate) mod access;
+pub(crate) mod clients;
+pub(crate) mod console;
+#[cfg(feature = "testing")]
+pub(crate) mod debug;
+pub(crate) mod health;
+pub(crate) mod history;
+pub(crate) mod links;
+pub(crate) mod live;
+pub(crate) mod maintenance;
+pub(crate) mod messages;
+pub(crate) mod metrics;
+pub(crate) mod nodes;
+pub(crate) mod operations;
+pub(crate) mod prometheus;
+pub(crate) mod retained;
+pub(crate) mod sites;

@@ -1,0 +1,287 @@
+//! `/cluster` and `/nodes`. What only shows never needs a quorum.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use actix_web::{HttpResponse, web};
+use spanmq_api_model::{
+    ChangeCluster, ClusterInfo, HomesInfo, InitCluster, InitClusterAnswer, JoinCluster,
+    JoinTokenAnswer, JoinTokenRequest, NodeInfo, TransferLeaderRequest,
+};
+use spanmq_state::Command;
+use spanmq_state::command::ClusterCommand;
+
+use crate::body::Body;
+use crate::error::{ApiError, ApiResult};
+use crate::ports::{ClusterView, MemberView};
+use crate::question::{Facts, facts};
+use crate::shared::Shared;
+use crate::table::{Table, op};
+use crate::time::rfc3339;
+
+/// Setting of the replicated state.
+const DESCRIPTION: &str = "cluster.description";
+const DESCRIPTION_BYTES_MAX: usize = 1_024;
+const DAY_S: u64 = 86_400;
+const TOKEN_S_MAX: u64 = 3_650 * DAY_S;
+
+pub(crate) fn endpoints(table: &mut Table) {
+    table.get("/cluster", op("cluster", "Shows the cluster.").json::<ClusterInfo>(200), cluster);
+    table.put(
+        "/cluster",
+        op("cluster", "Changes the description of the cluster; its name is fixed.")
+            .body::<ChangeCluster>()
+            .json::<ClusterInfo>(200)
+            .fails(&[503]),
+        change_cluster,
+    );
+    table.put(
+        "/cluster/{node}/invite",
+        op(
+            "cluster",
+            "Answers 200 for a member; others join by themselves, and the refusal says how.",
+        )
+        .json::<ClusterInfo>(200)
+        .fails(&[409]),
+        invite,
+    );
+    table.get(
+        "/cluster/homes",
+        op("cluster", "Shows where persistent sessions are served, and their copies.")
+            .json::<HomesInfo>(200),
+        homes,
+    );
+    table.get("/nodes", op("cluster", "Lists all members.").list::<NodeInfo>(200), nodes);
+    table.get(
+        "/nodes/{name}",
+        op("cluster", "Shows a member.").json::<NodeInfo>(200).fails(&[404]),
+        node,
+    );
+    membership(table);
+}
+
+async fn homes(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
+    Ok(HttpResponse::Ok().json(shared.node.homes().await))
+}
+
+/// What changes who belongs to the cluster, and who leads it.
+fn membership(table: &mut Table) {
+    table.post(
+        "/cluster/init",
+        op(
+            "cluster",
+            "Makes a new cluster of a node that waits for one; a member answers that it has one.",
+        )
+        .body::<InitCluster>()
+        .json::<InitClusterAnswer>(200)
+        .fails(&[409]),
+        init,
+    );
+    table.post(
+        "/cluster/join",
+        op("cluster", "Lets a node that waits for a cluster join one; a member refuses.")
+            .body::<JoinCluster>()
+            .empty(204)
+            .fails(&[409]),
+        join,
+    );
+    table.post(
+        "/cluster/join_token",
+        op("cluster", "Makes a token with which nodes join.")
+            .body::<JoinTokenRequest>()
+            .json::<JoinTokenAnswer>(200)
+            .fails(&[409]),
+        join_token,
+    );
+    table.delete(
+        "/cluster/{node}/force_leave",
+        op("cluster", "Removes a member, dead or alive; its data stays on its disk.")
+            .empty(204)
+            .fails(&[404, 409, 503]),
+        force_leave,
+    );
+    table.post(
+        "/cluster/transfer_leader",
+        op("cluster", "Hands leadership to another voter, such as before maintenance.")
+            .body::<TransferLeaderRequest>()
+            .empty(204)
+            .fails(&[404, 409, 503]),
+        transfer_leader,
+    );
+}
+
+/// Asked again, as installers do, it changes nothing. `waiting` answers on a node without a cluster.
+async fn init(shared: web::Data<Shared>, _: Body<InitCluster>) -> HttpResponse {
+    let cluster = shared.node.cluster_name().to_string();
+    HttpResponse::Ok().json(InitClusterAnswer { cluster, founded: false })
+}
+
+async fn join(shared: web::Data<Shared>, _: Body<JoinCluster>) -> ApiResult<HttpResponse> {
+    let message = format!(
+        "{} is a member of cluster {:?} already; to move it, let it leave, and start it with an empty \
+         data folder",
+        shared.node.name(),
+        shared.node.cluster_name()
+    );
+    Err(ApiError::new(409, "CONFLICT", message))
+}
+
+async fn cluster(shared: web::Data<Shared>) -> HttpResponse {
+    HttpResponse::Ok().json(info(&shared))
+}
+
+/// What PUT `/cluster` set.
+pub(crate) fn description(shared: &Shared) -> String {
+    let mut description = None;
+    shared.node.read(&mut |state| {
+        let setting = state.cluster().setting(DESCRIPTION);
+        description = setting.and_then(|setting| serde_json::from_str(&setting.value).ok());
+    });
+    description.unwrap_or_default()
+}
+
+fn info(shared: &Shared) -> ClusterInfo {
+    let view = shared.node.cluster();
+    ClusterInfo {
+        name: shared.node.cluster_name().to_string(),
+        description: description(shared),
+        nodes: view.members.iter().map(|member| member.name.to_string()).collect(),
+        this: shared.node.name().to_string(),
+        leader: leader(&view),
+        term: view.term,
+        applied: view.applied,
+        quorum: view.quorum,
+        failures_tolerated: view.failures_tolerated,
+        settled: view.settled,
+    }
+}
+
+async fn change_cluster(
+    shared: web::Data<Shared>,
+    Body(change): Body<ChangeCluster>,
+) -> ApiResult<HttpResponse> {
+    let own = shared.node.cluster_name();
+    if let Some(name) = change.name.filter(|name| **name != *own) {
+        let message = format!(
+            "Field name: {name:?} is not {own:?}; the name of a cluster is fixed, because links of \
+             others go by it"
+        );
+        return Err(ApiError::bad_request(message));
+    }
+    if let Some(description) = change.description {
+        if description.len() > DESCRIPTION_BYTES_MAX {
+            let message = format!("Field description: use up to {DESCRIPTION_BYTES_MAX} bytes");
+            return Err(ApiError::bad_request(message));
+        }
+        let value = Some(serde_json::Value::from(description).to_string().into());
+        let command = ClusterCommand::PutSetting { key: DESCRIPTION.into(), value };
+        shared.node.propose(vec![Command::Cluster(command)]).await?;
+    }
+    Ok(HttpResponse::Ok().json(info(&shared)))
+}
+
+/// A node that belongs to no cluster does not listen for one: it asks to join, with a token.
+async fn invite(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
+    let view = shared.node.cluster();
+    if member(&view, &name).is_ok() {
+        return Ok(HttpResponse::Ok().json(info(&shared)));
+    }
+    let own = view.members.iter().find(|member| member.id == shared.node.id());
+    let seed = own.map_or("HOST:PORT", |member| &member.cluster_addr);
+    let message = format!(
+        "{} is no member, and nodes join by themselves: make a token (POST /cluster/join_token, or \
+         `spanmq cluster token`), and start that node with --join {seed} --join-token TOKEN",
+        &**name
+    );
+    Err(ApiError::new(409, "CONFLICT", message))
+}
+
+fn leader(view: &ClusterView) -> Option<String> {
+    let leader = view.members.iter().find(|member| Some(member.id) == view.leader);
+    leader.map(|member| member.name.to_string())
+}
+
+async fn nodes(shared: web::Data<Shared>) -> HttpResponse {
+    let facts = facts(&*shared.node, |_| true).await;
+    let view = shared.node.cluster();
+    let rows = view.members.iter().map(|member| row(member, facts.get(&*member.name)));
+    HttpResponse::Ok().json(rows.collect::<Vec<_>>())
+}
+
+async fn node(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
+    let view = shared.node.cluster();
+    let member = member(&view, &name)?;
+    let facts = facts(&*shared.node, |of| *of == **name).await;
+    Ok(HttpResponse::Ok().json(row(member, facts.get(&*member.name))))
+}
+
+fn member<'a>(view: &'a ClusterView, name: &str) -> ApiResult<&'a MemberView> {
+    let member = view.members.iter().find(|member| *member.name == *name);
+    member.ok_or_else(|| ApiError::not_found(format!("Node not found: {name}")))
+}
+
+async fn join_token(
+    shared: web::Data<Shared>,
+    Body(request): Body<JoinTokenRequest>,
+) -> ApiResult<HttpResponse> {
+    let valid_s = match request.expires_in {
+        Some(0) => None,
+        Some(long) if long > TOKEN_S_MAX => {
+            let message = format!("expires_in: {long} is not between 1 and {TOKEN_S_MAX}, nor 0");
+            return Err(ApiError::bad_request(message));
+        }
+        other => Some(other.unwrap_or(DAY_S)),
+    };
+    let refused = |why| ApiError::new(409, "CONFLICT", why);
+    let made = shared.node.join_token(valid_s).map_err(refused)?;
+    let at = |unix_s| rfc3339(UNIX_EPOCH + Duration::from_secs(unix_s));
+    let own = shared.node.id();
+    let view = shared.node.cluster();
+    let seed = view.members.iter().find(|member| member.id == own);
+    Ok(HttpResponse::Ok().json(JoinTokenAnswer {
+        token: made.token,
+        seed: seed.map(|member| member.cluster_addr.to_string()).unwrap_or_default(),
+        expires_at: made.expires_unix_s.map_or_else(|| "infinity".to_owned(), at),
+    }))
+}
+
+async fn force_leave(
+    shared: web::Data<Shared>,
+    name: web::Path<String>,
+) -> ApiResult<HttpResponse> {
+    let id = member(&shared.node.cluster(), &name)?.id;
+    shared.node.remove_member(id).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+async fn transfer_leader(
+    shared: web::Data<Shared>,
+    Body(request): Body<TransferLeaderRequest>,
+) -> ApiResult<HttpResponse> {
+    let view = shared.node.cluster();
+    let to = match &request.node {
+        Some(name) => Some(member(&view, name)?.id),
+        None => None,
+    };
+    shared.node.transfer_leader(to).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+fn row(member: &MemberView, facts: Option<&Facts>) -> NodeInfo {
+    let version = facts.map_or_else(|| member.version.to_string(), |facts| facts.version.clone());
+    NodeInfo {
+        node: member.name.to_string(),
+        id: member.id,
+        node_status: if member.running { "running" } else { "stopped" }.to_owned(),
+        role: member.role.to_owned(),
+        cluster_addr: member.cluster_addr.to_string(),
+        api_addr: member.api_addr.to_string(),
+        version,
+        term: facts.map(|facts| facts.term),
+        applied: facts.map(|facts| facts.applied),
+        connections: facts.map(|facts| facts.connections),
+        memory_used: facts.and_then(|facts| facts.memory_used),
+        uptime: facts.map(|facts| facts.uptime_ms),
+        clock_offset_ms: facts.and_then(|facts| facts.clock_offset_ms),
+        expiry_clock_offset_ms: facts.and_then(|facts| facts.expiry_offset_ms),
+    }
+}

@@ -1,0 +1,177 @@
+//! `/retainer/messages`.
+
+use std::time::Duration;
+
+use actix_web::{HttpResponse, web};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use spanmq_api_model::{
+    Page, PageMeta, RemovedMessages, RetainedMessage, RetainedOfLinkQuery, RetainedQuery,
+};
+use spanmq_clock::Instant;
+use spanmq_session::Origin;
+use spanmq_state::command::{RetainedCommand, RetainedReply};
+use spanmq_state::{Command, Reply};
+use spanmq_topic::check_filter;
+
+use crate::error::{ApiError, ApiResult};
+use crate::paging::{self, limit_of};
+use crate::shared::Shared;
+use crate::table::{Table, op};
+use crate::time::rfc3339_ms;
+
+/// Messages read at a time where few of them may be wanted.
+const PORTION: usize = 10_000;
+/// Messages forgotten with one entry of the log.
+const FORGOTTEN_AT_ONCE: usize = 1_000;
+
+pub(crate) fn endpoints(table: &mut Table) {
+    table.get(
+        "/retainer/messages",
+        op("messages", "Lists retained messages, without payload.")
+            .query::<RetainedQuery>()
+            .page::<RetainedMessage>()
+            .fails(&[400]),
+        retained,
+    );
+    table.get(
+        "/retainer/message/{topic}",
+        op("messages", "Shows the retained message of a topic, with its payload.")
+            .json::<RetainedMessage>(200)
+            .fails(&[404]),
+        retained_one,
+    );
+    table.delete(
+        "/retainer/message/{topic}",
+        op("messages", "Forgets the retained message of a topic.").empty(204).fails(&[404, 503]),
+        forget,
+    );
+    table.delete(
+        "/retainer/messages",
+        op("messages", "Forgets the retained messages that came over a link.")
+            .query::<RetainedOfLinkQuery>()
+            .json::<RemovedMessages>(200)
+            .fails(&[400, 503]),
+        forget_of_link,
+    );
+}
+
+async fn retained(
+    shared: web::Data<Shared>,
+    query: web::Query<RetainedQuery>,
+) -> ApiResult<HttpResponse> {
+    let limit = limit_of(query.limit)?;
+    let filter = query.topic.as_deref().unwrap_or("#");
+    check_filter(filter)
+        .map_err(|error| ApiError::bad_request(format!("topic: {filter:?}: {error}")))?;
+    let cursor = paging::decode::<1>(query.cursor.as_deref())?;
+    let cursor = cursor.and_then(|[shard]| shard.parse().ok()).unwrap_or(0);
+    let (data, next) = match query.link.as_deref() {
+        None => read(&shared, filter, cursor, limit, |_| true),
+        Some(link) => of_link(&shared, link, (filter, cursor, limit)).await,
+    };
+    let cursor = next.map(|shard| paging::encode(&[&shard.to_string()]));
+    let meta = PageMeta { limit, hasnext: cursor.is_some(), cursor, unreachable: Vec::new() };
+    Ok(HttpResponse::Ok().json(Page { data, meta }))
+}
+
+/// A page, and where the next one begins.
+type Found = (Vec<RetainedMessage>, Option<usize>);
+
+fn read(
+    shared: &Shared,
+    filter: &str,
+    cursor: usize,
+    limit: usize,
+    wanted: impl Fn(&RetainedMessage) -> bool,
+) -> Found {
+    let (mut found, mut next) = (Vec::new(), None);
+    shared.node.read(&mut |state| {
+        (found, next) = state.retained().page(filter, cursor, limit);
+    });
+    found.sort_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
+    let views = found.iter().filter_map(|(_, message)| view(message, false));
+    (views.filter(wanted).collect(), next)
+}
+
+/// Those that a former release has stored from a link; messages of links are not retained any more.
+async fn of_link(
+    shared: &Shared,
+    link: &str,
+    (filter, cursor, limit): (&str, usize, usize),
+) -> Found {
+    let (mut found, mut next) = (Vec::new(), Some(cursor));
+    while let Some(cursor) = next.filter(|_| found.len() < limit) {
+        let page =
+            read(shared, filter, cursor, PORTION, |message| message.link.as_deref() == Some(link));
+        found.extend(page.0);
+        next = page.1;
+        // Others want this thread, too.
+        tokio::task::yield_now().await;
+    }
+    (found, next)
+}
+
+fn view(retained: &spanmq_state::RetainedMessage, whole: bool) -> Option<RetainedMessage> {
+    let (bytes, now) = (&retained.message.0, Instant::now());
+    let message = spanmq_session::codec::decode_message(bytes, now, Duration::ZERO).ok()?;
+    Some(RetainedMessage {
+        topic: message.topic.as_str().to_owned(),
+        msgid: message.id.to_string(),
+        qos: message.qos.as_u8(),
+        publish_at: rfc3339_ms(message.timestamp_ms),
+        from_clientid: message.from.to_string(),
+        from_username: message.publisher.username.map(|name| name.to_string()),
+        link: match message.origin {
+            Origin::Link(link) => Some(link.to_string()),
+            Origin::Local => None,
+        },
+        expiry_at: retained.expiry_at_ms.map(rfc3339_ms),
+        payload_bytes: message.payload.len(),
+        payload: whole.then(|| STANDARD.encode(&message.payload)),
+    })
+}
+
+async fn retained_one(
+    shared: web::Data<Shared>,
+    topic: web::Path<String>,
+) -> ApiResult<HttpResponse> {
+    let mut found = None;
+    shared.node.read(&mut |state| found = state.retained().get(&topic).cloned());
+    let found = found.and_then(|message| view(&message, true));
+    Ok(HttpResponse::Ok().json(found.ok_or_else(|| no_message(&topic))?))
+}
+
+fn no_message(topic: &str) -> ApiError {
+    ApiError::not_found(format!("No retained message: {topic}"))
+}
+
+async fn forget(shared: web::Data<Shared>, topic: web::Path<String>) -> ApiResult<HttpResponse> {
+    let command = RetainedCommand::Clear { topic: topic.as_str().into() };
+    let applied = shared.node.propose(vec![Command::Retained(command)]).await?;
+    match applied.replies.into_iter().next() {
+        Some(Reply::Retained(RetainedReply::Done { replaced: 1.., .. })) => {
+            Ok(HttpResponse::NoContent().finish())
+        }
+        _ => Err(no_message(&topic)),
+    }
+}
+
+async fn forget_of_link(
+    shared: web::Data<Shared>,
+    query: web::Query<RetainedOfLinkQuery>,
+) -> ApiResult<HttpResponse> {
+    let (mut removed, mut next) = (0, Some(0));
+    while let Some(cursor) = next {
+        let (found, after) = of_link(&shared, &query.link, ("#", cursor, FORGOTTEN_AT_ONCE)).await;
+        next = after;
+        for part in found.chunks(FORGOTTEN_AT_ONCE) {
+            let clear = |message: &RetainedMessage| {
+                Command::Retained(RetainedCommand::Clear { topic: message.topic.as_str().into() })
+            };
+            shared.node.propose(part.iter().map(clear).collect()).await?;
+            removed += part.len() as u64;
+        }
+    }
+    Ok(HttpResponse::Ok().json(RemovedMessages { removed }))
+}

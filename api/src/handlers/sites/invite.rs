@@ -1,0 +1,152 @@
+//! `POST /sites`: completes the terms with the hub's addresses and CA, and issues the token.
+
+use actix_web::{HttpResponse, web};
+use rustls::pki_types::CertificateDer;
+use spanmq_api_model::{IssuedInvitation, NewInvitation, SiteTrust};
+use spanmq_link_protocol::config::Servers;
+use spanmq_sites::{Identity, Invitation, Site, Terms};
+use spanmq_state::State;
+use spanmq_state::command::SITES_LEVEL;
+use spanmq_tls::Source;
+
+use super::SITES_MAX;
+use crate::body::Body;
+use crate::error::{ApiError, ApiResult};
+use crate::ports::NoQuorum;
+use crate::shared::Shared;
+
+const DAY_S: u64 = 86_400;
+const VALID_MAX_S: u64 = 3_653 * DAY_S;
+const NO_TLS: &str = "This hub has no TLS listener. Add one under listeners.ssl, give the address \
+                      and CA of a TLS proxy (--server, --hub-ca), or do without TLS (--trust plaintext)";
+
+pub(super) async fn invite(
+    shared: web::Data<Shared>,
+    body: Body<NewInvitation>,
+) -> ApiResult<HttpResponse> {
+    let (new, state) = (body.0, super::state(&shared));
+    let valid_s = new.valid_s.unwrap_or(DAY_S);
+    if !(1..=VALID_MAX_S).contains(&valid_s) {
+        return Err(ApiError::bad_request("valid_s: use between one second and ten years"));
+    }
+    let former = Site::find(&state, &new.name);
+    check_room(&state, &new, former.is_some())?;
+    let terms = terms(&shared, &state, new.clone(), former.as_ref()).await?;
+    let now_ms = spanmq_mqtt::unix_ms();
+    // Later than the former one, also if the clocks of the members differ.
+    let issued_ms = former.as_ref().map_or(now_ms, |former| now_ms.max(former.issued_ms + 1));
+    let hub = Identity::of(&state).ok_or(NoQuorum)?;
+    let invitation = Invitation::issue(&hub, &new.name, terms, issued_ms, rand::random())
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let site = Site::new(&invitation, now_ms + valid_s * 1_000, former.as_ref());
+    crate::handlers::access::propose(&*shared.node, site.put()).await?;
+    if former.is_some() {
+        super::disconnect(&shared, &new.name, false).await;
+    }
+    let issued =
+        IssuedInvitation { token: invitation.reveal(), site: super::view(site, None, &state) };
+    Ok(HttpResponse::Created().insert_header(("cache-control", "no-store")).json(issued))
+}
+
+fn check_room(state: &State, new: &NewInvitation, exists: bool) -> ApiResult<()> {
+    if let Some(old) = state.cluster().member_below(SITES_LEVEL) {
+        let message = format!("Node {old} cannot admit sites; upgrade it first");
+        return Err(ApiError::new(409, "CONFLICT", message));
+    }
+    if exists && !new.replace {
+        let message = format!(
+            "Site {} is already invited; --replace issues a new token and voids the former one",
+            new.name
+        );
+        return Err(ApiError::new(409, "ALREADY_EXISTS", message));
+    }
+    if !exists && Site::names(state).count() >= SITES_MAX {
+        let message = format!("This hub has {SITES_MAX} sites; revoke one first");
+        return Err(ApiError::new(409, "CONFLICT", message));
+    }
+    Ok(())
+}
+
+async fn terms(
+    shared: &Shared,
+    state: &State,
+    new: NewInvitation,
+    former: Option<&Site>,
+) -> ApiResult<Terms> {
+    if new.trust.is_some() && new.cacert.is_some() {
+        return Err(ApiError::bad_request("trust, cacert: give only one of them"));
+    }
+    let keeps_trust = former.is_some() && new.trust.is_none() && new.cacert.is_none();
+    let old = former.map(|site| site.terms.clone()).unwrap_or_default();
+    let plaintext =
+        if keeps_trust { old.plaintext } else { new.trust == Some(SiteTrust::Plaintext) };
+    let server = match new.server {
+        Some(server) => server,
+        None if former.is_some() && plaintext == old.plaintext => old.server,
+        None => own_addresses(state, plaintext)?,
+    };
+    let mut terms = Terms {
+        server,
+        plaintext,
+        authorities: Vec::new(),
+        to_site: new.to_site.unwrap_or(old.to_site),
+        from_site: new.from_site.unwrap_or(old.from_site),
+        prefix: new.prefix.unwrap_or(old.prefix),
+        sync_retained: new.sync_retained.unwrap_or(old.sync_retained),
+    };
+    match (new.cacert, new.trust) {
+        _ if keeps_trust => terms.authorities = old.authorities,
+        (Some(pem), _) => terms.trust(
+            &spanmq_tls::certificates(Source::Text(&pem))
+                .map_err(|error| ApiError::bad_request(format!("cacert: {}", error.problem)))?,
+        ),
+        (None, None | Some(SiteTrust::Listener)) => {
+            let roots = listener_roots(shared, &terms.server).await?;
+            terms.trust(&roots);
+        }
+        (None, Some(SiteTrust::System | SiteTrust::Plaintext)) => {}
+    }
+    Ok(terms)
+}
+
+fn own_addresses(state: &State, plaintext: bool) -> ApiResult<String> {
+    let scheme = if plaintext { "tcp://" } else { "tls://" };
+    let members = state.cluster().members();
+    let addresses: Vec<_> = members
+        .filter_map(|member| member.mqtt_addrs.iter().find_map(|url| url.strip_prefix(scheme)))
+        .collect();
+    match (addresses.is_empty(), plaintext) {
+        (false, _) => Ok(addresses.join(",")),
+        (true, true) => Err(ApiError::bad_request("server: give the address that the site dials")),
+        (true, false) => Err(ApiError::bad_request(NO_TLS)),
+    }
+}
+
+/// The roots of this node's listeners that are valid for one of the addresses. The other addresses may
+/// be those of other members.
+async fn listener_roots(shared: &Shared, server: &str) -> ApiResult<Vec<CertificateDer<'static>>> {
+    let servers = Servers::parse(server)
+        .map_err(|_| ApiError::bad_request("server: use HOST:PORT, several separated by commas"))?;
+    let hosts: Vec<_> = servers.addresses().iter().map(|address| address.host.clone()).collect();
+    let served = shared.node.broker().certificates().to_vec();
+    let reading = web::block(move || served.iter().map(|one| one.trust_anchor(&hosts)).collect());
+    let found: Vec<_> = reading.await.map_err(|error| ApiError::internal(error.to_string()))?;
+    let mut roots: Vec<_> = found.iter().flatten().cloned().collect();
+    roots.dedup();
+    if !roots.is_empty() {
+        return Ok(roots);
+    }
+    Err(ApiError::bad_request(match found.into_iter().find_map(Result::err) {
+        None => NO_TLS.to_owned(),
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+            "The root CA of the hub's certificate is in neither certfile nor cacertfile of its \
+             listener. Give it with --hub-ca, or use --trust system for a public CA"
+                .to_owned()
+        }
+        Some(error) => format!(
+            "A site that dials {server} would reject the hub: {}. Correct --server or the \
+             certificate; behind a TLS proxy, give its CA with --hub-ca",
+            spanmq_tls::explain(&error)
+        ),
+    }))
+}

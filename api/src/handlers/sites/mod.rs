@@ -1,0 +1,118 @@
+//! `/sites`: a hub invites, lists and revokes its sites. The site's half is `links::accept`.
+
+mod invite;
+
+use std::collections::HashMap;
+
+use actix_web::{HttpResponse, web};
+use spanmq_api_model::{Client, IssuedInvitation, NewInvitation, SiteStatus, SiteView, SitesQuery};
+use spanmq_sites::{LOGIN_PREFIX, Site, login_name};
+use spanmq_state::State;
+
+use crate::error::{ApiError, ApiResult};
+use crate::paging::limit_of;
+use crate::question::clients::ClientFilter;
+use crate::question::{Question, ask_all, gather};
+use crate::shared::Shared;
+use crate::table::{Table, op};
+use crate::time::rfc3339_ms;
+
+/// Further invitations are refused.
+const SITES_MAX: usize = 10_000;
+
+pub(crate) fn endpoints(table: &mut Table) {
+    let listing = op("sites", "Lists the sites of this hub by name.").query::<SitesQuery>();
+    table.get("/sites", listing.page::<SiteView>().fails(&[400]), list);
+    table.post(
+        "/sites",
+        op("sites", "Invites a site. The token is shown only once.")
+            .body::<NewInvitation>()
+            .json::<IssuedInvitation>(201)
+            .fails(&[409, 503]),
+        invite::invite,
+    );
+    table.delete(
+        "/sites/{name}",
+        op("sites", "Revokes an invitation, disconnects the site and discards its queue.")
+            .empty(204)
+            .fails(&[404, 503]),
+        revoke,
+    );
+}
+
+/// A copy that shares its tables with the replicated state.
+pub(crate) fn state(shared: &Shared) -> State {
+    let mut state = None;
+    shared.node.read(&mut |now| state = Some(now.clone()));
+    state.unwrap_or_default()
+}
+
+async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiResult<HttpResponse> {
+    let limit = limit_of(query.limit)?;
+    let question = Question::Clients(ClientFilter {
+        like_client_id: Some(LOGIN_PREFIX.to_owned()),
+        limit: 2 * SITES_MAX,
+        ..ClientFilter::default()
+    });
+    let (rows, unreachable) = gather::<Vec<Client>>(&*shared.node, &question, None).await;
+    let mut clients: Vec<_> = rows.iter().flat_map(|(_, rows)| rows).collect();
+    // During a takeover two nodes report a session; the later owner wins.
+    clients.sort_by_key(|client| client.epoch);
+    let clients: HashMap<_, _> = clients.into_iter().map(|one| (&one.clientid, one)).collect();
+    let state = state(&shared);
+    let sites = Site::names(&state)
+        .filter(|name| query.cursor.as_deref().is_none_or(|after| *name > after))
+        .filter(|name| query.like_name.as_deref().is_none_or(|part| name.contains(part)))
+        .filter_map(|name| {
+            Some(view(Site::find(&state, name)?, clients.get(&login_name(name)).copied(), &state))
+        })
+        .filter(|site| query.status.is_none_or(|status| status == site.status));
+    let sites = sites.take(limit + 1).collect();
+    let page = super::clients::page(sites, limit, unreachable, |last| last.name.clone());
+    Ok(HttpResponse::Ok().json(page))
+}
+
+fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
+    let clientid = login_name(&site.name);
+    let connected = client.filter(|client| client.connected);
+    let (status, since) = match (site.accepted_ms, connected) {
+        (None, _) if spanmq_mqtt::unix_ms() < site.expires_ms => {
+            (SiteStatus::Invited, Some(rfc3339_ms(site.issued_ms)))
+        }
+        (None, _) => (SiteStatus::Expired, Some(rfc3339_ms(site.expires_ms))),
+        (Some(_), Some(client)) => (SiteStatus::Connected, client.connected_at.clone()),
+        (Some(_), None) => {
+            let left = state.sessions().get(&clientid).and_then(|session| session.detached_at_ms);
+            (SiteStatus::Disconnected, left.map(rfc3339_ms))
+        }
+    };
+    SiteView {
+        name: site.name,
+        status,
+        since,
+        expires_at: site.accepted_ms.is_none().then(|| rfc3339_ms(site.expires_ms)),
+        queued: client.map_or(0, |one| one.mqueue_len + one.spilled_cnt + one.inflight_cnt),
+        ip_address: connected.and_then(|client| client.ip_address.clone()),
+        clientid,
+        ca_fingerprints: site.terms.fingerprints(),
+        server: site.terms.server,
+        tls: !site.terms.plaintext,
+        to_site: site.terms.to_site,
+        from_site: site.terms.from_site,
+        prefix: site.terms.prefix,
+        sync_retained: site.terms.sync_retained,
+    }
+}
+
+async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
+    let site = Site::find(&state(&shared), &name)
+        .ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
+    super::access::propose(&*shared.node, site.delete()).await?;
+    disconnect(&shared, &name, true).await;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// Makes a change take effect before it is answered. A node that misses this acts on the record.
+async fn disconnect(shared: &Shared, site: &str, purge: bool) {
+    ask_all(&*shared.node, &Question::Kick { client_id: login_name(site), purge }).await;
+}

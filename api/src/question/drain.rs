@@ -1,0 +1,55 @@
+//! Drains this node.
+
+use std::sync::Arc;
+
+use spanmq_api_model::{DrainNode, DrainState};
+
+use crate::ports::Node;
+
+const PER_SECOND: u32 = 1_000;
+
+/// On the node that is meant.
+pub(crate) fn drain(node: &dyn Node, wanted: &DrainNode) -> DrainState {
+    let broker = node.broker();
+    let redirect_to = wanted.redirect_to.as_deref().filter(|text| !text.is_empty()).map(Arc::from);
+    let per_second = wanted.per_second.unwrap_or(PER_SECOND).max(1);
+    tracing::info!(?redirect_to, per_second, "clients are sent to other nodes");
+    let handing_over = leads_others(node).then(|| node.transfer_leader(None));
+    let sending_away = broker.drain(redirect_to, per_second);
+    tokio::spawn(async move {
+        // First, since no client can connect anywhere during an election.
+        if let Some(handing_over) = handing_over
+            && let Err(why) = handing_over.await
+        {
+            tracing::warn!(?why, "this node is drained and still leads");
+        }
+        sending_away.await;
+    });
+    DrainState { draining: true, ..state(node) }
+}
+
+/// Alone it leads on: nobody else can.
+fn leads_others(node: &dyn Node) -> bool {
+    let view = node.cluster();
+    view.leader == Some(node.id()) && view.members.len() > 1
+}
+
+pub(crate) fn end_drain(node: &dyn Node) -> DrainState {
+    node.broker().end_drain();
+    tracing::info!("clients are taken again");
+    state(node)
+}
+
+pub(crate) fn state(node: &dyn Node) -> DrainState {
+    let broker = node.broker();
+    let metrics = broker.metrics();
+    let count = |number: i64| u64::try_from(number).unwrap_or(0);
+    let (served, sessions) = (metrics.clients.get(), metrics.sessions.get());
+    DrainState {
+        draining: broker.is_draining(),
+        connections: count(served + metrics.clients_carried.get()),
+        sessions: count(sessions - served),
+        leader: leads_others(node),
+        homes: node.depending_homes() as u64,
+    }
+}

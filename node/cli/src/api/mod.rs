@@ -1,0 +1,8 @@
+//! The client of the management API: address, credentials, requests, pages.
+
+pub(crate) mod client;
+pub(crate) mod contexts;
+pub(crate) mod field_errors;
+pub(crate) mod https;
+pub(crate) mod paging;
+pub(crate) mod remote;

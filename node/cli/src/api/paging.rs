@@ -1,0 +1,83 @@
+//! Fetches the pages of a list.
+
+use serde_json::{Value, json};
+
+use super::client::{Client, Query};
+use super::remote::RemoteArgs;
+use crate::Exit;
+use crate::terminal::failure::Failure;
+use crate::terminal::out;
+use crate::terminal::out::Format;
+use crate::terminal::table::{cell, items, table};
+
+/// Rows asked for at a time.
+const PAGE_ROWS_MAX: usize = 1_000;
+
+/// How much of a list to show.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct PagingArgs {
+    /// Show at most so many rows
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..))]
+    pub limit: usize,
+    /// Show all rows
+    #[arg(long, conflicts_with = "limit")]
+    pub all: bool,
+}
+
+/// Follows the cursor of a list until there are enough rows.
+///
+/// # Errors
+/// When a page is refused or nobody answers.
+pub(crate) fn fetch(
+    client: &Client,
+    path: &str,
+    query: &Query<'_>,
+    paging: PagingArgs,
+) -> Result<Value, Failure> {
+    let wanted = if paging.all { usize::MAX } else { paging.limit };
+    let (mut data, mut cursor) = (Vec::new(), None::<String>);
+    loop {
+        let limit = (wanted - data.len()).min(PAGE_ROWS_MAX).to_string();
+        let mut given = query.to_vec();
+        given.extend([("limit", Some(limit.as_str())), ("cursor", cursor.as_deref())]);
+        let mut page = client.get_query(path, &given)?;
+        let rows = page["data"].take();
+        let Value::Array(rows) = rows else { return Err(Failure::unexpected(path)) };
+        let got = rows.len();
+        data.extend(rows);
+        data.truncate(wanted);
+        let next = page["meta"]["cursor"].as_str().map(str::to_owned);
+        let over = page["meta"]["hasnext"] != true || next.is_none() || next == cursor;
+        if over || data.len() >= wanted {
+            let mut meta = page["meta"].take();
+            meta["limit"] = json!(data.len().max(got));
+            return Ok(json!({ "data": data, "meta": meta }));
+        }
+        cursor = next;
+    }
+}
+
+/// The arguments of one list, carried out and printed.
+///
+/// # Errors
+/// As [`fetch`].
+pub(crate) fn list(
+    remote: &RemoteArgs,
+    (path, query): (&str, &Query<'_>),
+    paging: PagingArgs,
+    header: &[&str],
+    row: impl Fn(&Value) -> Vec<String>,
+) -> Result<Exit, Failure> {
+    let page = fetch(&Client::new(remote)?, path, query, paging)?;
+    for node in items(&page["meta"]["unreachable"]) {
+        out::warning(None, format!("node {} does not answer; its rows are missing", cell(node)));
+    }
+    if remote.output != Format::Table {
+        return Ok(out::document(&page, remote.output));
+    }
+    let printed = table(header, items(&page["data"]).iter().map(row));
+    if page["meta"]["hasnext"] == true {
+        out::notice("there are more rows; --limit N or --all shows them, a filter finds one");
+    }
+    Ok(printed)
+}

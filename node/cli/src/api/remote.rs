@@ -1,0 +1,170 @@
+//! What all commands that talk to a running node have in common.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use spanmq_config::Secret;
+
+use crate::Exit;
+use crate::terminal::advice::command;
+use crate::terminal::failure::Failure;
+use crate::terminal::out::Format;
+use crate::terminal::prompt::SecretArg;
+
+/// Where a node listens that nobody set otherwise.
+pub(crate) const DEFAULT_API: &str = "http://127.0.0.1:18083";
+
+/// Which node to ask, and as whom.
+#[derive(Debug, Clone, clap::Args)]
+#[command(next_help_heading = "Connection")]
+pub(crate) struct RemoteArgs {
+    /// Address of the management API [default: that of the context, else http://127.0.0.1:18083]
+    #[arg(long, value_name = "URL", env = "SPANMQ_API", global = true)]
+    pub api: Option<String>,
+    /// Use the cluster of this name from `spanmq context ls` [default: that of `context use`]
+    #[arg(long, value_name = "NAME", env = "SPANMQ_CONTEXT", global = true)]
+    pub context: Option<String>,
+    /// CA (PEM) that the certificate of an https address comes from [default: those of the system]
+    #[arg(long, value_name = "FILE", env = "SPANMQ_CACERT", global = true)]
+    pub cacert: Option<PathBuf>,
+    /// API key
+    #[arg(long, value_name = "KEY", env = "SPANMQ_API_KEY", global = true)]
+    pub api_key: Option<String>,
+    /// Secret of the API key; better given as SPANMQ_API_SECRET
+    #[arg(
+        long,
+        value_name = "SECRET",
+        env = "SPANMQ_API_SECRET",
+        hide_env_values = true,
+        global = true
+    )]
+    pub api_secret: Option<SecretArg>,
+    /// User of the web UI, instead of an API key
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "SPANMQ_USER",
+        conflicts_with = "api_key",
+        global = true
+    )]
+    pub user: Option<String>,
+    /// Password of the user; better given as SPANMQ_PASSWORD
+    #[arg(
+        long,
+        value_name = "PASSWORD",
+        env = "SPANMQ_PASSWORD",
+        hide_env_values = true,
+        global = true
+    )]
+    pub password: Option<SecretArg>,
+    /// How long to wait for an answer, or for what --wait names
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "10s",
+        value_parser = humantime::parse_duration,
+        global = true
+    )]
+    pub timeout: Duration,
+    /// How to print the answer
+    #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
+    pub output: Format,
+}
+
+/// Who asks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Credentials {
+    Key { key: String, secret: Secret },
+    User { name: String, password: Secret },
+}
+
+/// Which cluster is asked, and as whom: what flags, environment and contexts come to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) api: String,
+    pub(crate) cacert: Option<PathBuf>,
+    pub(crate) credentials: Option<Credentials>,
+}
+
+impl RemoteArgs {
+    /// Those of flags and environment.
+    ///
+    /// # Errors
+    /// When one half is missing.
+    pub(crate) fn credentials(&self) -> Result<Option<Credentials>, Failure> {
+        let usage = |what: &str| Failure::new(Exit::Usage, what);
+        if let Some(key) = &self.api_key {
+            let secret = self.api_secret.as_ref().ok_or_else(|| {
+                usage("--api-key needs its secret: set SPANMQ_API_SECRET or give --api-secret")
+            })?;
+            return Ok(Some(Credentials::Key { key: key.clone(), secret: secret.0.clone() }));
+        }
+        let Some(name) = &self.user else { return Ok(None) };
+        let password = self
+            .password
+            .as_ref()
+            .ok_or_else(|| usage("--user needs a password: set SPANMQ_PASSWORD or --password"))?;
+        Ok(Some(Credentials::User { name: name.clone(), password: password.0.clone() }))
+    }
+}
+
+impl RemoteArgs {
+    /// The same of the cluster that the present command asks. Secrets are not repeated: whoever gave
+    /// them by flags does so again.
+    pub(crate) fn command(&self, words: &[&str]) -> String {
+        let cacert = self.cacert.as_ref().map(|file| file.to_string_lossy().into_owned());
+        let given = [
+            ("--api", self.api.as_deref()),
+            ("--context", self.context.as_deref()),
+            ("--cacert", cacert.as_deref()),
+        ];
+        let given = given.iter().filter_map(|(flag, value)| Some([*flag, (*value)?]));
+        command(&[words, &given.flatten().collect::<Vec<_>>()].concat())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::contexts::Contexts;
+    use clap::Parser;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        remote: RemoteArgs,
+    }
+
+    fn target(line: &str) -> Result<Target, Failure> {
+        let words = std::iter::once("x").chain(line.split_whitespace());
+        let contexts = Contexts::parse(
+            "version = 1\ncurrent = \"east\"\n\
+             [context.east]\napi = \"https://east\"\napi_key = \"k\"\napi_secret = \"s\"\n\
+             [context.west]\napi = \"https://west\"\ncacert = \"/ca\"\n",
+        )
+        .unwrap();
+        Target::from(&Line::parse_from(words).remote, &contexts)
+    }
+
+    fn key(key: &str) -> Option<Credentials> {
+        Some(Credentials::Key { key: key.to_owned(), secret: Secret::new("s") })
+    }
+
+    #[test]
+    fn the_context_of_context_use_counts_until_something_else_is_given() {
+        let east = target("").unwrap();
+        assert_eq!((east.api.as_str(), east.credentials), ("https://east", key("k")));
+        let west = target("--context west --api-key w --api-secret s").unwrap();
+        assert_eq!((west.api.as_str(), west.credentials), ("https://west", key("w")));
+        assert_eq!(west.cacert, Some("/ca".into()));
+    }
+
+    #[test]
+    fn credentials_of_a_context_never_go_to_another_address() {
+        let given = target("--api http://h").unwrap();
+        assert_eq!((given.api.as_str(), given.credentials), ("http://h", None));
+        assert_eq!(target("--api http://h --context east").unwrap_err().exit, Exit::Usage);
+        assert_eq!(target("--context north").unwrap_err().exit, Exit::NotFound);
+        assert_eq!(target("--user ann").unwrap_err().exit, Exit::Usage);
+    }
+}

@@ -1,0 +1,371 @@
+//! `spanmq backup` and `spanmq restore`.
+
+pub(crate) mod file;
+
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use crate::Exit;
+use crate::api::client::{Client, segment};
+use crate::api::remote::RemoteArgs;
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format};
+use crate::terminal::progress::Progress;
+use crate::terminal::prompt::confirmed;
+use crate::terminal::table::{cell, items, table};
+use file::{Backup, VERSION, Writer};
+
+/// Records sent at a time, far below the largest body that nodes take.
+const RECORDS_AT_A_TIME: usize = 200;
+/// Messages are sent by length, with room for what stands around them.
+const MESSAGE_BYTES_AT_A_TIME: usize = 512 * 1_024;
+/// Most that nodes take in one request. Users of the web UI come in one, because their logins end.
+const WEB_USERS_MAX: usize = 500;
+
+/// Writes the replicated state of a cluster to a file: links with their certificates, users, API keys,
+/// the cluster's access rules and description, and retained messages.
+///
+/// The file holds the passwords and keys of links in clear and the hashed passwords of users: it is made
+/// with mode 0600, keep it like a key. Not in it: sessions, which are their clients' and end with their
+/// cluster; what is in files of the nodes (spanmq.conf, acl.conf, users and keys to begin with, passwords
+/// given as file://PATH). Log in as a user of the web UI (SPANMQ_USER, SPANMQ_PASSWORD); API keys may
+/// not do this.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq backup cluster.backup
+  spanmq backup - --context east | age -r KEY > cluster.backup.age")]
+pub(crate) struct BackupArgs {
+    /// The file; `-` is standard output
+    pub file: PathBuf,
+    /// Replace the file when it exists
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
+}
+
+/// Brings back what `spanmq backup` wrote, such as into a new cluster.
+///
+/// What exists under the same name is replaced, everything else stays. Links that come back bring the
+/// certificates with them that were files of the old nodes. Users of the web UI come last; log in with
+/// their restored passwords from then on.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq restore cluster.backup --dry-run
+  spanmq restore cluster.backup --yes")]
+pub(crate) struct RestoreArgs {
+    /// The file
+    pub file: PathBuf,
+    /// Only show what would be done
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
+}
+
+pub(crate) fn run_backup(args: &BackupArgs) -> Exit {
+    backup(args).unwrap_or_else(Failure::end)
+}
+
+fn backup(args: &BackupArgs) -> Result<Exit, Failure> {
+    let client = Client::new(&args.remote)?;
+    let document = client.post("/backup/export", &json!({}))?;
+    let mut file = Writer::create(&args.file, args.force)?;
+    file.add(&document)?;
+    let (mut messages, mut cursor) = (0, Value::Null);
+    let mut progress = Progress::new();
+    loop {
+        let part = client.post("/backup/retained", &json!({ "cursor": cursor }))?;
+        cursor = part["cursor"].clone();
+        let got = items(&part["retained"]);
+        messages += got.len();
+        if !got.is_empty() {
+            file.add(&json!({ "retained": got }))?;
+        }
+        progress.tell(|| format!("{messages} retained messages"));
+        if cursor.is_null() {
+            break;
+        }
+    }
+    file.finish(messages, args.force)?;
+    drop(progress);
+    for file in items(&document["certificates"]) {
+        if file["secret_pem"].is_null() {
+            let (link, field, path) = (&file["link"], &file["field"], &file["path"]);
+            out::warning(
+                None,
+                format!(
+                    "link {}: the {} {} is not in the backup: the node that was asked cannot read it",
+                    cell(link),
+                    cell(field),
+                    cell(path)
+                ),
+            );
+        }
+    }
+    if args.file.as_os_str() != "-" {
+        out::notice(format!(
+            "{}: {} links, {} users, keys and rules, {messages} retained messages; it holds secrets \
+             (mode 0600)",
+            args.file.display(),
+            items(&document["links"]).len(),
+            items(&document["records"]).len()
+        ));
+    }
+    Ok(Exit::Ok)
+}
+
+pub(crate) fn run_restore(args: &RestoreArgs) -> Exit {
+    restore(args).unwrap_or_else(Failure::end)
+}
+
+fn restore(args: &RestoreArgs) -> Result<Exit, Failure> {
+    let backup = Backup::open(&args.file)?;
+    let document = &backup.first;
+    let client = Client::new(&args.remote)?;
+    let present = client.post("/backup/export", &json!({}))?;
+    let mut steps = plan(document, &present);
+    if backup.messages > 0 {
+        steps.push(("replace", format!("{} retained messages", backup.messages)));
+    }
+    if args.dry_run {
+        return Ok(show(&steps, args.remote.output));
+    }
+    let (web, others) = changed_records(document, &present);
+    if web.len() > WEB_USERS_MAX {
+        let what = format!(
+            "{}: {} users of the web UI would change, {WEB_USERS_MAX} at most can; nothing was changed. \
+             Leave some out of the file",
+            args.file.display(),
+            web.len()
+        );
+        return Err(Failure::new(Exit::Failed, what));
+    }
+    let replaced = steps.iter().filter(|(action, _)| *action == "replace").count();
+    let question =
+        format!("Replace what this cluster has of the same names ({replaced} of {})?", steps.len());
+    if replaced > 0 && !args.yes && !confirmed(&question)? {
+        return Err(Failure::new(Exit::Failed, "nothing was changed"));
+    }
+    let mut progress = Progress::new();
+    restore_links(&client, document, &present, &mut progress)?;
+    restore_description(&client, document, &present)?;
+    for (done, records) in others.chunks(RECORDS_AT_A_TIME).enumerate() {
+        import(&client, "records", records)?;
+        progress
+            .tell(|| format!("{} of {} users and keys", done * RECORDS_AT_A_TIME, others.len()));
+    }
+    let too_long = restore_messages(&client, &backup, &mut progress)?;
+    import(&client, "records", &web)?;
+    drop(progress);
+    let printed = show(&steps, args.remote.output);
+    if too_long > 0 {
+        let what = format!(
+            "everything is back but {too_long} retained messages, which are longer than \
+             `dashboard.max_body_size` of this cluster allows: raise it, and restore again"
+        );
+        return Err(Failure::new(Exit::Failed, what));
+    }
+    let links = args.remote.command(&["link", "ls"]);
+    out::notice(format!("restored; `{links}` tells how the links are"));
+    Ok(printed)
+}
+
+/// Gives the number of messages that were too long for one request.
+fn restore_messages(
+    client: &Client,
+    backup: &Backup,
+    progress: &mut Progress,
+) -> Result<usize, Failure> {
+    let (mut done, mut too_long) = (0, 0);
+    for part in backup.parts()? {
+        let part = part?;
+        for some in by_length(items(&part["retained"])) {
+            match import(client, "retained", &some) {
+                Err(failure) if failure.is_too_large() && some.len() == 1 => too_long += 1,
+                other => other?,
+            }
+            done += some.len();
+            progress.tell(|| format!("{done} of {} retained messages", backup.messages));
+        }
+    }
+    Ok(too_long)
+}
+
+/// Messages in groups that fit into a request; one that is longer comes alone.
+fn by_length(messages: &[Value]) -> Vec<Vec<&Value>> {
+    let mut groups: Vec<Vec<&Value>> = Vec::new();
+    let mut bytes = usize::MAX;
+    for message in messages {
+        let length = message["secret_message"].as_str().map_or(0, str::len);
+        bytes = bytes.saturating_add(length);
+        match groups.last_mut() {
+            Some(group) if bytes <= MESSAGE_BYTES_AT_A_TIME && group.len() < RECORDS_AT_A_TIME => {
+                group.push(message);
+            }
+            _ => {
+                groups.push(vec![message]);
+                bytes = length;
+            }
+        }
+    }
+    groups
+}
+
+fn restore_description(client: &Client, document: &Value, present: &Value) -> Result<(), Failure> {
+    let wanted = &document["description"];
+    if wanted.as_str().is_none_or(str::is_empty) || *wanted == present["description"] {
+        return Ok(());
+    }
+    client.put("/cluster", &json!({ "description": wanted })).map(drop)
+}
+
+/// What happens to each link and record, in the order of the file.
+fn plan(wanted: &Value, present: &Value) -> Vec<(&'static str, String)> {
+    let links = items(&wanted["links"]).iter().map(|link| {
+        let found = items(&present["links"]).iter().find(|there| there["name"] == link["name"]);
+        (action(link, found), format!("link {}", cell(&link["name"])))
+    });
+    let records = items(&wanted["records"]).iter().map(|record| {
+        (
+            action(record, same_record(record, present)),
+            format!("{} {}", cell(&record["kind"]), cell(&record["name"])),
+        )
+    });
+    links.chain(records).collect()
+}
+
+fn same_record<'a>(record: &Value, present: &'a Value) -> Option<&'a Value> {
+    let same = |there: &&Value| there["kind"] == record["kind"] && there["name"] == record["name"];
+    items(&present["records"]).iter().find(same)
+}
+
+fn action(wanted: &Value, found: Option<&Value>) -> &'static str {
+    let bare = |value: &Value| {
+        let mut value = value.clone();
+        if let Some(fields) = value.as_object_mut() {
+            fields.remove("ps_actor_incarnation");
+        }
+        value
+    };
+    match found {
+        None => "create",
+        Some(found) if bare(found) == bare(wanted) => "unchanged",
+        Some(_) => "replace",
+    }
+}
+
+fn restore_links(
+    client: &Client,
+    document: &Value,
+    present: &Value,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    for link in items(&document["links"]) {
+        let name = link["name"].as_str().unwrap_or_default();
+        let found = items(&present["links"]).iter().find(|there| there["name"] == link["name"]);
+        if action(link, found) == "unchanged" {
+            continue;
+        }
+        progress.tell(|| format!("link {name}"));
+        let mut body = link.clone();
+        // The nodes of this cluster may not have the files.
+        for file in items(&document["certificates"]) {
+            if file["link"] == link["name"] && file["secret_pem"].is_string() {
+                body["ssl"][file["field"].as_str().unwrap_or_default()] =
+                    file["secret_pem"].clone();
+            }
+        }
+        let paused = body["paused"].take();
+        if let Some(fields) = body.as_object_mut() {
+            fields.remove("paused");
+        }
+        let at = |failure: Failure| failure.while_doing(format!("link {name}"));
+        let path = format!("/cluster/links/link/{}", segment(name));
+        client.put("/cluster/links", &body).map_err(at)?;
+        if paused == true {
+            client.post(&format!("{path}/pause"), &json!({})).map_err(at)?;
+        } else if found.is_some_and(|found| found["paused"] == true) {
+            client.post(&format!("{path}/resume"), &json!({})).map_err(at)?;
+        }
+    }
+    Ok(())
+}
+
+/// What differs from what is there: users of the web UI, and all others. The former come last and
+/// together: their logins end, also the one that restores.
+fn changed_records<'a>(document: &'a Value, present: &Value) -> (Vec<&'a Value>, Vec<&'a Value>) {
+    let records = items(&document["records"]).iter();
+    let changed =
+        records.filter(|&record| action(record, same_record(record, present)) != "unchanged");
+    changed
+        .partition(|record| record["name"].as_str().unwrap_or_default().starts_with("dashboard/"))
+}
+
+fn import(client: &Client, field: &str, rows: &[&Value]) -> Result<(), Failure> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    let body = json!({ "version": VERSION, field: rows });
+    client.post("/backup/import", &body).map(drop)
+}
+
+fn show(steps: &[(&str, String)], format: Format) -> Exit {
+    if format != Format::Table {
+        let row = |(action, what): &(&str, String)| json!({ "action": action, "what": what });
+        return out::document(&Value::Array(steps.iter().map(row).collect()), format);
+    }
+    table(
+        &["ACTION", "WHAT"],
+        steps.iter().map(|(action, what)| vec![(*action).to_owned(), what.clone()]),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_tells_what_is_new_what_is_replaced_and_what_is_there() {
+        let link = |name: &str, pool: u8| json!({ "name": name, "pool_size": pool });
+        let key = |text: &str| json!({ "kind": "api_key", "name": "k", "secret_record": text });
+        let wanted = json!({ "links": [link("a", 1), link("b", 1)], "records": [key("x")] });
+        let mut there = link("a", 1);
+        there["ps_actor_incarnation"] = json!(4);
+        let present = json!({ "links": [there], "records": [key("y")] });
+        let steps = plan(&wanted, &present);
+        let actions: Vec<_> = steps.iter().map(|(action, _)| *action).collect();
+        assert_eq!(actions, ["unchanged", "create", "replace"]);
+        assert_eq!(steps[2].1, "api_key k");
+    }
+
+    #[test]
+    fn users_of_the_web_ui_are_brought_back_apart_from_all_others() {
+        let record =
+            |kind: &str, name: &str| json!({ "kind": kind, "name": name, "secret_record": "x" });
+        let records =
+            [record("user", "dashboard/a"), record("user", "mqtt/b"), record("api_key", "k")];
+        let document = json!({ "records": records });
+        let present = json!({ "records": [record("api_key", "k")] });
+        let (web, others) = changed_records(&document, &present);
+        assert_eq!((web, others), (vec![&records[0]], vec![&records[1]]));
+    }
+
+    #[test]
+    fn messages_are_sent_by_length_and_a_long_one_alone() {
+        let message = |length: usize| json!({ "secret_message": "x".repeat(length) });
+        let half = MESSAGE_BYTES_AT_A_TIME / 2;
+        let messages = [half, half, 1, 3 * half, 1].map(message);
+        let groups: Vec<usize> = by_length(&messages).iter().map(Vec::len).collect();
+        assert_eq!(groups, [2, 1, 1, 1]);
+        let many = vec![message(1); RECORDS_AT_A_TIME + 1];
+        assert_eq!(by_length(&many).len(), 2);
+        assert!(by_length(&[]).is_empty());
+    }
+}

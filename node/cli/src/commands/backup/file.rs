@@ -1,0 +1,165 @@
+//! The file of a backup: JSON documents one after the other. The first holds links, users, keys and
+//! rules; then come retained messages in parts, so that nobody has to hold all of them in memory; the
+//! last one counts them, so that a file that was cut off is noticed.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+use crate::Exit;
+use crate::terminal::failure::Failure;
+use crate::terminal::table::items;
+
+/// The format that this build writes and reads.
+pub(crate) const VERSION: u64 = 1;
+
+const EXISTS: &str = "it exists; --force replaces it";
+
+fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Failed, format!("{}: {error}", path.display()))
+}
+
+/// A backup that is being written. It appears under its name when it is whole.
+pub(crate) struct Writer<'a> {
+    path: &'a Path,
+    /// None for standard output. Temporary files are made with mode 0600.
+    file: Option<BufWriter<NamedTempFile>>,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn create(path: &'a Path, replace: bool) -> Result<Self, Failure> {
+        if path.as_os_str() == "-" {
+            return Ok(Self { path, file: None });
+        }
+        if !replace && path.exists() {
+            return Err(failed(path, EXISTS));
+        }
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+        let file = NamedTempFile::new_in(folder.unwrap_or(Path::new(".")));
+        let file = file.map_err(|error| failed(path, error))?;
+        Ok(Self { path, file: Some(BufWriter::new(file)) })
+    }
+
+    pub(crate) fn add(&mut self, document: &Value) -> Result<(), Failure> {
+        // The first is for people too, the others are long.
+        let text = match document.get("version") {
+            Some(_) => format!("{document:#}\n"),
+            None => format!("{document}\n"),
+        };
+        let written = match &mut self.file {
+            Some(file) => file.write_all(text.as_bytes()),
+            None => io::stdout().write_all(text.as_bytes()),
+        };
+        written.map_err(|error| failed(self.path, error))
+    }
+
+    pub(crate) fn finish(self, messages: usize, replace: bool) -> Result<(), Failure> {
+        let path = self.path;
+        let mut writer = self;
+        writer.add(&json!({ "end": messages }))?;
+        let Some(file) = writer.file else { return Ok(()) };
+        let file = file.into_inner().map_err(|error| failed(path, error.error()))?;
+        file.as_file().sync_all().map_err(|error| failed(path, error))?;
+        let kept = if replace { file.persist(path) } else { file.persist_noclobber(path) };
+        kept.map(drop).map_err(|error| match error.error.kind() {
+            io::ErrorKind::AlreadyExists => failed(path, EXISTS),
+            _ => failed(path, error.error),
+        })
+    }
+}
+
+/// A backup that was found whole.
+#[derive(Debug)]
+pub(crate) struct Backup {
+    path: PathBuf,
+    /// Links, users, keys and rules.
+    pub(crate) first: Value,
+    /// Retained messages.
+    pub(crate) messages: usize,
+}
+
+impl Backup {
+    /// # Errors
+    /// When the file is no backup of this version, or was cut off.
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
+        let mut documents = read(path)?;
+        let first = documents.next().transpose()?.unwrap_or_default();
+        checked(&first).map_err(|failure| failure.while_doing(path.display()))?;
+        let (mut messages, mut end) = (0, None);
+        for document in documents {
+            let document = document?;
+            messages += items(&document["retained"]).len();
+            end = document["end"].as_u64();
+        }
+        if end != u64::try_from(messages).ok() {
+            return Err(failed(path, "its end is missing; it was cut off. Nothing was changed"));
+        }
+        Ok(Self { path: path.to_owned(), first, messages })
+    }
+
+    /// The parts with retained messages, in their order.
+    pub(crate) fn parts(&self) -> Result<impl Iterator<Item = Result<Value, Failure>>, Failure> {
+        Ok(read(&self.path)?.skip(1))
+    }
+}
+
+fn read(path: &Path) -> Result<impl Iterator<Item = Result<Value, Failure>>, Failure> {
+    let file = File::open(path).map_err(|error| failed(path, error))?;
+    let documents = serde_json::Deserializer::from_reader(BufReader::new(file)).into_iter();
+    let path = path.to_owned();
+    Ok(documents.map(move |document| {
+        document.map_err(|error: serde_json::Error| {
+            let place = format!("line {}, column {}", error.line(), error.column());
+            failed(&path, format!("{place}: no JSON, or it was cut off"))
+        })
+    }))
+}
+
+fn checked(document: &Value) -> Result<(), Failure> {
+    match document["version"].as_u64() {
+        Some(VERSION) if document["links"].is_array() && document["records"].is_array() => Ok(()),
+        Some(other) if other != VERSION => {
+            let what = format!("the backup has version {other}; this build reads {VERSION}");
+            Err(Failure::new(Exit::Failed, what))
+        }
+        _ => Err(Failure::new(Exit::Failed, "this is no backup of SpanMQ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_versions_and_other_files_are_refused() {
+        assert!(checked(&json!({ "version": 1, "links": [], "records": [] })).is_ok());
+        assert!(checked(&json!({ "version": 2 })).unwrap_err().to_string().contains("version 2"));
+        assert!(checked(&json!([])).is_err());
+    }
+
+    #[test]
+    fn a_file_is_there_when_it_is_whole_and_a_cut_one_is_noticed() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("b");
+        let write = |replace| {
+            let mut writer = Writer::create(&path, replace)?;
+            writer.add(&json!({ "version": 1, "links": [], "records": [] }))?;
+            writer.add(&json!({ "retained": [{ "topic": "a" }, { "topic": "b" }] }))?;
+            assert!(!path.exists() || replace);
+            writer.finish(2, replace)
+        };
+        write(false).unwrap();
+        assert!(write(true).is_ok());
+        let backup = Backup::open(&path).unwrap();
+        assert_eq!((backup.messages, backup.parts().unwrap().count()), (2, 2));
+        let text = std::fs::read_to_string(&path).unwrap();
+        for cut in [text.find("{\"end\"").unwrap(), text.len() - 3, text.len() / 2] {
+            std::fs::write(&path, &text[..cut]).unwrap();
+            let refused = Backup::open(&path).unwrap_err().to_string();
+            assert!(refused.contains("cut off"), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! `spanmq clients ls | show | kick`.
+
+use serde_json::Value;
+
+use super::subs;
+use crate::Exit;
+use crate::api::client::{Client, segment};
+use crate::api::paging::{PagingArgs, list};
+use crate::api::remote::RemoteArgs;
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format};
+use crate::terminal::prompt::confirmed;
+use crate::terminal::table::{cell, cells, fields, items};
+
+/// Looks at clients and disconnects them.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ClientsArgs {
+    #[command(subcommand)]
+    pub command: ClientsCommand,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ClientsCommand {
+    #[command(alias = "list")]
+    Ls(LsArgs),
+    Show(ShowArgs),
+    Kick(KickArgs),
+}
+
+/// Whether a client is connected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum State {
+    Connected,
+    /// Its session waits for it.
+    Disconnected,
+}
+
+/// Lists clients and waiting sessions of all nodes, by client id.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq clients ls
+  spanmq clients ls truck- --state connected --node n1@10.0.0.1
+  spanmq clients ls --all -o json")]
+pub(crate) struct LsArgs {
+    /// Only client ids that contain this
+    #[arg(value_name = "TEXT")]
+    pub like: Option<String>,
+    /// Only this user name
+    #[arg(long, value_name = "NAME")]
+    pub username: Option<String>,
+    /// Only clients in this state
+    #[arg(long)]
+    pub state: Option<State>,
+    /// Only clients of this node
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    #[command(flatten)]
+    pub paging: PagingArgs,
+}
+
+/// Shows one client: connection, queues, subscriptions.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq clients show truck-7")]
+pub(crate) struct ShowArgs {
+    /// Client id
+    #[arg(value_name = "CLIENT_ID")]
+    pub client: String,
+}
+
+/// Disconnects a client and ends its session, with the messages that wait for it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq clients kick truck-7 --yes
+  spanmq clients kick truck-7 --keep-session")]
+pub(crate) struct KickArgs {
+    /// Client id
+    #[arg(value_name = "CLIENT_ID")]
+    pub client: String,
+    /// Only disconnect it; a persistent session stays with its messages
+    #[arg(long)]
+    pub keep_session: bool,
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+}
+
+pub(crate) fn run_clients(args: &ClientsArgs) -> Exit {
+    let done = match &args.command {
+        ClientsCommand::Ls(ls) => run_ls(ls, &args.remote),
+        ClientsCommand::Show(show) => run_show(show, &args.remote),
+        ClientsCommand::Kick(kick) => run_kick(kick, &args.remote),
+    };
+    done.unwrap_or_else(Failure::end)
+}
+
+fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let state = args.state.map(|state| match state {
+        State::Connected => "connected",
+        State::Disconnected => "disconnected",
+    });
+    let query = [
+        ("like_clientid", args.like.as_deref()),
+        ("username", args.username.as_deref()),
+        ("conn_state", state),
+        ("node", args.node.as_deref()),
+    ];
+    let header = ["CLIENT ID", "USER", "STATE", "NODE", "ADDRESS", "SUBSCRIPTIONS", "WAITING"];
+    list(remote, ("/clients", &query), args.paging, &header, |client| {
+        let mut row = cells(client, &["clientid", "username"]);
+        row.push(state_of(client).to_owned());
+        row.push(cell(&client["node"]));
+        row.push(address(client));
+        row.push(cell(&client["subscriptions_cnt"]));
+        row.push(waiting(client).to_string());
+        row
+    })
+}
+
+fn state_of(client: &Value) -> &'static str {
+    if client["connected"] == true { "connected" } else { "disconnected" }
+}
+
+fn address(client: &Value) -> String {
+    match client["ip_address"].as_str() {
+        Some(ip) => format!("{ip}:{}", client["port"]),
+        None => "-".to_owned(),
+    }
+}
+
+/// Messages that wait for it, in memory and in the store.
+fn waiting(client: &Value) -> u64 {
+    let count = |name: &str| client[name].as_u64().unwrap_or(0);
+    count("mqueue_len") + count("spilled_cnt")
+}
+
+fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let api = Client::new(remote)?;
+    let path = format!("/clients/{}", segment(&args.client));
+    let mut client = api.get(&path)?;
+    client["subscriptions"] = api.get(&format!("{path}/subscriptions"))?;
+    if remote.output != Format::Table {
+        return Ok(out::document(&client, remote.output));
+    }
+    let protocol = match client["proto_ver"].as_u64() {
+        Some(5) => "MQTT 5.0".to_owned(),
+        Some(4) => "MQTT 3.1.1".to_owned(),
+        Some(3) => "MQTT 3.1".to_owned(),
+        _ => "-".to_owned(),
+    };
+    let node = match client["via"].as_str() {
+        Some(via) => format!("{} (through {via})", cell(&client["node"])),
+        None => cell(&client["node"]),
+    };
+    let expiry = match client["expiry_interval"].as_u64() {
+        Some(seconds) => format!("{seconds} s after its connection"),
+        None => "never".to_owned(),
+    };
+    fields([
+        ("client", cell(&client["clientid"])),
+        ("user", cell(&client["username"])),
+        ("state", state_of(&client).to_owned()),
+        ("node", node),
+        ("address", address(&client)),
+        ("listener", cell(&client["listener"])),
+        ("protocol", protocol),
+        ("connected at", cell(&client["connected_at"])),
+        ("keep-alive", format!("{} s", client["keepalive"])),
+        ("session ends", expiry),
+        ("waiting", format!("{} ({} in flight)", waiting(&client), client["inflight_cnt"])),
+    ]);
+    let subscriptions = items(&client["subscriptions"]);
+    if subscriptions.is_empty() {
+        return Ok(out::print("no subscriptions\n"));
+    }
+    Ok(subs::table_of(subscriptions))
+}
+
+fn run_kick(args: &KickArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let question =
+        format!("Disconnect {:?} and delete its session with what waits for it?", args.client);
+    if !args.keep_session && !args.yes && !confirmed(&question)? {
+        return Err(Failure::new(Exit::Failed, "not disconnected"));
+    }
+    let purge = if args.keep_session { "false" } else { "true" };
+    let path = format!("/clients/{}?purge={purge}", segment(&args.client));
+    Client::new(remote)?.delete(&path)?;
+    out::notice(format!("{:?} is disconnected", args.client));
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,158 @@
+//! `spanmq cluster drain | leave`: a node gives up its clients, for a while or for good.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::bootstrap::sure;
+use crate::Exit;
+use crate::api::client::{Client, segment, wait_for};
+use crate::api::remote::RemoteArgs;
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format};
+
+/// Pause between two looks at the sessions of a node that leaves.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// After so many looks without a change nobody is expected any more.
+const QUIET_LOOKS: u32 = 6;
+
+/// Sends the clients of a node elsewhere and lets another lead, before it is restarted.
+///
+/// MQTT 5.0 clients are told to use another server (0x9C), others are disconnected; `/readyz` says no,
+/// so that load balancers pass the node over. Then a node that has a copy of its persistent sessions takes
+/// them over; sessions without copies follow their clients. A restart ends it, and so does --cancel.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq cluster drain --timeout 60s && systemctl restart spanmq
+  spanmq cluster drain n2@10.0.0.2 --redirect-to 10.0.0.1:1883
+  spanmq cluster drain --cancel
+
+Exit codes: 0 the node can be stopped, 5 it is still needed when --timeout has passed")]
+pub(crate) struct DrainArgs {
+    /// Name of the node; the one that is asked when left out
+    #[arg(value_name = "NODE")]
+    node: Option<String>,
+    /// Where MQTT 5.0 clients are told to go (Server Reference); else they go by their own list
+    #[arg(long, value_name = "HOST:PORT")]
+    redirect_to: Option<String>,
+    /// Clients sent away per second
+    #[arg(long, value_name = "N", default_value_t = 1_000)]
+    per_second: u32,
+    /// Take clients again
+    #[arg(long, conflicts_with_all = ["redirect_to", "per_second"])]
+    cancel: bool,
+}
+
+/// Takes the node that is asked out of its cluster for good; it then ends.
+///
+/// Its clients and sessions go to other nodes first; it stays a member if they would be left with too few
+/// copies. With `session.copies = 1`, what waits here for clients that are away is lost.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq cluster leave --timeout 60s")]
+pub(crate) struct LeaveArgs {
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+fn own_name(client: &Client) -> Result<String, Failure> {
+    let cluster = client.get("/cluster")?;
+    cluster["self"].as_str().map(str::to_owned).ok_or_else(|| Failure::unexpected("/cluster"))
+}
+
+fn path(node: &str) -> String {
+    format!("/nodes/{}/drain", segment(node))
+}
+
+fn is_drained(state: &Value) -> bool {
+    state["connections"] == 0 && state["leader"] == false && homes(state) == 0
+}
+
+/// Homes that still need the node; one of 0.1.0 has none.
+fn homes(state: &Value) -> u64 {
+    state["homes"].as_u64().unwrap_or(0)
+}
+
+/// Waits until the last client has gone, at most until `--timeout` has passed.
+fn drain(
+    client: &Client,
+    node: &str,
+    body: &Value,
+    remote: &RemoteArgs,
+) -> Result<(Value, bool), Failure> {
+    let path = path(node);
+    client.post(&path, body)?;
+    wait_for(remote, |client| client.get(&path), is_drained)
+}
+
+/// Waits while clients that were sent away fetch their sessions, which end when the node leaves. So
+/// `--timeout` does not cut it short.
+fn without_followers(client: &Client, node: &str, mut state: Value) -> Result<Value, Failure> {
+    let mut quiet = 0;
+    while state["sessions"] != 0 && quiet < QUIET_LOOKS {
+        std::thread::sleep(LOOK_PAUSE);
+        let next = client.get(&path(node))?;
+        quiet = if next["sessions"] == state["sessions"] { quiet + 1 } else { 0 };
+        state = next;
+    }
+    Ok(state)
+}
+
+fn copies_are_elsewhere(node: &str, state: &Value) -> Result<(), Failure> {
+    if homes(state) == 0 {
+        return Ok(());
+    }
+    let what = format!(
+        "sessions still depend on the copies that {node} keeps; `spanmq cluster status` shows which \
+         other copies are missing"
+    );
+    Err(Failure::new(Exit::ConditionNotMet, what))
+}
+
+pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let client = Client::new(remote)?;
+    let node = args.node.clone().map_or_else(|| own_name(&client), Ok)?;
+    if args.cancel {
+        client.delete(&path(&node))?;
+        out::notice(format!("{node} takes clients again"));
+        return Ok(Exit::Ok);
+    }
+    let body = json!({ "redirect_to": args.redirect_to, "per_second": args.per_second });
+    let (state, drained) = drain(&client, &node, &body, remote)?;
+    if remote.output != Format::Table {
+        out::document(&state, remote.output);
+    }
+    let (connections, sessions) = (&state["connections"], &state["sessions"]);
+    copies_are_elsewhere(&node, &state)?;
+    if !drained {
+        let what = format!("{node} still has {connections} clients, or leads; it goes on with it");
+        return Err(Failure::new(Exit::ConditionNotMet, what));
+    }
+    out::notice(format!(
+        "{node} has no clients; {sessions} sessions wait there for clients that are away"
+    ));
+    Ok(Exit::Ok)
+}
+
+pub(crate) fn run_leave(args: &LeaveArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let client = Client::new(remote)?;
+    let node = own_name(&client)?;
+    sure(args.yes, &format!("Take {node} out of its cluster for good?"))?;
+    let (state, _) = drain(&client, &node, &json!({}), remote)?;
+    let state = without_followers(&client, &node, state)?;
+    let left = copies_are_elsewhere(&node, &state)
+        .and_then(|()| client.delete(&format!("/cluster/{}/force_leave", segment(&node))));
+    if let Err(failure) = left {
+        // It is a member like before, and serves as such.
+        client.delete(&path(&node))?;
+        return Err(failure);
+    }
+    out::notice(format!(
+        "{node} is no member any more and ends; {} sessions of clients that are away ended with it",
+        state["sessions"]
+    ));
+    Ok(Exit::Ok)
+}

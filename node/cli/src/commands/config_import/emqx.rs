@@ -1,0 +1,216 @@
+//! The configuration of EMQX 5 and 6. Most keys are the same here, so the work is to merge its files,
+//! spell out the defaults that differ, and put exported users and rules in their places.
+
+use std::path::Path;
+
+use anyhow::anyhow;
+use serde_json::{Value, json};
+use spanmq_config::KeyPath;
+
+use super::draft::{Draft, Level, merge};
+use super::export::Export;
+use super::locate;
+
+pub(super) const NO_EXPORT: &str = "the built-in database is not imported; run `emqx ctl data export` and pass the file with --export";
+const BUILT_IN: &str = "built_in_database";
+/// What belongs to the old installation.
+const LEFT_BEHIND: [(&str, Level, &str); 5] = [
+    (
+        "cluster.links",
+        Level::Action,
+        "add each link with `spanmq link add NAME --server HOST:PORT`, and tell the remote the new cluster's name",
+    ),
+    ("cluster", Level::Dropped, "set by the flags of `spanmq start` on each node"),
+    ("node", Level::Dropped, "set by the flags of `spanmq start` on each node"),
+    (
+        "dashboard.default_password",
+        Level::Differs,
+        "the first start prints a random password for admin",
+    ),
+    (
+        "dashboard.listeners.http",
+        Level::Differs,
+        "the API listens on 127.0.0.1:18083; open it with dashboard.listeners.https",
+    ),
+];
+
+pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyhow::Result<Draft> {
+    let export = export.map(Export::read).transpose()?;
+    let mut draft = Draft::new();
+    read_layers(&mut draft, file, folder, export.as_ref())?;
+    for (key, level, advice) in LEFT_BEHIND {
+        let value = draft.at(KeyPath::of(key).segments()).map(Value::take);
+        if value.is_some_and(|value| value != json!([])) {
+            draft.note(level, key, advice);
+        }
+    }
+    listeners(&mut draft);
+    authentication(&mut draft, export.as_ref())?;
+    authorization(&mut draft, export.as_ref())?;
+    if let Some(export) = &export {
+        export.note_other_tables(&mut draft);
+    }
+    draft.note(
+        Level::Differs,
+        "EMQX_*",
+        "environment variables are not imported; a node reads them under the same names",
+    );
+    let exported = |path: &str| export.as_ref()?.file(path);
+    Ok(draft.finish(|path| exported(path).or_else(|| std::fs::read(locate(folder, path)?).ok())))
+}
+
+/// `base.hocon`, then the dashboard's `cluster.hocon`, then `emqx.conf`; later ones win.
+fn read_layers(
+    draft: &mut Draft,
+    file: &Path,
+    folder: &Path,
+    export: Option<&Export>,
+) -> anyhow::Result<()> {
+    let env = crate::commands::start::environment();
+    let parse = |file: &Path, text: Option<&str>| {
+        let read = |path: &Path| {
+            text.filter(|_| path == file)
+                .map_or_else(|| spanmq_text::read(path), |text| Ok(text.to_owned()))
+        };
+        spanmq_config::document(file, &env, read).map_err(|error| anyhow!("{error}"))
+    };
+    let main = parse(file, None)?;
+    if let Some(base) = locate(folder, "base.hocon") {
+        merge(&mut draft.config, parse(&base, None)?);
+    }
+    let stored =
+        format!("{}/configs/cluster.hocon", main["node"]["data_dir"].as_str().unwrap_or("data"));
+    match (export.and_then(|export| export.file("cluster.hocon")), locate(folder, &stored)) {
+        (Some(bytes), _) => merge(
+            &mut draft.config,
+            parse(Path::new("cluster.hocon"), Some(&spanmq_text::decode(&bytes)?))?,
+        ),
+        (None, Some(path)) => merge(&mut draft.config, parse(&path, None)?),
+        (None, None) => {
+            draft.note(
+                Level::Action,
+                "cluster.hocon",
+                "not found, so whatever was set in the dashboard is missing; pass --export",
+            );
+            // It may hold the authenticators.
+            draft.set("allow_anonymous", false);
+        }
+    }
+    merge(&mut draft.config, main);
+    Ok(())
+}
+
+fn listeners(draft: &mut Draft) {
+    for (kind, port) in [("ssl", 8883), ("ws", 8083), ("wss", 8084)] {
+        let at = format!("listeners.{kind}.default");
+        if draft.config["listeners"][kind]["default"].is_null() {
+            draft.note(
+                Level::Differs,
+                at,
+                "EMQX opens this without a setting; add it if clients use it",
+            );
+        } else if let Some(Value::Object(listener)) = draft.at(KeyPath::of(&at).segments()) {
+            listener.entry("bind").or_insert(port.into());
+        }
+    }
+}
+
+/// The enabled entries of a list, which may be written without brackets.
+fn enabled(list: &Value) -> Vec<Value> {
+    let mut entries = match list {
+        Value::Array(entries) => entries.clone(),
+        Value::Object(map) if map.keys().all(|key| key.parse::<u32>().is_ok()) => {
+            map.values().cloned().collect()
+        }
+        single => vec![single.clone()],
+    };
+    entries.retain(|entry| {
+        entry.is_object() && entry["enable"] != false && entry["enable"] != "false"
+    });
+    entries
+}
+
+fn service(draft: &mut Draft, entry: &mut Value) {
+    let Some(url) = entry["url"].as_str().or(entry["endpoint"].as_str()) else { return };
+    if !url.starts_with("https") {
+        entry["ssl"].take();
+    } else if entry["ssl"]["verify"].is_null() {
+        draft.note(
+            Level::Differs,
+            "ssl.verify",
+            "the certificate of an HTTPS service is verified; set ssl.cacertfile for a private CA",
+        );
+    }
+    if let Some(tls) = entry["ssl"].as_object_mut() {
+        tls.retain(|_, value| value != "");
+    }
+    if entry["url"].is_string() {
+        draft.note(
+            Level::Differs,
+            "pool_size",
+            "requests are not pipelined; size the pool as requests per second times response time",
+        );
+    }
+}
+
+fn authentication(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<()> {
+    let mut chain = enabled(&draft.config["authentication"]);
+    if chain.is_empty() && draft.config["allow_anonymous"].is_null() {
+        draft.set("allow_anonymous", true);
+        draft.note(Level::Action, "authentication", "none is enabled, so allow_anonymous = true lets everyone connect; check that you want this");
+    } else if chain.is_empty() {
+        draft.note(
+            Level::Action,
+            "authentication",
+            "none was found; add users, or set allow_anonymous = true",
+        );
+    }
+    for entry in &mut chain {
+        service(draft, entry);
+        match export {
+            _ if entry["backend"] != BUILT_IN || entry["mechanism"] == "scram" => {}
+            Some(export) => {
+                let users = export.users(draft, &entry["password_hash_algorithm"])?;
+                entry["bootstrap_file"] =
+                    draft.add_file("users.json", format!("{users:#}\n")).into();
+                entry["bootstrap_type"] = "hash".into();
+            }
+            None => draft.note(Level::Action, "authentication", NO_EXPORT),
+        }
+    }
+    draft.set("authentication", chain);
+    Ok(())
+}
+
+fn authorization(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<()> {
+    let given = match &draft.config["authorization"]["sources"] {
+        Value::Null => vec![json!({ "type": "file", "path": "${EMQX_ETC_DIR}/acl.conf" })],
+        list => enabled(list),
+    };
+    let mut sources = Vec::new();
+    for mut entry in given {
+        service(draft, &mut entry);
+        match export {
+            _ if entry["type"] != BUILT_IN => sources.push(entry),
+            Some(export) => {
+                let rules = export.rules()?;
+                sources.extend(
+                    (!rules.is_empty()).then(|| draft.rule_file("built-in-acl.conf", &rules)),
+                );
+            }
+            None => {
+                draft.note(Level::Action, "authorization.sources", NO_EXPORT);
+                sources.push(draft.deny_all("type = built_in_database"));
+            }
+        }
+    }
+    draft.set("authorization.sources", sources);
+    if draft.config["authorization"]["no_match"].is_null() {
+        draft.note(
+            Level::Action,
+            "authorization.no_match",
+            "not set, which means deny here and allow in EMQX 5; set it if your rules rely on that",
+        );
+    }
+    Ok(())
+}

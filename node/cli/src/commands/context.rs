@@ -1,0 +1,167 @@
+//! `spanmq context ls | add | use | rm`.
+
+use serde_json::{Value, json};
+
+use crate::Exit;
+use crate::api::client::Client;
+use crate::api::contexts::Contexts;
+use crate::api::remote::{Credentials, RemoteArgs, Target};
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format};
+use crate::terminal::prompt::typed;
+use crate::terminal::table::{cells, items, table};
+
+/// Keeps clusters by name, with address and credentials, in a file that only its owner reads.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ContextArgs {
+    #[command(subcommand)]
+    pub command: ContextCommand,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ContextCommand {
+    #[command(alias = "list")]
+    Ls(LsArgs),
+    Add(AddArgs),
+    Use(UseArgs),
+    #[command(alias = "delete")]
+    Rm(RmArgs),
+}
+
+/// Lists contexts; secrets are never shown.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq context ls")]
+pub(crate) struct LsArgs {}
+
+/// Adds or replaces a context: --api with --api-key or --user. A secret that is not given is asked
+/// for. The first context is used from then on.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq context add east --api https://east.example:18084 --cacert ca.pem --api-key deploy
+  spanmq context add lab --api http://127.0.0.1:18083 --user admin")]
+pub(crate) struct AddArgs {
+    /// Name of the context
+    pub name: String,
+    /// Do not try whether the cluster answers
+    #[arg(long)]
+    pub unchecked: bool,
+}
+
+/// Uses a context from now on, where --context and --api are not given.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq context use east")]
+pub(crate) struct UseArgs {
+    /// Name of the context
+    pub name: String,
+}
+
+/// Removes a context with its credentials; the cluster is not told.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq context rm lab")]
+pub(crate) struct RmArgs {
+    /// Name of the context
+    pub name: String,
+}
+
+pub(crate) fn run_context(args: &ContextArgs) -> Exit {
+    let done = match &args.command {
+        ContextCommand::Ls(_) => run_ls(&args.remote),
+        ContextCommand::Add(add) => run_add(add, &args.remote),
+        ContextCommand::Use(name) => run_use(&name.name),
+        ContextCommand::Rm(name) => run_rm(&name.name),
+    };
+    done.unwrap_or_else(Failure::end)
+}
+
+fn run_ls(remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let contexts = Contexts::load()?;
+    let view = |(name, target): (&String, &Target)| {
+        let who = match &target.credentials {
+            Some(Credentials::Key { key, .. }) => format!("key {key}"),
+            Some(Credentials::User { name, .. }) => format!("user {name}"),
+            None => "-".to_owned(),
+        };
+        let current = contexts.current.as_ref() == Some(name);
+        json!({ "name": name, "api": target.api, "as": who, "cacert": target.cacert, "current": current })
+    };
+    let list = Value::Array(contexts.by_name.iter().map(view).collect());
+    if remote.output != Format::Table {
+        return Ok(out::document(&list, remote.output));
+    }
+    let row = |context: &Value| {
+        let mut row = cells(context, &["name", "api", "as", "cacert"]);
+        let mark = if context["current"] == true { "*" } else { "" };
+        row.insert(0, mark.to_owned());
+        row
+    };
+    Ok(table(&["", "NAME", "API", "AS", "CACERT"], items(&list).iter().map(row)))
+}
+
+fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let usage = |what: &str| Failure::new(Exit::Usage, what);
+    let api = remote.api.clone().ok_or_else(|| usage("a context needs an address: give --api"))?;
+    if args.name.is_empty() || args.name.chars().any(char::is_control) {
+        return Err(usage("a context needs a name"));
+    }
+    let credentials = match (&remote.api_key, &remote.user) {
+        (Some(key), None) if remote.api_secret.is_none() => {
+            Credentials::Key { key: key.clone(), secret: typed("Secret of the key")? }
+        }
+        (None, Some(user)) if remote.password.is_none() => {
+            Credentials::User { name: user.clone(), password: typed("Password")? }
+        }
+        _ => remote
+            .credentials()?
+            .ok_or_else(|| usage("as whom? Give --api-key or --user; secrets are asked for"))?,
+    };
+    // The file may be used from any folder.
+    let cacert = remote.cacert.as_ref().map(std::path::absolute).transpose();
+    let cacert =
+        cacert.map_err(|error| Failure::new(Exit::Failed, format!("--cacert: {error}")))?;
+    let target = Target { api, cacert, credentials: Some(credentials) };
+    if !args.unchecked {
+        Client::at(&target, remote.timeout)?
+            .get("/cluster")
+            .map_err(|failure| failure.while_doing("not added (--unchecked adds it anyway)"))?;
+    }
+    let mut contexts = Contexts::load()?;
+    contexts.by_name.insert(args.name.clone(), target);
+    let used = contexts.current.get_or_insert_with(|| args.name.clone()).clone();
+    let path = contexts.store()?;
+    out::notice(format!(
+        "context {:?} is in {} (mode 0600, with its secret); {used:?} is in use",
+        args.name,
+        path.display()
+    ));
+    Ok(Exit::Ok)
+}
+
+fn run_use(name: &str) -> Result<Exit, Failure> {
+    let mut contexts = Contexts::load()?;
+    contexts.target(name)?;
+    contexts.current = Some(name.to_owned());
+    contexts.store()?;
+    out::notice(format!("{name:?} is in use"));
+    Ok(Exit::Ok)
+}
+
+fn run_rm(name: &str) -> Result<Exit, Failure> {
+    let mut contexts = Contexts::load()?;
+    contexts.target(name)?;
+    contexts.by_name.remove(name);
+    if contexts.current.as_deref() == Some(name) {
+        contexts.current = None;
+        out::notice("no context is in use now");
+    }
+    contexts.store()?;
+    Ok(Exit::Ok)
+}

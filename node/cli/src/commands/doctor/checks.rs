@@ -1,0 +1,367 @@
+//! The checks of `spanmq doctor`: each looks at one thing, and a pure function judges it.
+
+use std::fs::File;
+use std::io::{ErrorKind, Write as _};
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use nix::sys::resource::{Resource, getrlimit};
+use nix::sys::statvfs::statvfs;
+use serde_json::Value;
+use spanmq_config::Config;
+
+use crate::api::client::Client;
+use crate::api::remote::{RemoteArgs, Target};
+use crate::terminal::table::{cell, items};
+use crate::trust::read_certificates;
+
+const DESCRIPTORS_FEW: u64 = 4_096;
+const DESCRIPTORS_GOOD: u64 = 65_536;
+const SYNCS: usize = 20;
+const SYNC_SLOW: Duration = Duration::from_millis(10);
+/// A leader whose disk takes so long misses its own heartbeats.
+const SYNC_TOO_SLOW: Duration = Duration::from_millis(200);
+const MIB: u64 = 1_024 * 1_024;
+const SPACE_LOW: u64 = 2_048 * MIB;
+const SPACE_OUT: u64 = 256 * MIB;
+const EXPIRES_SOON: Duration = Duration::from_secs(30 * 24 * 3_600);
+/// The answer names whole seconds.
+const CLOCK_OFF: Duration = Duration::from_secs(2);
+const CLOCK_FAR_OFF: Duration = Duration::from_secs(30);
+
+pub(crate) fn descriptors() -> Finding {
+    match getrlimit(Resource::RLIMIT_NOFILE) {
+        Ok((soft, _)) => judge_descriptors(soft),
+        Err(error) => Finding::new("descriptors", Verdict::Warn, format!("not known: {error}")),
+    }
+}
+
+fn judge_descriptors(limit: u64) -> Finding {
+    let advice = "each client needs one; raise `ulimit -n`, or LimitNOFILE= of the service";
+    let verdict = match limit {
+        DESCRIPTORS_GOOD.. => {
+            return Finding::new("descriptors", Verdict::Ok, format!("{limit} may be open"));
+        }
+        DESCRIPTORS_FEW.. => Verdict::Warn,
+        _ => Verdict::Fail,
+    };
+    Finding::new("descriptors", verdict, format!("only {limit} may be open: {advice}"))
+}
+
+pub(crate) fn ports(config: &Config) -> Vec<Finding> {
+    let mut wanted = vec![("cluster.listen".to_owned(), config.cluster.listen.0)];
+    let web = &config.dashboard.listeners;
+    if web.http.enable {
+        wanted.push(("dashboard.listeners.http".to_owned(), web.http.bind.0));
+    }
+    let https = web.https.as_ref().filter(|https| https.enable);
+    if let Some(bind) = https.and_then(|https| https.bind) {
+        wanted.push(("dashboard.listeners.https".to_owned(), bind.0));
+    }
+    for listener in config.listeners.iter().filter(|listener| listener.enable) {
+        let name = format!("listeners.{}.{}", listener.kind.as_str(), listener.name);
+        wanted.push((name, listener.bind.0));
+    }
+    let running = is_running(&config.node.data_dir);
+    wanted.into_iter().map(|(name, address)| port(&name, address, running)).collect()
+}
+
+/// A running node holds the lock of its data folder.
+fn is_running(data_dir: &Path) -> bool {
+    let file = File::open(data_dir.join("raft").join("lock"));
+    file.is_ok_and(|file| matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+}
+
+fn port(name: &str, address: SocketAddr, running: bool) -> Finding {
+    let finding = |verdict, text: String| Finding::new("port", verdict, text);
+    match TcpListener::bind(address) {
+        Ok(_) => finding(Verdict::Ok, format!("{address} is free ({name})")),
+        Err(error) if error.kind() == ErrorKind::AddrInUse && running => finding(
+            Verdict::Ok,
+            format!("{address} is in use, and a node runs on this data folder ({name})"),
+        ),
+        Err(error) => finding(
+            Verdict::Fail,
+            format!("{address}: {error}; change {name}, or stop what holds it (`ss -ltnp`)"),
+        ),
+    }
+}
+
+/// Speed and space of the data folder, or of the folder that it would be made in.
+pub(crate) fn disk(data_dir: &Path) -> Vec<Finding> {
+    let absolute = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+    let there = absolute.ancestors().find(|folder| folder.is_dir()).unwrap_or(Path::new("/"));
+    let shown = there.display();
+    let speed = match sync_times(there) {
+        Ok(times) => judge_sync(&times),
+        Err(error) => {
+            Finding::new("disk", Verdict::Fail, format!("{shown} cannot be written: {error}"))
+        }
+    };
+    let space = match statvfs(there) {
+        Ok(seen) => judge_space(seen.blocks_available().saturating_mul(seen.fragment_size())),
+        Err(error) => Finding::new("space", Verdict::Warn, format!("{shown}: not known: {error}")),
+    };
+    vec![speed, space]
+}
+
+fn sync_times(folder: &Path) -> std::io::Result<Vec<Duration>> {
+    let mut file = tempfile::tempfile_in(folder)?;
+    let mut times = Vec::with_capacity(SYNCS);
+    for _ in 0..SYNCS {
+        let began = Instant::now();
+        file.write_all(&[0; 4_096])?;
+        file.sync_data()?;
+        times.push(began.elapsed());
+    }
+    times.sort_unstable();
+    Ok(times)
+}
+
+/// `times` are sorted.
+fn judge_sync(times: &[Duration]) -> Finding {
+    let at = |place: usize| times.get(place).copied().unwrap_or_default();
+    let (middle, worst) = (at(times.len() / 2), at(times.len().saturating_sub(1)));
+    let verdict = match () {
+        () if middle >= SYNC_TOO_SLOW => Verdict::Fail,
+        () if middle >= SYNC_SLOW || worst >= SYNC_TOO_SLOW => Verdict::Warn,
+        () => Verdict::Ok,
+    };
+    let ms = |time: Duration| time.as_secs_f64() * 1_000.0;
+    let seen =
+        format!("a write reaches the disk in {:.1} ms, at worst {:.1} ms", ms(middle), ms(worst));
+    match verdict {
+        Verdict::Ok => Finding::new("disk", verdict, seen),
+        _ => Finding::new(
+            "disk",
+            verdict,
+            format!("{seen}: every change waits for it; use a local SSD for the data folder"),
+        ),
+    }
+}
+
+fn judge_space(free: u64) -> Finding {
+    let seen = format!("{} MiB are free", free / MIB);
+    match free {
+        SPACE_LOW.. => Finding::new("space", Verdict::Ok, seen),
+        SPACE_OUT.. => {
+            Finding::new("space", Verdict::Warn, format!("{seen}: buffers of links may need more"))
+        }
+        _ => Finding::new("space", Verdict::Fail, format!("{seen}: make room for the data folder")),
+    }
+}
+
+pub(crate) fn certificates(config: &Config) -> Vec<Finding> {
+    let mut files: Vec<(PathBuf, Use)> = Vec::new();
+    let mut add = |file: Option<&PathBuf>, of: Use| {
+        files.extend(file.map(|file| (file.clone(), of)));
+    };
+    let https = config.dashboard.listeners.https.iter().filter(|https| https.enable);
+    let web = https.map(|https| &https.ssl_options);
+    let enabled = config.listeners.iter().filter(|listener| listener.enable);
+    for tls in enabled.filter_map(|listener| listener.tls).chain(web) {
+        add(tls.certfile.as_ref(), Use::Server);
+        add(tls.cacertfile.as_ref(), Use::Authority);
+    }
+    if let Some(own) = &config.cluster.ssl {
+        add(own.certfile.as_ref(), Use::Client);
+        add(own.cacertfile.as_ref(), Use::Authority);
+    }
+    for link in config.cluster.links.configs().filter(|link| link.enable && link.ssl.enable) {
+        for (text, of) in
+            [(&link.ssl.certfile, Use::Client), (&link.ssl.cacertfile, Use::Authority)]
+        {
+            let path = text.as_ref().filter(|text| !text.contains("-----BEGIN")).map(PathBuf::from);
+            add(path.as_ref(), of);
+        }
+    }
+    files.sort();
+    files.dedup_by(|one, other| one.0 == other.0);
+    files.iter().map(|(file, of)| certificate(file, *of)).collect()
+}
+
+/// What a file of certificates is for; the first use of a file counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Use {
+    Server,
+    Client,
+    Authority,
+}
+
+fn certificate(file: &Path, of: Use) -> Finding {
+    let shown = file.display();
+    let fail = |what: String| Finding::new("certificate", Verdict::Fail, what);
+    let chain = match read_certificates(file) {
+        Ok(chain) => chain,
+        Err(failure) => return fail(failure.to_string()),
+    };
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    let mut first_end = i64::MAX;
+    for der in &chain {
+        let validity = match x509_parser::parse_x509_certificate(der) {
+            Ok((_, certificate)) => certificate.validity().clone(),
+            Err(error) => return fail(format!("{shown}: {error}")),
+        };
+        if validity.not_before.timestamp() > now {
+            return fail(format!("{shown}: not valid yet; is this machine's clock right?"));
+        }
+        first_end = first_end.min(validity.not_after.timestamp());
+    }
+    let own = chain.first().filter(|_| of != Use::Authority);
+    if let Some(flaw) = own.and_then(|own| spanmq_tls::flaw(own, of == Use::Server)) {
+        return Finding::new("certificate", Verdict::Warn, format!("{shown}: {flaw}"));
+    }
+    let (verdict, text) = judge_end(first_end.saturating_sub(now));
+    Finding::new("certificate", verdict, format!("{shown}: {text}"))
+}
+
+/// `left_s` until the first certificate of a file ends.
+fn judge_end(left_s: i64) -> (Verdict, String) {
+    let days = left_s / (24 * 3_600);
+    match u64::try_from(left_s) {
+        Err(_) => (Verdict::Fail, "expired; renew it, nodes read the file anew".to_owned()),
+        Ok(left) if left < EXPIRES_SOON.as_secs() => {
+            (Verdict::Warn, format!("ends in {days} days; renew it in time"))
+        }
+        Ok(_) => (Verdict::Ok, format!("good for {days} days")),
+    }
+}
+
+/// The clock of the node that is asked against ours, and those of the members against its own.
+pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
+    let skipped = |why: String| vec![Finding::new("clock", Verdict::Skipped, why)];
+    let asked = match Target::of(remote) {
+        Ok(target) if target.credentials.is_none() => {
+            return skipped(
+                "no cluster to ask; give --context, or --api-key with its secret".into(),
+            );
+        }
+        Ok(target) => Client::at(&target, remote.timeout)
+            .and_then(|client| Ok((client.date()?, client.get("/nodes")?))),
+        Err(failure) => Err(failure),
+    };
+    let (own, nodes) = match asked {
+        Ok(asked) => asked,
+        Err(failure) => return skipped(format!("the cluster cannot be asked: {failure}")),
+    };
+    let first = judge_clock("the node that was asked", "this machine", own);
+    let members = items(&nodes);
+    let expiries = members.iter().filter_map(|node| {
+        let off = node["expiry_clock_offset_ms"].as_i64()?;
+        judge_expiry(&cell(&node["node"]), Duration::from_millis(off.unsigned_abs()))
+    });
+    std::iter::once(first).chain(members.iter().map(member_clock)).chain(expiries).collect()
+}
+
+/// `off`: how far a node's clock for what ends is from its wall clock, which somebody must have set.
+fn judge_expiry(name: &str, off: Duration) -> Option<Finding> {
+    let seen = || {
+        let (off, hours) = (off.as_secs(), off.as_secs() * 10 / 3_600 + 1);
+        format!(
+            "{name}: its clock was set by {off} s; sessions and retained messages end by the old one, \
+             which makes up for that within {hours} hours, or when the machine restarts"
+        )
+    };
+    (off > CLOCK_OFF).then(|| Finding::new("clock", Verdict::Warn, seen()))
+}
+
+fn member_clock(node: &Value) -> Finding {
+    let name = cell(&node["node"]);
+    match node["clock_offset_ms"].as_i64() {
+        Some(offset) => {
+            let off = Duration::from_millis(offset.unsigned_abs());
+            judge_clock(&name, "the node that was asked", off)
+        }
+        None => {
+            let why = format!("{name}: it does not answer the others; run doctor there");
+            Finding::new("clock", Verdict::Skipped, why)
+        }
+    }
+}
+
+/// `off`: how far a clock is from that of `whose`, to either side.
+fn judge_clock(name: &str, whose: &str, off: Duration) -> Finding {
+    let seen = format!("{name}: {} s from the clock of {whose}", off.as_secs());
+    match off {
+        off if off >= CLOCK_FAR_OFF => {
+            Finding::new("clock", Verdict::Fail, format!("{seen}; set both by NTP (chrony)"))
+        }
+        off if off > CLOCK_OFF => {
+            Finding::new("clock", Verdict::Warn, format!("{seen}; expiries differ, use NTP"))
+        }
+        _ => Finding::new("clock", Verdict::Ok, format!("{name}: as that of {whose}")),
+    }
+}
+
+/// How a check ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Verdict {
+    Ok,
+    Skipped,
+    Warn,
+    Fail,
+}
+
+impl Verdict {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Skipped => "skipped",
+            Self::Warn => "warn",
+            Self::Fail => "fail",
+        }
+    }
+}
+
+/// One line of the answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) check: &'static str,
+    pub(crate) verdict: Verdict,
+    /// What was seen, and what to do about it.
+    pub(crate) text: String,
+}
+
+impl Finding {
+    pub(crate) fn new(check: &'static str, verdict: Verdict, text: impl Into<String>) -> Self {
+        Self { check, verdict, text: text.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_measure_has_its_bounds() {
+        assert_eq!(judge_descriptors(1_024).verdict, Verdict::Fail);
+        assert_eq!(judge_descriptors(4_096).verdict, Verdict::Warn);
+        assert_eq!(judge_descriptors(1 << 20).verdict, Verdict::Ok);
+        let sync = |ms: [u64; 3]| judge_sync(&ms.map(Duration::from_millis)).verdict;
+        assert_eq!(sync([1, 2, 9]), Verdict::Ok);
+        assert_eq!(sync([1, 2, 300]), Verdict::Warn);
+        assert_eq!(sync([1, 20, 30]), Verdict::Warn);
+        assert_eq!(sync([1, 200, 300]), Verdict::Fail);
+        assert_eq!(judge_space(100 * MIB).verdict, Verdict::Fail);
+        assert_eq!(judge_space(1_000 * MIB).verdict, Verdict::Warn);
+        assert_eq!(judge_end(-1).0, Verdict::Fail);
+        assert_eq!(judge_end(24 * 3_600).0, Verdict::Warn);
+        assert_eq!(judge_end(100 * 24 * 3_600).0, Verdict::Ok);
+        let clock = |s| judge_clock("n", "m", Duration::from_secs(s)).verdict;
+        assert_eq!((clock(2), clock(3), clock(30)), (Verdict::Ok, Verdict::Warn, Verdict::Fail));
+        let expiry = |s| judge_expiry("n", Duration::from_secs(s)).map(|finding| finding.verdict);
+        assert_eq!((expiry(2), expiry(7_200)), (None, Some(Verdict::Warn)));
+    }
+
+    #[test]
+    fn a_port_that_another_holds_fails_unless_the_node_itself_runs() {
+        let held = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = held.local_addr().unwrap();
+        assert_eq!(port("x", address, false).verdict, Verdict::Fail);
+        assert_eq!(port("x", address, true).verdict, Verdict::Ok);
+        drop(held);
+        assert_eq!(port("x", "127.0.0.1:0".parse().unwrap(), false).verdict, Verdict::Ok);
+    }
+}

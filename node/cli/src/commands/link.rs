@@ -1,0 +1,341 @@
+//! `spanmq link ls | show | add | edit | rm | enable | disable | pause | resume | test | watch |
+//! explain | apply`.
+
+pub(crate) mod apply;
+pub(crate) mod both;
+pub(crate) mod plan;
+pub(crate) mod run;
+pub(crate) mod settings;
+pub(crate) mod show;
+pub(crate) mod sites;
+pub(crate) mod watch;
+
+use std::path::PathBuf;
+
+use sites::{AcceptArgs, InviteArgs, RevokeArgs, SitesArgs};
+
+use crate::api::remote::RemoteArgs;
+
+/// Looks at links to other clusters and changes them.
+#[derive(Debug, clap::Args)]
+#[command(alias = "links")]
+pub(crate) struct LinkArgs {
+    #[command(subcommand)]
+    pub command: LinkCommand,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum LinkCommand {
+    #[command(alias = "list")]
+    Ls(LsArgs),
+    Show(ShowArgs),
+    #[command(alias = "create")]
+    Add(AddArgs),
+    #[command(alias = "update")]
+    Edit(EditArgs),
+    #[command(alias = "delete")]
+    Rm(RmArgs),
+    Enable(EnableArgs),
+    Disable(DisableArgs),
+    Pause(PauseArgs),
+    Resume(ResumeArgs),
+    Test(TestArgs),
+    Watch(WatchArgs),
+    Explain(ExplainArgs),
+    Apply(ApplyArgs),
+    Invite(InviteArgs),
+    Accept(AcceptArgs),
+    Sites(SitesArgs),
+    Revoke(RevokeArgs),
+}
+
+/// Lists links with their status.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link ls
+  spanmq link ls -o json")]
+pub(crate) struct LsArgs {}
+
+/// What `--wait` waits for: the status that the whole link has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum WaitFor {
+    Running,
+    Disconnected,
+    Stopped,
+}
+
+/// Shows one link: settings, status per node, counters, and what to do if it does not run.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link show eu-west
+  spanmq link show eu-west --wait running --timeout 30s   exits with 5 if it does not run by then")]
+pub(crate) struct ShowArgs {
+    /// Name of the link
+    pub name: String,
+    /// Wait until the link has this status
+    #[arg(long, value_name = "STATUS")]
+    pub wait: Option<WaitFor>,
+}
+
+/// The settings of a link that have flags of their own.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct Settings {
+    /// Address of an MQTT listener of the remote: HOST[:PORT], several separated by commas
+    #[arg(long, value_name = "ADDR")]
+    pub server: Option<String>,
+    /// Topic filter that this cluster wants to receive; may be repeated
+    #[arg(long = "topic", value_name = "FILTER")]
+    pub topics: Vec<String>,
+    /// `mqtt` makes this cluster an ordinary client of any broker, which needs no link of its own
+    #[arg(long, value_parser = ["link", "mqtt"])]
+    pub protocol: Option<String>,
+    /// Topic filter whose messages go to the remote, with --protocol mqtt; may be repeated
+    #[arg(long, value_name = "FILTER")]
+    pub send: Vec<String>,
+    /// Topic levels in front of the link's topics in this cluster, such as plant-17/
+    #[arg(long, value_name = "PREFIX")]
+    pub local_prefix: Option<String>,
+    /// Topic levels in front of the link's topics at the remote
+    #[arg(long, value_name = "PREFIX")]
+    pub remote_prefix: Option<String>,
+    /// `sync` keeps the retained messages of --topic equal to the remote's
+    #[arg(long, value_name = "MODE", value_parser = ["off", "sync"])]
+    pub retained: Option<String>,
+    /// Whether what came over this link may go on over other links
+    #[arg(long, value_name = "BOOL")]
+    pub transit: Option<bool>,
+    /// MQTT version, with --protocol mqtt
+    #[arg(long, value_name = "VERSION", value_parser = ["auto", "5.0", "3.1.1"])]
+    pub mqtt_version: Option<String>,
+    /// Connect over WebSocket with this path, such as /mqtt; with --protocol mqtt
+    #[arg(long, value_name = "PATH")]
+    pub websocket_path: Option<String>,
+    /// Turn TLS on; without --cacertfile, the system's authorities are trusted
+    #[arg(long)]
+    pub tls: bool,
+    /// Protocol name to offer in the TLS handshake; turns TLS on; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub alpn: Vec<String>,
+    /// Prefix of the client ids; with --protocol mqtt, the client id
+    #[arg(long, value_name = "PREFIX")]
+    pub clientid: Option<String>,
+    /// User name for the remote
+    #[arg(long, value_name = "NAME")]
+    pub username: Option<String>,
+    /// File with the password for the remote; `-` reads standard input
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// CA that the remote's certificate comes from, as a file on every node; turns TLS on
+    #[arg(long, value_name = "FILE")]
+    pub cacertfile: Option<PathBuf>,
+    /// Certificate that this cluster shows the remote, as a file on every node; turns TLS on
+    #[arg(long, value_name = "FILE")]
+    pub certfile: Option<PathBuf>,
+    /// Private key of the certificate, as a file on every node; turns TLS on
+    #[arg(long, value_name = "FILE")]
+    pub keyfile: Option<PathBuf>,
+    /// Who may speak for the remote here: username=NAME, cert_cn=NAME or clientid_prefix=TEXT; of
+    /// several, all must fit
+    #[arg(long, value_name = "WHAT=VALUE", value_parser = inbound)]
+    pub inbound: Vec<Inbound>,
+    /// Settings as a JSON file; flags win over it. `-` reads standard input
+    #[arg(short, long, value_name = "FILE")]
+    pub file: Option<PathBuf>,
+}
+
+/// One condition for those who speak for the remote.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Inbound {
+    pub field: &'static str,
+    pub value: String,
+}
+
+impl Inbound {
+    pub(crate) const FIELDS: [&str; 3] = ["username", "cert_cn", "clientid_prefix"];
+}
+
+fn inbound(text: &str) -> Result<Inbound, String> {
+    let (name, value) = text.split_once('=').unwrap_or((text, ""));
+    match Inbound::FIELDS.into_iter().find(|field| *field == name) {
+        Some(field) if !value.is_empty() => Ok(Inbound { field, value: value.to_owned() }),
+        _ => Err(format!("use one of {}=VALUE", Inbound::FIELDS.join("=VALUE, "))),
+    }
+}
+
+/// Makes a link to another cluster, or with --both also its counterpart there.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link add eu-west --server mqtt.eu.example:1883 --topic 'global/#' --clientid clink-us-east-
+  spanmq link add eu-west -f eu-west.json
+  spanmq link add cloud --protocol mqtt --server broker.example --topic 'cmd/#' --send 'data/#'
+  spanmq link add --both us eu --server eu.example:1883 --server-back us.example:1883 --topic 'g/#'")]
+pub(crate) struct AddArgs {
+    /// Name of the remote cluster, as it calls itself
+    #[arg(required_unless_present = "both", conflicts_with = "both")]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub settings: Settings,
+    /// Contexts of two clusters: make the link on the first and its counterpart on the second
+    #[arg(
+        long,
+        num_args = 2,
+        value_names = ["CONTEXT_A", "CONTEXT_B"],
+        conflicts_with_all = ["api", "context"],
+        help_heading = "Both sides"
+    )]
+    pub both: Vec<String>,
+    /// Address of the first cluster, as the second one dials it
+    #[arg(long, value_name = "ADDR", requires = "both", help_heading = "Both sides")]
+    pub server_back: Option<String>,
+    /// Topic filter that the second cluster wants [default: those of --topic]
+    #[arg(
+        long = "topic-back",
+        value_name = "FILTER",
+        requires = "both",
+        help_heading = "Both sides"
+    )]
+    pub topics_back: Vec<String>,
+    /// Settings of the counterpart as a JSON file
+    #[arg(long, value_name = "FILE", requires = "both", help_heading = "Both sides")]
+    pub file_back: Option<PathBuf>,
+}
+
+/// Changes a link; settings that are not given stay.
+///
+/// In a file this holds at every depth: `{"ssl": {"depth": 3}}` changes nothing else of `ssl`, and
+/// `null` removes a setting. A list is replaced as a whole. A file that names a `revision`, as `link
+/// show -o json` prints it, changes only that one.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link edit eu-west --topic 'global/#' --topic 'fwd/#'
+  spanmq link edit eu-west --certfile /etc/spanmq/us-east.pem --keyfile /etc/spanmq/us-east.key
+  spanmq link edit eu-west --inbound username=clink
+  echo '{\"username\": null, \"password\": null}' | spanmq link edit eu-west -f -")]
+pub(crate) struct EditArgs {
+    /// Name of the link
+    pub name: String,
+    #[command(flatten)]
+    pub settings: Settings,
+}
+
+/// Deletes a link, with what its buffers hold.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link rm eu-west --yes")]
+pub(crate) struct RmArgs {
+    /// Name of the link
+    pub name: String,
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+}
+
+/// Turns a link on.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link enable eu-west")]
+pub(crate) struct EnableArgs {
+    /// Name of the link
+    pub name: String,
+}
+
+/// Turns a link off: nothing is sent, received or buffered. Disable it on the other side too.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link disable eu-west")]
+pub(crate) struct DisableArgs {
+    /// Name of the link
+    pub name: String,
+}
+
+/// Stops sending; matching messages are buffered.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link pause eu-west")]
+pub(crate) struct PauseArgs {
+    /// Name of the link
+    pub name: String,
+}
+
+/// Goes on sending, beginning with what was buffered.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link resume eu-west")]
+pub(crate) struct ResumeArgs {
+    /// Name of the link
+    pub name: String,
+}
+
+/// Tries a connection to the remote, step by step, without changing anything.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link test eu-west")]
+pub(crate) struct TestArgs {
+    /// Name of the link
+    pub name: String,
+}
+
+/// Tells over which links a message on a topic would go, and why.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link explain global/alarms")]
+pub(crate) struct ExplainArgs {
+    /// Topic of the message
+    pub topic: String,
+}
+
+/// Prints each change of the links' status until it is interrupted.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link watch
+  spanmq link watch eu-west -o json
+  spanmq link watch --until running   ends when all links run")]
+pub(crate) struct WatchArgs {
+    /// Only this link
+    pub name: Option<String>,
+    /// End when the link, or every link, has this status
+    #[arg(long, value_name = "STATUS")]
+    pub until: Option<WaitFor>,
+}
+
+/// Makes the links as a file says. Links that others changed meanwhile are not overwritten.
+///
+/// The file is a JSON list of links, or HOCON with `links` or `cluster.links`. Settings that a link
+/// of the file does not name go back to their defaults. A password that stands in the file cannot be
+/// compared with the stored one: it counts as equal unless --set-secrets is given.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link apply links.conf --dry-run
+  spanmq link apply links.conf
+  spanmq link apply links.json --prune --yes")]
+pub(crate) struct ApplyArgs {
+    /// The file
+    pub file: PathBuf,
+    /// Only show what would be done
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Delete links that the file does not name
+    #[arg(long)]
+    pub prune: bool,
+    /// Send passwords again, also where nothing else differs
+    #[arg(long)]
+    pub set_secrets: bool,
+    /// Do not ask before links are deleted
+    #[arg(long)]
+    pub yes: bool,
+}

@@ -1,0 +1,179 @@
+//! Carries out `spanmq link …`.
+
+use std::time::Duration;
+
+use clap::ValueEnum as _;
+use serde_json::{Map, Value, json};
+use spanmq_link_protocol::config::edit;
+
+use super::apply::run_apply;
+use super::both::run_both;
+use super::settings::{from_file, from_flags, settings};
+use super::show::{explained, list, shown, warned};
+use super::sites::{run_accept, run_invite, run_revoke, run_sites};
+use super::watch::run_watch;
+use super::{AddArgs, LinkArgs, LinkCommand, ShowArgs};
+use crate::Exit;
+use crate::api::client::{Client, segment, wait_for};
+use crate::api::remote::{RemoteArgs, Target};
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format};
+use crate::terminal::prompt::confirmed;
+use crate::terminal::table::{cell, items};
+
+/// The node gives a remote ten seconds to answer all steps of a test.
+const TEST_LIMIT: Duration = Duration::from_secs(20);
+
+pub(crate) fn run_link(args: &LinkArgs) -> Exit {
+    run(args).unwrap_or_else(Failure::end)
+}
+
+fn run(args: &LinkArgs) -> Result<Exit, Failure> {
+    let remote = &args.remote;
+    let client = || Client::new(remote);
+    let format = remote.output;
+    match &args.command {
+        LinkCommand::Ls(_) => Ok(list(&client()?.get("/cluster/links")?, format)),
+        LinkCommand::Show(show) => run_show(show, remote),
+        LinkCommand::Add(add) if !add.both.is_empty() => run_both(add, remote),
+        LinkCommand::Watch(watch) => run_watch(watch, remote),
+        LinkCommand::Apply(apply) => run_apply(apply, remote),
+        LinkCommand::Invite(invite) => run_invite(invite, remote),
+        LinkCommand::Accept(accept) => run_accept(accept, remote),
+        LinkCommand::Sites(sites) => run_sites(sites, remote),
+        LinkCommand::Revoke(revoke) => run_revoke(revoke, remote),
+        LinkCommand::Add(add) => run_add(add, remote),
+        LinkCommand::Edit(edit) => {
+            let changes = [from_file(&edit.settings)?, from_flags(&edit.settings)?];
+            if changes.iter().all(Map::is_empty) {
+                return Err(Failure::new(Exit::Usage, "nothing to change was given"));
+            }
+            change_link(remote, &edit.name, &changes.map(Value::Object))
+        }
+        LinkCommand::Rm(rm) => run_rm(rm, remote),
+        LinkCommand::Enable(link) => set_enabled(remote, &link.name, true),
+        LinkCommand::Disable(link) => set_enabled(remote, &link.name, false),
+        LinkCommand::Pause(link) => {
+            Ok(shown(&client()?.post(&format!("{}/pause", one(&link.name)), &json!({}))?, remote))
+        }
+        LinkCommand::Resume(link) => {
+            Ok(shown(&client()?.post(&format!("{}/resume", one(&link.name)), &json!({}))?, remote))
+        }
+        LinkCommand::Test(test) => run_test(remote, &test.name),
+        LinkCommand::Explain(explain) => {
+            let client = client()?;
+            Ok(explained(
+                &client.get_with("/cluster/links/explain", "topic", &explain.topic)?,
+                format,
+            ))
+        }
+    }
+}
+
+fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let question = format!("Delete link {} with what its buffers hold?", rm.name);
+    if !rm.yes && !confirmed(&question)? {
+        return Err(Failure::new(Exit::Failed, "not deleted"));
+    }
+    let client = Client::new(remote)?;
+    let is_mqtt = client.get(&one(&rm.name)).is_ok_and(|link| link["protocol"] == "mqtt");
+    client.delete(&one(&rm.name))?;
+    let rest = if is_mqtt { "" } else { "; delete it on the other side too" };
+    out::notice(format!("link {} is deleted{rest}", rm.name));
+    Ok(Exit::Ok)
+}
+
+fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let mut link = settings(&add.settings)?;
+    if link.contains_key("send") {
+        link.entry("topics").or_insert(json!([]));
+    }
+    if !link.contains_key("topics") || !link.contains_key("server") {
+        let what = "a link needs --server HOST:PORT of the other cluster, and --topic FILTER for \
+                            what this one wants from it (in a file also `\"topics\": []`: nothing)";
+        return Err(Failure::new(Exit::Usage, what));
+    }
+    link.insert("name".to_owned(), json!(add.name));
+    let made = Client::new(remote)?.post("/cluster/links", &link.into())?;
+    Ok(shown(&made, remote))
+}
+
+/// EMQX's path of a link, which no name shadows.
+fn one(name: &str) -> String {
+    format!("/cluster/links/link/{}", segment(name))
+}
+
+fn change_link(remote: &RemoteArgs, name: &str, changes: &[Value]) -> Result<Exit, Failure> {
+    let client = Client::new(remote)?;
+    let mut link = client.get(&one(name))?;
+    for change in changes {
+        edit(&mut link, change);
+    }
+    // What somebody else has changed meanwhile is not undone, nor what was changed since the file
+    // was made, where that names its revision.
+    let path = one(name);
+    let revision = link["revision"].as_u64().ok_or_else(|| Failure::unexpected(&path))?;
+    Ok(shown(&client.put_if(&path, &link, revision)?, remote))
+}
+
+fn set_enabled(remote: &RemoteArgs, name: &str, enable: bool) -> Result<Exit, Failure> {
+    change_link(remote, name, &[json!({ "enable": enable })])
+}
+
+fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    // The dialect whose status is one word: running, disconnected, …
+    let look = |client: &Client| client.get(&format!("/cluster/links/{}", segment(&args.name)));
+    let Some(wanted) = args.wait.and_then(|wait| wait.to_possible_value()) else {
+        let client = Client::new(remote)?;
+        let link = look(&client)?;
+        let printed = shown(&link, remote);
+        if remote.output == Format::Table && link["retained"] != "sync" {
+            tell_stored(&client, &args.name);
+        }
+        return Ok(printed);
+    };
+    let (link, met) = wait_for(remote, look, |link| link["status"] == wanted.get_name())?;
+    let printed = shown(&link, remote);
+    let what = || format!("link {} is {}", args.name, cell(&link["status"]));
+    if met { Ok(printed) } else { Err(Failure::new(Exit::ConditionNotMet, what())) }
+}
+
+/// Names retained values of the remote that version 0.1.0 has stored here. Nothing renews them.
+fn tell_stored(client: &Client, link: &str) {
+    let query = [("link", Some(link)), ("limit", Some("10"))];
+    let Ok(found) = client.get_query("/retainer/messages", &query) else { return };
+    let topics: Vec<_> = items(&found["data"]).iter().map(|one| cell(&one["topic"])).collect();
+    if !topics.is_empty() {
+        let more = if found["meta"]["hasnext"] == true || topics.len() > 10 { ", …" } else { "" };
+        let topics = topics.into_iter().take(10).collect::<Vec<_>>().join(", ");
+        out::warning(
+            None,
+            format!(
+                "this cluster keeps old retained values of {link}, which nothing renews ({topics}{more}); \
+                 `spanmq retained rm --link {link}` deletes them"
+            ),
+        );
+    }
+}
+
+fn run_test(remote: &RemoteArgs, name: &str) -> Result<Exit, Failure> {
+    let client = Client::at(&Target::of(remote)?, remote.timeout.max(TEST_LIMIT))?;
+    let link = client.get(&one(name))?;
+    let probe = client.post("/cluster/links/test", &link)?;
+    let exit = if probe["ok"] == true { Exit::Ok } else { Exit::ConditionNotMet };
+    if remote.output != Format::Table {
+        out::document(&probe, remote.output);
+        return Ok(exit);
+    }
+    for step in items(&probe["steps"]) {
+        let word = if step["ok"] == true { "ok" } else { "failed" };
+        out::print(format!("{:<10} {word} ({} ms)\n", cell(&step["step"]), step["took_ms"]));
+    }
+    for warning in items(&probe["warnings"]) {
+        out::warning(None, warned(warning));
+    }
+    if exit != Exit::Ok {
+        out::error(None, cell(&probe["message"]));
+    }
+    Ok(exit)
+}

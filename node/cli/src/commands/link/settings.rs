@@ -1,0 +1,98 @@
+//! The settings of a link, from flags and files.
+
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+use spanmq_link_protocol::config::merge;
+
+use super::{Inbound, Settings};
+use crate::Exit;
+use crate::terminal::failure::Failure;
+
+/// The file, and the flags over it.
+pub(crate) fn settings(given: &Settings) -> Result<Map<String, Value>, Failure> {
+    let mut link = Value::Object(from_file(given)?);
+    merge(&mut link, &Value::Object(from_flags(given)?));
+    Ok(link.as_object().cloned().unwrap_or_default())
+}
+
+pub(crate) fn from_file(given: &Settings) -> Result<Map<String, Value>, Failure> {
+    given.file.as_deref().map_or_else(|| Ok(Map::new()), object)
+}
+
+pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure> {
+    let mut link = Map::new();
+    let mut set = |field: &str, value: Value| link.insert(field.to_owned(), value);
+    for (field, value) in [
+        ("server", &given.server),
+        ("clientid", &given.clientid),
+        ("username", &given.username),
+        ("protocol", &given.protocol),
+        ("local_prefix", &given.local_prefix),
+        ("remote_prefix", &given.remote_prefix),
+        ("retained", &given.retained),
+    ] {
+        if let Some(value) = value {
+            set(field, json!(value));
+        }
+    }
+    if !given.topics.is_empty() {
+        set("topics", json!(given.topics));
+    }
+    if !given.send.is_empty() {
+        set("send", json!(given.send));
+    }
+    if let Some(transit) = given.transit {
+        set("transit", json!(transit));
+    }
+    let mqtt =
+        present(&[("version", &given.mqtt_version), ("websocket_path", &given.websocket_path)]);
+    if !mqtt.is_empty() {
+        set("mqtt", mqtt.into());
+    }
+    if let Some(path) = &given.password_file {
+        set("password", json!(read(path)?.trim_end_matches(['\r', '\n'])));
+    }
+    let files = [
+        ("cacertfile", &given.cacertfile),
+        ("certfile", &given.certfile),
+        ("keyfile", &given.keyfile),
+    ];
+    let mut ssl = present(&files);
+    if !given.alpn.is_empty() {
+        ssl.insert("alpn".to_owned(), json!(given.alpn));
+    }
+    if given.tls || !ssl.is_empty() {
+        ssl.insert("enable".to_owned(), json!(true));
+        set("ssl", ssl.into());
+    }
+    if !given.inbound.is_empty() {
+        // The flags say the whole rule.
+        let mut rule: Map<String, Value> =
+            Inbound::FIELDS.iter().map(|field| ((*field).to_owned(), Value::Null)).collect();
+        rule.extend(given.inbound.iter().map(|part| (part.field.to_owned(), json!(part.value))));
+        set("inbound", rule.into());
+    }
+    Ok(link)
+}
+
+fn present<T: serde::Serialize>(flags: &[(&str, &Option<T>)]) -> Map<String, Value> {
+    flags
+        .iter()
+        .filter_map(|(field, value)| Some(((*field).to_owned(), json!(value.as_ref()?))))
+        .collect()
+}
+
+pub(crate) fn read(path: &Path) -> Result<String, Failure> {
+    let got = match path.as_os_str() == "-" {
+        true => spanmq_text::read_from(std::io::stdin(), u64::MAX),
+        false => spanmq_text::read(path),
+    };
+    got.map_err(|error| Failure::new(Exit::Failed, format!("{}: {error}", path.display())))
+}
+
+fn object(path: &Path) -> Result<Map<String, Value>, Failure> {
+    serde_json::from_str(&read(path)?).map_err(|error| {
+        Failure::new(Exit::Failed, format!("{}: a JSON object is needed: {error}", path.display()))
+    })
+}

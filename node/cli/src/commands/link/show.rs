@@ -1,0 +1,125 @@
+//! Prints links.
+
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
+use serde_json::Value;
+
+use crate::Exit;
+use crate::api::remote::RemoteArgs;
+use crate::terminal::advice::for_link;
+use crate::terminal::out;
+use crate::terminal::out::{Format, printable};
+use crate::terminal::table::{cell, items};
+
+/// What is doubtful, and what to do about it.
+pub(crate) fn warned(warning: &Value) -> String {
+    let advice = warning["advice"].as_str().map(|advice| format!(" {}", printable(advice)));
+    cell(&warning["message"]) + &advice.unwrap_or_default()
+}
+
+pub(crate) fn topics(link: &Value) -> String {
+    let topics: Vec<_> = items(&link["topics"]).iter().map(cell).collect();
+    topics.join(" ")
+}
+
+/// The one word of either dialect.
+fn status(link: &Value) -> String {
+    match (link["enable"] == false, link["paused"] == true) {
+        (true, _) => "disabled".to_owned(),
+        (false, true) => format!("{}, paused", cell(&link["status"])),
+        (false, false) => cell(&link["status"]),
+    }
+}
+
+pub(crate) fn list(links: &Value, format: Format) -> Exit {
+    if format != Format::Table {
+        return out::document(links, format);
+    }
+    let mut table = Table::new();
+    table.load_preset(NOTHING).set_header(["NAME", "STATUS", "SERVER", "TOPICS", "REASON"]);
+    for link in items(links) {
+        let reason = link["reason"]["code"].as_str().unwrap_or_default().to_owned();
+        table.add_row([
+            cell(&link["name"]),
+            status(link),
+            cell(&link["server"]),
+            topics(link),
+            reason,
+        ]);
+    }
+    out::print(format!("{}\n", table.trim_fmt()))
+}
+
+pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
+    if remote.output != Format::Table {
+        return out::document(link, remote.output);
+    }
+    let name = link["name"].as_str().unwrap_or_default();
+    let remedy = |reason: &Value| {
+        let text = |field: &str| reason[field].as_str().unwrap_or_default();
+        let words = for_link(name, text("code"), text("advice"))?;
+        Some(remote.command(&words.iter().map(String::as_str).collect::<Vec<_>>()))
+    };
+    let mut lines = format!(
+        "Link {}: {}\n  server    {}\n  topics    {}\n  client id {}\n",
+        cell(&link["name"]),
+        status(link),
+        cell(&link["server"]),
+        topics(link),
+        cell(&link["clientid"])
+    );
+    lines += &optional_lines(link);
+    for node in items(&link["node_status"]) {
+        lines += &format!("  {:<20} {}", cell(&node["node"]), cell(&node["status"]));
+        if let Some(message) = node["reason"]["message"].as_str() {
+            lines += &format!("\n    why:    {}", printable(message));
+            if let Some(advice) = node["reason"]["advice"].as_str().filter(|a| !a.is_empty()) {
+                lines += &format!("\n    advice: {}", printable(advice));
+            }
+            if let Some(remedy) = remedy(&node["reason"]) {
+                lines += &format!("\n    run:    {remedy}");
+            }
+        }
+        lines += "\n";
+    }
+    let printed = out::print(lines);
+    for warning in items(&link["warnings"]) {
+        let remedy = remedy(warning).map(|remedy| format!(" Run `{remedy}`"));
+        out::warning(None, warned(warning) + &remedy.unwrap_or_default());
+    }
+    printed
+}
+
+/// Settings that most links do not have, and the session of an MQTT link.
+fn optional_lines(link: &Value) -> String {
+    let mut lines = String::new();
+    for field in ["protocol", "send", "local_prefix", "remote_prefix", "retained", "transit"] {
+        let text = match &link[field] {
+            Value::Null => continue,
+            Value::Array(filters) => filters.iter().map(cell).collect::<Vec<_>>().join(" "),
+            value => cell(value),
+        };
+        lines += &format!("  {:<9} {text}\n", field.replace('_', " "));
+    }
+    if let Some(session) = link.get("session") {
+        let [version, node, count] =
+            ["version", "node", "subscriptions"].map(|field| cell(&session[field]));
+        lines += &format!("  session   MQTT {version} from {node}, subscriptions: {count}\n");
+    }
+    lines
+}
+
+pub(crate) fn explained(answer: &Value, format: Format) -> Exit {
+    if format != Format::Table {
+        return out::document(answer, format);
+    }
+    let mut lines = format!("Topic {}\n", cell(&answer["topic"]));
+    for link in items(&answer["links"]) {
+        let word = if link["forwarded"] == true { "forwarded" } else { "not forwarded" };
+        lines += &format!("  {}: {word}: {}\n", cell(&link["name"]), cell(&link["because"]));
+    }
+    if items(&answer["links"]).is_empty() {
+        lines += "  there is no link\n";
+    }
+    out::print(lines)
+}

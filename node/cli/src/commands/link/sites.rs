@@ -1,0 +1,213 @@
+//! `spanmq link invite | sites | revoke` at a hub, and `spanmq link accept` at a site.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use spanmq_sites::{Invitation, Terms};
+
+use super::settings::read;
+use super::show::shown;
+use crate::Exit;
+use crate::api::client::{Client, segment};
+use crate::api::paging;
+use crate::api::paging::PagingArgs;
+use crate::api::remote::{RemoteArgs, Target};
+use crate::link_token::{VARIABLE, from_environment};
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format, printable};
+use crate::terminal::prompt::confirmed;
+use crate::terminal::table::{self, cell, cells};
+
+/// The node tries the hub for ten seconds, and then waits for the link to start.
+const ACCEPT_LIMIT: Duration = Duration::from_secs(30);
+
+/// Invites a site to this hub, and prints the token for `spanmq link accept`.
+///
+/// Only the site dials, so it needs no open port. The token works for one site, which may use the
+/// given topics and no others.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link invite plant-17 --topic 'plants/17/#' --server hub.example:8883
+  spanmq link invite plant-18 --prefix plants/18/ --from-site 'data/#' --to-site 'orders/#'
+  spanmq link invite plant-17 --replace   a new token on the same terms")]
+pub(crate) struct InviteArgs {
+    /// Name of the site
+    name: String,
+    /// Topic filter for both directions; may be repeated
+    #[arg(long = "topic", value_name = "FILTER", required_unless_present_any = ["to_site", "from_site", "replace"])]
+    topics: Vec<String>,
+    /// Topic filter that the site may receive; may be repeated
+    #[arg(long, value_name = "FILTER")]
+    to_site: Vec<String>,
+    /// Topic filter that the site sends; may be repeated
+    #[arg(long, value_name = "FILTER")]
+    from_site: Vec<String>,
+    /// Precedes the site's topics at the hub
+    #[arg(long, value_name = "TOPIC/")]
+    prefix: Option<String>,
+    /// The site keeps copies of the retained messages that it may receive
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    sync_retained: Option<bool>,
+    /// HOST:PORT that the site dials, several separated by commas [default: those of the members]
+    #[arg(long, value_name = "ADDR")]
+    server: Option<String>,
+    /// The site verifies the hub by the CA of its listener (the default) or by the roots of the
+    /// site's system, or does without TLS
+    #[arg(long, value_name = "HOW", value_parser = ["listener", "system", "plaintext"])]
+    trust: Option<String>,
+    /// The site verifies the hub by the CA certificates in this PEM file
+    #[arg(long, value_name = "FILE", conflicts_with = "trust")]
+    hub_ca: Option<PathBuf>,
+    /// Time within which the site must accept
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
+    valid_for: Duration,
+    /// Void the site's former token and disconnect it; its queue and other settings stay
+    #[arg(long)]
+    replace: bool,
+}
+
+/// Links this cluster to the hub that has invited it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link accept TOKEN
+  spanmq link accept - < plant-17.token")]
+pub(crate) struct AcceptArgs {
+    /// The token; `-` reads standard input [default: SPANMQ_LINK_TOKEN]
+    #[arg(value_name = "TOKEN")]
+    invitation: Option<spanmq_access::Secret>,
+    /// Name of the link [default: the hub's cluster name]
+    #[arg(long)]
+    name: Option<String>,
+    /// Only show what the token says
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Lists the sites of this hub: which are connected, since when, and what waits for them.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link sites
+  spanmq link sites --status disconnected -o json")]
+pub(crate) struct SitesArgs {
+    /// Only sites with this status
+    #[arg(long, value_parser = ["connected", "disconnected", "invited", "expired"])]
+    status: Option<String>,
+    #[command(flatten)]
+    paging: PagingArgs,
+}
+
+/// Revokes an invitation: disconnects the site and discards the messages that wait for it.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq link revoke plant-17 --yes")]
+pub(crate) struct RevokeArgs {
+    /// Name of the site
+    name: String,
+    /// Do not ask
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let mut body = json!({
+        "name": args.name,
+        "prefix": args.prefix,
+        "sync_retained": args.sync_retained,
+        "server": args.server,
+        "trust": args.trust,
+        "cacert": args.hub_ca.as_deref().map(read).transpose()?,
+        "valid_s": args.valid_for.as_secs(),
+        "replace": args.replace,
+    });
+    if [&args.topics, &args.to_site, &args.from_site].iter().any(|filters| !filters.is_empty()) {
+        body["to_site"] = json!([&args.topics[..], &args.to_site].concat());
+        body["from_site"] = json!([&args.topics[..], &args.from_site].concat());
+    }
+    let issued = Client::new(remote)?.post("/sites", &body)?;
+    if remote.output != Format::Table {
+        return Ok(out::document(&issued, remote.output));
+    }
+    let token = issued["token"].as_str().unwrap_or_default();
+    let terms = Invitation::parse(token).map_err(|_| Failure::unexpected("/sites"))?.terms;
+    out::notice(format!("{} will dial {} ({})", args.name, terms.server, security(&terms)));
+    if args.server.is_none()
+        && ["127.", "localhost", "[::1]"].iter().any(|own| terms.server.starts_with(own))
+    {
+        out::warning(
+            None,
+            "only this machine reaches that address; give another with --server and --replace",
+        );
+    }
+    out::notice(format!(
+        "run `spanmq link accept TOKEN` there before {}; the token is shown only now",
+        cell(&issued["site"]["expires_at"])
+    ));
+    Ok(out::print(format!("{token}\n")))
+}
+
+fn security(terms: &Terms) -> String {
+    match terms.fingerprints() {
+        _ if terms.plaintext => "without TLS".to_owned(),
+        none if none.is_empty() => "TLS, with the roots of the site's system".to_owned(),
+        fingerprints => format!("TLS, CA fingerprint SHA-256 {}", fingerprints.join(", ")),
+    }
+}
+
+pub(crate) fn run_accept(args: &AcceptArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let parse = |token: &str| Invitation::parse(token).map(Some).map_err(anyhow::Error::from);
+    let invitation = match args.invitation.as_ref().map(spanmq_access::Secret::expose) {
+        Some("-") => parse(&read(Path::new("-"))?),
+        Some(token) => parse(token),
+        None => from_environment(),
+    };
+    let invitation =
+        invitation.map_err(|error| Failure::new(Exit::Usage, format!("{error:#}")))?.ok_or_else(
+            || Failure::new(Exit::Usage, format!("give the token, or set {VARIABLE}")),
+        )?;
+    if args.dry_run {
+        return Ok(describe(&invitation, remote.output));
+    }
+    let client = Client::at(&Target::of(remote)?, remote.timeout.max(ACCEPT_LIMIT))?;
+    let body = json!({ "token": invitation.reveal(), "name": args.name });
+    Ok(shown(&client.post("/cluster/invitation", &body)?, remote))
+}
+
+fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) -> Exit {
+    if format != Format::Table {
+        return out::document(&json!({ "hub": hub, "site": site, "terms": terms }), format);
+    }
+    let fields = [
+        ("hub", hub),
+        ("site", site),
+        ("server", &terms.server),
+        ("security", &security(terms)),
+        ("receives", &terms.to_site.join(" ")),
+        ("sends", &terms.from_site.join(" ")),
+        ("prefix at the hub", &terms.prefix),
+    ];
+    table::fields(fields.map(|(name, value)| (name, printable(value))))
+}
+
+pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let query = [("status", args.status.as_deref())];
+    let header = ["NAME", "STATUS", "SINCE", "QUEUED", "ADDRESS", "ACCEPT BEFORE"];
+    let row = |site: &Value| {
+        cells(site, &["name", "status", "since", "queued", "ip_address", "expires_at"])
+    };
+    paging::list(remote, ("/sites", &query), args.paging, &header, row)
+}
+
+pub(crate) fn run_revoke(args: &RevokeArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let question = format!("Revoke site {} and discard the messages that wait for it?", args.name);
+    if !args.yes && !confirmed(&question)? {
+        return Err(Failure::new(Exit::Failed, "not revoked"));
+    }
+    Client::new(remote)?.delete(&format!("/sites/{}", segment(&args.name)))?;
+    out::notice(format!("site {} is revoked", args.name));
+    Ok(Exit::Ok)
+}

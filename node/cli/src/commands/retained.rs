@@ -1,0 +1,156 @@
+//! `spanmq retained ls | show | rm`.
+
+use std::io::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::Exit;
+use crate::api::client::{Client, segment};
+use crate::api::paging::{PagingArgs, list};
+use crate::api::remote::RemoteArgs;
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format, printable};
+use crate::terminal::prompt::confirmed;
+use crate::terminal::table::{cell, cells, fields};
+
+/// Payload bytes that `show` puts between the other lines.
+const SHOWN_BYTES_MAX: usize = 4_096;
+
+/// Looks at retained messages and deletes them.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RetainedArgs {
+    #[command(subcommand)]
+    pub command: RetainedCommand,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum RetainedCommand {
+    #[command(alias = "list")]
+    Ls(LsArgs),
+    Show(ShowArgs),
+    #[command(alias = "delete")]
+    Rm(RmArgs),
+}
+
+/// Lists retained messages, without payload.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq retained ls
+  spanmq retained ls 'fleet/+/state' --limit 20
+  spanmq retained ls --link eu-west")]
+pub(crate) struct LsArgs {
+    /// Only topics that this filter matches
+    #[arg(value_name = "FILTER")]
+    pub filter: Option<String>,
+    /// Only what version 0.1.0 has stored of this link
+    #[arg(long, value_name = "NAME")]
+    pub link: Option<String>,
+    #[command(flatten)]
+    pub paging: PagingArgs,
+}
+
+/// Shows the retained message of a topic.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq retained show fleet/7/state
+  spanmq retained show fleet/7/image --payload > image.jpg")]
+pub(crate) struct ShowArgs {
+    /// Topic of the message
+    pub topic: String,
+    /// Print the payload alone, as it is
+    #[arg(long, conflicts_with = "output")]
+    pub payload: bool,
+}
+
+/// Deletes the retained message of a topic, or all that came over a link.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq retained rm fleet/7/state --yes
+  spanmq retained rm --link eu-west")]
+pub(crate) struct RmArgs {
+    /// Topic of the message
+    #[arg(required_unless_present = "link", conflicts_with = "link")]
+    pub topic: Option<String>,
+    /// Everything that version 0.1.0 has stored of this link: the remote's later values do not renew it
+    #[arg(long, value_name = "NAME")]
+    pub link: Option<String>,
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+}
+
+pub(crate) fn run_retained(args: &RetainedArgs) -> Exit {
+    let done = match &args.command {
+        RetainedCommand::Ls(ls) => run_ls(ls, &args.remote),
+        RetainedCommand::Show(show) => run_show(show, &args.remote),
+        RetainedCommand::Rm(rm) => run_rm(rm, &args.remote),
+    };
+    done.unwrap_or_else(Failure::end)
+}
+
+fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let query = [("topic", args.filter.as_deref()), ("link", args.link.as_deref())];
+    let header = ["TOPIC", "BYTES", "QOS", "PUBLISHED AT", "FROM"];
+    list(remote, ("/retainer/messages", &query), args.paging, &header, |message| {
+        cells(message, &["topic", "payload_bytes", "qos", "publish_at", "from_clientid"])
+    })
+}
+
+fn path(topic: &str) -> String {
+    format!("/retainer/message/{}", segment(topic))
+}
+
+fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let message = Client::new(remote)?.get(&path(&args.topic))?;
+    if remote.output != Format::Table {
+        return Ok(out::document(&message, remote.output));
+    }
+    let payload = STANDARD.decode(message["payload"].as_str().unwrap_or_default());
+    let payload = payload.map_err(|_| Failure::unexpected("/retainer/message"))?;
+    if args.payload {
+        return match std::io::stdout().lock().write_all(&payload) {
+            Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+                Err(Failure::new(Exit::Failed, format!("standard output: {error}")))
+            }
+            _ => Ok(Exit::Ok),
+        };
+    }
+    let shown = match std::str::from_utf8(&payload) {
+        Ok(text) if text.len() <= SHOWN_BYTES_MAX => printable(text),
+        _ => format!("({} bytes; --payload prints them)", payload.len()),
+    };
+    Ok(fields([
+        ("topic", cell(&message["topic"])),
+        ("published at", cell(&message["publish_at"])),
+        ("by client", cell(&message["from_clientid"])),
+        ("by user", cell(&message["from_username"])),
+        ("qos", cell(&message["qos"])),
+        ("expires at", cell(&message["expiry_at"])),
+        ("payload", shown),
+    ]))
+}
+
+fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let ask = |question: String| match args.yes || confirmed(&question)? {
+        true => Ok(()),
+        false => Err(Failure::new(Exit::Failed, "not deleted")),
+    };
+    if let Some(link) = &args.link {
+        ask(format!("Delete all retained messages that came over link {link}?"))?;
+        let path = format!("/retainer/messages?link={}", segment(link));
+        let removed = Client::new(remote)?.delete(&path)?;
+        out::notice(format!("{} retained messages are deleted", cell(&removed["removed"])));
+        return Ok(Exit::Ok);
+    }
+    let topic = args.topic.as_deref().unwrap_or_default();
+    ask(format!("Delete the retained message of {topic:?}?"))?;
+    Client::new(remote)?.delete(&path(topic))?;
+    out::notice(format!("the retained message of {topic:?} is deleted"));
+    Ok(Exit::Ok)
+}

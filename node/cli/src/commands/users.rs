@@ -1,0 +1,218 @@
+//! `spanmq users ls | add | passwd | rm`: MQTT users, or with `--web` those of the web UI.
+
+use std::path::PathBuf;
+
+use serde_json::{Map, Value, json};
+
+use crate::Exit;
+use crate::api::client::{Client, segment};
+use crate::api::paging::{PagingArgs, list};
+use crate::api::remote::{RemoteArgs, Target};
+use crate::terminal::failure::Failure;
+use crate::terminal::out::{self, Format};
+use crate::terminal::prompt::{confirmed, new_secret};
+use crate::terminal::table::{cells, items, table};
+
+/// MQTT users that REST and command line manage.
+const MQTT: &str = "/authentication/password_based:built_in_database/users";
+const WEB: &str = "/users";
+
+/// Manages MQTT users, or with --web those of the web UI.
+///
+/// API keys do not manage users of the web UI: log in as one of them (SPANMQ_USER, SPANMQ_PASSWORD).
+#[derive(Debug, clap::Args)]
+pub(crate) struct UsersArgs {
+    #[command(subcommand)]
+    pub command: UsersCommand,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum UsersCommand {
+    #[command(alias = "list")]
+    Ls(LsArgs),
+    Add(AddArgs),
+    Passwd(PasswdArgs),
+    #[command(alias = "delete")]
+    Rm(RmArgs),
+}
+
+/// What a user of the web UI, or an API key, may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum WebRole {
+    Administrator,
+    Viewer,
+}
+
+/// Lists users.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq users ls
+  spanmq users ls truck- --all
+  spanmq users ls --web")]
+pub(crate) struct LsArgs {
+    /// Only MQTT users whose name contains this
+    #[arg(value_name = "TEXT", conflicts_with = "web")]
+    pub like: Option<String>,
+    /// Users of the web UI
+    #[arg(long)]
+    pub web: bool,
+    #[command(flatten)]
+    pub paging: PagingArgs,
+}
+
+/// Adds a user; the password comes from a file, or is asked for.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq users add truck-7
+  spanmq users add truck-7 --password-file truck-7.password
+  spanmq users add --web ann --role viewer")]
+pub(crate) struct AddArgs {
+    /// User name, or client id where the authenticator is set so
+    pub name: String,
+    /// A user of the web UI
+    #[arg(long)]
+    pub web: bool,
+    /// File with the password; `-` reads standard input
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Exempt from the access rules
+    #[arg(long, conflicts_with = "web")]
+    pub superuser: bool,
+    /// What a user of the web UI may do
+    #[arg(long, requires = "web")]
+    pub role: Option<WebRole>,
+    /// For people
+    #[arg(long, value_name = "TEXT", requires = "web")]
+    pub description: Option<String>,
+}
+
+/// Changes a password. Users of the web UI change only their own: log in as that user.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq users passwd truck-7
+  spanmq users passwd truck-7 --password-file truck-7.password
+  SPANMQ_USER=ann SPANMQ_PASSWORD=… spanmq users passwd --web ann")]
+pub(crate) struct PasswdArgs {
+    /// Name of the user
+    pub name: String,
+    /// A user of the web UI
+    #[arg(long)]
+    pub web: bool,
+    /// File with the new password; `-` reads standard input
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+}
+
+/// Removes a user.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq users rm truck-7 --yes
+  spanmq users rm --web ann --yes")]
+pub(crate) struct RmArgs {
+    /// Name of the user
+    pub name: String,
+    /// A user of the web UI
+    #[arg(long)]
+    pub web: bool,
+    /// Do not ask
+    #[arg(long)]
+    pub yes: bool,
+}
+
+pub(crate) fn run_users(args: &UsersArgs) -> Exit {
+    let done = match &args.command {
+        UsersCommand::Ls(ls) => run_ls(ls, &args.remote),
+        UsersCommand::Add(add) => run_add(add, &args.remote),
+        UsersCommand::Passwd(passwd) => run_passwd(passwd, &args.remote),
+        UsersCommand::Rm(rm) => run_rm(rm, &args.remote),
+    };
+    done.unwrap_or_else(Failure::end)
+}
+
+fn one(name: &str, web: bool) -> String {
+    format!("{}/{}", if web { WEB } else { MQTT }, segment(name))
+}
+
+fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    if !args.web {
+        let query = [("like_user_id", args.like.as_deref())];
+        return list(remote, (MQTT, &query), args.paging, &["USER", "SUPERUSER"], |user| {
+            cells(user, &["user_id", "is_superuser"])
+        });
+    }
+    let users = Client::new(remote)?.get(WEB)?;
+    if remote.output != Format::Table {
+        return Ok(out::document(&users, remote.output));
+    }
+    let row = |user: &Value| cells(user, &["username", "role", "description"]);
+    Ok(table(&["USER", "ROLE", "DESCRIPTION"], items(&users).iter().map(row)))
+}
+
+fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let password = new_secret("Password", args.password_file.as_ref())?;
+    let mut body = Map::new();
+    body.insert("password".to_owned(), json!(password.reveal()));
+    if args.web {
+        body.insert("username".to_owned(), json!(args.name));
+        let role = args.role.unwrap_or(WebRole::Administrator);
+        body.insert("role".to_owned(), json!(role.word()));
+        body.insert("description".to_owned(), json!(args.description.as_deref().unwrap_or("")));
+    } else {
+        body.insert("user_id".to_owned(), json!(args.name));
+        body.insert("is_superuser".to_owned(), json!(args.superuser));
+    }
+    let path = if args.web { WEB } else { MQTT };
+    let made = Client::new(remote)?.post(path, &body.into())?;
+    if remote.output != Format::Table {
+        return Ok(out::document(&made, remote.output));
+    }
+    out::notice(format!("user {:?} is there", args.name));
+    Ok(Exit::Ok)
+}
+
+impl WebRole {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Administrator => "administrator",
+            Self::Viewer => "viewer",
+        }
+    }
+}
+
+fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    if !args.web {
+        let client = Client::new(remote)?;
+        client.get(&one(&args.name, false))?;
+        let password = new_secret("New password", args.password_file.as_ref())?;
+        client.put(&one(&args.name, false), &json!({ "password": password.reveal() }))?;
+        out::notice(format!("user {:?} has a new password", args.name));
+        return Ok(Exit::Ok);
+    }
+    let target = Target::of(remote)?;
+    let old = target.password_of(&args.name).ok_or_else(|| {
+        let what = "users of the web UI change only their own password: set SPANMQ_USER and \
+                    SPANMQ_PASSWORD to that user and the present password";
+        Failure::new(Exit::Usage, what)
+    })?;
+    let client = Client::at(&target, remote.timeout)?;
+    let new = new_secret("New password", args.password_file.as_ref())?;
+    let body = json!({ "old_pwd": old.reveal(), "new_pwd": new.reveal() });
+    client.post(&format!("{}/change_pwd", one(&args.name, true)), &body)?;
+    out::notice(format!("user {:?} has a new password; all its logins are ended", args.name));
+    Ok(Exit::Ok)
+}
+
+fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    if !args.yes && !confirmed(&format!("Remove user {:?}?", args.name))? {
+        return Err(Failure::new(Exit::Failed, "not removed"));
+    }
+    Client::new(remote)?.delete(&one(&args.name, args.web))?;
+    out::notice(format!("user {:?} is removed", args.name));
+    Ok(Exit::Ok)
+}

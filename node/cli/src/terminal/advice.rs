@@ -1,0 +1,139 @@
+//! Commands that are advised: whole, so that they can be pasted as they are printed.
+
+use serde_json::Value;
+
+use crate::terminal::out::printable;
+
+/// `spanmq WORDS`, with quotes where a shell would take a word apart.
+pub(crate) fn command(words: &[&str]) -> String {
+    let quoted = words.iter().map(|word| shlex::try_quote(word).unwrap_or((*word).into()));
+    quoted.fold("spanmq".to_owned(), |line, word| line + " " + &printable(&word))
+}
+
+/// The command that mends a link, for reasons that one command mends. Words in capitals are to be
+/// filled in. `advice` may end with the setting that is missing, as JSON.
+pub(crate) fn for_link(name: &str, code: &str, advice: &str) -> Option<Vec<String>> {
+    let edit = |flags: &[&str]| {
+        let words = [&["link", "edit", name], flags].concat();
+        Some(words.into_iter().map(str::to_owned).collect())
+    };
+    match code {
+        "tls_untrusted" | "tls_verify_none" => edit(&["--cacertfile", "FILE"]),
+        "tls_client_certificate" => edit(&["--certfile", "FILE", "--keyfile", "FILE"]),
+        "login_refused" => edit(&["--username", "NAME", "--password-file", "FILE"]),
+        "client_id_refused" | "clientid_conflict" => edit(&["--clientid", "PREFIX-"]),
+        "peer_not_bound" => {
+            let wanted: Value = serde_json::from_str(advice.get(advice.find('{')?..)?).ok()?;
+            let (key, value) = wanted.get("inbound")?.as_object()?.iter().next()?;
+            edit(&["--inbound", &format!("{key}={}", value.as_str()?)])
+        }
+        "disabled" => Some(["link", "enable", name].map(str::to_owned).into()),
+        "paused" => Some(["link", "resume", name].map(str::to_owned).into()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::{Path, PathBuf};
+
+    use clap::Parser as _;
+    use clap::error::ErrorKind;
+    use spanmq_link_protocol::reason::{AdviceContext, Reason, ReasonWord};
+
+    use super::*;
+    use crate::Cli;
+
+    fn parses(line: &str) -> Result<(), String> {
+        let words = shlex::split(line).ok_or("its quotes are not closed")?;
+        match Cli::try_parse_from(words) {
+            // A group of commands: whoever says it is told which there are.
+            Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+                Ok(())
+            }
+            parsed => parsed.map(drop).map_err(|error| error.to_string()),
+        }
+    }
+
+    #[test]
+    fn a_command_can_be_pasted_whatever_its_words_are() {
+        let line = command(&["link", "show", "it's me", "--context", "a;b"]);
+        assert_eq!(
+            shlex::split(&line).unwrap()[1..],
+            ["link", "show", "it's me", "--context", "a;b"]
+        );
+    }
+
+    #[test]
+    fn what_mends_a_link_is_a_command() {
+        let context = AdviceContext {
+            local_cluster: "us",
+            remote_cluster: "eu west",
+            clientid: "us-",
+            server: "h:1",
+            holder: None,
+            holder_prefix: None,
+        };
+        let mut found = 0;
+        for word in ReasonWord::ALL {
+            let advice = Reason::new(*word).advice(&context);
+            let Some(words) = for_link("eu west", word.as_str(), &advice) else { continue };
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            parses(&command(&words)).unwrap();
+            found += 1;
+        }
+        assert_eq!(found, 9);
+    }
+
+    fn sources(folder: &Path, into: &mut Vec<PathBuf>) {
+        for entry in std::fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                // Tests quote texts in part.
+                if path.file_name().is_some_and(|name| name != "tests") {
+                    sources(&path, into);
+                }
+            } else if path.extension().is_some_and(|ending| ending == "rs") {
+                into.push(path);
+            }
+        }
+    }
+
+    /// What stands for a value in a text of the program: `{name}`, `{}`.
+    fn filled_in(text: &str) -> String {
+        let mut out = String::new();
+        let mut rest = text;
+        while let Some((head, tail)) = rest.split_once('{') {
+            out = out + head + "1";
+            rest = tail.split_once('}').map_or("", |(_, tail)| tail);
+        }
+        out + rest
+    }
+
+    #[test]
+    fn every_command_that_a_text_of_the_program_advises_can_be_said() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let mut files = Vec::new();
+        for folder in ["api/src", "linking", "mqtt", "node", "raft"] {
+            sources(&root.join(folder), &mut files);
+        }
+        let (mut found, mut wrong) = (0, Vec::new());
+        for file in files {
+            let text = std::fs::read_to_string(&file).unwrap();
+            let (text, _) = text.split_once("#[cfg(test)]").unwrap_or((&text, ""));
+            let code = text.lines().map(str::trim).filter(|line| !line.starts_with("//"));
+            // A text may go on in the next line, behind a backslash.
+            let text = code.map(|line| line.strip_suffix('\\').unwrap_or(line)).collect::<String>();
+            for advised in text.split("`spanmq ").skip(1) {
+                let Some((line, _)) = advised.split_once('`') else { continue };
+                found += 1;
+                if let Err(error) = parses(&format!("spanmq {}", filled_in(line))) {
+                    let why = error.lines().next().unwrap_or_default();
+                    wrong.push(format!("{}: `spanmq {line}`: {why}", file.display()));
+                }
+            }
+        }
+        assert!(found > 30, "{found}");
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    }
+}

@@ -1,0 +1,105 @@
+//! Asking the person at the terminal, and reading what must not be seen.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
+use spanmq_config::Secret;
+
+use super::failure::Failure;
+use crate::Exit;
+
+/// Largest file that holds one secret.
+const SECRET_BYTES_MAX: u64 = 64 * 1_024;
+
+/// Asks for a yes.
+///
+/// # Errors
+/// When nobody is there.
+pub(crate) fn confirmed(question: &str) -> Result<bool, Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::new(Exit::Usage, "nobody is there to be asked; give --yes"));
+    }
+    let failed = |error: io::Error| Failure::new(Exit::Failed, error.to_string());
+    write!(io::stderr(), "{question} [y/N] ").map_err(failed)?;
+    let mut line = String::new();
+    io::stdin().read_line(&mut line).map_err(failed)?;
+    Ok(matches!(line.trim(), "y" | "Y" | "yes"))
+}
+
+/// A new secret: from a file (`-`: standard input), else typed twice without being shown.
+///
+/// # Errors
+/// When the file cannot be read, or nobody is there to type.
+pub(crate) fn new_secret(what: &str, file: Option<&PathBuf>) -> Result<Secret, Failure> {
+    if let Some(file) = file {
+        return secret_file(file);
+    }
+    let first = typed(what)?;
+    let second = typed(&format!("{what} again"))?;
+    match first.reveal() == second.reveal() {
+        true => Ok(first),
+        false => Err(Failure::new(Exit::Usage, "the two are not the same; nothing was changed")),
+    }
+}
+
+/// The text of a file without the line break at its end.
+///
+/// # Errors
+/// When it cannot be read or is empty.
+pub(crate) fn secret_file(path: &Path) -> Result<Secret, Failure> {
+    let failed =
+        |error: io::Error| Failure::new(Exit::Failed, format!("{}: {error}", path.display()));
+    let text = match path.as_os_str() == "-" {
+        true => spanmq_text::read_from(io::stdin(), SECRET_BYTES_MAX),
+        false => std::fs::File::open(path)
+            .and_then(|file| spanmq_text::read_from(file, SECRET_BYTES_MAX)),
+    }
+    .map_err(failed)?;
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(Failure::new(Exit::Usage, format!("{}: it is empty", path.display()))),
+        secret => Ok(Secret::new(secret)),
+    }
+}
+
+/// Reads one line from the terminal without showing it.
+///
+/// # Errors
+/// When there is no terminal.
+pub(crate) fn typed(what: &str) -> Result<Secret, Failure> {
+    let stdin = io::stdin();
+    if !stdin.is_terminal() {
+        let hint = format!(
+            "{what}: nobody is there to type it; give it as a file (`-` is standard input)"
+        );
+        return Err(Failure::new(Exit::Usage, hint));
+    }
+    let failed = |error: io::Error| Failure::new(Exit::Failed, format!("{what}: {error}"));
+    let before = tcgetattr(&stdin).map_err(|error| failed(error.into()))?;
+    let mut silent = before.clone();
+    silent.local_flags.remove(LocalFlags::ECHO);
+    // First silence, then the question: what is typed after it is neither shown nor lost.
+    tcsetattr(&stdin, SetArg::TCSAFLUSH, &silent).map_err(|error| failed(error.into()))?;
+    let mut line = String::new();
+    let asked = write!(io::stderr(), "{what}: ");
+    let got = asked.and_then(|()| stdin.read_line(&mut line));
+    tcsetattr(&stdin, SetArg::TCSAFLUSH, &before).map_err(|error| failed(error.into()))?;
+    let _ = writeln!(io::stderr());
+    got.map_err(failed)?;
+    match line.trim_end_matches(['\r', '\n']) {
+        "" => Err(Failure::new(Exit::Usage, format!("{what}: nothing was typed"))),
+        secret => Ok(Secret::new(secret)),
+    }
+}
+
+/// A secret on the command line; `Debug` prints `***`.
+#[derive(Debug, Clone)]
+pub struct SecretArg(pub Secret);
+
+impl std::str::FromStr for SecretArg {
+    type Err = std::convert::Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Ok(Self(Secret::new(text)))
+    }
+}

@@ -1,0 +1,36 @@
+//! Where the nodes of the demo listen.
+
+pub(crate) const NAMES: [&str; 2] = ["us-east", "eu-west"];
+pub(crate) const NODES: usize = 3;
+
+/// A node: its cluster and its place there, both from 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct NodeIndex {
+    pub(crate) cluster: usize,
+    pub(crate) node: usize,
+}
+
+impl std::fmt::Display for NodeIndex {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "n{} of {}", self.node + 1, NAMES[self.cluster])
+    }
+}
+
+/// Ports and login, for those who want to look.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Layout {
+    pub(crate) mqtt: [[u16; NODES]; 2],
+    pub(crate) api: [[u16; NODES]; 2],
+    /// Of the user `admin`, and of the API key `demo`.
+    pub(crate) password: String,
+}
+
+impl std::fmt::Display for Layout {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        for ((name, mqtt), api) in NAMES.iter().zip(&self.mqtt).zip(&self.api) {
+            let [a, b, c] = mqtt;
+            writeln!(f, "  {name}  MQTT ports {a} {b} {c}, web UI http://127.0.0.1:{}", api[0])?;
+        }
+        writeln!(f, "  user admin or API key demo, password {}", self.password)
+    }
+}

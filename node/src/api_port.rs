@@ -1,0 +1,307 @@
+//! The node as the REST API sees it.
+
+pub(crate) mod certificates;
+
+#[cfg(feature = "testing")]
+pub(crate) mod debug;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::wiring::access::Access;
+use bytes::Bytes;
+use certificates::Certificates;
+use parking_lot::Mutex;
+use spanmq_access::{Action, ClientInfo, Decision};
+use spanmq_api::ports::{
+    BoxFuture, CertificateView, ClusterView, HashWork, JoinTokenView, MemberView, NoQuorum, Node,
+    NotChanged, NotMade, OwnAlarm, PasswordsView, ProcessView, RulesView,
+};
+use spanmq_api::{AuditLog, History};
+use spanmq_linking::Linking;
+use spanmq_mqtt::BrokerHandle;
+use spanmq_raft::{MembershipError, ProposeError, RaftNode};
+use spanmq_state::{Applied, Command, NodeId, State};
+
+use crate::disk::Disk;
+
+/// Kind of the API's questions on the query stream.
+pub(crate) const QUESTION: u16 = spanmq_raft::APPLICATION_KINDS + 2;
+
+/// What the handlers reach.
+pub(crate) struct ApiPort {
+    pub(crate) raft: RaftNode,
+    pub(crate) linking: Arc<Linking>,
+    pub(crate) broker: BrokerHandle,
+    pub(crate) access: Arc<Access>,
+    pub(crate) audit: Arc<AuditLog>,
+    pub(crate) name: Arc<str>,
+    pub(crate) cluster: Arc<str>,
+    pub(crate) quorum_loss: QuorumLoss,
+    pub(crate) history: Arc<History>,
+    pub(crate) certificates: Arc<Certificates>,
+    pub(crate) disk: Disk,
+    pub(crate) homes: Arc<crate::homes::Homes>,
+}
+
+/// How long callers wait for a majority that was there a moment ago, such as during an election.
+const ELECTION: Duration = Duration::from_secs(5);
+/// What was seen longer ago says nothing about the time since.
+const SEEN_LATELY: Duration = Duration::from_secs(10);
+
+/// Since when there has been no majority whenever somebody asked. Once that is longer than an election
+/// takes, nobody is kept waiting for it.
+#[derive(Default)]
+pub(crate) struct QuorumLoss(Mutex<Option<(Instant, Instant)>>);
+
+impl QuorumLoss {
+    fn looked(&self, quorum: bool, now: Instant) -> bool {
+        let mut quorum_loss = self.0.lock();
+        *quorum_loss = match *quorum_loss {
+            _ if quorum => None,
+            Some((since, seen)) if now - seen < SEEN_LATELY => Some((since, now)),
+            _ => Some((now, now)),
+        };
+        quorum_loss.is_some_and(|(since, _)| now - since >= ELECTION)
+    }
+}
+
+impl ApiPort {
+    fn is_alone(&self) -> bool {
+        self.quorum_loss.looked(self.cluster().quorum, Instant::now())
+    }
+}
+
+impl Node for ApiPort {
+    fn id(&self) -> NodeId {
+        self.raft.id()
+    }
+
+    fn name(&self) -> Arc<str> {
+        self.name.clone()
+    }
+
+    fn cluster_name(&self) -> Arc<str> {
+        self.cluster.clone()
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        match self.broker.is_draining() {
+            true => Err("its clients are sent to other nodes, for maintenance".to_owned()),
+            false => self.disk.ready(),
+        }
+    }
+
+    fn history(&self) -> Arc<History> {
+        self.history.clone()
+    }
+
+    fn certificates(&self) -> BoxFuture<Vec<CertificateView>> {
+        let links: Vec<_> =
+            self.raft.state().links().list().map(|link| link.name.clone()).collect();
+        let (all, broker, linking) =
+            (self.certificates.clone(), self.broker.clone(), self.linking.clone());
+        let listing = tokio::task::spawn_blocking(move || all.list(&broker, &linking, &links));
+        Box::pin(async move { listing.await.unwrap_or_default() })
+    }
+
+    fn own_alarms(&self) -> Vec<OwnAlarm> {
+        self.disk.alarms()
+    }
+
+    fn resident_memory(&self) -> Option<u64> {
+        crate::process::resident_memory()
+    }
+
+    fn hash(&self, work: HashWork) -> BoxFuture<()> {
+        self.access.passwords.hash(work)
+    }
+
+    fn auth_services(&self) -> Vec<spanmq_api::ports::AuthServiceView> {
+        self.access.services()
+    }
+
+    fn passwords(&self) -> PasswordsView {
+        self.access.passwords.view()
+    }
+
+    fn process(&self) -> ProcessView {
+        crate::process::process()
+    }
+
+    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, NotMade>> {
+        if self.is_alone() {
+            return Box::pin(std::future::ready(Err(NotMade::NoQuorum)));
+        }
+        let raft = self.raft.clone();
+        Box::pin(async move {
+            let proposed = raft.propose_at(commands).await.map_err(|error| match error {
+                ProposeError::DiskFull => NotMade::DiskFull,
+                ProposeError::Unknown | ProposeError::NotVisible => NotMade::Open,
+                _ => NotMade::NoQuorum,
+            })?;
+            Ok(Applied { index: proposed.index, replies: proposed.replies })
+        })
+    }
+
+    fn barrier(&self) -> BoxFuture<Result<(), NoQuorum>> {
+        #[cfg(feature = "mutants")]
+        fail::fail_point!("mutant::stale-reads", |_| Box::pin(std::future::ready(Ok::<
+            (),
+            NoQuorum,
+        >(()))));
+        if self.is_alone() {
+            return Box::pin(std::future::ready(Err(NoQuorum)));
+        }
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.read_barrier().await.map(|_| ()).map_err(|_| NoQuorum) })
+    }
+
+    fn read(&self, look: &mut dyn FnMut(&State)) {
+        look(&self.raft.state());
+    }
+
+    fn cluster(&self) -> ClusterView {
+        let status = self.raft.status();
+        let view = |member: &spanmq_raft::MemberStatus| {
+            let known = self.raft.state().cluster().member(member.id).cloned();
+            let leads = status.leader == Some(member.id);
+            MemberView {
+                id: member.id,
+                name: member.name.as_str().into(),
+                running: member.reachable,
+                role: match (leads, member.voter) {
+                    (true, _) => "leader",
+                    (false, true) => "follower",
+                    (false, false) => "learner",
+                },
+                cluster_addr: member.addr.as_str().into(),
+                api_addr: known.as_ref().map_or_else(|| "".into(), |known| known.api_addr.clone()),
+                version: known.as_ref().map_or_else(|| "".into(), |known| known.version.clone()),
+            }
+        };
+        let mut members: Vec<MemberView> = status.members.iter().map(view).collect();
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        ClusterView {
+            members,
+            leader: status.leader,
+            term: status.term,
+            applied: status.applied.unwrap_or(0),
+            settled: status.settled,
+            failures_tolerated: status.failures_left.unwrap_or(0),
+            // A leader that is cut off goes on calling itself one: those that answer are counted.
+            quorum: status.leader.is_some() && status.failures_left.is_some(),
+        }
+    }
+
+    fn ask(&self, node: NodeId, question: Vec<u8>) -> BoxFuture<Option<Vec<u8>>> {
+        let raft = self.raft.clone();
+        Box::pin(async move {
+            let limit = std::time::Duration::from_secs(5);
+            let answer = raft.peers().query(node, QUESTION, Bytes::from(question), limit).await;
+            answer.ok().map(|bytes| bytes.to_vec())
+        })
+    }
+
+    fn homes(&self) -> BoxFuture<spanmq_api::HomesInfo> {
+        Box::pin(self.homes.clone().status())
+    }
+
+    fn depending_homes(&self) -> usize {
+        self.homes.depending()
+    }
+
+    fn join_token(&self, valid_s: Option<u64>) -> Result<JoinTokenView, String> {
+        let valid_for = valid_s.map(std::time::Duration::from_secs);
+        let token = self.raft.join_token(valid_for).map_err(|error| error.to_string())?;
+        let expires_unix_s = (token.expires_unix_s > 0).then_some(token.expires_unix_s);
+        Ok(JoinTokenView { token: token.reveal(), expires_unix_s })
+    }
+
+    fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>> {
+        let raft = self.raft.clone();
+        Box::pin(async move {
+            let own = node == raft.id();
+            let removed = if own { raft.leave().await } else { raft.remove(node).await };
+            removed.map_err(not_changed)
+        })
+    }
+
+    fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<Result<(), NotChanged>> {
+        if self.is_alone() {
+            let refused = Err(NotChanged::NotMade(NotMade::NoQuorum));
+            return Box::pin(std::future::ready(refused));
+        }
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.transfer_leader(to).await.map_err(not_changed) })
+    }
+
+    fn linking(&self) -> Arc<Linking> {
+        self.linking.clone()
+    }
+
+    fn broker(&self) -> BrokerHandle {
+        self.broker.clone()
+    }
+
+    fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
+        self.access.rules.check(client, action, topic)
+    }
+
+    fn access_rules(&self) -> RulesView {
+        self.access.rules.view()
+    }
+
+    #[cfg(feature = "testing")]
+    fn debug_state(&self) -> serde_json::Value {
+        debug::state(&self.raft.status())
+    }
+
+    #[cfg(feature = "testing")]
+    fn debug_snapshot(&self) -> BoxFuture<Result<(), NoQuorum>> {
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.snapshot().await.map_err(|_| NoQuorum) })
+    }
+
+    fn audit(&self) -> Arc<AuditLog> {
+        self.audit.clone()
+    }
+}
+
+fn not_changed(error: MembershipError) -> NotChanged {
+    match error {
+        MembershipError::Refused(sentence) => NotChanged::Refused(sentence),
+        MembershipError::NoQuorum => NotChanged::NotMade(NotMade::NoQuorum),
+        MembershipError::Unknown | MembershipError::Stopping => NotChanged::NotMade(NotMade::Open),
+    }
+}
+
+/// A checked link as the replicated state takes it.
+pub(crate) fn spec(
+    link: &spanmq_link_protocol::config::LinkConfig,
+) -> spanmq_state::command::LinkSpec {
+    use spanmq_link_protocol::config::Reveal;
+    spanmq_state::command::LinkSpec {
+        name: link.name.as_str().into(),
+        server: link.server.as_text().into(),
+        clientid: link.clientid.as_str().into(),
+        enable: link.enable,
+        config: spanmq_state::SecretText::new(link.to_json(Reveal::Stored).to_string()),
+        counter: link.ps_actor_incarnation,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn callers_wait_for_an_election_and_not_for_a_majority_that_is_gone() {
+        let (quorum_loss, t0) = (QuorumLoss::default(), Instant::now());
+        let at = |seconds| t0 + Duration::from_secs(seconds);
+        assert!(!quorum_loss.looked(false, t0) && !quorum_loss.looked(false, at(4)));
+        assert!(quorum_loss.looked(false, at(5)) && quorum_loss.looked(false, at(14)));
+        assert!(!quorum_loss.looked(true, at(15)) && !quorum_loss.looked(false, at(16)));
+        assert!(!quorum_loss.looked(false, at(60)), "another election, as far as is known");
+    }
+}

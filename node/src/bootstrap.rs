@@ -1,0 +1,161 @@
+//! The time between the start of a node and its first client: it may belong to no cluster yet, or
+//! its cluster may have no majority. Who asks meanwhile is told so, where the API will be.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use spanmq_access::{ApiKeyLine, Role, Secret};
+use spanmq_api::ports::BoxFuture;
+use spanmq_api::{ApiConfig, InitCluster, JoinCluster, WaitingNode, serve_waiting};
+use spanmq_cli::BootstrapKey;
+use spanmq_config::Config;
+use spanmq_mqtt::ServerCertificate;
+use spanmq_port::JoinToken;
+use spanmq_raft::{JoinError, Phase, RaftNode};
+
+use crate::systemd;
+use crate::wiring::{access, settings};
+
+/// Who serves within this time need not say what it waits for.
+const QUIET_START: Duration = Duration::from_millis(500);
+const JOIN_TIMEOUT_S: u64 = 60;
+const KEY: &str = "data-folder";
+
+/// Waits until the node belongs to its cluster and knows its state; gives the settings of the API,
+/// which keeps the ports on which the waiting node was asked.
+///
+/// # Errors
+/// Why that will not come about.
+pub(crate) async fn until_member(
+    raft: &RaftNode,
+    config: &Config,
+    https: Option<Arc<ServerCertificate>>,
+) -> anyhow::Result<ApiConfig> {
+    let mut api = settings::api(config, https)?;
+    let path = BootstrapKey::path(&config.node.data_dir);
+    // One that a killed process has left names a secret that nobody takes any more.
+    let _ = std::fs::remove_file(&path);
+    let mut ready = std::pin::pin!(raft.ready());
+    if let Ok(ready) = tokio::time::timeout(QUIET_START, &mut ready).await {
+        ready.map_err(anyhow::Error::msg)?;
+        return Ok(api);
+    }
+    let secret = format!("{:032x}", rand::random::<u128>());
+    let mut keys = access::api_keys(config)?;
+    keys.push(ApiKeyLine {
+        key: KEY.to_owned(),
+        secret: secret.as_str().into(),
+        role: Role::Administrator,
+        scopes: None,
+    });
+    let cluster = config.cluster.name.as_str().to_owned();
+    let node = PendingNode { raft: raft.clone(), cluster, keys };
+    let why = node.waits_for();
+    let server = serve_waiting(&api, Arc::new(node))
+        .context("the API cannot listen where `dashboard.listeners` says")?;
+    let address = match (server.address, server.https_address) {
+        (Some(http), _) => format!("http://{}", reachable(http)),
+        (None, Some(https)) => format!("https://{}", reachable(https)),
+        (None, None) => String::new(),
+    };
+    let bootstrap_key = BootstrapKey { api: address.clone(), key: KEY.to_owned(), secret };
+    if let Err(error) = spanmq_segment::replace_file(&path, &serde_json::to_vec(&bootstrap_key)?) {
+        let error = &error as &dyn std::error::Error;
+        tracing::error!(error, "`spanmq cluster init --data-dir DIR` does not find this node");
+    }
+    tracing::info!(api = %address, %why, "not serving yet");
+    systemd::ready(&format!("not serving yet: {why}"));
+    let outcome = ready.await;
+    let _ = std::fs::remove_file(&path);
+    server.stop().await;
+    outcome.map_err(anyhow::Error::msg)?;
+    api.bind = server.address;
+    if let (Some(https), Some(address)) = (&mut api.https, server.https_address) {
+        https.bind = address;
+    }
+    Ok(api)
+}
+
+/// Where other members reach what listens at `address`, if they do.
+pub(crate) fn seen_by_others(config: &Config, mut address: SocketAddr) -> Option<String> {
+    let host = config.node.name.host();
+    let here = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    if address.ip().is_unspecified() {
+        return Some(match host.parse() {
+            Ok(ip) => {
+                address.set_ip(ip);
+                address.to_string()
+            }
+            Err(_) => format!("{host}:{}", address.port()),
+        });
+    }
+    (here || !address.ip().is_loopback()).then(|| address.to_string())
+}
+
+/// From this machine.
+fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    address
+}
+
+struct PendingNode {
+    raft: RaftNode,
+    cluster: String,
+    keys: Vec<ApiKeyLine>,
+}
+
+impl WaitingNode for PendingNode {
+    fn cluster_name(&self) -> String {
+        self.cluster.clone()
+    }
+
+    fn waits_for(&self) -> String {
+        let text = match &*self.raft.phase().borrow() {
+            Phase::Waiting => {
+                "it belongs to no cluster; `spanmq cluster init` makes one, `spanmq cluster join HOST:PORT --join-token TOKEN` joins one"
+            }
+            Phase::Joining => {
+                "no node of --join has let it in yet; if there is no cluster, `spanmq cluster init` on one of them makes it"
+            }
+            Phase::Member => "no majority of its cluster answers",
+            Phase::Removed => "it was removed from its cluster",
+            Phase::Failed(_) => "it could not come to its cluster; see its log",
+        };
+        text.to_owned()
+    }
+
+    fn is_administrator(&self, key: &str, secret: &str) -> bool {
+        let known = self.keys.iter().find(|known| known.key == key);
+        known.is_some_and(|known| {
+            known.role == Role::Administrator
+                && known.scopes.is_none()
+                && known.secret == Secret::new(secret)
+        })
+    }
+
+    fn init(&self, request: InitCluster) -> BoxFuture<Result<(), String>> {
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.init_cluster(request.alone).await.map_err(sentence) })
+    }
+
+    fn join(&self, request: JoinCluster) -> BoxFuture<Result<(), String>> {
+        let raft = self.raft.clone();
+        Box::pin(async move {
+            let token = request.token.map(|text| JoinToken::parse(&text)).transpose();
+            let token = token.map_err(|error| format!("Field token: {error}"))?;
+            if request.seeds.is_empty() {
+                return Err("Field seeds: name the cluster port of a member, HOST:PORT".to_owned());
+            }
+            let limit = Duration::from_secs(request.timeout.unwrap_or(JOIN_TIMEOUT_S));
+            raft.join_cluster(request.seeds, token, limit).await.map_err(sentence)
+        })
+    }
+}
+
+fn sentence(error: JoinError) -> String {
+    format!("{:#}", anyhow::Error::from(error))
+}

@@ -1,0 +1,236 @@
+//! What one node does for one home: it serves when the register says so, and otherwise stands by.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use spanmq_replica::{Standing, hand_over, take_over};
+use spanmq_state::command::{ClusterCommand, HOMES_LEVEL, RouteCommand};
+use spanmq_state::{Command, Home, NodeId, Replica};
+use tokio::sync::watch;
+
+use super::copy::JournalCopy;
+use super::launcher::Unregistered;
+use super::report::{Report, Unanswered};
+use super::{COPIES, Homes, TICK, blocking};
+use crate::wiring::home_router::Registers;
+
+/// How long a copy is without its server before it asks the others whether they are too.
+const SUSPICION: Duration = Duration::from_millis(400);
+/// Each further copy waits so much longer, so that they seldom compete.
+const STAGGER: Duration = Duration::from_millis(200);
+/// How long a copy that was restarted waits for others that may have more than it has. A node that should
+/// not serve gives the others as long.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// A copy that is not in sync and is not being filled is deleted after so long.
+const SPARE_AFTER: Duration = Duration::from_secs(60);
+
+pub(super) struct HomeRole {
+    pub(super) homes: Arc<Homes>,
+    pub(super) id: NodeId,
+    pub(super) copy: Arc<JournalCopy>,
+    registers: watch::Receiver<Registers>,
+    /// The last epoch that this node began to serve; none is begun twice.
+    served: u64,
+    /// The epoch that was seen last, and since when this copy has had no server in it.
+    quiet: (u64, Instant),
+}
+
+impl HomeRole {
+    pub(super) fn new(homes: Arc<Homes>, id: NodeId, copy: Arc<JournalCopy>) -> Self {
+        let registers = homes.router.registers.subscribe();
+        Self { homes, id, copy, registers, served: 0, quiet: (0, Instant::now()) }
+    }
+
+    /// Runs for as long as the home exists.
+    pub(super) async fn run(mut self, first: Option<Unregistered>) {
+        if let Some(first) = first {
+            let home = self.register().await;
+            self.served = 1;
+            self.serve_first(home, first).await;
+        }
+        let copy = self.copy.clone();
+        if let Err(error) = blocking(move || copy.open()).await {
+            tracing::error!(%error, home = self.id, "the copy of a session journal cannot be read");
+        }
+        self.homes.spawn(self.homes.clone().read_ahead(self.id, self.copy.clone()));
+        while let Some(home) = self.homes.router.register(self.id) {
+            if self.homes.is_stopping() {
+                return;
+            }
+            if self.is_server(&home) && home.epoch > self.served {
+                self.served = home.epoch;
+                self.serve(home).await;
+                self.quiet.1 = Instant::now();
+            } else {
+                self.stand_by(home).await;
+                self.pause(TICK).await;
+            }
+        }
+        if self.id == self.homes.raft.id() {
+            // This node was removed, and its data stays on its disk.
+            return;
+        }
+        self.homes.copies.lock().remove(&self.id);
+        while self.copy.standing().active_in > 0 {
+            tokio::time::sleep(TICK).await;
+        }
+        blocking(move || self.copy.delete()).await;
+    }
+
+    pub(super) fn is_server(&self, home: &Home) -> bool {
+        home.server == self.homes.raft.id() && home.in_sync.contains(&self.copy.standing().copy)
+    }
+
+    /// Waits until a register changes, or the time has passed.
+    pub(super) async fn pause(&mut self, time: Duration) {
+        let _ = tokio::time::timeout(time, self.registers.changed()).await;
+    }
+
+    /// Gives this node's own home a register, once the cluster is large and new enough for copies.
+    async fn register(&mut self) -> Home {
+        loop {
+            if let Some(home) = self.homes.router.register(self.id) {
+                return home;
+            }
+            if let Some(home) = self.first_register() {
+                self.homes.put(home).await;
+            }
+            self.pause(TICK * 2).await;
+        }
+    }
+
+    fn first_register(&self) -> Option<Home> {
+        let state = self.homes.raft.state();
+        let cluster = state.cluster();
+        let is_ready = cluster.features() >= HOMES_LEVEL && cluster.members().len() >= COPIES;
+        // A node that has just joined runs a moment before the state lists it.
+        if !is_ready || cluster.member(self.id).is_none() || self.homes.copies_asked() == 1 {
+            return None;
+        }
+        Some(Home {
+            id: self.id,
+            name: self.homes.launcher.name.clone(),
+            number: (0..u16::MAX).find(|free| cluster.homes().all(|home| home.number != *free))?,
+            version: 1,
+            epoch: 1,
+            server: self.id,
+            in_sync: vec![self.copy.standing().copy],
+        })
+    }
+
+    async fn stand_by(&mut self, home: Home) {
+        let (homes, own) = (self.homes.clone(), self.copy.standing());
+        if own.active_in >= home.epoch || self.quiet.0 != home.epoch {
+            self.quiet = (home.epoch, Instant::now());
+            return;
+        }
+        let (members, quiet, me) = (homes.members(), self.quiet.1.elapsed(), own.copy.node);
+        let mut holders: Vec<_> = home.in_sync.iter().map(|copy| copy.node).collect();
+        holders.retain(|node| members.contains(node));
+        if holders.is_empty() {
+            return self.salvage(home, own).await;
+        }
+        // The home's own node first, if it is among them.
+        holders
+            .sort_by_key(|node| (*node != home.id || *node == home.server, *node == home.server));
+        let Some(rank) = holders.iter().position(|node| *node == me) else {
+            let well = holders.iter().filter(|node| homes.is_up(**node)).count();
+            if quiet >= SPARE_AFTER && self.id != me && well >= homes.copies_asked() {
+                self.quiet.1 = Instant::now();
+                let copy = self.copy.clone();
+                blocking(move || copy.delete()).await;
+            }
+            return;
+        };
+        let is_fit = homes.is_willing() && self.copy.is_fit();
+        if quiet
+            < SUSPICION + STAGGER * rank as u32 + if is_fit { Duration::ZERO } else { PATIENCE }
+        {
+            return;
+        }
+        if self.waits_for_its_node(&home) && !homes.is_up(home.id) {
+            return;
+        }
+        if rank == 0 && is_fit && home.in_sync.contains(&own.copy) && !homes.is_up(home.server) {
+            // If the server was also the leader, the sessions are built during the election.
+            self.copy.preparation.want(home.epoch + 1);
+        }
+        holders.remove(rank);
+        self.try_to_take_over(&home, &holders).await;
+    }
+
+    /// Whether nothing is gained by serving the home while its own node is away. If that node has only
+    /// paused, its clients keep their connections.
+    fn waits_for_its_node(&self, home: &Home) -> bool {
+        let homes = &self.homes;
+        let may_owe_links =
+            homes.has_links() && self.quiet.1.elapsed() >= homes.launcher.lost_after;
+        home.server == home.id
+            && homes.members().contains(&home.id)
+            && !homes.has_sessions(home.id)
+            && !may_owe_links
+    }
+
+    async fn try_to_take_over(&self, home: &Home, others: &[NodeId]) {
+        let mut answers = Vec::new();
+        for node in others {
+            match self.homes.ask(*node, self.id).await {
+                // One that has had its chance and cannot serve counts only by how far it has come.
+                Ok(Report { standing, is_willing: false, .. })
+                    if self.quiet.1.elapsed() >= PATIENCE * 2 =>
+                {
+                    answers.push(Standing {
+                        copy: Replica { run: !standing.copy.run, ..standing.copy },
+                        ..standing
+                    })
+                }
+                Ok(report) => answers.push(report.standing),
+                Err(Unanswered::Gone) if *node == home.id && self.waits_for_its_node(home) => {
+                    return;
+                }
+                Err(Unanswered::Gone) => {}
+                // A node that is merely busy keeps what it has.
+                Err(Unanswered::Slow) => return,
+            }
+        }
+        let own = self.copy.standing();
+        let waits = answers.len() < others.len()
+            && (self.quiet.1.elapsed() < PATIENCE || self.copy.is_partial());
+        if own.active_in < home.epoch
+            && let Some(next) = take_over(home, &own, &answers, waits)
+            && self.homes.put(next).await
+        {
+            tracing::warn!(home = %home.name, from = home.server, "a home has lost its server; this node takes over");
+            self.homes.broker.metrics().home_takeovers.inc();
+        }
+    }
+
+    /// The operator has removed every node with a copy in sync: the home goes on from the best of the older
+    /// ones, once all members have said what they have. If nobody has any, its sessions begin empty.
+    async fn salvage(&self, home: Home, own: Standing) {
+        for node in self.homes.members() {
+            let report = self.homes.ask(node, self.id).await;
+            if !report.is_ok_and(|it| it.standing.position <= own.position) {
+                return;
+            }
+        }
+        let next = Home { in_sync: vec![own.copy], ..hand_over(&home, own.copy.node) };
+        if self.homes.put(next).await {
+            tracing::error!(home = %home.name, "all copies in sync were removed; the latest messages are lost");
+        }
+    }
+}
+
+impl Homes {
+    /// Forgets the home of a former member. Without a majority it stays, and this is tried again.
+    pub(super) async fn remove(&self, id: NodeId) {
+        let routes = RouteCommand::NodeGone { node: id, incarnation: u64::MAX };
+        let _ = self
+            .raft
+            .propose(vec![
+                Command::Cluster(ClusterCommand::RemoveHome { id }),
+                Command::Route(routes),
+            ])
+            .await;
+    }
+}

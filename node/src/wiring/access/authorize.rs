@@ -1,0 +1,183 @@
+//! Decides publishes and subscriptions: the ACL of the login first, then the cluster's rules, then
+//! `authorization.sources` in order, then `no_match`.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_access::http::{Response, Verdict};
+use spanmq_access::{Action, ClientInfo, Decision, Values, is_reserved};
+use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
+use spanmq_session::QoS;
+
+use super::AccessPort;
+use super::chain::external_principal;
+use super::rules::{InForce, Source};
+use super::services::{Failure, Lane, Service};
+
+/// How long a connection remembers that a service failed, so that it does not flood it.
+const FAILURE_TTL: Duration = Duration::from_secs(1);
+
+fn info(client: &Client) -> ClientInfo {
+    ClientInfo {
+        client_id: client.client_id.clone(),
+        username: client.username.clone(),
+        peer_ip: client.peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip()),
+        cert_common_name: client.cert_cn.clone(),
+        client_attrs: client
+            .grant
+            .as_ref()
+            .map(|grant| grant.client_attrs().clone())
+            .unwrap_or_default(),
+        listener: client.listener.clone(),
+        zone: client.zone.clone(),
+        is_superuser: client.is_superuser,
+    }
+}
+
+fn convert(action: ports::Action) -> Action {
+    match action {
+        ports::Action::Publish { qos, retain } => Action::Publish { qos: qos as u8, retain },
+        ports::Action::Subscribe { qos } => Action::Subscribe { qos: qos as u8 },
+    }
+}
+
+impl InForce {
+    /// The decision, or the service to ask after the first `ignored` ones had no opinion.
+    fn decide(
+        &self,
+        client: &Client,
+        action: Action,
+        topic: &str,
+        mut ignored: usize,
+    ) -> Result<Decision, &Arc<Service>> {
+        let info = info(client);
+        if let Some(decision) =
+            client.grant.as_ref().and_then(|grant| grant.check(&info, action, topic))
+        {
+            return Ok(decision);
+        }
+        for source in &self.until_last_service {
+            match source {
+                Source::Rules(acl) => match acl.check(&info, action, topic) {
+                    decision if decision.is_final() => return Ok(decision),
+                    _ => {}
+                },
+                // A service that allows everything must not open the topics of links.
+                Source::Http(_)
+                    if client.is_superuser || is_reserved(topic) && topic.starts_with("$LINK") => {}
+                Source::Http(service) => ignored = ignored.checked_sub(1).ok_or(service)?,
+            }
+        }
+        Ok(self.acl.check(&info, action, topic))
+    }
+
+    async fn refusal(&self, client: &Client, action: Action, topic: &str) -> Option<Refused> {
+        let values = Values {
+            client_id: &client.client_id,
+            username: client.username.as_deref(),
+            password: None,
+            peer: client.peer,
+            cert_common_name: client.cert_cn.as_deref(),
+            cert_subject: client.cert_subject.as_deref(),
+            listener: &client.listener,
+            proto_name: client.version.name(),
+            client_attrs: client.grant.as_ref().map(|grant| grant.client_attrs()),
+            request: Some((action, topic)),
+        };
+        let mut ignored = 0;
+        let (why, is_failure) = loop {
+            let service = match self.decide(client, action, topic, ignored) {
+                Ok(decision) if decision.is_allowed() => return None,
+                Ok(decision) => break (decision.cause.to_string(), false),
+                Err(service) => service,
+            };
+            match service.call(&values, Lane::Normal, Response::authorization).await {
+                Ok(Verdict::Allow(())) => return None,
+                Ok(Verdict::Ignore { .. }) => ignored += 1,
+                Ok(Verdict::Deny) => break (format!("{} denied it", service.origin), false),
+                // Going on would let an outage reach a later rule that allows everything.
+                Err(failure) => {
+                    break (
+                        format!("{}: {failure}", service.origin),
+                        !matches!(failure, Failure::Unsendable(_)),
+                    );
+                }
+            }
+        };
+        Some(Refused { why, is_failure })
+    }
+}
+
+impl AccessPort {
+    /// The ACL of a login is not stored with its session, so such clients are checked at SUBSCRIBE.
+    fn checks_on_delivery(&self, client: &Client) -> bool {
+        self.access.rules.checks_on_delivery() && external_principal(&client.principal).is_none()
+    }
+
+    /// `None`: it depends on a service.
+    fn is_allowed(&self, client: &Client, action: ports::Action, topic: &str) -> Option<bool> {
+        if matches!(action, ports::Action::Subscribe { .. })
+            && self.checks_on_delivery(client)
+            && !is_reserved(topic)
+        {
+            return Some(true);
+        }
+        let rules = self.access.rules.in_force.load();
+        rules.decide(client, convert(action), topic, 0).ok().map(|decision| decision.is_allowed())
+    }
+}
+
+impl Authorize for AccessPort {
+    fn allows(&self, client: &Client, action: ports::Action, topic: &str) -> bool {
+        self.is_allowed(client, action, topic) == Some(true)
+    }
+
+    fn denies(&self, client: &Client, action: ports::Action, topic: &str) -> bool {
+        // After a restart, what a login granted is unknown until its client is back.
+        let is_unknown = client.grant.is_none() && external_principal(&client.principal).is_some();
+        !is_unknown && self.is_allowed(client, action, topic) == Some(false)
+    }
+
+    fn why_not(&self, client: &Client, action: ports::Action, topic: &str) -> String {
+        match self.access.rules.in_force.load().decide(client, convert(action), topic, 0) {
+            Ok(decision) if !decision.is_allowed() => decision.cause.to_string(),
+            // The broker keeps what is its own, whatever the rules say.
+            _ => "only the broker speaks there".into(),
+        }
+    }
+
+    fn revision(&self) -> u64 {
+        self.access.rules.revision()
+    }
+
+    fn rulings_max(&self) -> Option<usize> {
+        let rules = &self.access.rules;
+        rules.has_services().then(|| rules.in_force.load().cache.max_size as usize)
+    }
+
+    fn ask(&self, client: &Client, action: ports::Action, topic: &str) -> BoxFuture<Ruling> {
+        let rules = self.access.rules.in_force.load_full();
+        let (client, topic) = (client.clone(), topic.to_owned());
+        Box::pin(async move {
+            let refusal = rules.refusal(&client, convert(action), &topic).await;
+            let cache = &rules.cache;
+            let ttl = match &refusal {
+                Some(Refused { is_failure: true, .. }) => FAILURE_TTL,
+                _ if cache.excludes.iter().any(|filter| spanmq_topic::matches(&topic, filter)) => {
+                    Duration::ZERO
+                }
+                _ if cache.enable => cache.ttl,
+                _ => Duration::ZERO,
+            };
+            Ruling { refusal, ttl }
+        })
+    }
+
+    fn may_receive(&self, client: &Client, qos: QoS, topic: &str) -> bool {
+        !self.checks_on_delivery(client)
+            || self.access.rules.in_force.load().acl.may_receive(&info(client), qos as u8, topic)
+            // A recovered session knows only its principal until the client is back.
+            || client.peer.is_none() && self.is_superuser(&client.principal)
+    }
+}

@@ -1,0 +1,154 @@
+//! The HTTP and JWT authenticators of the chain. The first one that knows a client decides; one that
+//! fails decides nothing.
+
+use std::sync::Arc;
+
+use spanmq_access::http::{Response, Verdict};
+use spanmq_access::{Accepted, Values};
+use spanmq_config::{AuthBackend, Authenticator, Config, Mechanism, TokenField, UserIdType};
+use spanmq_mqtt::ports::{Authenticated, Credentials};
+
+use super::services::{Lane, Service, Settings, Stats};
+use super::tokens::Tokens;
+use super::verdict::Outcome;
+
+const NOT_AUTHORIZED: u8 = 0x87;
+
+#[derive(Default)]
+pub(crate) struct ChainStats {
+    pub(crate) http: Arc<Stats>,
+    pub(crate) jwks: Arc<Stats>,
+}
+
+enum Kind {
+    Http(Arc<Service>),
+    Jwt(Arc<Tokens>),
+}
+
+/// An authenticator other than the built-in users.
+pub(crate) struct External {
+    /// Its position in `authentication`, from 1.
+    pub(crate) number: usize,
+    user_id_type: UserIdType,
+    kind: Kind,
+}
+
+impl External {
+    /// `None` for built-in users.
+    pub(crate) fn load(
+        number: usize,
+        of: &Authenticator,
+        config: &Config,
+        stats: &ChainStats,
+    ) -> anyhow::Result<Option<Self>> {
+        let cache = &config.authentication_settings.node_cache;
+        let kind = match (of.mechanism, of.backend) {
+            (Mechanism::Jwt, _) => Kind::Jwt(Arc::new(Tokens::load(of, &stats.jwks)?)),
+            (_, AuthBackend::Http) => {
+                Kind::Http(Settings::authentication(of, Some(cache)).build(&stats.http)?)
+            }
+            (_, AuthBackend::BuiltInDatabase) => return Ok(None),
+        };
+        Ok(Some(Self { number, user_id_type: of.user_id_type, kind }))
+    }
+
+    pub(crate) fn tokens(&self) -> Option<&Arc<Tokens>> {
+        match &self.kind {
+            Kind::Jwt(tokens) => Some(tokens),
+            Kind::Http(_) => None,
+        }
+    }
+
+    fn admit(&self, accepted: Accepted, credentials: &Credentials) -> Authenticated {
+        let Accepted { is_superuser, subject, grant } = accepted;
+        // A token must not show up as the username in logs, events and the API.
+        let username = match self.tokens() {
+            Some(tokens) if tokens.from == TokenField::Username => {
+                subject.as_deref().map(Arc::from)
+            }
+            _ => credentials.username.clone(),
+        };
+        let kind = if self.tokens().is_some() { "jwt" } else { "http" };
+        let principal = match (self.user_id_type, subject, &username) {
+            (UserIdType::Username, Some(subject), _) => format!("{kind}:sub:{subject}"),
+            (UserIdType::Username, None, Some(name)) => format!("{kind}:user:{name}"),
+            _ => format!("{kind}:client:{}", credentials.client_id),
+        };
+        Authenticated::Granted {
+            principal: principal.into(),
+            is_superuser,
+            username,
+            grant: Arc::new(grant),
+        }
+    }
+}
+
+/// The rest of a principal that an HTTP, JWT or site login made.
+pub(crate) fn external_principal(principal: &str) -> Option<&str> {
+    ["http:", "jwt:", "site:"].into_iter().find_map(|kind| principal.strip_prefix(kind))
+}
+
+/// Asks the authenticators in order. `is_built_in`: the client is a built-in user behind all of them.
+pub(crate) async fn run(
+    mut chain: &[External],
+    credentials: &Credentials,
+    is_built_in: bool,
+) -> Outcome<Authenticated> {
+    let values = Values {
+        client_id: &credentials.client_id,
+        username: credentials.username.as_deref(),
+        password: credentials.password.as_deref(),
+        peer: credentials.peer,
+        cert_common_name: credentials.cert_cn.as_deref(),
+        cert_subject: credentials.cert_subject.as_deref(),
+        listener: &credentials.listener,
+        proto_name: credentials.version.name(),
+        ..Values::default()
+    };
+    let (mut failed, mut causes) = (None, Vec::new());
+    while let Some((one, later)) = chain.split_first() {
+        chain = later;
+        let lane = || {
+            let is_known = is_built_in
+                || later.iter().filter_map(External::tokens).any(|tokens| tokens.knows(&values));
+            if is_known { Lane::Passing } else { Lane::Normal }
+        };
+        let outcome = match &one.kind {
+            Kind::Http(service) => ask(service, &values, lane()).await,
+            Kind::Jwt(tokens) => tokens.check(&values, lane).await,
+        };
+        let cause = |why| format!("authentication.{}: {why}", one.number);
+        match outcome {
+            Outcome::Accepted(accepted) => {
+                return Outcome::Accepted(one.admit(accepted, credentials));
+            }
+            Outcome::Denied(code, why) => return Outcome::Denied(code, cause(why)),
+            Outcome::Unknown(why) => causes.push(cause(why)),
+            Outcome::Failed(code, why) => {
+                failed = Some(code);
+                causes.push(cause(why));
+            }
+        }
+    }
+    match failed {
+        Some(code) => Outcome::Failed(code, causes.join("; ")),
+        None => Outcome::Unknown(causes.join("; ")),
+    }
+}
+
+async fn ask(service: &Arc<Service>, values: &Values<'_>, lane: Lane) -> Outcome {
+    let origin = &service.origin;
+    match service.call(values, lane, Response::authentication).await {
+        Ok(Verdict::Allow(accepted)) => match accepted.grant.expires_at_ms() {
+            Some(at) if at <= spanmq_mqtt::unix_ms() => {
+                Outcome::Denied(NOT_AUTHORIZED, format!("{origin}: `expire_at` is in the past"))
+            }
+            _ => Outcome::Accepted(accepted),
+        },
+        Ok(Verdict::Deny) => Outcome::Denied(NOT_AUTHORIZED, format!("{origin} denied the client")),
+        Ok(Verdict::Ignore { status }) => {
+            Outcome::Unknown(format!("{origin} does not know the client (status {status})"))
+        }
+        Err(failure) => Outcome::failed(origin, &failure),
+    }
+}

@@ -1,0 +1,304 @@
+//! Passwords are checked and hashed by a few threads of their own, each with memory that it uses again.
+//! Who is next is for `spanmq_access::CheckQueue`; what was right is remembered for the next time.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
+use spanmq_access::{Asker, CheckQueue, Joined, PasswordHash, Scratch, Ticket, Verified, Who};
+use spanmq_api::ports::{HashWork, PasswordsView};
+use spanmq_mqtt::ports::BoxFuture;
+use tokio::sync::oneshot;
+
+/// Checks at a time, where there are so many cores. Each takes 19 MiB.
+const THREADS_MAX: usize = 8;
+/// More do not find their turn before they have lost patience many times over.
+const WAITING_MAX: usize = 10_000;
+/// A thread without work ends after so long, and its memory is free again.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// Tells whether a password was right, if that was the question.
+type Work = Box<dyn FnOnce(&mut Scratch) -> Option<bool> + Send>;
+
+/// The password of a client, to be compared.
+pub(crate) struct Check {
+    pub(crate) who: Who,
+    pub(crate) user_id: String,
+    pub(crate) password: Bytes,
+    pub(crate) hash: PasswordHash,
+    /// No password is right: the hash is there so that the answer takes as long.
+    pub(crate) is_decoy: bool,
+}
+
+/// Too many wait already.
+#[derive(Debug)]
+pub(crate) struct Busy;
+
+/// All threads and those who wait for them.
+#[derive(Clone)]
+pub(crate) struct Passwords(Arc<Inner>);
+
+struct Inner {
+    pool: Mutex<Pool>,
+    wake: Condvar,
+    threads_max: usize,
+    verified: Mutex<Verified>,
+    counts: Counts,
+}
+
+struct Pool {
+    queue: CheckQueue<Work>,
+    threads: usize,
+    idle: usize,
+}
+
+#[derive(Default)]
+struct Counts {
+    right: AtomicU64,
+    wrong: AtomicU64,
+    remembered: AtomicU64,
+    refused: AtomicU64,
+}
+
+impl Passwords {
+    pub(crate) fn new() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self::with(cores.min(THREADS_MAX), WAITING_MAX)
+    }
+
+    fn with(threads_max: usize, waiting_max: usize) -> Self {
+        Self(Arc::new(Inner {
+            pool: Mutex::new(Pool { queue: CheckQueue::new(waiting_max), threads: 0, idle: 0 }),
+            wake: Condvar::new(),
+            threads_max,
+            verified: Mutex::new(Verified::new(rand::random())),
+            counts: Counts::default(),
+        }))
+    }
+
+    /// Whether the password is right: at once if it was so a while ago, else when its turn has come.
+    /// Nothing is done for who no longer waits for the answer; a check that has begun is remembered.
+    pub(crate) fn check(&self, check: Check) -> BoxFuture<Result<bool, Busy>> {
+        let Check { who, user_id, password, hash, is_decoy } = check;
+        if !is_decoy && self.0.verified.lock().knows(&user_id, &hash, &password) {
+            self.0.counts.remembered.fetch_add(1, Ordering::Relaxed);
+            return Box::pin(std::future::ready(Ok(true)));
+        }
+        let (sender, receiver) = oneshot::channel();
+        let inner = self.0.clone();
+        let work = move |scratch: &mut Scratch| {
+            // Another client of this user may have been checked meanwhile.
+            let known = !is_decoy && inner.verified.lock().knows(&user_id, &hash, &password);
+            let right = known || hash.verify(&password, scratch) && !is_decoy;
+            if right && !known {
+                inner.verified.lock().remember(&user_id, &hash, &password);
+            }
+            let counts = &inner.counts;
+            if right { &counts.right } else { &counts.wrong }.fetch_add(1, Ordering::Relaxed);
+            let _ = sender.send(right);
+            Some(right)
+        };
+        let waiting = self.join(Asker::Client, who, Box::new(work));
+        Box::pin(async move {
+            let _waiting = waiting;
+            receiver.await.map_err(|_| Busy)
+        })
+    }
+
+    /// Does the work when its turn has come, or not at all: when too many wait, or nobody waits for it.
+    pub(crate) fn hash(&self, work: HashWork) -> BoxFuture<()> {
+        let (sender, receiver) = oneshot::channel();
+        let work = move |scratch: &mut Scratch| {
+            work(scratch);
+            let _ = sender.send(());
+            None
+        };
+        let nobody = Who::new("", std::net::Ipv4Addr::UNSPECIFIED.into());
+        let waiting = self.join(Asker::Operator, nobody, Box::new(work));
+        Box::pin(async move {
+            let _waiting = waiting;
+            let _ = receiver.await;
+        })
+    }
+
+    pub(crate) fn view(&self) -> PasswordsView {
+        let Counts { right, wrong, remembered, refused } = &self.0.counts;
+        let get = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        PasswordsView {
+            right: get(right),
+            wrong: get(wrong),
+            remembered: get(remembered),
+            refused: get(refused),
+            waiting: self.0.pool.lock().queue.waiting(),
+        }
+    }
+
+    /// Work that finds no room is dropped, which whoever waits for it notices.
+    fn join(&self, asker: Asker, who: Who, work: Work) -> Option<QueuedCheck> {
+        let mut pool = self.0.pool.lock();
+        let (ticket, refused) = match pool.queue.join(Instant::now(), asker, who, work) {
+            Joined::Waits(ticket) => (Some(ticket), None),
+            Joined::InPlaceOf(ticket, refused) => (Some(ticket), Some(refused)),
+            Joined::Full(refused) => (None, Some(refused)),
+        };
+        if refused.is_some() {
+            self.0.counts.refused.fetch_add(1, Ordering::Relaxed);
+        }
+        if pool.queue.waiting() > pool.idle && pool.threads < self.0.threads_max {
+            let inner = self.0.clone();
+            let started = std::thread::Builder::new()
+                .name("passwords".to_owned())
+                .spawn(move || inner.serve());
+            match started {
+                Ok(_) => pool.threads += 1,
+                // Those that run will come to it. Without any, the next one who asks tries again.
+                Err(error) => tracing::error!(%error, "no thread for password checks"),
+            }
+        }
+        drop(pool);
+        self.0.wake.notify_one();
+        Some(QueuedCheck { inner: self.0.clone(), ticket: ticket? })
+    }
+}
+
+/// Somebody who waits for an answer. Dropped, he has gone or got it.
+struct QueuedCheck {
+    inner: Arc<Inner>,
+    ticket: Ticket,
+}
+
+impl Drop for QueuedCheck {
+    fn drop(&mut self) {
+        let work = self.inner.pool.lock().queue.leave(self.ticket);
+        // Outside of the lock.
+        drop(work);
+    }
+}
+
+impl Inner {
+    /// A thread: one check after the other.
+    fn serve(&self) {
+        let mut scratch = Scratch::default();
+        let mut pool = self.pool.lock();
+        loop {
+            if let Some((who, work)) = pool.queue.next(Instant::now()) {
+                drop(pool);
+                // Whoever waits for it learns of a panic by its silence.
+                let done = catch_unwind(AssertUnwindSafe(|| work(&mut scratch)));
+                pool = self.pool.lock();
+                if let Ok(Some(right)) = done {
+                    pool.queue.checked(Instant::now(), &who, right);
+                }
+                continue;
+            }
+            pool.idle += 1;
+            let timed_out = self.wake.wait_for(&mut pool, IDLE).timed_out();
+            pool.idle -= 1;
+            if timed_out && pool.queue.waiting() == 0 {
+                pool.threads -= 1;
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use spanmq_access::HashScheme;
+
+    use super::*;
+
+    fn hashed(password: &str) -> PasswordHash {
+        let scheme = HashScheme::Bcrypt { salt_rounds: 4 };
+        scheme.hash(&password.into(), [1; 16], &mut Scratch::default()).unwrap()
+    }
+
+    fn check(name: &str, password: &'static str, hash: Option<&PasswordHash>) -> Check {
+        Check {
+            who: Who::new(name, [127, 0, 0, 1].into()),
+            user_id: name.to_owned(),
+            password: Bytes::from_static(password.as_bytes()),
+            hash: hash.cloned().unwrap_or_else(|| HashScheme::Bcrypt { salt_rounds: 4 }.decoy()),
+            is_decoy: hash.is_none(),
+        }
+    }
+
+    /// Keeps the only thread busy until the sender is dropped.
+    async fn occupy(passwords: &Passwords) -> (mpsc::Sender<()>, tokio::task::JoinHandle<()>) {
+        let (release, held) = mpsc::channel::<()>();
+        let (begun, begins) = oneshot::channel();
+        let work = passwords.hash(Box::new(move |_| {
+            let _ = begun.send(());
+            let _ = held.recv();
+        }));
+        let work = tokio::spawn(work);
+        begins.await.unwrap();
+        (release, work)
+    }
+
+    #[tokio::test]
+    async fn a_right_password_is_checked_once_and_a_wrong_one_each_time() {
+        let (passwords, stored) = (Passwords::with(2, 10), hashed("secret"));
+        for _ in 0..3 {
+            assert!(passwords.check(check("ann", "secret", Some(&stored))).await.unwrap());
+            assert!(!passwords.check(check("ann", "guess", Some(&stored))).await.unwrap());
+            assert!(!passwords.check(check("bob", "secret", None)).await.unwrap());
+        }
+        let expected = PasswordsView { right: 1, wrong: 6, remembered: 2, refused: 0, waiting: 0 };
+        assert_eq!(passwords.view(), expected);
+    }
+
+    #[tokio::test]
+    async fn nothing_is_done_for_a_client_that_has_left_before_its_turn() {
+        let (passwords, stored) = (Passwords::with(1, 10), hashed("secret"));
+        let (release, work) = occupy(&passwords).await;
+        let leaves = passwords.check(check("ann", "secret", Some(&stored)));
+        let stays = passwords.check(check("bob", "secret", Some(&stored)));
+        assert_eq!(passwords.view().waiting, 2);
+        drop(leaves);
+        assert_eq!(passwords.view().waiting, 1);
+        drop(release);
+        assert!(stays.await.unwrap());
+        work.await.unwrap();
+        assert_eq!(passwords.view().right, 1);
+    }
+
+    #[tokio::test]
+    async fn a_check_that_has_begun_helps_the_next_try_of_a_client_that_has_left() {
+        let (passwords, stored) = (Passwords::with(1, 10), hashed("secret"));
+        let begun = passwords.check(check("ann", "secret", Some(&stored)));
+        // The thread has taken it, and may be done by now.
+        while passwords.view().waiting > 0 {
+            tokio::task::yield_now().await;
+        }
+        drop(begun);
+        // Behind it on the only thread.
+        passwords.hash(Box::new(|_| {})).await;
+        assert!(passwords.check(check("ann", "secret", Some(&stored))).await.unwrap());
+        assert_eq!((passwords.view().right, passwords.view().remembered), (1, 1));
+    }
+
+    #[tokio::test]
+    async fn whoever_finds_no_room_is_told_at_once() {
+        let (passwords, stored) = (Passwords::with(1, 1), hashed("secret"));
+        let (release, _work) = occupy(&passwords).await;
+        let waits = passwords.check(check("ann", "secret", Some(&stored)));
+        assert!(passwords.check(check("bob", "secret", Some(&stored))).await.is_err());
+        assert_eq!(passwords.view().refused, 1);
+        drop(release);
+        assert!(waits.await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_check_that_panics_takes_no_thread_with_it() {
+        let passwords = Passwords::with(1, 10);
+        passwords.hash(Box::new(|_| panic!("on purpose"))).await;
+        passwords.hash(Box::new(|_| {})).await;
+        assert!(passwords.check(check("ann", "x", Some(&hashed("x")))).await.unwrap());
+    }
+}

@@ -1,0 +1,286 @@
+//! The access rules in force on this node: those of the cluster first, then its files and services.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use anyhow::Context as _;
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use spanmq_access::{Acl, Action, ClientInfo, Decision, Permission};
+use spanmq_api::ClusterRules;
+use spanmq_api::ports::{RuleFileView, RulesView};
+use spanmq_config::{AclSourceType, Config, ConnectionCache};
+
+use super::services::{Service, Settings, Stats};
+
+/// With `--dev` and no rules of anybody, two clusters on one machine can be linked (A-6): clients
+/// that are called as a link calls itself (W-4) and come from this machine. To others, `$LINK/#`
+/// stays closed (D-5). Whoever is on this machine may also look at `$SYS`, and a bridge of another
+/// broker may say there whether it is connected.
+const DEV_RULES: &str = "\
+{allow, {'and', [{ipaddrs, [\"127.0.0.0/8\", \"::1\"]},
+                 {clientid, {re, \":(routesync|routesync-ps|msg|probe):[0-9a-f]{8}(:[0-9a-f]+)?$\"}}]},
+ all, [\"$LINK/cluster/#\"]}.
+{allow, {ipaddrs, [\"127.0.0.0/8\", \"::1\"]}, subscribe, [\"$SYS/#\"]}.
+{allow, {ipaddrs, [\"127.0.0.0/8\", \"::1\"]}, publish, [\"$SYS/broker/connection/#\"]}.
+";
+
+/// What decides now, and what it is made of.
+pub(crate) struct Rules {
+    /// Held while the parts change, so that no change overwrites another.
+    parts: Mutex<Parts>,
+    pub(crate) in_force: ArcSwap<InForce>,
+    /// Grows after each change.
+    revision: AtomicU64,
+    /// These two are read for each packet or delivery, so they are kept outside `in_force`.
+    has_services: AtomicBool,
+    checks_on_delivery: AtomicBool,
+    pub(crate) stats: Arc<Stats>,
+}
+
+/// An entry of `authorization.sources`.
+#[derive(Clone)]
+pub(crate) enum Source {
+    Rules(Arc<Acl>),
+    Http(Arc<Service>),
+}
+
+struct Parts {
+    sources: Vec<Source>,
+    cache: ConnectionCache,
+    files: Vec<RuleFileView>,
+    of_cluster: Option<(ClusterRules, Acl)>,
+    /// `authorization.no_match` is `allow`.
+    otherwise_allow: bool,
+    dev: bool,
+}
+
+pub(crate) struct InForce {
+    /// The sources in order, as far as the last service; empty without services.
+    pub(crate) until_last_service: Vec<Source>,
+    /// All rules of the cluster and of files, with `no_match`.
+    pub(crate) acl: Acl,
+    pub(crate) cache: ConnectionCache,
+    view: RulesView,
+}
+
+impl Rules {
+    /// The rules of the files that `config` names.
+    ///
+    /// # Errors
+    /// The file, the line and what is wrong.
+    pub(crate) fn load(config: &Config) -> anyhow::Result<Self> {
+        let parts = Parts {
+            sources: Vec::new(),
+            cache: ConnectionCache::default(),
+            files: Vec::new(),
+            of_cluster: None,
+            otherwise_allow: false,
+            dev: config.dev,
+        };
+        let rules = Self {
+            in_force: ArcSwap::from_pointee(parts.combined()),
+            parts: Mutex::new(parts),
+            revision: AtomicU64::new(0),
+            has_services: false.into(),
+            checks_on_delivery: false.into(),
+            stats: Arc::default(),
+        };
+        rules.reload(config)?;
+        Ok(rules)
+    }
+
+    /// Reads the files again; gives the number of rules.
+    ///
+    /// # Errors
+    /// As [`Rules::load`]; the former rules hold then.
+    pub(crate) fn reload(&self, config: &Config) -> anyhow::Result<usize> {
+        let mut parts = self.parts.lock();
+        (parts.sources, parts.files) = read_sources(config, &self.stats)?;
+        parts.cache = config.authorization.cache.clone();
+        self.checks_on_delivery.store(config.authorization.check_on_delivery, Ordering::Release);
+        parts.otherwise_allow = is_allowed_otherwise(config);
+        let combined = Arc::new(parts.combined());
+        self.put_in_force(combined.clone());
+        Ok(combined.acl.rule_count())
+    }
+
+    /// Takes over the rules of the cluster; whether they are others than before.
+    pub(crate) fn follow(&self, rules: Option<ClusterRules>) -> bool {
+        let mut parts = self.parts.lock();
+        if parts.of_cluster.as_ref().map(|(before, _)| before.revision)
+            == rules.as_ref().map(|rules| rules.revision)
+        {
+            return false;
+        }
+        parts.of_cluster = rules.map(|rules| {
+            // Checked before they were stored: only another version can have written these.
+            let acl = Acl::parse(ClusterRules::FILE, &rules.text).unwrap_or_else(|error| {
+                let error = &error as &dyn std::error::Error;
+                tracing::error!(error, "the cluster's rules cannot be read here; all is denied");
+                nothing()
+            });
+            (rules, acl)
+        });
+        self.put_in_force(Arc::new(parts.combined()));
+        true
+    }
+
+    /// The number grows last: an answer that was noted under the former one is asked for again.
+    fn put_in_force(&self, rules: Arc<InForce>) {
+        self.has_services.store(!rules.until_last_service.is_empty(), Ordering::Release);
+        self.in_force.store(rules);
+        self.revision.fetch_add(1, Ordering::Release);
+    }
+
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_services(&self) -> bool {
+        self.has_services.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn checks_on_delivery(&self) -> bool {
+        self.checks_on_delivery.load(Ordering::Acquire)
+    }
+
+    /// Decides by the rules of the cluster and of files; services are not asked.
+    pub(crate) fn check(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
+        self.in_force.load().acl.check(client, action, topic)
+    }
+
+    pub(crate) fn view(&self) -> RulesView {
+        self.in_force.load().view.clone()
+    }
+}
+
+fn dev_rules() -> Acl {
+    // They are ours, and a test reads them.
+    Acl::parse("--dev", DEV_RULES).unwrap_or_else(|_| Acl::without_rules(Permission::Allow))
+}
+
+/// Rules that somebody wrote but nobody here understands allow nothing (A3).
+fn nothing() -> Acl {
+    let rule = "{deny, all}.";
+    Acl::parse(ClusterRules::FILE, rule).unwrap_or_else(|_| Acl::without_rules(Permission::Deny))
+}
+
+impl Parts {
+    /// `--dev` without rules allows everything but the reserved topics (D-5), of which links get theirs.
+    fn combined(&self) -> InForce {
+        let first = self.of_cluster.as_ref().map(|(_, acl)| Source::Rules(Arc::new(acl.clone())));
+        let mut sources: Vec<Source> = first.into_iter().chain(self.sources.clone()).collect();
+        let is_dev = self.dev && sources.is_empty();
+        let local = sources.iter().filter_map(|source| match source {
+            Source::Rules(acl) => Some(Acl::clone(acl)),
+            Source::Http(_) => None,
+        });
+        let acl = local.reduce(|mut all, more| {
+            all.append(more);
+            all
+        });
+        let last_service = sources.iter().rposition(|source| matches!(source, Source::Http(_)));
+        sources.truncate(last_service.map_or(0, |index| index + 1));
+        // Rules that somebody wrote decide by themselves, also with --dev.
+        let allow = self.otherwise_allow || is_dev;
+        let no_match = if allow { Permission::Allow } else { Permission::Deny };
+        let (acl, of_dev) = match acl {
+            Some(acl) => (acl.with_no_match(no_match), None),
+            None if is_dev => {
+                let file = RuleFileView { file: "--dev".to_owned(), text: DEV_RULES.into() };
+                (dev_rules().with_no_match(no_match), Some(file))
+            }
+            None => (Acl::without_rules(no_match), None),
+        };
+        let of_cluster = self.of_cluster.as_ref().map(|(rules, _)| rules);
+        let first = of_cluster.map(|rules| RuleFileView {
+            file: ClusterRules::FILE.to_owned(),
+            text: rules.text.clone(),
+        });
+        let view = RulesView {
+            no_match: if allow { "allow" } else { "deny" },
+            cluster_revision: of_cluster.map(|rules| rules.revision),
+            files: first.into_iter().chain(self.files.iter().cloned()).chain(of_dev).collect(),
+        };
+        InForce { until_last_service: sources, acl, cache: self.cache.clone(), view }
+    }
+}
+
+fn is_allowed_otherwise(config: &Config) -> bool {
+    config.authorization.no_match == spanmq_config::NoMatch::Allow
+}
+
+fn read_sources(
+    config: &Config,
+    stats: &Arc<Stats>,
+) -> anyhow::Result<(Vec<Source>, Vec<RuleFileView>)> {
+    let (mut sources, mut files) = (Vec::new(), Vec::new());
+    for (number, source) in
+        (1..).zip(&config.authorization.sources).filter(|(_, source)| source.enable)
+    {
+        if source.kind == AclSourceType::Http {
+            let service =
+                Settings::authorization(source, &config.authorization.node_cache).build(stats);
+            sources.push(Source::Http(service.with_context(|| format!("entry {number}"))?));
+        } else if let Some(path) = &source.path {
+            let file = path.display().to_string();
+            let text = spanmq_text::read(path).map_err(|error| {
+                anyhow::anyhow!("{file}: the rule file cannot be read: {error}")
+            })?;
+            sources.push(Source::Rules(Arc::new(Acl::parse(&file, &text)?)));
+            files.push(RuleFileView { file, text: text.into() });
+        }
+    }
+    Ok((sources, files))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(id: &str, ip: &str) -> ClientInfo {
+        ClientInfo {
+            client_id: id.into(),
+            username: None,
+            peer_ip: ip.parse().unwrap(),
+            cert_common_name: None,
+            client_attrs: std::collections::BTreeMap::new(),
+            listener: "tcp:default".into(),
+            zone: "default".into(),
+            is_superuser: false,
+        }
+    }
+
+    // A-6, D-5
+    #[test]
+    fn the_rules_of_dev_open_the_link_topics_to_links_of_this_machine_only() {
+        let acl = Acl::parse("--dev", DEV_RULES).unwrap().with_no_match(Permission::Allow);
+        let may = |id: &str, ip: &str, topic: &str| {
+            let publish = Action::Publish { qos: 1, retain: false };
+            acl.check(&client(id, ip), publish, topic).is_allowed()
+        };
+        let route = "$LINK/cluster/route/us-east";
+        for id in ["us:routesync:2bd61c44", "us:msg:2bd61c44:12", "us:probe:2bd61c44:00ff00ff"] {
+            assert!(may(id, "127.0.0.1", route), "{id}");
+            assert!(may(id, "::1", route), "{id}");
+            assert!(!may(id, "192.0.2.1", route), "{id}");
+            assert!(!may(id, "127.0.0.1", "$SYS/x"), "{id}");
+        }
+        assert!(!may("mqttx_12345678", "127.0.0.1", route));
+        assert!(may("mqttx_12345678", "127.0.0.1", "any/topic"));
+        assert!(may("site7.gateway", "127.0.0.1", "$SYS/broker/connection/site7.gateway/state"));
+    }
+
+    #[test]
+    fn with_dev_clients_of_this_machine_read_sys_and_others_do_not() {
+        let acl = Acl::parse("--dev", DEV_RULES).unwrap().with_no_match(Permission::Allow);
+        let may = |ip: &str, filter: &str| {
+            let subscribe = Action::Subscribe { qos: 1 };
+            acl.check(&client("mqttx_12345678", ip), subscribe, filter).is_allowed()
+        };
+        assert!(may("127.0.0.1", "$SYS/#") && may("::1", "$SYS/brokers/+/links/#"));
+        assert!(!may("192.0.2.1", "$SYS/#") && !may("127.0.0.1", "$LINK/#"));
+        assert!(may("192.0.2.1", "#"));
+    }
+}

@@ -1,0 +1,207 @@
+//! HTTP services that access control depends on: authentication, authorization and JWKS.
+//!
+//! A [`Service`] adds a queue, a cache and a circuit breaker to a connection pool. Requests run on a
+//! thread of their own, so that TLS handshakes never hold up an MQTT worker.
+
+mod exchange;
+mod pool;
+mod settings;
+
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use spanmq_access::Values;
+use spanmq_access::http::{
+    BadResponse, Request, RequestTemplate, Response, ResponseCache, Unsendable,
+};
+use spanmq_api::ports::AuthServiceView;
+use spanmq_clock::Instant;
+use spanmq_mqtt::metrics::{Counter, Gauge};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use pool::Pool;
+pub(crate) use settings::Settings;
+
+/// Requests that may wait, per kind of service; further ones are refused as busy.
+const WAITING_MAX: i64 = 16_384;
+/// How long a request waits for a connection. A CONNECT has 10 s in all.
+const WAIT_LIMIT: Duration = Duration::from_millis(9_500);
+/// After this many requests in a row without a response, one request at a time probes the service.
+const UNANSWERED_MAX: u32 = 3;
+
+static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    let mut builder = Builder::new_multi_thread();
+    // The blocking threads resolve host names.
+    builder.worker_threads(1).max_blocking_threads(16).thread_name("auth-http").enable_all().build()
+});
+
+/// Why a service gave no decision.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error(transparent)]
+    Unsendable(#[from] Unsendable),
+    #[error("too many requests are waiting; raise pool_size or speed up the service")]
+    Busy,
+    #[error("skipped, because the last requests got no response")]
+    Down,
+    #[error("{0}")]
+    Transport(String),
+    #[error(transparent)]
+    Response(#[from] BadResponse),
+}
+
+/// Whether a request is for one of the service's own clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Normal,
+    /// A later authenticator knows the client. It skips the queue, and does not wait for a service
+    /// that is down.
+    Passing,
+}
+
+/// The counters of all services of one kind; they survive a reload.
+#[derive(Default)]
+pub(crate) struct Stats {
+    answered: Counter,
+    failed: Counter,
+    busy: Counter,
+    cached: Counter,
+    evicted: Counter,
+    waiting: Gauge,
+}
+
+/// A place in the queue.
+pub(crate) struct QueuedRequest<'a>(&'a Stats);
+
+impl Drop for QueuedRequest<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.add(-1);
+    }
+}
+
+impl Stats {
+    pub(crate) fn view(&self, kind: &'static str) -> AuthServiceView {
+        AuthServiceView {
+            kind,
+            answered: self.answered.get(),
+            failed: self.failed.get(),
+            busy: self.busy.get(),
+            cached: self.cached.get(),
+            evicted: self.evicted.get(),
+            waiting: self.waiting.get().try_into().unwrap_or(0),
+        }
+    }
+
+    fn busy(&self) -> Failure {
+        self.busy.inc();
+        Failure::Busy
+    }
+}
+
+pub(crate) struct Service {
+    /// Scheme, host and port, for the log. The path may hold a secret.
+    pub(crate) origin: String,
+    template: RequestTemplate,
+    pool: Pool,
+    /// Normal requests pass `queue` and then `connections`, which are of the same size. So a passing
+    /// request waits for one response, however long the queue is.
+    queue: Arc<Semaphore>,
+    connections: Arc<Semaphore>,
+    unanswered: AtomicU32,
+    probe: Arc<Semaphore>,
+    cache: Option<Mutex<ResponseCache>>,
+    started: Instant,
+    stats: Arc<Stats>,
+}
+
+type Parse<T> = fn(&Response) -> Result<T, BadResponse>;
+
+impl Service {
+    /// Sends the request for `values`, or answers it from the cache.
+    pub(crate) async fn call<T: Send + 'static>(
+        self: &Arc<Self>,
+        values: &Values<'_>,
+        lane: Lane,
+        parse: Parse<T>,
+    ) -> Result<T, Failure> {
+        let request = self.template.render(values)?;
+        let cached = self
+            .cache
+            .as_ref()
+            .and_then(|cache| cache.lock().get(self.started.elapsed(), &request));
+        if let Some(response) = cached {
+            self.stats.cached.inc();
+            return Ok(parse(&response)?);
+        }
+        let mut permits = if self.is_down() { Vec::new() } else { self.wait(lane).await? };
+        let is_probe = permits.is_empty() || self.is_down();
+        if is_probe {
+            let probe = self.probe.clone().try_acquire_owned();
+            permits
+                .push(probe.map_err(|_| Failure::Down).inspect_err(|_| self.stats.failed.inc())?);
+        }
+        let runtime = RUNTIME.as_ref().map_err(|error| Failure::Transport(error.to_string()))?;
+        let service = self.clone();
+        // It finishes even if the client leaves, so that the connection stays usable.
+        let sending = runtime.spawn(async move {
+            let _permits = permits;
+            let result = service.send(&request, parse).await;
+            if result.is_ok() { &service.stats.answered } else { &service.stats.failed }.inc();
+            result
+        });
+        if is_probe && lane == Lane::Passing {
+            return Err(Failure::Down);
+        }
+        sending.await.map_err(|_| Failure::Transport("the request panicked".into()))?
+    }
+
+    fn is_down(&self) -> bool {
+        self.unanswered.load(Ordering::Relaxed) >= UNANSWERED_MAX
+    }
+
+    pub(crate) fn enqueue(&self, lane: Lane) -> Result<QueuedRequest<'_>, Failure> {
+        let limit = if lane == Lane::Passing { 2 * WAITING_MAX } else { WAITING_MAX };
+        if self.stats.waiting.get() >= limit {
+            return Err(self.stats.busy());
+        }
+        self.stats.waiting.add(1);
+        Ok(QueuedRequest(&self.stats))
+    }
+
+    async fn wait(&self, lane: Lane) -> Result<Vec<OwnedSemaphorePermit>, Failure> {
+        let _waiting = self.enqueue(lane)?;
+        let acquiring = async {
+            let mut permits = Vec::new();
+            if lane == Lane::Normal {
+                permits.extend(self.queue.clone().acquire_owned().await);
+            }
+            permits.extend(self.connections.clone().acquire_owned().await);
+            permits
+        };
+        tokio::time::timeout(WAIT_LIMIT, acquiring).await.map_err(|_| self.stats.busy())
+    }
+
+    async fn send<T>(&self, request: &Request, parse: Parse<T>) -> Result<T, Failure> {
+        let response = self.pool.send(request).await.map_err(|error| {
+            // These concern one request, not the service.
+            if !matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::InvalidInput)
+                && self.unanswered.fetch_add(1, Ordering::Relaxed) == UNANSWERED_MAX - 1
+            {
+                tracing::warn!(service = self.origin, %error, "an auth service is down");
+            }
+            Failure::Transport(error.to_string())
+        })?;
+        if self.unanswered.swap(0, Ordering::Relaxed) >= UNANSWERED_MAX {
+            tracing::info!(service = self.origin, "an auth service is back");
+        }
+        let parsed = parse(&response)?;
+        if let Some(cache) = &self.cache {
+            self.stats.evicted.add(cache.lock().insert(self.started.elapsed(), request, response));
+        }
+        Ok(parsed)
+    }
+}

@@ -1,0 +1,114 @@
+//! Lets the sites of a hub in, and disconnects those whose invitation is void.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use spanmq_mqtt::ports::{Authenticated, Credentials};
+use spanmq_mqtt::query::ClientQuery;
+use spanmq_mqtt::{BrokerHandle, unix_ms};
+use spanmq_raft::RaftNode;
+use spanmq_sites::{Admission, Identity, LOGIN_PREFIX, Password, Site, login_name, site_of};
+use spanmq_state::{Command, State};
+use tokio::sync::Semaphore;
+
+use super::verdict::{BAD_LOGIN, SERVER_BUSY, SERVER_UNAVAILABLE};
+
+/// Logins that wait for the leader. Strangers can cause these, so further ones are refused as busy.
+static ASKING: Semaphore = Semaphore::const_new(256);
+const SWEEP_PERIOD: Duration = Duration::from_secs(2);
+/// Sweeps after a change. They outlast a CONNECT that was authenticated just before it.
+const SWEEPS: u32 = 7;
+
+/// Whether a client uses a name that is reserved for sites. No other authenticator sees it then.
+pub(crate) fn is_site(credentials: &Credentials) -> bool {
+    credentials.client_id.starts_with(LOGIN_PREFIX)
+        || credentials.username.as_ref().is_some_and(|name| name.starts_with(LOGIN_PREFIX))
+}
+
+pub(crate) async fn authenticate(raft: RaftNode, credentials: Credentials) -> Authenticated {
+    let password = credentials.password.as_deref().and_then(Password::parse);
+    let Some((name, password)) = site_of(&credentials.client_id).zip(password) else {
+        let why = format!("names that begin with {LOGIN_PREFIX} are reserved for invited sites");
+        return Authenticated::DeniedBecause(BAD_LOGIN, why);
+    };
+    admit(&raft, name, &password).await.unwrap_or(Authenticated::Denied(SERVER_UNAVAILABLE))
+}
+
+/// `None`: the cluster cannot decide now.
+async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<Authenticated> {
+    let decide = || {
+        let state = raft.state();
+        Some(Admission::of(&Identity::of(&state)?, Site::find(&state, name), password, unix_ms()))
+    };
+    if let Admission::Admit(site) = decide()? {
+        return granted(&site);
+    }
+    let Ok(_turn) = ASKING.try_acquire() else { return Some(Authenticated::Denied(SERVER_BUSY)) };
+    // Another member may have issued the invitation a moment ago.
+    raft.read_barrier().await.ok()?;
+    if let Admission::Bind(site) = decide()? {
+        // Of two sites with one token, only the first write finds the record unchanged.
+        raft.propose(vec![Command::Access(site.put())]).await.ok()?;
+    }
+    match decide()? {
+        Admission::Admit(site) => {
+            tracing::info!(site = name, "a site has accepted its invitation");
+            granted(&site)
+        }
+        Admission::Refuse(refusal) => Some(Authenticated::DeniedOpenly(refusal.word())),
+        Admission::Bind(_) => None,
+    }
+}
+
+fn granted(site: &Site) -> Option<Authenticated> {
+    let username = login_name(&site.name);
+    Some(Authenticated::Granted {
+        principal: format!("site:user:{username}").into(),
+        is_superuser: false,
+        username: Some(username.into()),
+        grant: site.terms.grant()?.into(),
+    })
+}
+
+/// Ends the sessions of revoked sites, and connections that were made with a replaced invitation.
+pub(crate) async fn sweep(raft: RaftNode, broker: BrokerHandle) {
+    let (mut issued, mut seen, mut sweeps) = (HashSet::new(), 0, SWEEPS);
+    loop {
+        let digest = raft.state().access().digest();
+        if std::mem::replace(&mut seen, digest) != digest {
+            let state = State::clone(&raft.state());
+            let sites = Site::names(&state).filter_map(|name| Site::find(&state, name));
+            let now = sites.map(|site| (site.name, site.issued_ms)).collect();
+            if issued != now {
+                (issued, sweeps) = (now, SWEEPS);
+            }
+        }
+        if sweeps > 0 && disconnect(&raft, &broker).await.is_some() {
+            sweeps -= 1;
+        }
+        tokio::time::sleep(SWEEP_PERIOD).await;
+    }
+}
+
+/// `None`: there is no majority to ask.
+async fn disconnect(raft: &RaftNode, broker: &BrokerHandle) -> Option<()> {
+    let query = ClientQuery { like_client_id: Some(LOGIN_PREFIX.into()), ..ClientQuery::default() };
+    let clients = broker.clients(query).await;
+    if !clients.is_empty() {
+        // A node that lags may not know a site yet, and must not discard its queue.
+        raft.read_barrier().await.ok()?;
+    }
+    for client in clients {
+        let Some(name) = site_of(&client.client_id) else { continue };
+        let site = Site::find(&raft.state(), name);
+        let is_void = site.as_ref().is_none_or(|site| {
+            client
+                .connected_at_ms
+                .is_some_and(|at| site.accepted_ms.is_none() || at < site.issued_ms)
+        });
+        if is_void {
+            broker.kick(client.client_id, site.is_none()).await;
+        }
+    }
+    Some(())
+}

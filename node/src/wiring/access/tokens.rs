@@ -1,0 +1,184 @@
+//! A JWT authenticator with its keys: fixed ones, or those that a JWKS endpoint served last.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use arc_swap::ArcSwap;
+use spanmq_access::Values;
+use spanmq_access::jwt::{BadToken, ClaimRules, Claims, KeySet, Token};
+use spanmq_clock::Instant;
+use spanmq_config::{Authenticator, TokenField};
+use tokio::sync::Mutex;
+
+use super::services::{Failure, Lane, Service, Settings, Stats};
+use super::verdict::{BAD_LOGIN, Outcome};
+
+/// Tokens with unknown keys cause at most one fetch in this time.
+const FETCH_PAUSE: Duration = Duration::from_secs(1);
+/// Pause before a failed fetch is repeated.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+pub(crate) struct Tokens {
+    pub(crate) from: TokenField,
+    rules: ClaimRules,
+    keys: ArcSwap<KeySet>,
+    jwks: Option<Jwks>,
+}
+
+struct Jwks {
+    endpoint: String,
+    service: Arc<Service>,
+    interval: Duration,
+    /// The last fetch; locked during a fetch.
+    last: Arc<Mutex<Option<Fetch>>>,
+}
+
+struct Fetch {
+    began: Instant,
+    ended: Instant,
+    result: Result<(), Failure>,
+}
+
+impl Tokens {
+    pub(crate) fn load(config: &Authenticator, stats: &Arc<Stats>) -> anyhow::Result<Self> {
+        let keys = match (&config.secret, &config.public_key) {
+            (Some(secret), _) => {
+                KeySet::from_secret(secret.reveal(), config.secret_base64_encoded)?
+            }
+            (_, Some(pem)) if pem.contains("-----BEGIN") => {
+                KeySet::from_public(pem).context("public_key")?
+            }
+            (_, Some(path)) => {
+                let place = || format!("public_key: {path}");
+                KeySet::from_public(&spanmq_text::read(path.as_ref()).with_context(place)?)
+                    .with_context(place)?
+            }
+            _ => KeySet::default(),
+        };
+        let jwks = match config.endpoint.clone().filter(|_| config.use_jwks) {
+            None => None,
+            Some(endpoint) => Some(Jwks {
+                endpoint,
+                service: Settings::jwks(config).build(stats)?,
+                interval: Duration::from_secs(config.refresh_interval_s.into()),
+                last: Arc::default(),
+            }),
+        };
+        let expected = config.verify_claims.clone().unwrap_or_default();
+        let leeway_ms = config.leeway.as_millis().try_into()?;
+        let rules = ClaimRules::new(
+            &expected.0,
+            &config.acl_claim_name,
+            leeway_ms,
+            config.disconnect_after_expire,
+        );
+        Ok(Self {
+            from: config.from,
+            rules: rules.context("verify_claims")?,
+            keys: ArcSwap::from_pointee(keys),
+            jwks,
+        })
+    }
+
+    /// A reload while the endpoint is down must not lose its keys.
+    pub(crate) fn inherit_keys(&self, former: &Self) {
+        if self
+            .jwks
+            .as_ref()
+            .zip(former.jwks.as_ref())
+            .is_some_and(|(a, b)| a.endpoint == b.endpoint)
+        {
+            self.keys.store(former.keys.load_full());
+        }
+    }
+
+    fn token<'a>(&self, values: &Values<'a>) -> Result<Token<'a>, BadToken> {
+        let field = match self.from {
+            TokenField::Password => values.password,
+            TokenField::Username => values.username.map(str::as_bytes),
+        };
+        Token::parse(field.unwrap_or_default())
+    }
+
+    fn verify(&self, token: &Token<'_>) -> Result<Claims, BadToken> {
+        token.verify(&self.keys.load())
+    }
+
+    /// Whether one of the present keys signed the client's token.
+    pub(crate) fn knows(&self, values: &Values<'_>) -> bool {
+        self.token(values).and_then(|token| self.verify(&token)).is_ok()
+    }
+
+    pub(crate) async fn check(
+        self: &Arc<Self>,
+        values: &Values<'_>,
+        lane: impl FnOnce() -> Lane,
+    ) -> Outcome {
+        let token = match self.token(values) {
+            Ok(token) => token,
+            Err(error) => return Outcome::Unknown(error.to_string()),
+        };
+        let mut claims = self.verify(&token);
+        if let (Some(jwks), Err(error)) = (&self.jwks, &claims)
+            && token.may_need_new_keys(error)
+            && lane() == Lane::Normal
+        {
+            if let Err(failure) = self.fetch_for(jwks, &token).await {
+                return Outcome::failed(
+                    &format!("unknown key, and no JWKS from {}", jwks.service.origin),
+                    &failure,
+                );
+            }
+            claims = self.verify(&token);
+        }
+        match claims.map(|claims| self.rules.check(&claims, values, spanmq_mqtt::unix_ms())) {
+            Ok(Ok(accepted)) => Outcome::Accepted(accepted),
+            Ok(Err(error)) => Outcome::Denied(BAD_LOGIN, error.to_string()),
+            Err(error) => Outcome::Unknown(error.to_string()),
+        }
+    }
+
+    /// Waits for keys that are newer than the token's arrival; all who wait share one fetch.
+    async fn fetch_for(self: &Arc<Self>, jwks: &Jwks, token: &Token<'_>) -> Result<(), Failure> {
+        let (arrived, _waiting) = (Instant::now(), jwks.service.enqueue(Lane::Normal)?);
+        let mut last = jwks.last.clone().lock_owned().await;
+        match &*last {
+            Some(fetch)
+                if fetch.began >= arrived || fetch.result.is_err() && fetch.ended >= arrived =>
+            {
+                return fetch.result.clone();
+            }
+            Some(_) if self.verify(token).is_ok() => return Ok(()),
+            Some(fetch) => {
+                tokio::time::sleep(FETCH_PAUSE.saturating_sub(fetch.began.elapsed())).await
+            }
+            None => {}
+        }
+        // In a task, so that a client that leaves does not cancel the fetch for the others.
+        let (tokens, service) = (self.clone(), jwks.service.clone());
+        let fetching = tokio::spawn(async move { tokens.fetch(&service, &mut last).await });
+        fetching.await.unwrap_or(Err(Failure::Down))
+    }
+
+    /// Fetches the keys if that is due.
+    pub(crate) async fn refresh(self: Arc<Self>) {
+        let Some(jwks) = &self.jwks else { return };
+        let Ok(mut last) = jwks.last.try_lock() else { return };
+        let pause = |fetch: &Fetch| {
+            if fetch.result.is_ok() { jwks.interval } else { RETRY_PAUSE.min(jwks.interval) }
+        };
+        if last.as_ref().is_none_or(|fetch| fetch.began.elapsed() >= pause(fetch))
+            && let Err(error) = self.fetch(&jwks.service, &mut last).await
+        {
+            tracing::warn!(service = jwks.service.origin, %error, "cannot fetch the JWKS; keeping the last keys");
+        }
+    }
+
+    async fn fetch(&self, service: &Arc<Service>, last: &mut Option<Fetch>) -> Result<(), Failure> {
+        let began = Instant::now();
+        let keys = service.call(&Values::default(), Lane::Normal, KeySet::from_response).await;
+        let result = keys.map(|keys| self.keys.store(Arc::new(keys)));
+        last.insert(Fetch { began, ended: Instant::now(), result }).result.clone()
+    }
+}

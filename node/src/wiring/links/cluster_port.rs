@@ -1,0 +1,62 @@
+//! The cluster as linking sees it: the leader runs MQTT links, and the others reach it by queries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use spanmq_link_protocol::message::MessageRecord;
+use spanmq_linking::Linking;
+use spanmq_linking::ports::{BoxFuture, Cluster};
+use spanmq_raft::RaftNode;
+use spanmq_session::codec::decode_message;
+use spanmq_state::{NodeId, RetainedMessage, State};
+use tokio::sync::watch;
+
+/// On the query stream: a request for [`Linking::answer`].
+const RELAY: u16 = spanmq_raft::APPLICATION_KINDS + 24;
+
+pub(crate) struct ClusterPort {
+    raft: RaftNode,
+    leader: watch::Receiver<Option<NodeId>>,
+}
+
+impl ClusterPort {
+    pub(crate) fn new(raft: &RaftNode) -> Self {
+        Self { raft: raft.clone(), leader: raft.leader() }
+    }
+}
+
+pub(crate) fn serve(raft: &RaftNode, linking: Arc<Linking>) {
+    raft.peers().on_query(RELAY, move |_, request| {
+        let linking = linking.clone();
+        async move { Ok(linking.answer(request).await) }
+    });
+}
+
+impl Cluster for ClusterPort {
+    fn read(&self, look: &mut dyn FnMut(&State)) {
+        look(&self.raft.state());
+    }
+
+    fn applied(&self) -> watch::Receiver<u64> {
+        self.raft.applied()
+    }
+
+    /// A leader that is cut off still takes itself for one, but its lease runs out.
+    fn runner(&self) -> Option<NodeId> {
+        let leader = *self.leader.borrow();
+        leader.filter(|leader| *leader != self.raft.id() || self.raft.lease_held())
+    }
+
+    fn ask(&self, node: NodeId, request: Bytes, limit: Duration) -> BoxFuture<Option<Bytes>> {
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.peers().query(node, RELAY, request, limit).await.ok() })
+    }
+
+    fn decode(&self, retained: &RetainedMessage) -> Option<(MessageRecord, Option<Arc<str>>)> {
+        let message =
+            decode_message(&retained.message.0, spanmq_clock::Instant::now(), Duration::ZERO)
+                .ok()?;
+        Some((super::records::to_record(&message), message.origin.link().cloned()))
+    }
+}

@@ -1,0 +1,239 @@
+//! What the events of the session directory mean for the sessions of one home.
+
+pub(crate) mod orphans;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_mqtt::BrokerHandle;
+use spanmq_raft::{AppliedEvents, RaftNode};
+use spanmq_state::command::Holder;
+use spanmq_state::{Event, NodeId};
+use spanmq_supervisor::Supervisor;
+use tokio::runtime::Handle;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::task::coop::consume_budget;
+
+use super::handover::{self, orphan};
+use super::{presence, wills};
+use crate::wiring::Fence;
+
+/// Pause before a cluster without a quorum is asked again which sessions have ended.
+const BARRIER_RETRY: Duration = Duration::from_secs(2);
+/// A home that has just moved first takes its clients back.
+const COMPARE_AFTER: Duration = Duration::from_millis(500);
+
+/// One instance of the broker with the home that it serves.
+#[derive(Clone)]
+pub(crate) struct DirectoryFollower {
+    pub(crate) raft: RaftNode,
+    pub(crate) home: NodeId,
+    pub(crate) broker: BrokerHandle,
+    pub(crate) fence: Fence,
+    pub(crate) runtime: Handle,
+}
+
+impl DirectoryFollower {
+    /// Keeps the instance in step with the directory until it is fenced. The first round is done when this
+    /// returns, so that no client finds a session that belongs to another home; unless it `is_in_step`
+    /// already, because it has followed a server that was.
+    pub(crate) async fn follow(
+        self,
+        lost_after: Duration,
+        is_in_step: bool,
+        supervisor: &Supervisor,
+    ) {
+        // Events since then are for the first run of the task; a later one compares anew.
+        let mut first = Some(self.raft.events());
+        if is_in_step {
+            let follower = self.clone();
+            self.spawn(async move {
+                tokio::time::sleep(COMPARE_AFTER).await;
+                follower.compare().await;
+                follower.forget_ended().await;
+            });
+        } else {
+            self.compare().await;
+            self.forget_ended_later();
+        }
+        self.supervise(supervisor, "session directory", move |it| it.run(first.take()));
+        self.supervise(supervisor, "sessions that left", |it| {
+            handover::settle(it.raft, it.home, it.broker)
+        });
+        self.supervise(supervisor, "late messages", |it| handover::give_on(it.raft, it.broker));
+        self.supervise(supervisor, "presence sync", move |it| {
+            presence::follow(it.raft, it.home, it.broker, lost_after)
+        });
+    }
+
+    fn supervise<W: Future<Output = ()> + Send + 'static>(
+        &self,
+        supervisor: &Supervisor,
+        name: &str,
+        mut make: impl FnMut(Self) -> W + Send + 'static,
+    ) {
+        let follower = self.clone();
+        supervisor.spawn(name, move || follower.fence.clone().guard(make(follower.clone())));
+    }
+
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(self.fence.clone().guard(work));
+    }
+
+    async fn run(self, events: Option<broadcast::Receiver<AppliedEvents>>) {
+        let mut events = match events {
+            Some(events) => events,
+            None => {
+                let events = self.raft.events();
+                self.compare().await;
+                self.forget_ended_later();
+                events
+            }
+        };
+        loop {
+            match events.recv().await {
+                Ok(applied) if applied.index.is_some() => {
+                    #[cfg(feature = "testing")]
+                    fail::fail_point!("sessions::event");
+                    applied.events.iter().for_each(|event| self.on_event(event));
+                }
+                // Anything may have changed.
+                Ok(_) | Err(RecvError::Lagged(_)) => {
+                    self.compare().await;
+                    self.forget_ended_later();
+                }
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+
+    /// What is to be done waits for CONNECTs that are under way, so each event has its own task;
+    /// epochs make their order irrelevant.
+    fn on_event(&self, event: &Event) {
+        let me = self.home;
+        let broker = self.broker.clone();
+        match event {
+            Event::SessionClaimed { client_id, claim, previous, session_present, .. }
+                if claim.node != me =>
+            {
+                let (client_id, epoch) = (client_id.clone(), claim.epoch);
+                let (frozen, previous) = (*session_present, *previous);
+                if frozen && previous.is_none_or(|previous| previous.node != me) {
+                    return;
+                }
+                let raft = self.raft.clone();
+                self.spawn(async move {
+                    if frozen {
+                        return broker.claimed_elsewhere(client_id, epoch).await;
+                    }
+                    let end = broker.forget_session(client_id.clone(), epoch, false);
+                    match previous {
+                        Some(of) => {
+                            wills::end_former(&raft, me, &broker, &client_id, of, end).await
+                        }
+                        None => end.await,
+                    }
+                });
+            }
+            Event::SessionInstalled { client_id, owner, previous, complete }
+                if owner.node != me =>
+            {
+                if !complete && previous.node == me {
+                    self.drain(client_id.clone(), *previous);
+                } else if previous.node == me || orphan(&self.raft, me, client_id).is_none() {
+                    let (client_id, epoch, previous) = (client_id.clone(), owner.epoch, *previous);
+                    let raft = self.raft.clone();
+                    self.spawn(async move {
+                        let end = broker.forget_session(client_id.clone(), epoch, true);
+                        wills::end_former(&raft, me, &broker, &client_id, previous, end).await;
+                    });
+                }
+            }
+            Event::SessionReturned { client_id, owner } if owner.node == me => {
+                let client_id = client_id.clone();
+                self.spawn(async move { broker.claim_returned(client_id).await });
+            }
+            Event::SessionEnded { client_id, owner } => {
+                let (follower, client_id, owner) = (self.clone(), client_id.clone(), *owner);
+                self.spawn(async move { follower.ended(client_id, owner).await });
+            }
+            _ => {}
+        }
+    }
+
+    async fn ended(&self, client_id: Arc<str>, owner: Holder) {
+        let is_ours = owner.node == self.home;
+        if is_ours && self.broker.is_connected(&client_id, owner.epoch).await {
+            let is_taken = self.raft.state().sessions().get(&client_id).is_some();
+            if !is_taken {
+                // The cluster took this node for lost, and its clients with it.
+                return self.broker.confirm_presence(client_id, owner.epoch).await;
+            }
+        }
+        self.broker.stop_following(&client_id);
+        self.broker.session_ended(client_id, owner.epoch).await;
+    }
+
+    /// Everything that is here against the directory: after a start, and when events were missed.
+    async fn compare(&self) {
+        let me = self.home;
+        let held = self.broker.held_sessions().await;
+
+        let mut owed: HashMap<_, _> =
+            self.raft.state().sessions().owed_by(me).into_iter().collect();
+        for (client_id, epoch) in held {
+            consume_budget().await;
+            owed.remove(&client_id);
+            let found = {
+                let state = self.raft.state();
+                state.sessions().get(&client_id).map(|session| {
+                    let claim = session.claim.as_ref().map(|claim| claim.holder);
+                    (session.owner, claim)
+                })
+            };
+            // Unknown ones were never persistent, or have ended: `forget_ended`.
+            let Some((owner, claim)) = found else { continue };
+            if owner.node != me && owner.epoch > epoch {
+                match orphan(&self.raft, me, &client_id) {
+                    Some(orphan) => self.drain(client_id, orphan),
+                    None => self.broker.forget_session(client_id, owner.epoch, true).await,
+                }
+            } else if let Some(claim) = claim.filter(|claim| claim.node != me) {
+                self.broker.claimed_elsewhere(client_id, claim.epoch).await;
+            }
+        }
+        // All of it was given on by an earlier run, which died before it could say so.
+        owed.into_iter().for_each(|(client_id, orphan)| self.drain(client_id, orphan));
+    }
+
+    fn forget_ended_later(&self) {
+        let follower = self.clone();
+        self.spawn(async move { follower.forget_ended().await });
+    }
+
+    /// Sessions of an earlier run that have ended while this node was away. Nothing but the directory
+    /// tells: the clock may have been set since, and a state that lags does not know them yet.
+    async fn forget_ended(&self) {
+        let waiting = self.broker.recovered_sessions().await;
+        if waiting.is_empty() {
+            return;
+        }
+        while self.raft.read_barrier().await.is_err() {
+            tokio::time::sleep(BARRIER_RETRY).await;
+        }
+        let mut ended = Vec::new();
+        for (client_id, epoch) in waiting {
+            consume_budget().await;
+            if self.raft.state().sessions().get(&client_id).is_none() {
+                ended.push((client_id, epoch));
+            }
+        }
+        if !ended.is_empty() {
+            tracing::info!(count = ended.len(), "sessions have ended while this node was away");
+        }
+        for (client_id, epoch) in ended {
+            self.broker.forget_session(client_id, epoch.saturating_add(1), false).await;
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Ends sessions that another node has taken over. To be deleted with `handover`.
+
+use std::sync::Arc;
+
+use spanmq_state::Command;
+use spanmq_state::command::{Holder, SessionCommand};
+
+use super::DirectoryFollower;
+use crate::wiring::sessions::handover::late::LATE_RETRY;
+use crate::wiring::sessions::handover::questions::{give_late, others};
+use crate::wiring::sessions::wills;
+
+impl DirectoryFollower {
+    /// Sends the late batch of a session that was taken over while this node was away, to whoever
+    /// owns it now; then nothing of it is left here.
+    pub(crate) fn drain(&self, client_id: Arc<str>, orphan: Holder) {
+        let follower = self.clone();
+        self.spawn(async move {
+            while !follower.drained(&client_id, orphan).await {
+                tokio::time::sleep(LATE_RETRY).await;
+            }
+        });
+    }
+
+    async fn drained(&self, client_id: &Arc<str>, orphan: Holder) -> bool {
+        let owner = {
+            let state = self.raft.state();
+            let session = state.sessions().get(client_id);
+            session.filter(|session| session.orphans.contains(&orphan)).map(|session| session.owner)
+        };
+        let Some(owner) = owner else { return true };
+        if owner.node == self.home {
+            // The client has come back: what was here follows its session on this node.
+            return self.nothing_owed(client_id, orphan).await;
+        }
+        // Its connection, if it still has one, ends first.
+        let end = self.broker.claimed_elsewhere(client_id.clone(), owner.epoch);
+        wills::end_former(&self.raft, self.home, &self.broker, client_id, orphan, end).await;
+        // Any of them may have messages for it in the spool of this node, from before the owner.
+        let owing = others(&self.raft);
+        let (name, epoch) = (client_id.clone(), owner.epoch);
+        for batch in self.broker.late_batches(name, epoch, owing).await {
+            if !give_late(&self.raft, &self.broker, owner.node, batch).await {
+                return false;
+            }
+        }
+        self.broker.forget_session(client_id.clone(), owner.epoch, true).await;
+        self.nothing_owed(client_id, orphan).await
+    }
+
+    async fn nothing_owed(&self, client_id: &Arc<str>, orphan: Holder) -> bool {
+        #[cfg(feature = "testing")]
+        fail::fail_point!("sessions::drained", |_| false);
+        let (client_id, epoch) = (client_id.clone(), orphan.epoch);
+        let command = SessionCommand::OrphanDrained { client_id, epoch };
+        self.raft.propose(vec![Command::Session(command)]).await.is_ok()
+    }
+}

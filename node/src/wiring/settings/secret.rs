@@ -1,0 +1,15 @@
+//! Secrets of the configuration that may be in files.
+
+use anyhow::Context as _;
+
+/// A secret is literal, or `file://PATH`.
+pub(crate) fn read_secret(secret: &spanmq_config::Secret) -> anyhow::Result<String> {
+    let text = secret.reveal();
+    match text.strip_prefix("file://") {
+        Some(path) => {
+            let content = spanmq_text::read(path.as_ref()).with_context(|| path.to_owned())?;
+            Ok(content.trim_end().to_owned())
+        }
+        None => Ok(text.to_owned()),
+    }
+}

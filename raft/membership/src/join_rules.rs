@@ -1,0 +1,215 @@
+//! Who may join, who votes, who may go. Pure: the leader asks before it changes the membership.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::NodeId;
+
+/// What Raft's membership says of a node: enough to reach it and to know it again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeInfo {
+    /// `NAME@HOST`.
+    pub name: String,
+    /// `host:port` of its cluster port.
+    pub addr: String,
+    /// Made with the data directory; the same id with another instance is a wiped node
+    /// (J4).
+    pub instance: [u8; 16],
+}
+
+/// A node asks to be a member, or tells its new address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinRequest {
+    pub node: NodeId,
+    pub info: NodeInfo,
+}
+
+/// What the leader does about it.
+#[derive(Debug, PartialEq, Eq)]
+pub enum JoinDecision {
+    /// As a learner; it votes later.
+    Add,
+    /// It is a member and has moved.
+    Move,
+    AlreadyMember,
+}
+
+/// Why a membership change is refused; the sentence says what to do.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipRefusal {
+    #[error(
+        "the name {name:?} belongs to member {id}, which lives in another data directory; if that \
+         node is gone for good, remove it (`spanmq cluster remove {name}`) and join again, else \
+         choose another --node-name"
+    )]
+    NameTaken { name: String, id: NodeId },
+    #[error(
+        "node id {id} belongs to member {name:?}, which lives in another data directory; remove \
+         that member first, then join again"
+    )]
+    IdTaken { name: String, id: NodeId },
+    #[error(
+        "the address {addr} belongs to member {name:?}; give each node its own --advertise-cluster"
+    )]
+    AddressTaken { name: String, addr: String },
+    #[error(
+        "member {name:?} answers at {addr}, and this node has a copy of its data directory; end one of \
+         the two, and start a new node with an empty directory"
+    )]
+    AnswersElsewhere { name: String, addr: String },
+    #[error("no member is called {wanted}; `spanmq cluster status` lists them")]
+    NoSuchMember { wanted: String },
+    #[error("node {name:?} is the only member that votes; stop it instead of removing it")]
+    LastVoter { name: String },
+    #[error("the leadership is being handed over already; `spanmq cluster status` tells to whom")]
+    HandingOver,
+}
+
+/// Whether `request` is granted, given the present members.
+///
+/// # Errors
+/// [`MembershipRefusal`].
+pub fn admit<'a>(
+    members: impl IntoIterator<Item = (&'a NodeId, &'a NodeInfo)>,
+    request: &JoinRequest,
+) -> Result<JoinDecision, MembershipRefusal> {
+    let wanted = &request.info;
+    let mut admission = JoinDecision::Add;
+    for (id, member) in members {
+        if *id == request.node && member.instance != wanted.instance {
+            return Err(MembershipRefusal::IdTaken { name: member.name.clone(), id: *id });
+        }
+        if *id == request.node {
+            let same = member == wanted;
+            admission = if same { JoinDecision::AlreadyMember } else { JoinDecision::Move };
+        } else if member.name == wanted.name {
+            return Err(MembershipRefusal::NameTaken { name: member.name.clone(), id: *id });
+        } else if member.addr == wanted.addr {
+            let addr = member.addr.clone();
+            return Err(MembershipRefusal::AddressTaken { name: member.name.clone(), addr });
+        }
+    }
+    Ok(admission)
+}
+
+/// A member that does not vote.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Learner {
+    pub id: NodeId,
+    /// How far it is behind the leader, in entries.
+    pub lag: Option<u64>,
+    /// Whether it lives, as far as the leader knows.
+    pub answers: bool,
+}
+
+/// A learner this near to the end of the log may vote.
+const VOTER_LAG_MAX: u64 = 100;
+
+/// The learner that is to vote next, if another voter is wanted. One that has died a moment ago has
+/// almost the whole log, too, but as a voter it would only be missing.
+#[must_use]
+pub fn next_voter(voters: usize, voters_max: usize, learners: &[Learner]) -> Option<NodeId> {
+    if voters >= voters_max {
+        return None;
+    }
+    let ready = learners
+        .iter()
+        .filter(|learner| learner.answers && learner.lag.is_some_and(|lag| lag <= VOTER_LAG_MAX));
+    ready.min_by_key(|learner| (learner.lag, learner.id)).map(|learner| learner.id)
+}
+
+/// How many voters may fail before the cluster cannot decide any more.
+#[must_use]
+pub fn failures_tolerated(voters: usize) -> usize {
+    voters.saturating_sub(1) / 2
+}
+
+/// How many more voters may fail now; none when too few answer already.
+///
+/// While the membership changes, each of `sets` has to agree. Until the last change is committed,
+/// a new leader may go by the one before it, which has one voter fewer or more.
+pub fn failures_left(
+    sets: &[BTreeSet<NodeId>],
+    answers: impl Fn(&NodeId) -> bool,
+    committed: bool,
+) -> Option<usize> {
+    let left = sets.iter().map(|voters| {
+        let answering = voters.iter().filter(|voter| answers(voter)).count();
+        answering.checked_sub(voters.len() / 2 + 1)
+    });
+    let left = left.collect::<Option<Vec<_>>>()?.into_iter().min()?;
+    Some(if committed { left } else { left.saturating_sub(1) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn info(name: &str, addr: &str, instance: u8) -> NodeInfo {
+        NodeInfo { name: name.into(), addr: addr.into(), instance: [instance; 16] }
+    }
+
+    fn members() -> Vec<(NodeId, NodeInfo)> {
+        vec![(1, info("n1@a", "a:1", 1)), (2, info("n2@b", "b:1", 2))]
+    }
+
+    fn ask(node: NodeId, info: NodeInfo) -> Result<JoinDecision, MembershipRefusal> {
+        let members = members();
+        let members = members.iter().map(|(id, info)| (id, info));
+        admit(members, &JoinRequest { node, info })
+    }
+
+    #[test]
+    fn a_new_node_is_added_and_asking_again_changes_nothing() {
+        assert_eq!(ask(3, info("n3@c", "c:1", 3)), Ok(JoinDecision::Add));
+        assert_eq!(ask(2, info("n2@b", "b:1", 2)), Ok(JoinDecision::AlreadyMember));
+    }
+
+    #[test]
+    fn a_member_may_move_to_a_free_address() {
+        assert_eq!(ask(2, info("n2@b", "b:2", 2)), Ok(JoinDecision::Move));
+        let refused = ask(2, info("n2@b", "a:1", 2));
+        assert!(matches!(refused, Err(MembershipRefusal::AddressTaken { .. })));
+    }
+
+    #[test]
+    fn a_wiped_node_is_refused_until_the_old_member_is_removed() {
+        let refused = ask(9, info("n2@b", "b:1", 9)).unwrap_err();
+        assert!(matches!(&refused, MembershipRefusal::NameTaken { id: 2, .. }));
+        assert!(refused.to_string().contains("remove n2@b"), "{refused}");
+        let refused = ask(2, info("n2@b", "b:1", 9));
+        assert!(matches!(refused, Err(MembershipRefusal::IdTaken { .. })));
+    }
+
+    #[test]
+    fn the_learner_that_is_nearest_votes_next_while_voters_are_wanted() {
+        let learner = |id, lag| Learner { id, lag, answers: true };
+        let learners =
+            [learner(4, Some(101)), learner(5, Some(3)), learner(6, None), learner(7, Some(3))];
+        assert_eq!(next_voter(3, 5, &learners), Some(5));
+        assert_eq!(next_voter(5, 5, &learners), None);
+        assert_eq!(next_voter(3, 5, &learners[..1]), None);
+    }
+
+    #[test]
+    fn a_majority_must_remain() {
+        let tolerated: Vec<_> = (0..=5).map(failures_tolerated).collect();
+        assert_eq!(tolerated, [0, 0, 0, 1, 1, 2]);
+    }
+
+    #[test]
+    fn while_the_voters_change_each_set_of_them_must_be_able_to_decide() {
+        let (two, three) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 3]));
+        let left = |sets: &[&BTreeSet<NodeId>], dead: NodeId, committed| {
+            let sets: Vec<_> = sets.iter().copied().cloned().collect();
+            failures_left(&sets, |voter| *voter != dead, committed)
+        };
+        assert_eq!(left(&[&three], 0, true), Some(1));
+        assert_eq!(left(&[&three], 3, true), Some(0));
+        assert_eq!(left(&[&three], 0, false), Some(0), "the two alone may still count");
+        assert_eq!(left(&[&two, &three], 0, true), Some(0));
+        assert_eq!(left(&[&two, &three], 3, true), Some(0));
+        assert_eq!(left(&[&two, &three], 2, true), None, "one of two is no majority");
+    }
+}

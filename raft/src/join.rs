@@ -1,0 +1,262 @@
+//! How a node comes to its cluster: is let in, or comes back, and announces itself. How a cluster
+//! begins is in `bootstrap`, what follows from the membership in `members`.
+
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use spanmq_membership::{
+    Greeting, JoinAttempt, JoinDeadline, JoinRequest, Next, NotJoined, SeedAnswer, Verdict,
+};
+use spanmq_port::{
+    Acceptor, ClusterId, Credentials, DialError, EnrolError, JoinToken, PeerId, Port, Purpose,
+    Refusal, RequestError, Security, enrol,
+};
+use spanmq_state::{
+    Batch, Command, Reply,
+    command::{ClusterCommand, ClusterReply, Member},
+};
+
+use crate::core::{Core, Phase};
+use crate::handlers::{Joins, Queries, RaftRequests, Wires};
+use crate::leader::{self, LeaderRequest};
+use crate::options::PortSecurity;
+use crate::stage::{CERTIFICATES, JoinError, fail, has_log, with_causes};
+use crate::{address, codec, kinds};
+
+/// Pause between two rounds of asking all seeds.
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+const ASK_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long the log of a cluster that let us in may take to begin.
+const LOG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Opens the cluster port, once the node knows how to protect it.
+pub(crate) async fn listen(core: &Arc<Core>, address: SocketAddr) -> Result<(), JoinError> {
+    if core.port.lock().is_some() {
+        return Ok(());
+    }
+    let acceptor = Acceptor::new()
+        .raft(RaftRequests(Arc::downgrade(core)))
+        .query(Queries(Arc::downgrade(core)))
+        .join(Joins(Arc::downgrade(core)))
+        .wires(Wires(Arc::downgrade(core)));
+    let port = Port::listen(address, core.context.clone(), acceptor).await?;
+    let in_use = port.local_addr().to_string();
+    let address = core.options.advertise.clone().unwrap_or(in_use);
+    core.context.update_identity(|identity| identity.address.clone_from(&address));
+    *core.advertised.lock() = address;
+    *core.port.lock() = Some(port);
+    Ok(())
+}
+
+/// `--join`, and `cluster join` on a node that waits.
+pub(crate) async fn join(
+    core: &Arc<Core>,
+    seeds: &[String],
+    token: Option<&JoinToken>,
+    timeout: Option<Duration>,
+) -> Result<(), JoinError> {
+    core.phase.send_replace(Phase::Joining);
+    let began = Instant::now();
+    if let PortSecurity::ClusterCa = core.options.security {
+        let credentials = get_certificate(core, seeds, token, timeout).await?;
+        core.context.replace_security(Security::Tls(credentials));
+    }
+    // We listen before we ask: the leader calls us as soon as it has let us in. Strangers are
+    // refused as long as we belong to no cluster.
+    listen(core, core.options.listen).await?;
+    ask_seeds(core, seeds, timeout.map(|limit| limit.saturating_sub(began.elapsed()))).await?;
+    become_member(core, seeds.to_vec());
+    Ok(())
+}
+
+async fn get_certificate(
+    core: &Core,
+    seeds: &[String],
+    token: Option<&JoinToken>,
+    timeout: Option<Duration>,
+) -> Result<Arc<Credentials>, JoinError> {
+    let dir = core.dir.join(CERTIFICATES);
+    if let Some(known) = Credentials::load(&dir)? {
+        return Ok(known);
+    }
+    let options = &core.options;
+    if let Some(secret) = &options.secret {
+        let (name, node_name) = (&options.cluster_name, &options.node_name);
+        return Ok(Credentials::of_secret(&dir, name, node_name, secret)?);
+    }
+    let token = token.ok_or(JoinError::TokenMissing)?;
+    let mut deadline = JoinDeadline::new(Instant::now(), timeout);
+    loop {
+        let mut answers = Vec::new();
+        for seed in seeds {
+            let enrolled =
+                enrol(seed, &options.dial_map, token, &options.node_name, &dir, &options.port);
+            answers.push(match enrolled.await {
+                Ok(credentials) => return Ok(credentials),
+                Err(EnrolError::Store(error)) => return Err(error.into()),
+                Err(error) if error.is_final() => SeedAnswer::Refused(with_causes(&error)),
+                Err(error) => SeedAnswer::NotNow(with_causes(&error)),
+            });
+        }
+        deadline.round(Instant::now(), answers)?;
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+/// Asks the seeds in turn until one lets us in, then adopts its cluster.
+pub(crate) async fn ask_seeds(
+    core: &Arc<Core>,
+    seeds: &[String],
+    timeout: Option<Duration>,
+) -> Result<(), JoinError> {
+    let own = core.info().addr;
+    let others = seeds.iter().filter(|seed| **seed != own).cloned().collect();
+    let mut asking = JoinAttempt::new(Instant::now(), others, timeout);
+    // `cluster init` may come while we ask others that wait as we do.
+    while !is_member(core) {
+        match asking.next(Instant::now())? {
+            Next::Ask(seed) => {
+                if ask_seed(core, &mut asking, &seed).await? {
+                    return Ok(());
+                }
+            }
+            Next::Pause { has_company } => {
+                if has_company {
+                    tracing::info!(
+                        "no cluster yet: waiting for `spanmq cluster init` on one of the nodes"
+                    );
+                }
+                tokio::time::sleep(ROUND_PAUSE).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether we are in.
+async fn ask_seed(core: &Core, asking: &mut JoinAttempt, seed: &str) -> Result<bool, JoinError> {
+    let _one = core.asking.lock().await;
+    if is_member(core) {
+        return Ok(true);
+    }
+    if !asking.greeted(greeting(core.pool.greet(seed).await)) {
+        return Ok(false);
+    }
+    let request = JoinRequest { node: core.me, info: core.info() };
+    let body = codec::encode(&request).into();
+    let (verdict, cluster) =
+        match core.pool.ask(seed, Purpose::Join, kinds::JOIN, body, ASK_TIMEOUT).await {
+            Ok((peer, _)) => (Verdict::LetIn, peer.cluster_id),
+            Err(RequestError::Failed { code: kinds::REFUSED, message }) => {
+                (Verdict::Refused(message), None)
+            }
+            Err(error) => (Verdict::NotNow(format!("{seed}: {error}")), None),
+        };
+    let is_in = asking.judged(verdict)?;
+    if is_in {
+        tracing::info!(%seed, "this node was let in; the log of its cluster comes next");
+    }
+    cluster.map_or(Ok(()), |id| adopt(core, id.0))?;
+    Ok(is_in)
+}
+
+fn greeting(greeted: Result<PeerId, DialError>) -> Greeting {
+    match greeted {
+        Ok(_) => Greeting::Welcome,
+        Err(DialError::Refused(Refusal::NotReady)) => Greeting::Waits,
+        // One of several names of ours.
+        Err(error @ DialError::Refused(Refusal::Itself)) => Greeting::NotNow(with_causes(&error)),
+        Err(error) if error.is_final() => Greeting::Never(with_causes(&error)),
+        Err(error) => Greeting::NotNow(with_causes(&error)),
+    }
+}
+
+fn is_member(core: &Core) -> bool {
+    spanmq_membership::is_member(core.identity.lock().cluster.as_ref())
+}
+
+fn adopt(core: &Core, id: [u8; 16]) -> Result<(), JoinError> {
+    let name = &core.options.cluster_name;
+    core.update_identity(|identity| spanmq_membership::adopt(&mut identity.cluster, id, name))?;
+    core.context.update_identity(|identity| identity.cluster_id = Some(ClusterId(id)));
+    Ok(())
+}
+
+/// `asked`: who let us in, if that was just now.
+pub(crate) fn become_member(core: &Arc<Core>, asked: Vec<String>) {
+    core.phase.send_replace(Phase::Member);
+    tokio::spawn(announce(core.clone(), asked));
+}
+
+/// Tells the cluster of this run of the node: once it is a member with a leader.
+async fn announce(core: Arc<Core>, asked: Vec<String>) {
+    // Our log must have begun: then our vote counts from now on.
+    while !core.metrics_until(LOG_TIMEOUT, |now| now.last_log_index.is_some()).await {
+        // Who is removed before that hears it from nobody, so we ask again, as after a restart.
+        let asked = ask_seeds(&core, &asked, Some(LOG_TIMEOUT)).await;
+        if let Err(error @ JoinError::NotJoined(NotJoined::Refused { .. })) = asked {
+            return fail(&core, &error);
+        }
+    }
+    if let Err(error) = has_log(&core) {
+        tracing::error!(%error, "the identity file cannot be written");
+    }
+    tell(&core).await;
+}
+
+/// Puts what others are to know of this node into the replicated state.
+pub(crate) async fn tell(core: &Arc<Core>) {
+    while *core.phase.borrow() == Phase::Member {
+        if address::tell(core).await
+            && address::read_barrier(core).await.is_ok()
+            && tell_member(core).await
+        {
+            return;
+        }
+        tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+async fn tell_member(core: &Arc<Core>) -> bool {
+    let command = Command::Cluster(ClusterCommand::PutMember(member(core)));
+    let request = LeaderRequest::Propose(Batch::from(command));
+    match leader::ask(core, request, core.options.propose_timeout).await {
+        Ok(leader::LeaderAnswer::Applied(applied)) => {
+            match applied.replies.first() {
+                Some(Reply::Cluster(ClusterReply::Done { .. } | ClusterReply::Unchanged)) => {}
+                // It would meet a command that it does not know, and stop there.
+                Some(Reply::Cluster(ClusterReply::MemberTooOld { .. })) => {
+                    let level = core.replica.read().cluster().features();
+                    fail(core, &JoinError::TooOld { level });
+                }
+                reply => {
+                    tracing::error!(?reply, "the cluster did not take this node's announcement");
+                }
+            }
+            true
+        }
+        other => {
+            tracing::debug!(?other, "announcing again");
+            false
+        }
+    }
+}
+
+fn member(core: &Core) -> Member {
+    let identity = core.identity.lock();
+    let told = core.told.lock();
+    Member {
+        id: core.me,
+        name: identity.node_name.as_str().into(),
+        disk_id: u128::from_be_bytes(identity.instance),
+        incarnation: identity.incarnation,
+        cluster_addr: core.advertised.lock().as_str().into(),
+        api_addr: told.api_addr.as_str().into(),
+        mqtt_addrs: told.mqtt_addrs.iter().map(|addr| addr.as_str().into()).collect(),
+        version: told.version.as_str().into(),
+        features: told.features,
+    }
+}

@@ -1,0 +1,137 @@
+//! Routes of members that are gone (docs/guarantees.md): the leader
+//! takes them away when their lease has ended a while ago, but for those that persistent sessions
+//! need. What is published for these meanwhile belongs into the spools; without the routes it would
+//! be acknowledged and lost.
+//!
+//! A member that comes back tells all its routes again, see [`HeldLease::lapses`].
+//!
+//! [`HeldLease::lapses`]: crate::HeldLease::lapses
+
+use std::{
+    collections::HashMap,
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
+
+use spanmq_state::{
+    Batch, Command,
+    command::{RouteChange, RouteCommand},
+};
+
+use crate::core::Core;
+use crate::leader_log;
+use crate::lease::LeaseTime;
+use crate::lease_tasks::without_lease;
+use crate::types::NodeId;
+
+/// Routes in one log entry at most.
+const ROUTES_PER_ENTRY: usize = 4_096;
+
+/// What was left of a member's routes when it was looked at last.
+struct RemainingRoutes {
+    incarnation: u64,
+    at: LeaseTime,
+    routes: u64,
+}
+
+/// Looks at the members without a lease again and again: their sessions move to others, or end.
+pub(crate) async fn collect_dead(core: Arc<Core>) {
+    let mut known: HashMap<NodeId, RemainingRoutes> = HashMap::new();
+    loop {
+        tokio::time::sleep(core.options.lease / 6).await;
+        let gone = without_lease(&core);
+        known.retain(|node, _| gone.contains(node));
+        for (node, incarnation) in due(&core, &known) {
+            let index = collect(&core, node, incarnation, &mut known).await;
+            if let Some(leader_state) = core.leader_state.lock().as_mut() {
+                leader_state.grantor.collected(node, index);
+            }
+        }
+    }
+}
+
+fn due(core: &Core, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u64)> {
+    let (now, after) = (LeaseTime::now(), core.options.gone_after);
+    // A pass over the directory each time.
+    let pause = core.options.lease * 2;
+    let was_seen = |node, incarnation| {
+        known.get(&node).is_some_and(|left: &RemainingRoutes| {
+            left.incarnation == incarnation && now.since(left.at) < pause
+        })
+    };
+    let mut leader_state = core.leader_state.lock();
+    let Some(leader_state) = leader_state.as_mut() else { return Vec::new() };
+    let state = core.replica.read();
+    let others = state.cluster().members().filter(|member| member.id != core.me);
+    // The routes of a home that is served elsewhere are up to its server.
+    let others = others.filter(|member| state.cluster().server_of(member.id) == member.id);
+    let have = others.filter_map(|member| {
+        let run = state.routes().node(member.id)?;
+        (run.live || run.entries > 0).then_some((member.id, run.incarnation))
+    });
+    have.filter(|(node, incarnation)| {
+        !was_seen(*node, *incarnation) && leader_state.grantor.begin_collecting(now, *node, after)
+    })
+    .collect()
+}
+
+/// Leaves a member only the routes that its persistent sessions need. Yields where the last change
+/// stands in the log, if there was one.
+async fn collect(
+    core: &Core,
+    node: NodeId,
+    incarnation: u64,
+    known: &mut HashMap<NodeId, RemainingRoutes>,
+) -> Option<u64> {
+    // A copy of some pointers: the pass over them keeps nobody waiting.
+    let sessions = core.replica.read().sessions().clone();
+    let needed = sessions.routes_of(node);
+    drop(sessions);
+    let routes = digest(&needed);
+    let before = known.insert(node, RemainingRoutes { incarnation, at: LeaseTime::now(), routes });
+    if before.is_some_and(|left| (left.incarnation, left.routes) == (incarnation, routes)) {
+        return None;
+    }
+    tracing::info!(node, incarnation, kept = needed.len(), "collecting routes of a lost member");
+    let mut index = None;
+    for command in commands(node, incarnation, needed) {
+        let Ok(applied) = leader_log::write(core, Batch::from(Command::Route(command))).await
+        else {
+            // Again at the next look.
+            known.remove(&node);
+            break;
+        };
+        index = Some(applied.index);
+    }
+    index
+}
+
+/// Those that are there already stay matched throughout.
+fn commands(node: NodeId, incarnation: u64, needed: Vec<RouteChange>) -> Vec<RouteCommand> {
+    if needed.is_empty() {
+        return vec![RouteCommand::NodeGone { node, incarnation }];
+    }
+    let parts = needed.chunks(ROUTES_PER_ENTRY);
+    let count = parts.len();
+    let part = |(part, routes): (usize, &[RouteChange])| RouteCommand::ReplaceNode {
+        node,
+        incarnation,
+        part: u32::try_from(part).unwrap_or(u32::MAX),
+        last: part + 1 == count,
+        routes: routes.to_vec(),
+    };
+    parts.enumerate().map(part).collect()
+}
+
+fn digest(routes: &[RouteChange]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for route in routes {
+        match route {
+            RouteChange::Add(filter) | RouteChange::Remove(filter) => filter.hash(&mut hasher),
+            RouteChange::Shared { group, filter, members } => {
+                (group, filter, members).hash(&mut hasher);
+            }
+        }
+    }
+    hasher.finish()
+}
