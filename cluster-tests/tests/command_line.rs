@@ -227,3 +227,25 @@ fn links_are_made_watched_changed_and_deleted() -> anyhow::Result<()> {
     link(here, 3, &["show", "west"])?;
     Ok(())
 }
+
+#[test]
+fn the_log_and_link_add_say_that_two_clusters_with_the_default_name_cannot_be_linked()
+-> anyhow::Result<()> {
+    for (cluster, is_default) in [("emqxcl", true), ("named", false)] {
+        let options = NodeOptions {
+            name: "n1@127.0.0.1".to_owned(),
+            cluster: cluster.to_owned(),
+            flags: vec!["--dev".to_owned(), "--init".to_owned()],
+            ..NodeOptions::default()
+        };
+        let mut node = Node::new(&dir(&format!("default-name-{cluster}"))?, options)?;
+        node.start()?;
+        let server = format!("127.0.0.1:{}", node.mqtt_port());
+        let add =
+            |code, name| link(&node, code, &["add", name, "--server", &server, "--topic", "t"]);
+        for said in [add(1, cluster)?, add(0, "other")?, node.log()] {
+            assert_eq!(said.contains("same name cannot be linked"), is_default, "{said}");
+        }
+    }
+    Ok(())
+}

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::Serialize;
 use spanmq_api::{Api, ApiConfig, AuditLog};
-use spanmq_config::{Config, Durability, Inputs, Loaded, SessionOverflow};
+use spanmq_config::{ClusterName, Config, Durability, Inputs, Loaded, SessionOverflow};
 use spanmq_forward::Overflow;
 use spanmq_linking::{Beat, Linking};
 use spanmq_mqtt::BrokerHandle;
@@ -60,6 +60,9 @@ pub(crate) fn run(
     let _fail_points = fail::FailScenario::setup();
     let (log, set_level) = Log::start(&config);
     let reload = Reload { inputs, effective, set_level };
+    if config.cluster.name.as_str() == ClusterName::DEFAULT {
+        tracing::info!("{}", ClusterName::DEFAULT_ADVICE);
+    }
     for warning in warnings {
         match warning.is_notice() {
             true => tracing::info!("configuration: {warning}"),

@@ -322,7 +322,7 @@ impl Scalar for HostPort {
 }
 
 macro_rules! checked_names {
-    ($($ty:ty: $example:literal),*) => {$(
+    ($($ty:ty: $example:expr),*) => {$(
         impl Scalar for $ty {
             fn parse(value: &Value, _: &Hint<'_, Self>) -> Result<Self, String> {
                 <$ty>::parse(&text(value)).map_err(|rule| format!("allowed: {rule}"))
@@ -342,7 +342,7 @@ macro_rules! checked_names {
         }
     )*};
 }
-checked_names!(NodeName: "spanmq@127.0.0.1", ClusterName: "emqxcl");
+checked_names!(NodeName: "spanmq@127.0.0.1", ClusterName: ClusterName::DEFAULT);
 
 /// Where a relative path leads that counts from `base`, which is also what EMQX calls its `etc` folder.
 pub(crate) fn in_folder(base: &Path, path: &str) -> PathBuf {

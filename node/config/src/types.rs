@@ -126,6 +126,13 @@ impl fmt::Display for NodeName {
 pub struct ClusterName(String);
 
 impl ClusterName {
+    /// The name of a cluster that was given none.
+    pub const DEFAULT: &str = "emqxcl";
+    /// What the log and `spanmq link add` say about that name.
+    pub const DEFAULT_ADVICE: &str = "this cluster has the default name emqxcl, and two clusters \
+        with the same name cannot be linked; set cluster.name (--cluster-name) before a cluster's \
+        first start";
+
     /// Checks and takes a cluster name (C-2).
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! Carries out `spanmq link add --both`: a link and its counterpart on two clusters.
 
 use serde_json::{Map, Value, json};
+use spanmq_config::ClusterName;
 
 use super::settings::settings;
 use super::{AddArgs, Settings};
@@ -40,6 +41,9 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     let back = back(args)?;
     let (mut a, mut b) = (open(a, there)?, open(b, back)?);
     if a.cluster == b.cluster {
+        if a.cluster == ClusterName::DEFAULT {
+            out::notice(ClusterName::DEFAULT_ADVICE);
+        }
         let what =
             format!("both contexts are the cluster {:?}; a link leads to another one", a.cluster);
         return Err(Failure::new(Exit::Usage, what));

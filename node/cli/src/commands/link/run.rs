@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::ValueEnum as _;
 use serde_json::{Map, Value, json};
+use spanmq_config::ClusterName;
 use spanmq_link_protocol::config::edit;
 
 use super::apply::run_apply;
@@ -94,8 +95,19 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Usage, what));
     }
     link.insert("name".to_owned(), json!(add.name));
-    let made = Client::new(remote)?.post("/cluster/links", &link.into())?;
-    Ok(shown(&made, remote))
+    let made = Client::new(remote)?.post("/cluster/links", &link.into());
+    let has_default_name = match &made {
+        // The client id defaults to this cluster's name. An MQTT link does not need distinct names.
+        Ok(link) => link["clientid"] == ClusterName::DEFAULT && link["protocol"] != "mqtt",
+        Err(failure) => {
+            add.name.as_deref() == Some(ClusterName::DEFAULT)
+                && failure.to_string().replace('_', " ").contains("link to self")
+        }
+    };
+    if has_default_name {
+        out::notice(ClusterName::DEFAULT_ADVICE);
+    }
+    Ok(shown(&made?, remote))
 }
 
 /// EMQX's path of a link, which no name shadows.
