@@ -3,9 +3,11 @@
 //! is wrong changes nothing; what counts from the next start only is named.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use spanmq_config::{Effective, Inputs, Loaded, load};
+use spanmq_config::{Effective, Inputs, Loaded, load, Config};
+use spanmq_mqtt::config::{ClientCertificates, Transport};
 use spanmq_mqtt::{BrokerHandle, ServerCertificate};
 use spanmq_raft::RaftNode;
 use spanmq_supervisor::restarting;
@@ -14,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::log::SetLevel;
 use crate::seed::seed_keys;
 use crate::wiring::access::Access;
+use crate::wiring::settings;
 
 /// Keys that are followed, with all below them.
 const FOLLOWED: &[&str] = &[
@@ -24,6 +27,8 @@ const FOLLOWED: &[&str] = &[
     "api_key",
     LOG_LEVEL,
 ];
+/// Below a followed key, but read only at the start.
+const DENY_ACTION: &str = "authorization.deny_action";
 const LOG_LEVEL: &str = "log.console.level";
 
 /// What a reload reaches.
@@ -31,7 +36,32 @@ pub(crate) struct Reload {
     pub(crate) inputs: Inputs,
     /// As the node runs with them.
     pub(crate) effective: Vec<Effective>,
+    pub(crate) client_cas: ClientCas,
     pub(crate) set_level: SetLevel,
+}
+
+/// The files by which listeners verify client certificates, with their content at the start.
+#[derive(Clone)]
+pub(crate) struct ClientCas(BTreeMap<PathBuf, Option<Vec<u8>>>);
+
+impl ClientCas {
+    pub(crate) fn of(config: &Config) -> Self {
+        let listeners = settings::broker(config).map(|broker| broker.listeners).unwrap_or_default();
+        Self::read(listeners.iter().filter_map(|listener| {
+            let (Transport::Tls(tls) | Transport::Wss(tls, _)) = &listener.transport else {
+                return None;
+            };
+            tls.files.authorities.clone().filter(|_| tls.clients != ClientCertificates::Ignored)
+        }))
+    }
+
+    fn read(files: impl IntoIterator<Item = PathBuf>) -> Self {
+        Self(files.into_iter().map(|file| (file.clone(), std::fs::read(file).ok())).collect())
+    }
+
+    fn changed(&self) -> impl Iterator<Item = &PathBuf> {
+        self.0.iter().filter(|(file, old)| std::fs::read(file).ok() != **old).map(|(file, _)| file)
+    }
 }
 
 /// The parts that follow.
@@ -65,9 +95,16 @@ impl Reload {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         while hangup.recv().await.is_some() {
             let (inputs, raft) = (self.inputs.clone(), followers.raft.clone());
-            let followers = followers.clone();
+            let (followers, client_cas) = (followers.clone(), self.client_cas.clone());
             // The disk may be slow.
-            let read = tokio::task::spawn_blocking(move || follow(&inputs, &followers)).await;
+            let read = tokio::task::spawn_blocking(move || {
+                for file in client_cas.changed() {
+                    let file = file.display().to_string();
+                    tracing::warn!(file, "changed client CAs take effect only after a restart");
+                }
+                follow(&inputs, &followers)
+            })
+            .await;
             if let Ok(Some(loaded)) = read {
                 (self.set_level)(&loaded.config);
                 let keys = changed(&self.effective, &loaded.effective);
@@ -133,9 +170,10 @@ fn changed(before: &[Effective], now: &[Effective]) -> Vec<String> {
     let (before, now) = (by_key(before), by_key(now));
     let keys = before.keys().chain(now.keys().filter(|key| !before.contains_key(*key)));
     let followed = |key: &str| {
-        FOLLOWED.iter().any(|start| {
-            key.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-        })
+        key != DENY_ACTION
+            && FOLLOWED.iter().any(|start| {
+                key.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+            })
     };
     let differs = |key: &&String| before.get(*key) != now.get(*key) && !followed(key);
     keys.filter(differs).cloned().collect()
@@ -148,6 +186,21 @@ mod tests {
     fn effective(text: &str) -> Vec<Effective> {
         let inputs = Inputs { file: Some("spanmq.conf".into()), ..Inputs::default() };
         load(&inputs, |_| Ok(text.to_owned())).unwrap().effective
+    }
+
+    #[test]
+    fn a_changed_deny_action_is_named_although_the_rules_are_reloaded() {
+        let now = effective("authorization { deny_action = disconnect, no_match = allow }");
+        assert_eq!(changed(&effective(""), &now), [DENY_ACTION]);
+    }
+
+    #[test]
+    fn a_file_of_client_cas_with_new_content_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let cas = ClientCas::read([file.path().to_owned()]);
+        assert_eq!(cas.changed().count(), 0);
+        std::fs::write(&file, "another CA").unwrap();
+        assert_eq!(cas.changed().collect::<Vec<_>>(), [file.path()]);
     }
 
     #[test]

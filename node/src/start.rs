@@ -25,7 +25,7 @@ use crate::checked::Checked;
 use crate::disk::{self, Disk};
 use crate::homes::{Homes, Launcher};
 use crate::log::Log;
-use crate::reload::{Followers, Reload};
+use crate::reload::{ClientCas, Followers, Reload};
 use crate::seed::{first_administrator, put_limits, seed};
 use crate::wiring::access::{Access, AccessPort};
 use crate::wiring::home_router::HomeRouter;
@@ -59,7 +59,7 @@ pub(crate) fn run(
     #[cfg(feature = "testing")]
     let _fail_points = fail::FailScenario::setup();
     let (log, set_level) = Log::start(&config);
-    let reload = Reload { inputs, effective, set_level };
+    let reload = Reload { inputs, effective, client_cas: ClientCas::of(&config), set_level };
     if config.cluster.name.as_str() == ClusterName::DEFAULT {
         tracing::info!("{}", ClusterName::DEFAULT_ADVICE);
     }
