@@ -64,7 +64,7 @@ impl Stream<'_> {
         let mut frames = Vec::new();
         while runtime.block_on(wire.recv_many(&mut frames, FRAMES_AT_ONCE)) > 0 {
             let whole: Vec<Bytes> = frames.drain(..).filter_map(|frame| self.join(frame)).collect();
-            ensure!(self.pieces.len() <= APPEND_BYTES_MAX, "an append has no end");
+            ensure!(self.pieces.len() <= APPEND_BYTES_MAX, "an append is too long");
             if let Some(append) = merge(&whole)? {
                 #[cfg(feature = "testing")]
                 fail::fail_point!("homes::mirror", |_| anyhow::bail!("a fail point is on"));

@@ -71,7 +71,7 @@ pub(crate) struct RemoteArgs {
     pub output: Format,
 }
 
-/// Who asks.
+/// How the command logs in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Credentials {
     Key { key: String, secret: Secret },

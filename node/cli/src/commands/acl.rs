@@ -12,7 +12,7 @@ use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirmed;
 use crate::terminal::table::{cell, items};
 
-/// Who may publish and subscribe where: looks at the access rules and changes those of the cluster.
+/// Shows the access rules and changes those of the cluster.
 ///
 /// All nodes ask the cluster's rules first, then those of their own files (`authorization.sources`), and
 /// `authorization.no_match` at last; the first rule that matches decides.
@@ -42,7 +42,7 @@ Examples:
   spanmq acl ls -o json")]
 pub(crate) struct LsArgs {}
 
-/// Replaces the cluster's rules by those of a file; they count on all nodes at once.
+/// Replaces the cluster's rules by those of a file; they apply on all nodes at once.
 ///
 /// The language is that of acl.conf. Subscriptions that the new rules forbid end.
 #[derive(Debug, clap::Args)]
@@ -61,7 +61,7 @@ pub(crate) struct SetArgs {
 Examples:
   spanmq acl rm --yes")]
 pub(crate) struct RmArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }

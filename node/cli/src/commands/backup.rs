@@ -62,7 +62,7 @@ pub(crate) struct RestoreArgs {
     /// Only show what would be done
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]

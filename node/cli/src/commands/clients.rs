@@ -85,7 +85,7 @@ pub(crate) struct KickArgs {
     /// Only disconnect it; a persistent session stays with its messages
     #[arg(long)]
     pub keep_session: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }

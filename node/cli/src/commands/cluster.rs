@@ -20,7 +20,7 @@ use bootstrap::{
 };
 use drain::{DrainArgs, LeaveArgs, run_drain, run_leave};
 
-/// Looks at the cluster and changes its members.
+/// Shows the cluster and changes its members.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClusterArgs {
     #[command(subcommand)]
@@ -58,12 +58,12 @@ Examples:
   spanmq cluster status --wait healthy --timeout 30s   exits with 5 if it is not by then
   spanmq cluster status -o json")]
 pub(crate) struct StatusArgs {
-    /// Wait until the cluster is so
+    /// Wait until the cluster is in this state
     #[arg(long, value_name = "CONDITION", value_enum)]
     pub wait: Option<Condition>,
 }
 
-/// Prints a token with which nodes join. Whoever has it may become a member.
+/// Prints a token with which nodes join. Anyone who has it can add a node.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -71,7 +71,7 @@ Examples:
   spanmq cluster token --valid-for 10m > token
   spanmq start --node-name n2@10.0.0.2 --join 10.0.0.1:5370 --join-token file://token")]
 pub(crate) struct TokenArgs {
-    /// How long it is good for; 0s = without end
+    /// How long it is valid; 0s never expires
     #[arg(
         long,
         value_name = "TIME",
@@ -90,7 +90,7 @@ pub(crate) struct RemoveArgs {
     /// Name of the node
     #[arg(value_name = "NODE")]
     pub node: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }

@@ -64,10 +64,10 @@ pub(crate) struct AddArgs {
     /// What the key may do
     #[arg(long, value_enum, default_value_t = Role::Administrator)]
     pub role: Role,
-    /// How long it is good for; without end when left out
+    /// How long it is valid [default: never expires]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub valid_for: Option<Duration>,
-    /// For people
+    /// Description
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub description: String,
     /// Only these parts of the API; may be repeated
@@ -83,7 +83,7 @@ Examples:
 pub(crate) struct RmArgs {
     /// Name of the key
     pub name: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }

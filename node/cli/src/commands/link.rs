@@ -16,7 +16,7 @@ use sites::{AcceptArgs, InviteArgs, RevokeArgs, SitesArgs};
 
 use crate::api::remote::RemoteArgs;
 
-/// Looks at links to other clusters and changes them.
+/// Shows and changes links to other clusters.
 #[derive(Debug, clap::Args)]
 #[command(alias = "links")]
 pub(crate) struct LinkArgs {
@@ -138,8 +138,8 @@ pub(crate) struct Settings {
     /// Private key of the certificate, as a file on every node; turns TLS on
     #[arg(long, value_name = "FILE")]
     pub keyfile: Option<PathBuf>,
-    /// Who may speak for the remote here: username=NAME, cert_cn=NAME or clientid_prefix=TEXT; of
-    /// several, all must fit
+    /// How the remote must log in here: username=NAME, cert_cn=NAME or clientid_prefix=TEXT; of
+    /// several, all must match
     #[arg(long, value_name = "WHAT=VALUE", value_parser = inbound)]
     pub inbound: Vec<Inbound>,
     /// Settings as a JSON file; flags win over it. `-` reads standard input
@@ -232,7 +232,7 @@ Examples:
 pub(crate) struct RmArgs {
     /// Name of the link
     pub name: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }
@@ -267,7 +267,7 @@ pub(crate) struct PauseArgs {
     pub name: String,
 }
 
-/// Goes on sending, beginning with what was buffered.
+/// Resumes sending, starting with what was buffered.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -315,7 +315,7 @@ pub(crate) struct WatchArgs {
 /// Makes the links as a file says. Links that others changed meanwhile are not overwritten.
 ///
 /// The file is a JSON list of links, or HOCON with `links` or `cluster.links`. Settings that a link
-/// of the file does not name go back to their defaults. A password that stands in the file cannot be
+/// of the file does not name go back to their defaults. A password in the file cannot be
 /// compared with the stored one: it counts as equal unless --set-secrets is given.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

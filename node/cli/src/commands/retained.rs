@@ -80,7 +80,7 @@ pub(crate) struct RmArgs {
     /// Everything that version 0.1.0 has stored of this link: the remote's later values do not renew it
     #[arg(long, value_name = "NAME")]
     pub link: Option<String>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }

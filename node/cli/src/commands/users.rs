@@ -85,7 +85,7 @@ pub(crate) struct AddArgs {
     /// What a user of the web UI may do
     #[arg(long, requires = "web")]
     pub role: Option<WebRole>,
-    /// For people
+    /// Description
     #[arg(long, value_name = "TEXT", requires = "web")]
     pub description: Option<String>,
 }
@@ -120,7 +120,7 @@ pub(crate) struct RmArgs {
     /// A user of the web UI
     #[arg(long)]
     pub web: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
 }

@@ -35,8 +35,8 @@ impl Failure {
         Self::new(
             Exit::Usage,
             format!(
-                "who asks? Set SPANMQ_API_KEY and SPANMQ_API_SECRET, or SPANMQ_USER and \
-                 SPANMQ_PASSWORD, or keep them once and for all: `{keep}`"
+                "no credentials: set SPANMQ_API_KEY and SPANMQ_API_SECRET, or SPANMQ_USER and \
+                 SPANMQ_PASSWORD, or save them: `{keep}`"
             ),
         )
     }

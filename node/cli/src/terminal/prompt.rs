@@ -18,7 +18,10 @@ const SECRET_BYTES_MAX: u64 = 64 * 1_024;
 /// When nobody is there.
 pub(crate) fn confirmed(question: &str) -> Result<bool, Failure> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::new(Exit::Usage, "nobody is there to be asked; give --yes"));
+        return Err(Failure::new(
+            Exit::Usage,
+            "cannot ask for confirmation without a terminal; pass --yes",
+        ));
     }
     let failed = |error: io::Error| Failure::new(Exit::Failed, error.to_string());
     write!(io::stderr(), "{question} [y/N] ").map_err(failed)?;
@@ -70,7 +73,7 @@ pub(crate) fn typed(what: &str) -> Result<Secret, Failure> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         let hint = format!(
-            "{what}: nobody is there to type it; give it as a file (`-` is standard input)"
+            "{what}: cannot prompt without a terminal; pass it as a file (`-` is standard input)"
         );
         return Err(Failure::new(Exit::Usage, hint));
     }

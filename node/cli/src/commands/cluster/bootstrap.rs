@@ -67,7 +67,7 @@ struct WayArgs {
 /// Prints a new secret for all nodes of a cluster that does not exist yet; no node is asked.
 ///
 /// Nodes that are started with it as --join-token know each other by it, so that all can have the same
-/// flags. Whoever has it may become a member, without end: keep it as you keep private keys.
+/// flags. The secret never expires and lets any node join: protect it like a private key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -75,7 +75,7 @@ Examples:
   spanmq start --join n1:5370,n2:5370,n3:5370 --join-token file://cluster-secret")]
 pub(crate) struct SecretArgs {}
 
-/// Lets one stopped member go on alone when most voters are lost for good.
+/// Recovers a cluster from one stopped member after most voters are permanently lost.
 ///
 /// The node becomes the only member of its cluster, with the replicated state that it has; the others
 /// join again with empty data folders. What only they had is lost. Never do this while a majority may
@@ -90,7 +90,7 @@ pub(crate) struct RecoverArgs {
     /// Data folder of the stopped member
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Do it
+    /// Recover now, instead of only showing term and entry
     #[arg(long)]
     yes: bool,
 }

@@ -30,7 +30,7 @@ Examples:
 
 Exit codes: 0 the node can be stopped, 5 it is still needed when --timeout has passed")]
 pub(crate) struct DrainArgs {
-    /// Name of the node; the one that is asked when left out
+    /// Name of the node; defaults to the node behind --api
     #[arg(value_name = "NODE")]
     node: Option<String>,
     /// Where MQTT 5.0 clients are told to go (Server Reference); else they go by their own list
@@ -44,7 +44,7 @@ pub(crate) struct DrainArgs {
     cancel: bool,
 }
 
-/// Takes the node that is asked out of its cluster for good; it then ends.
+/// Removes the node behind --api from its cluster permanently; the node then stops.
 ///
 /// Its clients and sessions go to other nodes first; it stays a member if they would be left with too few
 /// copies. With `session.copies = 1`, what waits here for clients that are away is lost.
@@ -53,7 +53,7 @@ pub(crate) struct DrainArgs {
 Examples:
   spanmq cluster leave --timeout 60s")]
 pub(crate) struct LeaveArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
@@ -128,7 +128,7 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
     let (connections, sessions) = (&state["connections"], &state["sessions"]);
     copies_are_elsewhere(&node, &state)?;
     if !drained {
-        let what = format!("{node} still has {connections} clients, or leads; it goes on with it");
+        let what = format!("{node} still has {connections} clients, or leads; draining continues");
         return Err(Failure::new(Exit::ConditionNotMet, what));
     }
     out::notice(format!(

@@ -63,7 +63,7 @@ pub(crate) struct InviteArgs {
     /// Time within which the site must accept
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = humantime::parse_duration)]
     valid_for: Duration,
-    /// Void the site's former token and disconnect it; its queue and other settings stay
+    /// Revoke the site's previous token and disconnect it; its queue and other settings stay
     #[arg(long)]
     replace: bool,
 }
@@ -108,7 +108,7 @@ Examples:
 pub(crate) struct RevokeArgs {
     /// Name of the site
     name: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
 }
