@@ -13,7 +13,6 @@ use spanmq_state::command::AlarmCommand;
 use spanmq_supervisor::Supervisor;
 
 use crate::wiring::access::Access;
-use crate::wiring::links::records::now_ms;
 use crate::wiring::peers::PeerPort;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -255,7 +254,7 @@ fn shortened(name: &str) -> String {
 }
 
 fn command(limit: &Limit, change: &Change, full: &Full, node: u64) -> AlarmCommand {
-    let at_ms = now_ms();
+    let at_ms = spanmq_clock::wall_ms();
     let name = limit.name.into();
     match change {
         Change::Raise | Change::Renew => {

@@ -19,7 +19,6 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{RaftNode, StartError};
 use spanmq_supervisor::{Critical, Supervisor};
 
-use crate::wiring::links::records::now_ms;
 use crate::wiring::settings;
 
 /// How often the disk is looked at.
@@ -100,7 +99,10 @@ impl Disk {
                     let looking = folder.clone();
                     let free = tokio::task::spawn_blocking(move || looking.free());
                     let written = !raft.is_disk_full() && broker.keeps();
-                    kept.note(DiskStatus { free: free.await.ok().flatten(), written }, now_ms());
+                    kept.note(
+                        DiskStatus { free: free.await.ok().flatten(), written },
+                        spanmq_clock::wall_ms(),
+                    );
                     tokio::time::sleep(PERIOD).await;
                 }
             }

@@ -11,7 +11,6 @@ use spanmq_state::{Command, NodeId};
 use spanmq_supervisor::Supervisor;
 
 use crate::homes::Homes;
-use crate::wiring::links::records::now_ms;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// A restart is no alarm.
@@ -117,12 +116,16 @@ fn activate(node: NodeId, kind: Kind) -> Command {
         node,
         message,
         details,
-        at_ms: now_ms(),
+        at_ms: spanmq_clock::wall_ms(),
     })
 }
 
 fn deactivate(node: NodeId, kind: Kind) -> Command {
-    Command::Alarm(AlarmCommand::Deactivate { name: kind.name.into(), node, at_ms: now_ms() })
+    Command::Alarm(AlarmCommand::Deactivate {
+        name: kind.name.into(),
+        node,
+        at_ms: spanmq_clock::wall_ms(),
+    })
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! `commands` has one module per command, with its help and its examples.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
+#![allow(rustdoc::broken_intra_doc_links, rustdoc::bare_urls, reason = "comments are help texts")]
 
 mod api;
 mod bootstrap_key;

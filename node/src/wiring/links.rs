@@ -269,7 +269,7 @@ impl LocalInterest for LinkingPorts {
 impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
         // The topics were checked; a record without one counts as unwanted.
-        let now = (records::now_ms(), Instant::now());
+        let now = (spanmq_clock::wall_ms(), Instant::now());
         let messages: Vec<_> = records
             .into_iter()
             .map(|record| records::to_message(link.clone(), record, now).map(Arc::new))

@@ -118,13 +118,6 @@ fn position(applied: Option<LogId>) -> u64 {
 /// The state, held still while this lives.
 pub struct StateRef<'a>(RwLockReadGuard<'a, Inner>);
 
-impl StateRef<'_> {
-    /// Index of the last applied entry; 0 when there is none.
-    pub fn applied_index(&self) -> u64 {
-        self.0.applied.map_or(0, |id| id.index)
-    }
-}
-
 impl Deref for StateRef<'_> {
     type Target = State;
     fn deref(&self) -> &State {

@@ -181,7 +181,7 @@ impl StoredContext {
 }
 
 impl From<&Target> for StoredContext {
-    pub(super) fn from(target: &Target) -> Self {
+    fn from(target: &Target) -> Self {
         let mut stored = Self {
             api: target.api.clone(),
             cacert: target.cacert.clone(),

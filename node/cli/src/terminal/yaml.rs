@@ -1,4 +1,5 @@
 //! JSON values as YAML. Strings and keys are quoted as in JSON, which is YAML too.
+//! yaml-rust2 is only in tests: it has no serde support, so a conversion would replace most of this.
 
 use serde_json::Value;
 

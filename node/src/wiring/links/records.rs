@@ -122,15 +122,11 @@ pub(crate) fn answer(
         },
         from: node.into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
-        timestamp_ms: now_ms(),
+        timestamp_ms: spanmq_clock::wall_ms(),
         received: Instant::now(),
         origin: Origin::Local,
         repeated: false,
     })
-}
-
-pub(crate) fn now_ms() -> u64 {
-    spanmq_clock::wall_ms()
 }
 
 #[cfg(test)]
@@ -143,7 +139,8 @@ mod tests {
         message.properties.user = vec![("k".into(), "1".into()), ("k".into(), "2".into())];
         message.properties.message_expiry = Some(60);
         let record = to_record(&message);
-        let back = to_message("eu-west".into(), record, (now_ms(), Instant::now())).unwrap();
+        let back = to_message("eu-west".into(), record, (spanmq_clock::wall_ms(), Instant::now()))
+            .unwrap();
         assert_eq!(back.origin, Origin::Link("eu-west".into()));
         let expected = Message { origin: back.origin.clone(), received: back.received, ..message };
         assert_eq!(back, expected);

@@ -101,7 +101,7 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         Ok(link) => link["clientid"] == ClusterName::DEFAULT && link["protocol"] != "mqtt",
         Err(failure) => {
             add.name.as_deref() == Some(ClusterName::DEFAULT)
-                && failure.to_string().replace('_', " ").contains("link to self")
+                && failure.to_string().contains("link to self")
         }
     };
     if has_default_name {
