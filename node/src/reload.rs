@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use spanmq_config::{Effective, Inputs, Loaded, load, Config};
+use spanmq_config::{Config, Effective, Inputs, Loaded, load};
 use spanmq_mqtt::config::{ClientCertificates, Transport};
 use spanmq_mqtt::{BrokerHandle, ServerCertificate};
 use spanmq_raft::RaftNode;
