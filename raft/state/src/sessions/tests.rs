@@ -1,5 +1,6 @@
 use super::*;
 use crate::routes::command::RouteChange;
+use crate::types::Holder;
 use command::{Handover, Subscription, Will};
 
 fn subscription(filter: &str) -> Subscription {
