@@ -56,6 +56,7 @@ impl Mutant {
             ..Plan::default()
         };
         shape(&mut plan);
+        plan.claim_for_copies();
         // Another moment for each seed: it is the interleaving that differs.
         plan.steps.iter_mut().for_each(|step| step.at_ms += seed * 137 % 700);
         plan.planted = planted.then(|| self.planted());

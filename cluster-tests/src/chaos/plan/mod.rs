@@ -245,6 +245,20 @@ impl Plan {
         self.steps.iter().any(|step| matches!(step.fault, Fault::Clock { .. }))
     }
 
+    /// Sets which repeats are excused where sessions have copies.
+    pub(crate) fn claim_for_copies(&mut self) {
+        if !self.without_copies {
+            // With copies, nothing excuses QoS 2 twice.
+            self.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
+            self.not_claimed.push(Excuse {
+                promise: Promise::P1,
+                contains: "unanswered while a home moved".into(),
+                reason: "the next server of a home is sent again what the last one left unanswered"
+                    .into(),
+            });
+        }
+    }
+
     /// The plan of a seed: always the same one.
     #[must_use]
     pub fn of_seed(seed: u64, mode: Mode) -> Self {
@@ -258,16 +272,7 @@ impl Plan {
                 (*["local", "local", "local+fsync"].choose(&mut random).unwrap_or(&"local")).into();
         }
         plan.without_copies = mode == Mode::Long && seed.is_multiple_of(5);
-        if !plan.without_copies {
-            // With copies, nothing excuses QoS 2 twice.
-            plan.not_claimed.retain(|excuse| excuse.promise != Promise::P2);
-            plan.not_claimed.push(Excuse {
-                promise: Promise::P1,
-                contains: "unanswered while a home moved".into(),
-                reason: "the next server of a home is sent again what the last one left unanswered"
-                    .into(),
-            });
-        }
+        plan.claim_for_copies();
         // What sessions lose that leave a node which then dies is a known hole
         // (docs/guarantees.md), so a short plan has either moves or dying processes.
         let menu = match mode {
