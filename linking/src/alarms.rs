@@ -11,9 +11,9 @@ use spanmq_link_protocol::replication::Phase;
 use spanmq_state::Command;
 use spanmq_state::command::AlarmCommand;
 
-use crate::board::BoardView;
 use crate::ports::Ports;
 use crate::registry::Registry;
+use crate::status::StatusView;
 use crate::upstream::now_ms;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const REPLICATION_PATIENCE: Duration = Duration::from_secs(30);
 type Wanted = BTreeMap<String, String>;
 
 /// The alarms that one link deserves now.
-fn of_link(link: &str, view: &BoardView, now: SystemTime, wanted: &mut Wanted) {
+fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) {
     let lasts = |since: SystemTime| now.duration_since(since).unwrap_or_default();
     let text = |reason: &Option<Reason>| {
         reason.as_ref().map_or_else(|| "unknown".to_owned(), ToString::to_string)
@@ -69,7 +69,7 @@ pub(crate) async fn run(registry: Arc<Registry>, ports: Ports, node: u64) {
                 (entry.config.enable, entry.config.name.clone())
             };
             if enabled {
-                of_link(&link, &state.board.view(), SystemTime::now(), &mut wanted);
+                of_link(&link, &state.status.view(), SystemTime::now(), &mut wanted);
             }
         }
         let known = standing.take().unwrap_or_else(|| ports.leader.standing_alarms());
@@ -108,53 +108,53 @@ fn details(name: &str, why: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::board::Board;
+    use crate::status::Status;
     use spanmq_link_protocol::reason::ReasonWord;
     use spanmq_link_protocol::replication::ReplicationCounters;
 
-    fn alarms(board: &Board, later: Duration) -> Vec<String> {
+    fn alarms(status: &Status, later: Duration) -> Vec<String> {
         let mut wanted = Wanted::new();
-        of_link("eu", &board.view(), SystemTime::now() + later, &mut wanted);
+        of_link("eu", &status.view(), SystemTime::now() + later, &mut wanted);
         wanted.into_keys().collect()
     }
 
     #[test]
     fn a_refused_handshake_is_an_alarm_at_once_and_silence_after_half_a_minute() {
-        let board = Board::new();
+        let status = Status::new();
         let shown = &mut ReplicationCounters::default();
         let zero = ReplicationCounters::default();
-        board.replication("n1", Phase::Disconnected, None, zero, shown);
-        assert!(alarms(&board, Duration::from_secs(20)).is_empty());
-        assert_eq!(alarms(&board, Duration::from_secs(31)), ["cluster_link_replication:eu"]);
+        status.replication("n1", Phase::Disconnected, None, zero, shown);
+        assert!(alarms(&status, Duration::from_secs(20)).is_empty());
+        assert_eq!(alarms(&status, Duration::from_secs(31)), ["cluster_link_replication:eu"]);
         let refused = Some(ReasonWord::UnknownCluster.into());
-        board.replication("n1", Phase::Rejected, refused, zero, shown);
-        assert_eq!(alarms(&board, Duration::ZERO), ["cluster_link_replication:eu"]);
-        board.replication("n1", Phase::Online, None, zero, shown);
-        assert!(alarms(&board, Duration::from_secs(60)).is_empty());
+        status.replication("n1", Phase::Rejected, refused, zero, shown);
+        assert_eq!(alarms(&status, Duration::ZERO), ["cluster_link_replication:eu"]);
+        status.replication("n1", Phase::Online, None, zero, shown);
+        assert!(alarms(&status, Duration::from_secs(60)).is_empty());
     }
 
     #[test]
     fn what_does_not_work_although_it_is_accepted_is_an_alarm_at_once() {
-        let board = Board::new();
+        let status = Status::new();
         let (zero, shown) = (ReplicationCounters::default(), &mut ReplicationCounters::default());
-        board.replication("n1", Phase::Online, None, zero, shown);
-        board.fault("eu", Some((Phase::Disconnected, ReasonWord::RemoteSilent.into())));
-        assert_eq!(alarms(&board, Duration::ZERO), ["cluster_link_replication:eu"]);
-        board.fault("eu", None);
-        assert!(alarms(&board, Duration::from_secs(60)).is_empty());
-        let told: Vec<_> = board.events().iter().map(|event| event.state).collect();
+        status.replication("n1", Phase::Online, None, zero, shown);
+        status.fault("eu", Some((Phase::Disconnected, ReasonWord::RemoteSilent.into())));
+        assert_eq!(alarms(&status, Duration::ZERO), ["cluster_link_replication:eu"]);
+        status.fault("eu", None);
+        assert!(alarms(&status, Duration::from_secs(60)).is_empty());
+        let told: Vec<_> = status.events().iter().map(|event| event.state).collect();
         assert_eq!(told, ["online", "disconnected", "online"]);
     }
 
     #[test]
     fn attempts_in_between_do_not_end_the_alarm_of_a_pool() {
-        let board = Board::new();
-        board.connection(1, ConnectionState::Disconnected, None, 0);
-        assert!(alarms(&board, Duration::from_secs(4)).is_empty());
-        board.connection(1, ConnectionState::Connecting, None, 0);
-        assert_eq!(alarms(&board, Duration::from_secs(6)), ["cluster_link:eu"]);
-        board.connection(1, ConnectionState::Connected, None, 0);
-        assert!(alarms(&board, Duration::from_secs(60)).is_empty());
+        let status = Status::new();
+        status.connection(1, ConnectionState::Disconnected, None, 0);
+        assert!(alarms(&status, Duration::from_secs(4)).is_empty());
+        status.connection(1, ConnectionState::Connecting, None, 0);
+        assert_eq!(alarms(&status, Duration::from_secs(6)), ["cluster_link:eu"]);
+        status.connection(1, ConnectionState::Connected, None, 0);
+        assert!(alarms(&status, Duration::from_secs(60)).is_empty());
     }
 
     #[test]

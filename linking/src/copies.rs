@@ -39,7 +39,7 @@ impl Linking {
         let (state, mut copies) = (self.registry.get(link)?, Vec::new());
         let buffer = state.buffer.read().clone()?;
         let messages = buffer.lock().adopt(batches, &mut copies)?;
-        state.board.matched.fetch_add(messages as u64, Ordering::Relaxed);
+        state.status.matched.fetch_add(messages as u64, Ordering::Relaxed);
         for waker in state.wakers.read().iter().filter(|it| !it.woken.swap(true, Ordering::AcqRel))
         {
             waker.actor.do_send(Wake);

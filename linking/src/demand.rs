@@ -11,15 +11,15 @@ use spanmq_link_protocol::interest::{LocalSubscription, Source};
 use spanmq_state::State;
 use spanmq_topic::{Subscription, TopicFilter, union};
 
-use crate::place::Place;
+use crate::context::LinkContext;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The pause after a look is this many times its length, which bounds its share of a core.
 const PAUSE_FACTOR: u32 = 10;
 
 /// What is wanted without any subscriber here: for `retained = sync`, and for other remotes.
-pub(crate) fn unsubscribed(place: &Place, state: &State) -> Vec<LocalSubscription> {
-    let (link, local_cluster) = (&place.link, &*place.common.local_cluster);
+pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> {
+    let (link, local_cluster) = (&context.link, &*context.common.local_cluster);
     if link.syncs_retained {
         let all = link.prefixes.here(&link.topics).into_iter();
         return all
@@ -32,7 +32,7 @@ pub(crate) fn unsubscribed(place: &Place, state: &State) -> Vec<LocalSubscriptio
     let mut demand = TransitDemand::new(local_cluster, &link.name);
     for other in state.links().list().filter(|other| link.transit && other.enable) {
         // The registry may lag behind this state.
-        let known = place.common.registry.get(&other.name).map(|it| it.entry.read().clone());
+        let known = context.common.registry.get(&other.name).map(|it| it.entry.read().clone());
         let config =
             known.filter(|it| it.revision == other.revision).map(|it| it.config).or_else(|| {
                 let stored = serde_json::from_str(other.config.reveal()).ok()?;
@@ -49,13 +49,13 @@ pub(crate) fn unsubscribed(place: &Place, state: &State) -> Vec<LocalSubscriptio
 }
 
 /// All that an MQTT link asks for, as the remote spells it.
-pub(crate) fn all(place: &Place, state: &State) -> Vec<TopicFilter> {
-    let (link, mut wanted) = (&place.link, BTreeSet::new());
+pub(crate) fn all(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
+    let (link, mut wanted) = (&context.link, BTreeSet::new());
     if link.syncs_retained || link.topics.is_empty() {
         return link.prefixes.there(&link.topics);
     }
     let mut want = |filter: &str| wanted.extend(link.prefixes.asked(&link.topics, filter));
-    unsubscribed(place, state).iter().for_each(|one| want(&one.filter));
+    unsubscribed(context, state).iter().for_each(|one| want(&one.filter));
     state.routes().iter().for_each(|(filter, _)| want(filter));
     // Routes go with their node; the directory keeps what persistent sessions want.
     for (_, session) in state.sessions().page(None, usize::MAX) {
@@ -71,24 +71,24 @@ pub(crate) fn all(place: &Place, state: &State) -> Vec<TopicFilter> {
 
 /// What `look` finds at first, and each time that it finds something else.
 pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
-    place: Arc<Place>,
-    look: fn(&Place, &State) -> T,
+    context: Arc<LinkContext>,
+    look: fn(&LinkContext, &State) -> T,
 ) -> impl Stream<Item = T> {
-    let applied = place.common.ports.cluster.applied();
+    let applied = context.common.ports.cluster.applied();
     stream::unfold(
-        (place, applied, None, None, Duration::ZERO),
-        move |(place, mut applied, mut seen, last, mut pause)| async move {
+        (context, applied, None, None, Duration::ZERO),
+        move |(context, mut applied, mut seen, last, mut pause)| async move {
             loop {
                 tokio::time::sleep(std::mem::replace(&mut pause, PAUSE_MIN)).await;
-                let cluster = &place.common.ports.cluster;
+                let cluster = &context.common.ports.cluster;
                 let changed =
-                    |state: &State| (seen != Some(version(&place, state))).then(|| state.clone());
+                    |state: &State| (seen != Some(version(&context, state))).then(|| state.clone());
                 let Some(state) = cluster.get(changed) else {
                     applied.changed().await.ok()?;
                     continue;
                 };
-                seen = Some(version(&place, &state));
-                let looking = place.clone();
+                seen = Some(version(&context, &state));
+                let looking = context.clone();
                 let timed = move || {
                     let began = Instant::now();
                     (look(&looking, &state), began.elapsed())
@@ -96,7 +96,7 @@ pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
                 let (found, took) = tokio::task::spawn_blocking(timed).await.ok()?;
                 pause = PAUSE_MIN.max(took * PAUSE_FACTOR);
                 if last.as_ref() != Some(&found) {
-                    return Some((found.clone(), (place, applied, seen, Some(found), pause)));
+                    return Some((found.clone(), (context, applied, seen, Some(found), pause)));
                 }
             }
         },
@@ -104,10 +104,10 @@ pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
 }
 
 /// Digests of the parts of the state that matter to this link.
-fn version(place: &Place, state: &State) -> [Option<[u64; 2]>; 2] {
+fn version(context: &LinkContext, state: &State) -> [Option<[u64; 2]>; 2] {
     let [_, routes, sessions, links, remotes, ..] = state.digest().areas;
     [
-        place.link.mqtt.is_some().then_some([routes, sessions]),
-        place.link.transit.then_some([links, remotes]),
+        context.link.mqtt.is_some().then_some([routes, sessions]),
+        context.link.transit.then_some([links, remotes]),
     ]
 }

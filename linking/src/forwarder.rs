@@ -24,9 +24,9 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
-use crate::board::{Board, state_word};
 use crate::buffer::LinkBuffer;
 use crate::client::{self, ConnectSpec, Connected, Incoming, Wire};
+use crate::status::{Status, state_word};
 use crate::throttle::Throttle;
 use crate::timer::{self, Timed, Timers};
 
@@ -41,7 +41,7 @@ pub(crate) struct ForwarderParts {
     pub(crate) node: Arc<str>,
     /// Number in the pool, from 1.
     pub(crate) number: u32,
-    pub(crate) board: Arc<Board>,
+    pub(crate) status: Arc<Status>,
     pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
     /// Of the buffer's lanes, for which this connection was made.
     pub(crate) generation: u64,
@@ -64,7 +64,7 @@ pub(crate) struct ForwardActor {
     sent_before: HashMap<u64, Instant>,
     next_id: u16,
     timers: Timers,
-    /// What the board has been told.
+    /// What the status has been told.
     shown: ForwardCounters,
     /// The remote's node reads the compact form, too; else what has it is rewritten.
     reads_compact: bool,
@@ -125,9 +125,9 @@ impl ForwardActor {
         }
         self.send(ctx);
         let counters = self.machine.counters();
-        self.parts.board.counted(self.parts.number, &counters, &mut self.shown);
+        self.parts.status.counted(self.parts.number, &counters, &mut self.shown);
         let wanted = self.machine.connections_wanted();
-        self.parts.board.connections_wanted.fetch_max(wanted, Ordering::Relaxed);
+        self.parts.status.connections_wanted.fetch_max(wanted, Ordering::Relaxed);
         let deadline = self.machine.next_deadline();
         timer::arm(self, ctx, deadline);
     }
@@ -144,8 +144,8 @@ impl ForwardActor {
                 let link = self.parts.link.clone();
                 let node = NodeHash::of(&self.parts.node);
                 let client_id = forwarder(&link.clientid, &node, self.parts.number);
-                let reach = self.parts.board.reach();
-                let spec = ConnectSpec::new(link, client_id, reach);
+                let breaker = self.parts.status.breaker();
+                let spec = ConnectSpec::new(link, client_id, breaker);
                 client::connect(self, ctx, spec, attempt, CONNECT_LIMIT);
             }
             Command::Fetch { count } => return self.fetch(count, ctx),
@@ -242,7 +242,7 @@ impl ForwardActor {
         for command in commands {
             let Command::Settle { seq, outcome } = command else { continue };
             if let Outcome::Refused(code @ 0x80..) = outcome {
-                self.parts.board.failed(ReasonWord::from_ack(*code).as_str());
+                self.parts.status.failed(ReasonWord::from_ack(*code).as_str());
             }
             if !self.sent_before.is_empty() {
                 self.sent_before.remove(seq);
@@ -299,7 +299,7 @@ impl ForwardActor {
 
     fn show(&self, state: ConnectionState, reason: Option<Reason>) {
         let inflight = self.machine.inflight();
-        self.parts.board.connection(self.parts.number, state, reason, inflight);
+        self.parts.status.connection(self.parts.number, state, reason, inflight);
     }
 }
 
@@ -343,7 +343,7 @@ impl Connected for ForwardActor {
         (self.reads_compact, self.reads_bundles) = (offers(COMPACT_OFFER), offers(BUNDLE_OFFER));
         let packet_max = maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         self.payload_max = payload_max(packet_max, &self.topic);
-        self.parts.board.reads_compact.store(self.reads_compact, Ordering::Relaxed);
+        self.parts.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
         if !self.reads_compact {
             self.machine.rewrite(in_terms);
         }
@@ -375,8 +375,8 @@ impl Connected for ForwardActor {
             }
         }
         if !acks.is_empty() {
-            self.parts.board.latencies(&latencies);
-            self.parts.board.answered(acks.iter().map(|(_, code)| *code));
+            self.parts.status.latencies(&latencies);
+            self.parts.status.answered(acks.iter().map(|(_, code)| *code));
             self.step(Event::Acks(acks), ctx);
         }
     }

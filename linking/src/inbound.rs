@@ -102,8 +102,8 @@ impl Caller {
             false => Box::new(move |verdicts| answer(of_bundles(&bundles, verdicts))) as Answer,
         };
         for Deliveries { link, received, .. } in &deliveries {
-            link.board.inbound.received.fetch_add(received.0, Ordering::Relaxed);
-            link.board.inbound.bytes.fetch_add(received.1, Ordering::Relaxed);
+            link.status.inbound.received.fetch_add(received.0, Ordering::Relaxed);
+            link.status.inbound.bytes.fetch_add(received.1, Ordering::Relaxed);
         }
         deliveries.retain(|delivery| !delivery.records.is_empty());
         if deliveries.is_empty() {
@@ -155,7 +155,7 @@ impl Caller {
         let Some(delivery) = deliveries.get_mut(index) else {
             return Verdict::Ack(code::NOT_AUTHORIZED);
         };
-        let counters = &delivery.link.board.inbound;
+        let counters = &delivery.link.status.inbound;
         delivery.received.0 += 1;
         delivery.received.1 += payload.len() as u64;
         let mut may_repeat = true;
@@ -331,7 +331,7 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
         }
     }
     let held = delivered.iter().filter(|delivered| **delivered == Outcome::Held).count();
-    link.board.inbound.delivered.fetch_add(held as u64, Ordering::Relaxed);
+    link.status.inbound.delivered.fetch_add(held as u64, Ordering::Relaxed);
 }
 
 fn verdict_of(delivered: Outcome) -> Verdict {

@@ -3,28 +3,26 @@
 //! The decisions are in `linking/protocol`; here they are performed: one replication actor and
 //! `pool_size` forwarding actors per link (`reconciler`), inbound messages where they were read
 //! (`inbound`) and a task for each connection that tells routes (`upstream`), one thread that appends to buffers (`store`), and on the leader the watch over
-//! learnt actors (`keeper`). A link with `protocol = mqtt` has one actor instead (`mqtt_link`).
+//! learnt actors (`expiry`). A link with `protocol = mqtt` has one actor instead (`mqtt_link`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
-mod beats;
-mod board;
 mod buffer;
 mod certs;
-mod checks;
 mod client;
+mod context;
 mod copies;
 mod demand;
 mod events;
+mod expiry;
 mod forwarder;
+mod health;
+mod heartbeats;
 mod inbound;
 mod inbound_counters;
 mod incarnation;
-mod keeper;
 mod latency;
 mod mqtt_link;
-mod notices;
-mod place;
 pub mod ports;
 mod probe;
 mod rates;
@@ -32,21 +30,23 @@ mod reconciler;
 mod registry;
 mod replicator;
 mod retained;
+mod status;
 mod store;
 mod throttle;
 mod timer;
 mod upstream;
+mod warnings;
 
-pub use beats::Beat;
-pub use board::{Board, BoardView, LatencyView, Standing};
 pub use buffer::{BufferProgress, CopiedBatch};
 pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
+pub use heartbeats::Heartbeat;
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
+pub use status::{LatencyView, Standing, Status, StatusView};
 pub use store::{Batch, Outbound};
 pub use upstream::{Answer, ControlPublish, InboundClient, Verdict};
 
@@ -63,9 +63,9 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_supervisor::{Critical, Supervisor};
 
-use beats::Beats;
+use expiry::ExpiryWatch;
+use heartbeats::Heartbeats;
 use incarnation::Incarnations;
-use keeper::Keeper;
 use ports::Ports;
 use reconciler::{Common, Configure, Heard, Reconciler, StopAll};
 use registry::Registry;
@@ -106,8 +106,8 @@ pub struct Linking {
     registry: Arc<Registry>,
     upstream: Upstream,
     store: Arc<Store>,
-    keeper: Arc<Keeper>,
-    beats: Arc<Beats>,
+    expiry_watch: Arc<ExpiryWatch>,
+    heartbeats: Arc<Heartbeats>,
     reconciler: Addr<Reconciler>,
     runtime: tokio::runtime::Handle,
     actor_ttl: Duration,
@@ -173,8 +173,8 @@ impl Linking {
             packet_bytes_max: config.packet_bytes_max,
             incarnations: Arc::new(Incarnations::open(links.join("incarnations"))),
         };
-        let keeper = Keeper::new(config.expiry, ports.clone());
-        let watch = keeper.clone();
+        let expiry_watch = ExpiryWatch::new(config.expiry, ports.clone());
+        let watch = expiry_watch.clone();
         let supervisor = Supervisor::new(runtime.clone());
         supervisor.spawn("watch over remote actors", move || watch.clone().run());
         let (links, node) = ((registry.clone(), ports.clone()), config.node_id);
@@ -183,23 +183,23 @@ impl Linking {
         let reconciler = start_actors(common)?;
         let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
         supervisor.spawn("checkups of links", move || {
-            checks::run(parts.0.clone(), parts.1.clone(), parts.2.clone())
+            health::run(parts.0.clone(), parts.1.clone(), parts.2.clone())
         });
-        let beats = Arc::new(Beats::default());
+        let heartbeats = Arc::new(Heartbeats::default());
         Ok(Self {
             upstream: Upstream::new(
                 config.cluster.clone(),
                 registry.clone(),
                 ports,
-                beats.clone(),
+                heartbeats.clone(),
                 runtime.clone(),
                 config.packet_bytes_max,
             ),
             store,
             reconciler,
             registry,
-            keeper,
-            beats,
+            expiry_watch,
+            heartbeats,
             runtime,
             actor_ttl: config.expiry.ttl,
         })
@@ -244,7 +244,13 @@ impl Linking {
     /// The session of an MQTT link, if it is connected from this node.
     #[must_use]
     pub fn session(&self, link: &str) -> Option<SessionReport> {
-        self.registry.get(link)?.notices.lock().session.as_ref().map(|(session, _)| session.clone())
+        self.registry
+            .get(link)?
+            .warnings
+            .lock()
+            .session
+            .as_ref()
+            .map(|(session, _)| session.clone())
     }
 
     /// An inbound connection ended.
@@ -255,15 +261,15 @@ impl Linking {
     /// What was heard of remote actors here since the last call; for the leader, every few seconds
     /// (W-28).
     #[must_use]
-    pub fn beats(&self) -> Vec<Beat> {
-        self.beats.take()
+    pub fn heartbeats(&self) -> Vec<Heartbeat> {
+        self.heartbeats.take()
     }
 
     /// What a node heard, on the leader.
-    pub fn heard(&self, beats: Vec<Beat>) {
-        let commands = self.keeper.heard(beats);
-        let keeper = self.keeper.clone();
-        self.runtime.spawn(async move { keeper.propose(commands).await });
+    pub fn heard(&self, heartbeats: Vec<Heartbeat>) {
+        let commands = self.expiry_watch.heard(heartbeats);
+        let expiry_watch = self.expiry_watch.clone();
+        self.runtime.spawn(async move { expiry_watch.propose(commands).await });
     }
 
     /// Counters and rates of a link begin anew on this node; false when there is none.
@@ -275,7 +281,7 @@ impl Linking {
             buffer.reset();
             waiting = buffer.stats().messages;
         }
-        state.board.reset(waiting);
+        state.status.reset(waiting);
         true
     }
 
@@ -292,7 +298,7 @@ impl Linking {
                 let size = if entry.config.mqtt.is_some() { 1 } else { entry.config.pool_size };
                 (entry.config.enable, size as usize)
             };
-            (!enabled || state.board.is_settled(size)).then_some(())
+            (!enabled || state.status.is_settled(size)).then_some(())
         };
         let wait = async {
             while holds().is_none() {
@@ -340,7 +346,7 @@ impl Linking {
             let reason = Reason::with_detail(ReasonWord::PeerNotBound, &who);
             found.push(Warning { reason, speaker: Some(speaker) });
         }
-        if state.board.overflows() {
+        if state.status.overflows() {
             found.push(Warning { reason: ReasonWord::BufferFull.into(), speaker: None });
         }
         if let Some(skew) = state.skew.lock().skew_ms(Instant::now()) {
@@ -350,7 +356,7 @@ impl Linking {
             let reason = Reason::with_detail(ReasonWord::ClockSkew, &detail);
             found.push(Warning { reason, speaker: None });
         }
-        found.extend(state.notices.lock().all().map(|reason| Warning { reason, speaker: None }));
+        found.extend(state.warnings.lock().all().map(|reason| Warning { reason, speaker: None }));
         found.extend(state.refused().map(|reason| Warning { reason, speaker: None }));
         found
     }
@@ -371,10 +377,10 @@ impl Linking {
 
     /// What a link does on this node.
     #[must_use]
-    pub fn board(&self, link: &str) -> Option<(LinkEntry, Arc<Board>, BufferView)> {
+    pub fn status(&self, link: &str) -> Option<(LinkEntry, Arc<Status>, BufferView)> {
         let state = self.registry.get(link)?;
         let mut buffer = state.buffer_stats().unwrap_or_default();
-        buffer.add(&state.board.dropped());
+        buffer.add(&state.status.dropped());
         let view = BufferView {
             messages: buffer.messages,
             bytes: buffer.bytes,
@@ -386,7 +392,7 @@ impl Linking {
             rejected: buffer.rejected,
         };
         let entry = state.entry.read().clone();
-        Some((entry, state.board.clone(), view))
+        Some((entry, state.status.clone(), view))
     }
 
     /// Messages handed to all links, and those that came over them, since start or reset.
@@ -396,8 +402,8 @@ impl Linking {
             counter.load(std::sync::atomic::Ordering::Relaxed)
         };
         self.registry.all().iter().fold((0, 0), |(matched, received), link| {
-            let board = &link.board;
-            (matched + count(&board.matched), received + count(&board.inbound.received))
+            let status = &link.status;
+            (matched + count(&status.matched), received + count(&status.inbound.received))
         })
     }
 

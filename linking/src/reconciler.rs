@@ -2,7 +2,7 @@
 //! changes and, when one has died, replaces them.
 
 mod folders;
-mod front;
+mod subscriber;
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -25,8 +25,8 @@ use crate::registry::{LinkEntry, LinkState, Registry, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
 use crate::store::Store;
 use crate::throttle::Throttle;
-use front::Front;
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
+use subscriber::Subscriber;
 
 /// How often pool sizes and buffers are checked.
 const WATCH: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ struct Running {
     entry: LinkEntry,
     /// As the actors use it: with files where the list has PEM text.
     config: Arc<LinkConfig>,
-    front: Front,
+    subscriber: Subscriber,
     pool: Vec<Addr<ForwardActor>>,
 }
 
@@ -117,7 +117,7 @@ impl Reconciler {
         if !entry.running() {
             self.stop(name, ReasonWord::Disabled);
             self.drop_buffer(state, name);
-            state.board.buffer_trouble(None);
+            state.status.buffer_trouble(None);
             return;
         }
         let config = self.files(&entry);
@@ -145,7 +145,7 @@ impl Reconciler {
         let name = &new.config.name;
         let effect = ChangeEffect::of_update(&old.config, &new.config);
         if effect.pool == PartEffect::Restart || effect.replication == PartEffect::Restart {
-            state.board.forget_server();
+            state.status.forget_server();
         }
         if let Some(buffer) = state.buffer.read().as_ref() {
             buffer.lock().configure(new.config.buffer.clone());
@@ -166,15 +166,15 @@ impl Reconciler {
     fn start(&mut self, state: &Arc<LinkState>, entry: LinkEntry, config: Arc<LinkConfig>) {
         let name = config.name.clone();
         self.open_buffer(&config);
-        let front = Front::start(&self.common, state, &config);
-        let running = Running { entry, config, front, pool: Vec::new() };
+        let subscriber = Subscriber::start(&self.common, state, &config);
+        let running = Running { entry, config, subscriber, pool: Vec::new() };
         self.running.insert(name, running);
     }
 
     fn restart_replication(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
-        running.front.stop(ReasonWord::Starting, Some(&running.config));
-        running.front = Front::start(&self.common, state, &running.config);
+        running.subscriber.stop(ReasonWord::Starting, Some(&running.config));
+        running.subscriber = Subscriber::start(&self.common, state, &running.config);
     }
 
     /// New connections over the same buffer: nothing that waits is lost.
@@ -188,20 +188,20 @@ impl Reconciler {
         }
         let Some(buffer) = state.buffer.read().clone() else { return };
         let size = pool_size(state, &running.config);
-        let generation = buffer.lock().deal(size as usize);
-        state.board.forget_connections_above(size);
+        let generation = buffer.lock().rewind(size as usize);
+        state.status.forget_connections_above(size);
         let paused = running.entry.paused;
         let start = |number| {
             // Not what the connection of this number was before.
             let word = Some(ReasonWord::Starting.into());
-            state.board.connection(number, ConnectionState::Connecting, word, 0);
+            state.status.connection(number, ConnectionState::Connecting, word, 0);
             let woken = Arc::new(AtomicBool::new(false));
             let parts = ForwarderParts {
                 link: running.config.clone(),
                 local_cluster: self.common.local_cluster.clone(),
                 node: self.common.node.clone(),
                 number,
-                board: state.board.clone(),
+                status: state.status.clone(),
                 buffer: buffer.clone(),
                 generation,
                 throttle: self.common.throttle.clone(),
@@ -216,11 +216,11 @@ impl Reconciler {
 
     fn stop(&mut self, name: &str, word: ReasonWord) {
         let Some(running) = self.running.remove(name) else { return };
-        running.front.stop(word, None);
+        running.subscriber.stop(word, None);
         running.pool.iter().for_each(|actor| actor.do_send(StopForwarding));
         if let Some(state) = self.common.registry.get(name) {
             state.wakers.write().clear();
-            state.board.forget_connections_above(0);
+            state.status.forget_connections_above(0);
         }
     }
 
@@ -245,14 +245,14 @@ impl Reconciler {
     /// buffer and the local subscriptions.
     fn replace_dead_actors(&mut self) {
         let dead = self.running.iter().filter_map(|(name, running)| {
-            let front = running.front.has_died();
+            let subscriber = running.subscriber.has_died();
             let pool = running.pool.iter().any(|actor| !actor.connected());
-            (front || pool).then(|| (name.clone(), front, pool))
+            (subscriber || pool).then(|| (name.clone(), subscriber, pool))
         });
-        for (name, front, pool) in dead.collect::<Vec<_>>() {
+        for (name, subscriber, pool) in dead.collect::<Vec<_>>() {
             let Some(state) = self.common.registry.get(&name) else { continue };
             record_restart(&format!("link {name}"));
-            if front {
+            if subscriber {
                 self.restart_replication(&state, &name);
             }
             if pool {
@@ -275,14 +275,14 @@ impl Actor for Reconciler {
             reconciler.watch_buffers();
         });
         ctx.run_interval(SAMPLE, |reconciler, _| {
-            reconciler.common.registry.all().iter().for_each(|state| state.board.sample());
+            reconciler.common.registry.all().iter().for_each(|state| state.status.sample());
         });
     }
 }
 
 /// Connections of a link: as many as it says, or as its way needs.
 fn pool_size(state: &LinkState, config: &LinkConfig) -> u32 {
-    let wanted = state.board.connections_wanted.load(Ordering::Relaxed).min(CONNECTIONS_MOST);
+    let wanted = state.status.connections_wanted.load(Ordering::Relaxed).min(CONNECTIONS_MOST);
     if config.pool_size == POOL_UNSET { wanted.max(POOL_UNSET) } else { config.pool_size }
 }
 
@@ -316,7 +316,9 @@ impl Handler<Heard> for Reconciler {
     type Result = ();
 
     fn handle(&mut self, Heard(remote): Heard, _: &mut Context<Self>) {
-        if let Some(replicator) = self.running.get(&*remote).and_then(|it| it.front.replicator()) {
+        if let Some(replicator) =
+            self.running.get(&*remote).and_then(|it| it.subscriber.replicator())
+        {
             replicator.do_send(RemoteSpoke);
         }
     }
@@ -331,7 +333,8 @@ impl Handler<Doubted> for Reconciler {
     type Result = ();
 
     fn handle(&mut self, Doubted(link): Doubted, _: &mut Context<Self>) {
-        if let Some(replicator) = self.running.get(&link).and_then(|it| it.front.replicator()) {
+        if let Some(replicator) = self.running.get(&link).and_then(|it| it.subscriber.replicator())
+        {
             replicator.do_send(Doubt);
         }
     }

@@ -15,11 +15,11 @@ use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::retained::Doubts;
 use spanmq_link_protocol::skew::SkewEstimate;
 
-use crate::board::Board;
 use crate::buffer::{BufferStats, LinkBuffer};
 use crate::forwarder::Wake;
 use crate::mqtt_link::MqttLink;
-use crate::notices::Notices;
+use crate::status::Status;
+use crate::warnings::Warnings;
 
 /// A remote that is refused comes again within seconds; one that is not seen any more has changed.
 const REFUSED_LATELY: Duration = Duration::from_secs(60);
@@ -51,7 +51,7 @@ pub(crate) struct Waker {
 /// What belongs to one link on this node, whether it is enabled or not.
 pub(crate) struct LinkState {
     pub(crate) entry: RwLock<LinkEntry>,
-    pub(crate) board: Arc<Board>,
+    pub(crate) status: Arc<Status>,
     /// None while the link is disabled, or its buffer cannot be opened.
     pub(crate) buffer: RwLock<Option<Arc<Mutex<LinkBuffer>>>>,
     /// Its numbers when they were last read.
@@ -66,7 +66,7 @@ pub(crate) struct LinkState {
     refused: Mutex<Option<(Instant, Reason)>>,
     pub(crate) checkup: Mutex<Checkup>,
     pub(crate) mqtt: RwLock<Option<Addr<MqttLink>>>,
-    pub(crate) notices: Mutex<Notices>,
+    pub(crate) warnings: Mutex<Warnings>,
     pub(crate) doubts: Mutex<Doubts>,
 }
 
@@ -74,7 +74,7 @@ impl LinkState {
     pub(crate) fn new(entry: LinkEntry) -> Arc<Self> {
         Arc::new(Self {
             entry: RwLock::new(entry),
-            board: Board::new(),
+            status: Status::new(),
             buffer: RwLock::new(None),
             stats: Mutex::default(),
             wakers: RwLock::new(Vec::new()),
@@ -85,7 +85,7 @@ impl LinkState {
             refused: Mutex::default(),
             checkup: Mutex::default(),
             mqtt: RwLock::default(),
-            notices: Mutex::default(),
+            warnings: Mutex::default(),
             doubts: Mutex::default(),
         })
     }
@@ -94,7 +94,7 @@ impl LinkState {
     pub(crate) fn is_opening(&self) -> bool {
         self.entry.read().running()
             && self.buffer.read().is_none()
-            && self.board.view().trouble.is_none()
+            && self.status.view().trouble.is_none()
     }
 
     /// Somebody who speaks for the remote was refused here.

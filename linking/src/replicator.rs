@@ -22,25 +22,25 @@ use spanmq_link_protocol::replication::{
 };
 use spanmq_topic::Subscription;
 
-use crate::board::Board;
 use crate::client::{self, ConnectSpec, Connected, Incoming, Outgoing, Wire};
+use crate::context::LinkContext;
 use crate::demand;
 use crate::incarnation::Incarnations;
-use crate::place::Place;
 use crate::ports::{DurableEvent, DurableSubscription, InterestEvent, LocalInterest};
+use crate::status::Status;
 use crate::throttle::Throttle;
 use crate::timer::{self, Timed, Timers};
 
 /// What an actor is started with; it builds all its state from this, also after a panic.
 #[derive(Clone)]
 pub(crate) struct ReplicatorParts {
-    pub(crate) place: Arc<Place>,
+    pub(crate) context: Arc<LinkContext>,
     pub(crate) link: Arc<LinkConfig>,
     pub(crate) local_cluster: Arc<str>,
     pub(crate) node: Arc<str>,
     pub(crate) resync_interval: Option<Duration>,
     pub(crate) heartbeat_interval: Duration,
-    pub(crate) board: Arc<Board>,
+    pub(crate) status: Arc<Status>,
     pub(crate) interest: Arc<dyn LocalInterest>,
     pub(crate) incarnations: Arc<Incarnations>,
     pub(crate) throttle: Arc<Throttle>,
@@ -74,7 +74,7 @@ pub(crate) struct Replicator {
     waiting: HashMap<NonZeroU16, PacketToken>,
     next_id: u16,
     timers: Timers,
-    /// What the board has been told.
+    /// What the status has been told.
     shown: ReplicationCounters,
 }
 
@@ -119,8 +119,8 @@ impl Replicator {
                 let link = self.parts.link.clone();
                 let node = NodeHash::of(&self.parts.node);
                 let client_id = routesync(&link.clientid, &node);
-                let reach = self.parts.board.reach();
-                let mut spec = ConnectSpec::new(link, client_id, reach);
+                let breaker = self.parts.status.breaker();
+                let mut spec = ConnectSpec::new(link, client_id, breaker);
                 spec.incarnations = Some(self.parts.incarnations.clone());
                 client::connect(self, ctx, spec, attempt, CONNECT_LIMIT);
             }
@@ -219,7 +219,7 @@ impl Replicator {
     fn show(&mut self, phase: Phase, reason: Option<Reason>) {
         let counters = self.machine.counters();
         let parts = &self.parts;
-        parts.board.replication(&parts.node, phase, reason, counters, &mut self.shown);
+        parts.status.replication(&parts.node, phase, reason, counters, &mut self.shown);
     }
 
     fn wanted(&mut self, feed: Feed, wanted: Wanted, ctx: &mut Context<Self>) {
@@ -259,7 +259,7 @@ impl Replicator {
             Some(((Feed::Persistent, wanted), follow))
         });
         let unsubscribed = match self.parts.link.syncs_retained || self.parts.link.transit {
-            true => demand::follow(self.parts.place.clone(), demand::unsubscribed).boxed(),
+            true => demand::follow(self.parts.context.clone(), demand::unsubscribed).boxed(),
             false => stream::iter([Vec::new()]).boxed(),
         };
         let unsubscribed = unsubscribed.map(|all| (Feed::Unsubscribed, Wanted::All(all)));
@@ -406,7 +406,7 @@ impl Handler<Stop> for Replicator {
 
     fn handle(&mut self, Stop(word): Stop, ctx: &mut Context<Self>) {
         self.wire.close();
-        // One that is replaced says nothing: the board is its successor's.
+        // One that is replaced says nothing: the status is its successor's.
         if word == ReasonWord::Disabled {
             self.show(Phase::Disabled, Some(word.into()));
         }

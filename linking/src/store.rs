@@ -18,10 +18,10 @@ use crate::forwarder::Wake;
 use crate::ports::OnOutcomes;
 use crate::registry::{LinkState, Registry, Waker};
 
-/// Batches that may wait for the thread; a batch is one turn of one worker.
+/// Batches that may wait for the thread; a batch is one tick of one worker.
 const BATCHES_WAITING_MAX: usize = 1_024;
 /// Longest pause between two times that connections are woken: of a flood each write takes what has come
-/// meanwhile, and the remote reads that in one turn.
+/// meanwhile, and the remote reads that in one tick.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// Pause for each message of the time before: few messages leave at once, as nothing is to be gained.
 const GATHER_EACH: Duration = Duration::from_micros(100);
@@ -49,15 +49,15 @@ struct Job {
 }
 
 /// What waits for the thread. It takes all at once, and is woken only when it had nothing: a channel
-/// would cost a write to the disk and several system calls for each turn of each worker.
+/// would cost a write to the disk and several system calls for each tick of each worker.
 #[derive(Default)]
 struct Jobs {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<JobList>,
     arrived: Condvar,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct JobList {
     jobs: Vec<Job>,
     is_closed: bool,
 }
@@ -241,7 +241,7 @@ fn append(
     let (outcomes, wake) = buffer.lock().append(appends, copies);
     // What was refused is its publisher's again.
     let taken = outcomes.iter().filter(|outcome| **outcome != Outcome::Refused(REJECTED)).count();
-    state.board.matched.fetch_add(taken as u64, Ordering::Relaxed);
+    state.status.matched.fetch_add(taken as u64, Ordering::Relaxed);
     for (index, outcome) in indexes.into_iter().zip(outcomes) {
         if let Some(kept) = kept.get_mut(index) {
             *kept = match (outcome, *kept) {
@@ -277,7 +277,7 @@ fn encode(
         mine.map(|(index, outbound)| (lane(outbound), index, outbound)).collect();
     mine.sort_by_key(|(lane, ..)| lane % connections);
     let mut indexes = Vec::with_capacity(mine.len());
-    let reads_compact = config.mqtt.is_some() || state.board.reads_compact.load(Ordering::Relaxed);
+    let reads_compact = config.mqtt.is_some() || state.status.reads_compact.load(Ordering::Relaxed);
     let (at_ms, mut appends) = (now_ms(), Appends::default());
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
         for &(lane, index, Outbound { record, came_over, .. }) in of_connection {
@@ -285,7 +285,7 @@ fn encode(
                 Ok(record) => record,
                 Err(why) => {
                     state
-                        .board
+                        .status
                         .inbound
                         .looped
                         .fetch_add((why == DropCause::Looped).into(), Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! The deadlines of an actor's machine.
 //!
 //! Nothing is cancelled: actix removes a cancelled future by a pass over all of them, and an actor
-//! that cancels one in the turn in which it terminates never ends (actix 0.13.5 loops in
+//! that cancels one in the tick in which it terminates never ends (actix 0.13.5 loops in
 //! `ContextFut::poll`). A timer that is no longer due only ticks the machine, which ignores it.
 
 use std::collections::BTreeSet;

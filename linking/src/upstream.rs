@@ -20,13 +20,13 @@ use spanmq_state::{Command as StateCommand, Reply};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::beats::{Beats, Sign};
+use crate::heartbeats::{Heartbeats, Sign};
 use crate::inbound::Caller;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry};
 use crate::throttle::Throttle;
 
-/// Batches of one connection that may wait; a batch is what one turn of its worker read, so the
+/// Batches of one connection that may wait; a batch is what one tick of its worker read, so the
 /// remote's own window bounds it further.
 const BATCHES_WAITING_MAX: usize = 64;
 
@@ -95,7 +95,7 @@ pub(crate) struct Shared {
     local_cluster: Arc<str>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) ports: Ports,
-    beats: Arc<Beats>,
+    heartbeats: Arc<Heartbeats>,
     pub(crate) limits: DecodeLimits,
     pub(crate) throttle: Throttle,
 }
@@ -105,14 +105,14 @@ impl Upstream {
         local_cluster: Arc<str>,
         registry: Arc<Registry>,
         ports: Ports,
-        beats: Arc<Beats>,
+        heartbeats: Arc<Heartbeats>,
         runtime: Handle,
         packet_bytes_max: usize,
     ) -> Self {
         // A low limit for clients does not lower that of compressed messages.
         let limits = DecodeLimits::for_message_limit(packet_bytes_max.max(1 << 20));
         let throttle = Throttle::default();
-        let shared = Shared { local_cluster, registry, ports, beats, limits, throttle };
+        let shared = Shared { local_cluster, registry, ports, heartbeats, limits, throttle };
         let shared = Arc::new(shared);
         Self { connections: Mutex::default(), shared, runtime }
     }
@@ -277,7 +277,7 @@ impl Connection {
                 Some(Event::RoutesDone { token, outcome })
             }
             Command::Heartbeat { actor, incarnation } => {
-                self.shared.beats.note(&actor, incarnation, Sign::Heartbeat);
+                self.shared.heartbeats.note(&actor, incarnation, Sign::Heartbeat);
                 None
             }
             Command::Answer { topic, correlation_data, payload } => {
@@ -359,7 +359,7 @@ impl Connection {
         };
         match self.propose(init).await {
             Some(RemoteReply::Accepted { need_bootstrap, .. }) => {
-                self.shared.beats.note(key, incarnation, Sign::Handshake);
+                self.shared.heartbeats.note(key, incarnation, Sign::Handshake);
                 InitOutcome::Accepted { need_bootstrap }
             }
             Some(RemoteReply::UnknownCluster) => InitOutcome::UnknownCluster,
@@ -379,9 +379,9 @@ impl Connection {
     ) -> RoutesOutcome {
         let (peer, actor) = (key.cluster.as_str().into(), key.actor.as_str().into());
         let ops = ops.into_iter().map(remote_op).collect();
-        self.shared.beats.note(key, incarnation, Sign::BatchReceived);
+        self.shared.heartbeats.note(key, incarnation, Sign::BatchReceived);
         let reply = self.propose(RemoteCommand::RouteOps { peer, actor, incarnation, ops }).await;
-        self.shared.beats.note(key, incarnation, Sign::BatchDone);
+        self.shared.heartbeats.note(key, incarnation, Sign::BatchDone);
         match reply {
             Some(RemoteReply::Done { invalid, .. }) => RoutesOutcome::Applied { invalid },
             Some(RemoteReply::TooManyRoutes { .. }) => RoutesOutcome::OverCap,

@@ -12,7 +12,7 @@ use serde::Serialize;
 use spanmq_api::{Api, ApiConfig, AuditLog};
 use spanmq_config::{ClusterName, Config, Durability, Inputs, Loaded, SessionOverflow};
 use spanmq_forward::Overflow;
-use spanmq_linking::{Beat, Linking};
+use spanmq_linking::{Heartbeat, Linking};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::{Phase, RaftNode};
 use spanmq_state::Event;
@@ -406,8 +406,8 @@ fn report_heartbeats(
     let period = HEARTBEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
     raft.peers().on_query(HEARTBEATS, move |_, body| {
-        if let Ok(beats) = serde_json::from_slice::<Vec<Beat>>(&body) {
-            receiving.heard(beats);
+        if let Ok(heartbeats) = serde_json::from_slice::<Vec<Heartbeat>>(&body) {
+            receiving.heard(heartbeats);
         }
         async { Ok(bytes::Bytes::new()) }
     });
@@ -422,14 +422,14 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
         tokio::time::sleep(period).await;
         #[cfg(feature = "testing")]
         fail::fail_point!("beats::gather");
-        let beats = linking.beats();
-        if beats.is_empty() {
+        let heartbeats = linking.heartbeats();
+        if heartbeats.is_empty() {
             continue;
         }
         if raft.is_leader() {
-            linking.heard(beats);
+            linking.heard(heartbeats);
         } else if let Some(leader) = raft.status().leader {
-            let body = serde_json::to_vec(&beats).unwrap_or_default().into();
+            let body = serde_json::to_vec(&heartbeats).unwrap_or_default().into();
             // Lost reports are made up for by the next ones.
             let _ = raft.peers().query(leader, HEARTBEATS, body, HEARTBEATS_PERIOD).await;
         }

@@ -10,7 +10,7 @@ use spanmq_link_protocol::status::{
     NodeLinkState, NodeMetrics, NodeReport, PoolState, ReasonReport, ReplicationMetrics,
     RouterMetrics, roll_up,
 };
-use spanmq_linking::{BoardView, BufferView, LatencyView, LinkEntry, Linking, Speaker};
+use spanmq_linking::{BufferView, LatencyView, LinkEntry, Linking, Speaker, StatusView};
 
 use super::{Question, Reply, ask_all, ask_some};
 use crate::ports::Node;
@@ -107,8 +107,8 @@ pub(super) fn local_metrics(node: &dyn Node, link: &str) -> Reply {
 
 /// The last state changes of a link here; none when it is not here.
 pub(super) fn local_events(node: &dyn Node, link: &str) -> Reply {
-    let found = node.linking().board(link);
-    let rows = found.map(|(LinkEntry { config, .. }, board, _)| {
+    let found = node.linking().status(link);
+    let rows = found.map(|(LinkEntry { config, .. }, status, _)| {
         let row = |event: spanmq_linking::Event| {
             let told = event.reason.as_ref().map(|reason| explain(node, &config, reason, None));
             LinkEvent {
@@ -122,7 +122,7 @@ pub(super) fn local_events(node: &dyn Node, link: &str) -> Reply {
                 advice: told.map(|told| told.advice).filter(|advice| !advice.is_empty()),
             }
         };
-        board.events().into_iter().map(row).collect::<Vec<_>>()
+        status.events().into_iter().map(row).collect::<Vec<_>>()
     });
     Reply::rows(&rows)
 }
@@ -178,7 +178,7 @@ pub(crate) async fn reset_link_metrics(node: &dyn Node, link: &str) -> Vec<Strin
 }
 
 pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<NodeReport> {
-    let (entry, board, _) = linking.board(link)?;
+    let (entry, status, _) = linking.status(link)?;
     let LinkEntry { config, paused, .. } = entry;
     if !config.enable {
         return Some(NodeReport {
@@ -191,7 +191,7 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
             warnings: Vec::new(),
         });
     }
-    let view = board.view();
+    let view = status.view();
     let actors = view.replication.values().map(|(standing, _)| standing).chain(&view.fault);
     // An actor that is up does not hide that the link does not work.
     let replication = actors.clone().find(|of| of.state != Phase::Online).or(actors.clone().next());
@@ -243,16 +243,16 @@ fn explain(
 }
 
 pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<LinkMetrics> {
-    let (_, board, buffer) = linking.board(link)?;
+    let (_, status, buffer) = linking.status(link)?;
     let mut routes = 0;
     node.read(&mut |state| routes = state.remotes().peer(link).map_or(0, |peer| peer.routes()));
-    let view = board.view();
+    let view = status.view();
     let count =
         |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
-    let inbound = &board.inbound;
+    let inbound = &status.inbound;
     Some(LinkMetrics {
         router: RouterMetrics { routes },
-        forwarding: forwarding(&view, &board.latency_view(), &buffer),
+        forwarding: forwarding(&view, &status.latency_view(), &buffer),
         replication: replication(&view),
         inbound: InboundMetrics {
             received: count(&inbound.received),
@@ -274,7 +274,7 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
     })
 }
 
-fn forwarding(view: &BoardView, latency: &LatencyView, buffer: &BufferView) -> ForwardingMetrics {
+fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferView) -> ForwardingMetrics {
     // Of all pools since start or reset, not only of the present connections.
     let total = view.forwarded;
     let inflight: u64 = view.connections.values().map(|(_, _, inflight)| *inflight as u64).sum();
@@ -308,7 +308,7 @@ fn forwarding(view: &BoardView, latency: &LatencyView, buffer: &BufferView) -> F
     }
 }
 
-fn replication(view: &BoardView) -> ReplicationMetrics {
+fn replication(view: &StatusView) -> ReplicationMetrics {
     let mut total = ReplicationMetrics::default();
     for (_, counters) in view.replication.values() {
         total.sent_adds += counters.sent_adds;

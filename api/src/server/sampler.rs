@@ -32,9 +32,9 @@ fn read(node: &dyn Node, began: Instant, link_connections: usize) -> Reading {
     let mut names: Vec<Arc<str>> = Vec::new();
     node.read(&mut |state| names = state.links().list().map(|link| link.name.clone()).collect());
     let link = |name: Arc<str>| {
-        let (_, board, buffer) = linking.board(&name)?;
+        let (_, status, buffer) = linking.status(&name)?;
         let counts =
-            [&board.matched, &board.inbound.received].map(|one| one.load(Ordering::Relaxed));
+            [&status.matched, &status.inbound.received].map(|one| one.load(Ordering::Relaxed));
         if counts == [0, 0] && buffer.messages == 0 {
             return None;
         }

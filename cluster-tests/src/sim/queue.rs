@@ -145,8 +145,8 @@ impl World {
             acknowledged: true,
             message,
         };
-        let (token, has_time) = (Some(number), number.is_multiple_of(2));
-        self.event(Event::Append { item, token, elsewhere: false, has_time })?;
+        let (token, from_link) = (Some(number), number.is_multiple_of(2));
+        self.event(Event::Append { item, token, elsewhere: false, from_link })?;
         let commands = self.sender.flush(self.now());
         self.perform(commands)
     }
@@ -255,7 +255,7 @@ impl World {
                     let run = self.sender_run;
                     self.spooled_later(Due::Spooled { run, upto, items, fails });
                 }
-                Command::ChooseAgain(items) | Command::MakeRoom(items) => {
+                Command::ChooseAgain(items) | Command::ChooseEvictions(items) => {
                     return Err(format!("{items:?} are few, and for no group"));
                 }
                 Command::Forget(upto) => self.spool.retain(|item| item.sequence > upto),

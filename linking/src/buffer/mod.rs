@@ -25,7 +25,7 @@ use spanmq_segment::{Replayed, SegmentError, Spool};
 
 pub use copied::{BufferProgress, CopiedBatch};
 
-use record::Entry;
+use record::Buffered;
 pub(crate) use record::{Append, Appends, Head};
 pub(crate) use stats::BufferStats;
 
@@ -49,8 +49,8 @@ pub(crate) struct LinkBuffer {
     /// Names this opening of the log, which ended before record `inherited` then.
     run: u64,
     inherited: u64,
-    queue: Queue<Entry>,
-    /// Grows when the lanes are dealt out again; connections of before get nothing more.
+    queue: Queue<Buffered>,
+    /// Grows when the lanes are reassigned; connections of before get nothing more.
     generation: u64,
     next: u64,
     /// Dropped for lack of room while a connection had them: when they arrive after all, they
@@ -102,7 +102,7 @@ impl LinkBuffer {
 
     fn open_spool(&mut self) -> Result<(), SegmentError> {
         let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
-            Replayed::Message(number, bytes) => match Entry::read(number, bytes.into()) {
+            Replayed::Message(number, bytes) => match Buffered::read(number, bytes.into()) {
                 Some(entry) => _ = self.insert(entry),
                 None => tracing::warn!(number, "link buffer holds a record of another version"),
             },
@@ -121,9 +121,9 @@ impl LinkBuffer {
         }
     }
 
-    /// Deals all lanes out again to `connections`; everything counts as not fetched. Gives the
+    /// Reassigns all lanes to `connections`; everything counts as not fetched. Gives the
     /// generation that the new connections name.
-    pub(crate) fn deal(&mut self, connections: usize) -> u64 {
+    pub(crate) fn rewind(&mut self, connections: usize) -> u64 {
         self.queue.rewind(connections);
         self.dropped_on_the_way.clear();
         self.generation += 1;
@@ -189,7 +189,7 @@ impl LinkBuffer {
     }
 
     /// Applies the overflow policy to one message.
-    fn admit(&mut self, append: Append) -> Result<Entry, Outcome> {
+    fn admit(&mut self, append: Append) -> Result<Buffered, Outcome> {
         let on_disk = self.config.mode == BufferMode::Disk && append.head.qos != Qos::AtMostOnce;
         let size = append.record.len();
         loop {
@@ -211,7 +211,7 @@ impl LinkBuffer {
             }
         }
         let Append { head, record } = append;
-        Ok(Entry { head, size, bytes: Some(record), record: None })
+        Ok(Buffered { head, size, bytes: Some(record), record: None })
     }
 
     fn admission(&mut self, size: usize, on_disk: bool) -> Admission {
@@ -251,13 +251,13 @@ impl LinkBuffer {
     /// One write for all messages of the batch that belong on disk.
     fn write(
         &mut self,
-        entries: &mut [Entry],
+        entries: &mut [Buffered],
         copies: Option<&mut Vec<CopiedBatch>>,
     ) -> Result<(), SegmentError> {
         let (Some(spool), BufferMode::Disk) = (&mut self.spool, self.config.mode) else {
             return Ok(());
         };
-        let durable = |e: &Entry| e.head.qos != Qos::AtMostOnce;
+        let durable = |e: &Buffered| e.head.qos != Qos::AtMostOnce;
         let records: Vec<&[u8]> =
             entries.iter().filter(|e| durable(e)).filter_map(|e| e.bytes.as_deref()).collect();
         if records.is_empty() {
@@ -274,7 +274,7 @@ impl LinkBuffer {
     }
 
     /// Returns the connection that sends it.
-    fn insert(&mut self, mut entry: Entry) -> usize {
+    fn insert(&mut self, mut entry: Buffered) -> usize {
         if entry.record.is_some() {
             let cached = self.cached_bytes + entry.size as u64;
             if cached > self.config.memory_max_bytes.as_bytes() / 2 {
@@ -289,7 +289,7 @@ impl LinkBuffer {
 
     /// Returns whether it was on disk.
     fn remove(&mut self, sequence: u64) -> bool {
-        let Some(Entry { record: Some(_), bytes, .. }) = self.queue.remove(sequence) else {
+        let Some(Buffered { record: Some(_), bytes, .. }) = self.queue.remove(sequence) else {
             return false;
         };
         self.cached_bytes -= bytes.map_or(0, |bytes| bytes.len() as u64);
@@ -311,11 +311,12 @@ impl LinkBuffer {
             return Some(items);
         }
         let (now_ms, mut bytes) = (now_ms(), 0);
-        let has_waited =
-            |entry: &Entry| Duration::from_millis(now_ms.saturating_sub(entry.head.at_ms)) >= LATE;
+        let has_waited = |entry: &Buffered| {
+            Duration::from_millis(now_ms.saturating_sub(entry.head.at_ms)) >= LATE
+        };
         let max_age = self.config.max_age.as_duration();
         // What has expired does not cross, and must not hold up what follows.
-        let is_paced = |entry: &Entry| {
+        let is_paced = |entry: &Buffered| {
             has_waited(entry) && entry.head.ends_ms(max_age).is_none_or(|ends| ends > now_ms)
         };
         // Where the oldest has not waited, none has.

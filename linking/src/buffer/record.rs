@@ -125,7 +125,7 @@ impl Appends {
 }
 
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct Buffered {
     pub(super) head: Head,
     pub(super) size: usize,
     /// As in the log, also if it is not there. None: read it from the log when it is fetched.
@@ -134,7 +134,7 @@ pub(super) struct Entry {
     pub(super) record: Option<u64>,
 }
 
-impl Entry {
+impl Buffered {
     /// None: written by a newer version.
     pub(super) fn read(record: u64, bytes: Bytes) -> Option<Self> {
         let (kind @ (&MESSAGE | &EXPIRING), rest) = bytes.split_first()? else { return None };
@@ -143,7 +143,7 @@ impl Entry {
     }
 }
 
-impl Queued for Entry {
+impl Queued for Buffered {
     fn size(&self) -> usize {
         self.size
     }

@@ -84,7 +84,7 @@ fn dealing_the_lanes_out_again_loses_nothing() {
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append((0..9).map(|lane| append(lane, &lane.to_string())).collect(), None);
     fetch(&mut buffer, 0, 2);
-    buffer.deal(3);
+    buffer.rewind(3);
     let mut all: Vec<String> = Vec::new();
     for queue in 0..3 {
         all.extend(texts(&fetch(&mut buffer, queue, 10)));
@@ -99,7 +99,7 @@ fn connections_of_before_a_deal_get_nothing_more() {
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append(vec![append(0, "a")], None);
     let old = buffer.generation;
-    let new = buffer.deal(1);
+    let new = buffer.rewind(1);
     assert_eq!(buffer.fetch(old, 0, 10, Instant::now()), Some(Vec::new()));
     assert_eq!(texts(&buffer.fetch(new, 0, 10, Instant::now()).unwrap()), ["a"]);
 }

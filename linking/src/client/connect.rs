@@ -15,7 +15,7 @@ use ntex_util::future::Either;
 use spanmq_link_protocol::config::{LinkConfig, ServerAddress};
 use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
 
-use super::reach::{Reach, Turn};
+use super::breaker::{Breaker, Permit};
 use super::{failure, secret, socket, tls};
 use crate::incarnation::Incarnations;
 
@@ -78,7 +78,7 @@ pub(crate) struct ConnectSpec {
     pub(crate) link: Arc<LinkConfig>,
     pub(crate) client_id: String,
     /// What the link's connections know of its server.
-    pub(crate) reach: Arc<Reach>,
+    pub(crate) breaker: Arc<Breaker>,
     /// Which server of the list the last connection was to.
     pub(crate) home: Option<usize>,
     /// Must be on disk before the remote hears one of them (W-11).
@@ -86,8 +86,8 @@ pub(crate) struct ConnectSpec {
 }
 
 impl ConnectSpec {
-    pub(crate) fn new(link: Arc<LinkConfig>, client_id: String, reach: Arc<Reach>) -> Self {
-        Self { link, client_id, reach, home: None, incarnations: None }
+    pub(crate) fn new(link: Arc<LinkConfig>, client_id: String, breaker: Arc<Breaker>) -> Self {
+        Self { link, client_id, breaker, home: None, incarnations: None }
     }
 }
 
@@ -114,15 +114,15 @@ pub(crate) async fn open(spec: &ConnectSpec, limit: Duration) -> Result<Opened, 
     let each = if addresses.len() > 1 { ADDRESS_LIMIT.min(limit) } else { limit };
     let mut last = Progress::new().failed(ReasonWord::NameNotFound.into());
     let end = Instant::now() + limit;
-    let mut turn = match tokio::time::timeout(limit, spec.reach.turn()).await {
-        Ok(Ok(turn)) => turn,
+    let mut permit = match tokio::time::timeout(limit, spec.breaker.permit()).await {
+        Ok(Ok(permit)) => permit,
         Ok(Err(reason)) => return Err(Progress::new().failed(reason)),
         Err(_) => return Err(Progress::new().failed(ReasonWord::ConnectTimeout.into())),
     };
     for (server, address) in spec.link.server.round(spec.home, rand::random()) {
         let left = end.saturating_duration_since(Instant::now()).min(each);
         let mut progress = Progress::new();
-        match tokio::time::timeout(left, attempt(spec, address, &mut turn, &mut progress)).await {
+        match tokio::time::timeout(left, attempt(spec, address, &mut permit, &mut progress)).await {
             Ok(Ok((io, codec, connack))) => {
                 return Ok(Opened { io, codec, connack, server, stages: progress.done });
             }
@@ -134,8 +134,8 @@ pub(crate) async fn open(spec: &ConnectSpec, limit: Duration) -> Result<Opened, 
         }
     }
     if matches!(last.stage, Stage::Dns | Stage::Tcp) {
-        spec.reach.is_away();
-        turn.into_iter().for_each(|turn| turn.failed(&last.reason));
+        spec.breaker.trip();
+        permit.into_iter().for_each(|permit| permit.failed(&last.reason));
     }
     Err(last)
 }
@@ -175,7 +175,7 @@ type Established = (IoBoxed, Rc<Codec>, Box<ConnectAck>);
 async fn attempt(
     spec: &ConnectSpec,
     address: &ServerAddress,
-    turn: &mut Option<Turn<'_>>,
+    permit: &mut Option<Permit<'_>>,
     progress: &mut Progress,
 ) -> Result<Established, Reason> {
     // Read at each attempt, so that a changed file counts (C-9).
@@ -183,8 +183,8 @@ async fn attempt(
     let targets = socket::resolve(address).await?;
     progress.next(Stage::Tcp);
     let io = socket::connect(&targets, spec.link.tcp_opts.as_ref()).await?;
-    if let Some(turn) = turn.take() {
-        turn.got_through();
+    if let Some(permit) = permit.take() {
+        permit.got_through();
     }
     let (io, asked) = match spec.link.ssl.enable {
         true => {

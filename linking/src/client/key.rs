@@ -8,11 +8,15 @@ use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
 use spanmq_link_protocol::config::SslConfig;
-use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_tls::{Identity, Source};
 
 use super::secret;
-use super::tls::unusable;
+
+/// A file of the link that cannot be used.
+pub(super) fn unusable(error: &spanmq_tls::BadFile) -> Reason {
+    Reason::of_this_node(ReasonWord::LocalTlsFiles, &error.to_string())
+}
 
 /// Our certificate, if the link has one. It notes whether the remote has asked for any: a server
 /// that then closes without a word did not like the answer.

@@ -4,19 +4,19 @@
 //! ntex-mqtt gives the codec and ntex the buffered I/O; its client session layer is not used,
 //! because it matches acknowledgements in the order of sending (docs/ARCHITECTURE.md).
 
+mod breaker;
 mod connect;
 mod failure;
 mod key;
 pub(crate) mod ordinary;
-mod reach;
 mod secret;
 mod socket;
 mod tls;
 mod wire;
 
+pub(crate) use breaker::Breaker;
 pub use connect::Stage;
 pub(crate) use connect::{ConnectSpec, Failed, millis, open};
-pub(crate) use reach::Reach;
 pub(crate) use tls::check as check_tls;
 pub(crate) use wire::{Connected, Wire, connect, lose, packets};
 
@@ -55,7 +55,7 @@ impl Link {
         self.io.is_wr_backpressure()
     }
 
-    /// Appends to the output buffer, which the I/O task writes once per turn.
+    /// Appends to the output buffer, which the I/O task writes once per tick.
     fn send(&self, packet: Encoded) -> Result<(), Reason> {
         self.io
             .encode(packet, &self.codec)

@@ -9,14 +9,9 @@ use rustls::crypto::CryptoProvider;
 use rustls_pki_types::ServerName as DnsName;
 use spanmq_link_protocol::config::{ServerName, SslConfig, TlsVersion, Verify};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use spanmq_tls::{BadFile, ServerTrust, Source};
+use spanmq_tls::{ServerTrust, Source};
 
-use super::key::OwnCertificate;
-
-/// A file of the link that cannot be used.
-pub(super) fn unusable(error: &BadFile) -> Reason {
-    Reason::of_this_node(ReasonWord::LocalTlsFiles, &error.to_string())
-}
+use super::key::{OwnCertificate, unusable};
 
 /// Whether the files can be used; for links that are not stored yet (C-10).
 ///

@@ -17,8 +17,8 @@ use tokio::sync::Notify;
 
 use super::{CONNECTION, TICK, relay};
 use crate::buffer::LinkBuffer;
+use crate::context::LinkContext;
 use crate::forwarder::Wake;
-use crate::place::Place;
 use crate::registry::Waker;
 
 /// Messages of a batch; the buffer limits its bytes.
@@ -35,8 +35,8 @@ pub(super) struct Feed {
     pub(super) inflight: Cell<usize>,
 }
 
-pub(super) async fn run(place: Arc<Place>, feed: Rc<Feed>, actor: Recipient<Wake>) {
-    let state = &place.state;
+pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipient<Wake>) {
+    let state = &context.state;
     let buffer = loop {
         if let Some(buffer) = state.buffer.read().clone() {
             break buffer;
@@ -44,10 +44,10 @@ pub(super) async fn run(place: Arc<Place>, feed: Rc<Feed>, actor: Recipient<Wake
         tokio::time::sleep(TICK).await;
     };
     *state.wakers.write() = vec![Waker { woken: feed.woken.clone(), actor }];
-    let generation = buffer.lock().deal(1);
+    let generation = buffer.lock().rewind(1);
     let mut batch = Vec::new();
     loop {
-        while state.entry.read().paused || !state.board.is_online() {
+        while state.entry.read().paused || !state.status.is_online() {
             tokio::time::sleep(TICK).await;
         }
         if batch.is_empty() {
@@ -59,14 +59,14 @@ pub(super) async fn run(place: Arc<Place>, feed: Rc<Feed>, actor: Recipient<Wake
             }
             continue;
         }
-        weed(&place, &buffer, &mut batch);
+        weed(&context, &buffer, &mut batch);
         feed.inflight.set(batch.len());
         let began = Instant::now();
         let fates =
-            relay::offer(&place, batch.iter().map(|item| item.payload.clone()).collect()).await;
+            relay::offer(&context, batch.iter().map(|item| item.payload.clone()).collect()).await;
         feed.inflight.set(0);
         let pause = if fates.is_some() { PAUSE } else { TICK };
-        settle(&place, &buffer, &mut batch, fates.unwrap_or_default(), began.elapsed());
+        settle(&context, &buffer, &mut batch, fates.unwrap_or_default(), began.elapsed());
         if !batch.is_empty() {
             tokio::time::sleep(pause).await;
         }
@@ -74,29 +74,29 @@ pub(super) async fn run(place: Arc<Place>, feed: Rc<Feed>, actor: Recipient<Wake
 }
 
 /// Removes what has expired, and what cannot reach the runner.
-fn weed(place: &Place, buffer: &Mutex<LinkBuffer>, batch: &mut Vec<Item>) {
+fn weed(context: &LinkContext, buffer: &Mutex<LinkBuffer>, batch: &mut Vec<Item>) {
     let now = Instant::now();
     let expired = batch.extract_if(.., |item| item.expires_at.is_some_and(|at| at <= now));
     let expired: Vec<_> = expired.map(|item| (item.seq, true)).collect();
     buffer.lock().settle(&expired);
     for item in batch.extract_if(.., |item| item.payload.len() > relay::MESSAGE_BYTES_MAX) {
-        place.warn(Reason::with_detail(
+        context.warn(Reason::with_detail(
             ReasonWord::PacketTooLarge,
             "an MQTT link sends at most 15 MB",
         ));
-        settle(place, buffer, &mut vec![item], vec![Fate::Code(TOO_LARGE)], Duration::ZERO);
+        settle(context, buffer, &mut vec![item], vec![Fate::Code(TOO_LARGE)], Duration::ZERO);
     }
 }
 
 /// Counts what is done and takes it out of the batch and the buffer.
 fn settle(
-    place: &Place,
+    context: &LinkContext,
     buffer: &Mutex<LinkBuffer>,
     batch: &mut Vec<Item>,
     fates: Vec<Fate>,
     took: Duration,
 ) {
-    let (board, mut fates) = (&place.state.board, fates.into_iter());
+    let (status, mut fates) = (&context.state.status, fates.into_iter());
     let (mut counters, mut done, mut codes) = (ForwardCounters::default(), Vec::new(), Vec::new());
     batch.retain(|item| {
         let failure = match fates.next().unwrap_or(Fate::Unconfirmed) {
@@ -117,13 +117,13 @@ fn settle(
         };
         if let Some(word) = failure {
             counters.failed += 1;
-            board.failed(word.as_str());
+            status.failed(word.as_str());
         }
         done.push((item.seq, false));
         false
     });
     buffer.lock().settle(&done);
-    board.counted(CONNECTION, &counters, &mut Default::default());
-    board.latencies(&vec![took; codes.len()]);
-    board.answered(codes.into_iter());
+    status.counted(CONNECTION, &counters, &mut Default::default());
+    status.latencies(&vec![took; codes.len()]);
+    status.answered(codes.into_iter());
 }

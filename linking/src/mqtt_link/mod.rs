@@ -29,17 +29,17 @@ use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use tokio::sync::oneshot;
 
 use crate::client::ordinary::{self, Connection, Opened, Purpose};
+use crate::context::LinkContext;
 use crate::demand;
 use crate::forwarder::Wake;
-use crate::place::Place;
 use feeder::Feed;
 
 const TICK: Duration = Duration::from_millis(100);
-/// Number of the link's one connection on the board.
+/// Number of the link's one connection on the status.
 const CONNECTION: u32 = 1;
 
 pub(crate) struct MqttLink {
-    place: Arc<Place>,
+    context: Arc<LinkContext>,
     feed: Rc<Feed>,
     /// While this node is the runner.
     run: Option<Run>,
@@ -89,19 +89,19 @@ impl Run {
 }
 
 impl MqttLink {
-    pub(crate) fn new(place: Arc<Place>) -> Self {
-        Self { place, feed: Rc::default(), run: None, shown: None }
+    pub(crate) fn new(context: Arc<LinkContext>) -> Self {
+        Self { context, feed: Rc::default(), run: None, shown: None }
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
-        if !self.place.is_runner() {
+        if !self.context.is_runner() {
             return self.resign();
         }
-        let place = &self.place;
+        let context = &self.context;
         self.run.get_or_insert_with(|| Run {
             machine: Session::new(
-                place.link.clone(),
-                record::read(place),
+                context.link.clone(),
+                record::read(context),
                 Box::new(rand::random::<u64>),
                 Instant::now(),
             ),
@@ -109,7 +109,7 @@ impl MqttLink {
             was_connected: false,
             reading: None,
             recording: None,
-            _demand: Task::of(demand::follow(place.clone(), demand::all).map(Event::Wanted), ctx),
+            _demand: Task::of(demand::follow(context.clone(), demand::all).map(Event::Wanted), ctx),
             offers: HashMap::new(),
             last_offer: 0,
         });
@@ -122,7 +122,7 @@ impl MqttLink {
     fn resign(&mut self) {
         if let Some(mut run) = self.run.take() {
             run.close();
-            self.place.state.notices.lock().session = None;
+            self.context.state.warnings.lock().session = None;
         }
     }
 
@@ -141,7 +141,7 @@ impl MqttLink {
         let batch = ReplicationCounters { batches: 1, ..Default::default() };
         match (command, &run.connection) {
             (Command::Connect, _) => {
-                let login = self.place.login();
+                let login = self.context.login();
                 let (opening, handle) = abortable(async move { ordinary::open(&login).await });
                 run.reading = Some(Task(handle));
                 ctx.spawn(wrap_future::<_, Self>(opening).map(|result, link, ctx| match result {
@@ -152,17 +152,17 @@ impl MqttLink {
             }
             (Command::Close, _) => run.close(),
             (Command::Record(filters), _) => {
-                let writing = stream::once(record::write(self.place.clone(), filters));
+                let writing = stream::once(record::write(self.context.clone(), filters));
                 run.recording = Some(Task::of(writing.map(Event::Recorded), ctx));
             }
             (Command::Return { batch, fates }, _) => {
                 drop(run.offers.remove(&batch).map(|tell| tell.send(fates)))
             }
-            (Command::Warn(reason), _) => self.place.warn(reason),
+            (Command::Warn(reason), _) => self.context.warn(reason),
             (_, None) => {}
             (Command::Ping, Some(connection)) => connection.ping(),
             (Command::Publish { id, record }, Some(connection)) => {
-                crate::retained::sent(&self.place, &record);
+                crate::retained::sent(&self.context, &record);
                 connection.publish(id, &record);
             }
             (Command::Subscribe { id, filters }, Some(connection)) => {
@@ -179,18 +179,18 @@ impl MqttLink {
     fn opened(&mut self, Opened { connection, remote, .. }: Opened, ctx: &mut Context<Self>) {
         let Some(run) = &mut self.run else { return };
         let connection = run.connection.insert(Rc::new(connection)).clone();
-        run.reading = Some(Task::of(reader::events(self.place.clone(), connection), ctx));
+        run.reading = Some(Task::of(reader::events(self.context.clone(), connection), ctx));
         let reconnects = std::mem::replace(&mut run.was_connected, true).into();
         let counters = ForwardCounters { reconnects, ..Default::default() };
-        self.place.state.board.counted(CONNECTION, &counters, &mut Default::default());
+        self.context.state.status.counted(CONNECTION, &counters, &mut Default::default());
         self.count(ReplicationCounters { bootstraps: 1, ..Default::default() });
         self.step(Event::Connected(remote), ctx);
     }
 
     fn count(&self, growth: ReplicationCounters) {
         let Some((phase, reason)) = self.shown.clone() else { return };
-        self.place.state.board.replication(
-            &self.place.common.node,
+        self.context.state.status.replication(
+            &self.context.common.node,
             phase,
             reason,
             growth,
@@ -199,10 +199,10 @@ impl MqttLink {
     }
 
     fn show(&mut self, (phase, reason): (Phase, Option<Reason>)) {
-        let Place { common, link, state } = &*self.place;
+        let LinkContext { common, link, state } = &*self.context;
         let is_news = self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
         if let Some(run) = &self.run {
-            state.notices.lock().session = run.machine.report(&common.node);
+            state.warnings.lock().session = run.machine.report(&common.node);
             let (event, word) = (
                 "cluster_link_mqtt_state",
                 reason.as_ref().map_or(phase.as_str(), |it| it.word.as_str()),
@@ -225,7 +225,7 @@ impl MqttLink {
                 ConnectionState::Disconnected
             }
         };
-        state.board.connection(CONNECTION, connection, reason.clone(), self.feed.inflight.get());
+        state.status.connection(CONNECTION, connection, reason.clone(), self.feed.inflight.get());
         self.shown = Some((phase, reason));
         self.count(ReplicationCounters::default());
     }
@@ -237,11 +237,11 @@ impl Actor for MqttLink {
     fn started(&mut self, ctx: &mut Context<Self>) {
         self.show((Phase::Connecting, Some(ReasonWord::Starting.into())));
         ctx.spawn(wrap_future(feeder::run(
-            self.place.clone(),
+            self.context.clone(),
             self.feed.clone(),
             ctx.address().recipient(),
         )));
-        let elsewhere = wrap_stream::<_, Self>(relay::phases(self.place.clone()));
+        let elsewhere = wrap_stream::<_, Self>(relay::phases(self.context.clone()));
         ctx.spawn(
             elsewhere
                 .map(|phase, link, _| {
@@ -298,7 +298,7 @@ impl Handler<Stop> for MqttLink {
 
     fn handle(&mut self, Stop { ends_session }: Stop, ctx: &mut Context<Self>) {
         if ends_session && self.run.is_some() {
-            actix::spawn(record::end_session(self.place.clone()));
+            actix::spawn(record::end_session(self.context.clone()));
         }
         self.resign();
         ctx.stop();

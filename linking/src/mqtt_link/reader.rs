@@ -13,15 +13,18 @@ use spanmq_link_protocol::mqtt::{Event, Variant};
 use spanmq_link_protocol::reason::Reason;
 
 use crate::client::ordinary::{Connection, Packet};
-use crate::place::Place;
+use crate::context::LinkContext;
 
 /// Ends with [`Event::Lost`].
-pub(super) fn events(place: Arc<Place>, connection: Rc<Connection>) -> impl Stream<Item = Event> {
-    let batches = stream::unfold(Some((place, connection)), |open| async {
-        let (place, connection) = open?;
+pub(super) fn events(
+    context: Arc<LinkContext>,
+    connection: Rc<Connection>,
+) -> impl Stream<Item = Event> {
+    let batches = stream::unfold(Some((context, connection)), |open| async {
+        let (context, connection) = open?;
         let mut events = vec![Event::Heard];
-        let ended = batch(&place, &connection, &mut events).await.err();
-        let open = ended.is_none().then_some((place, connection));
+        let ended = batch(&context, &connection, &mut events).await.err();
+        let open = ended.is_none().then_some((context, connection));
         events.extend(ended.map(Event::Lost));
         Some((stream::iter(events), open))
     });
@@ -29,7 +32,7 @@ pub(super) fn events(place: Arc<Place>, connection: Rc<Connection>) -> impl Stre
 }
 
 async fn batch(
-    place: &Place,
+    context: &LinkContext,
     connection: &Connection,
     events: &mut Vec<Event>,
 ) -> Result<(), Reason> {
@@ -37,7 +40,7 @@ async fn batch(
     for packet in connection.receive().await? {
         match packet {
             Packet::Publish(message, receipt) => {
-                records.extend(admit(place, connection.variant, message));
+                records.extend(admit(context, connection.variant, message));
                 receipts.extend(receipt);
             }
             Packet::Leftover(receipt) => receipts.extend(receipt),
@@ -47,23 +50,23 @@ async fn batch(
             Packet::ConnAck(_) => {}
         }
     }
-    place.deliver(records).await?;
+    context.deliver(records).await?;
     receipts.into_iter().for_each(|receipt| connection.acknowledge(receipt));
     Ok(())
 }
 
 fn admit(
-    place: &Place,
+    context: &LinkContext,
     variant: Variant,
     message: Result<Box<MessageRecord>, Reason>,
 ) -> Option<MessageRecord> {
-    let counters = &place.state.board.inbound;
+    let counters = &context.state.status.inbound;
     counters.received.fetch_add(1, Ordering::Relaxed);
     let mut record = match message {
         Ok(record) => *record,
         Err(reason) => {
             counters.rejected.fetch_add(1, Ordering::Relaxed);
-            place.warn(reason);
+            context.warn(reason);
             return None;
         }
     };
@@ -71,9 +74,9 @@ fn admit(
     // In plain 3.1.1 the flag marks a stored message, replayed because the link has subscribed.
     let entered = match variant == Variant::Plain && record.retain {
         true => Err(DropCause::Filtered),
-        false => crossing::enter(&place.link, &mut record, &place.common.registry.signature),
+        false => crossing::enter(&context.link, &mut record, &context.common.registry.signature),
     };
     entered.map_err(|why| counters.dropped(&why)).ok()?;
-    crate::retained::received(place, &record);
+    crate::retained::received(context, &record);
     Some(record)
 }

@@ -14,7 +14,7 @@ use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::term::DecodeLimits;
 
 use super::{Offer, TICK};
-use crate::place::Place;
+use crate::context::LinkContext;
 use crate::registry::{LinkState, Registry};
 
 const PHASE: u8 = 1;
@@ -29,9 +29,9 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 /// Phase, and the word and detail of its reason.
 type ToldPhase = (Phase, Option<(String, Option<String>)>);
 
-fn request(kind: u8, place: &Place, parts: &[Bytes]) -> Bytes {
+fn request(kind: u8, context: &LinkContext, parts: &[Bytes]) -> Bytes {
     let mut out = vec![kind];
-    for part in [place.link.name.as_bytes()].into_iter().chain(parts.iter().map(|part| &**part)) {
+    for part in [context.link.name.as_bytes()].into_iter().chain(parts.iter().map(|part| &**part)) {
         out.put_u32(part.len() as u32);
         out.put_slice(part);
     }
@@ -49,7 +49,7 @@ pub(crate) async fn answer(registry: &Registry, mut request: Bytes) -> Option<Ve
     match kind {
         OFFER => serde_json::to_vec(&take(&state, parts.collect()).await?).ok(),
         PHASE => {
-            let (_, (standing, _)) = state.board.view().replication.pop_first()?;
+            let (_, (standing, _)) = state.status.view().replication.pop_first()?;
             let told: ToldPhase = (
                 standing.state,
                 standing.reason.map(|it| (it.word.as_str().to_owned(), it.detail)),
@@ -78,20 +78,20 @@ async fn take(state: &LinkState, messages: Vec<Bytes>) -> Option<Vec<Fate>> {
 }
 
 /// Hands messages to the runner. None: it is not known what became of them.
-pub(super) async fn offer(place: &Place, messages: Vec<Bytes>) -> Option<Vec<Fate>> {
-    let cluster = &place.common.ports.cluster;
+pub(super) async fn offer(context: &LinkContext, messages: Vec<Bytes>) -> Option<Vec<Fate>> {
+    let cluster = &context.common.ports.cluster;
     match cluster.runner() {
         None => Some(vec![Fate::Unsent; messages.len()]),
-        Some(runner) if runner == place.common.node_id => take(&place.state, messages).await,
+        Some(runner) if runner == context.common.node_id => take(&context.state, messages).await,
         Some(runner) => serde_json::from_slice(
-            &ask(place, runner, request(OFFER, place, &messages), OFFER_LIMIT).await?,
+            &ask(context, runner, request(OFFER, context, &messages), OFFER_LIMIT).await?,
         )
         .ok(),
     }
 }
 
-async fn ask(place: &Place, runner: u64, request: Bytes, limit: Duration) -> Option<Bytes> {
-    let cluster = &place.common.ports.cluster;
+async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration) -> Option<Bytes> {
+    let cluster = &context.common.ports.cluster;
     let replaced = async {
         while cluster.runner() == Some(runner) {
             tokio::time::sleep(TICK).await;
@@ -104,25 +104,25 @@ async fn ask(place: &Place, runner: u64, request: Bytes, limit: Duration) -> Opt
 }
 
 /// The state of the link, again and again, while this node is not the runner.
-pub(super) fn phases(place: Arc<Place>) -> impl Stream<Item = (Phase, Option<Reason>)> {
-    stream::unfold(place, |place| async {
+pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Option<Reason>)> {
+    stream::unfold(context, |context| async {
         loop {
             tokio::time::sleep(PHASE_PERIOD).await;
-            let phase = match place.common.ports.cluster.runner() {
+            let phase = match context.common.ports.cluster.runner() {
                 None => (Phase::Disconnected, Some(ReasonWord::NoQuorum.into())),
-                Some(runner) if runner == place.common.node_id => continue,
-                Some(runner) => phase_at(&place, runner).await.unwrap_or_else(|| {
+                Some(runner) if runner == context.common.node_id => continue,
+                Some(runner) => phase_at(&context, runner).await.unwrap_or_else(|| {
                     let detail = "waiting for the leader, which runs it";
                     (Phase::Connecting, Some(Reason::with_detail(ReasonWord::Starting, detail)))
                 }),
             };
-            return Some((phase, place));
+            return Some((phase, context));
         }
     })
 }
 
-async fn phase_at(place: &Place, runner: u64) -> Option<(Phase, Option<Reason>)> {
-    let answer = ask(place, runner, request(PHASE, place, &[]), PHASE_LIMIT).await?;
+async fn phase_at(context: &LinkContext, runner: u64) -> Option<(Phase, Option<Reason>)> {
+    let answer = ask(context, runner, request(PHASE, context, &[]), PHASE_LIMIT).await?;
     let (phase, reason): ToldPhase = serde_json::from_slice(&answer).ok()?;
     Some((
         phase,

@@ -56,9 +56,9 @@ impl Reconciler {
             Ok(Some(mut buffer)) => {
                 buffer.configure(config.buffer.clone());
                 // What an earlier run left behind is handed over anew, so that the sums hold.
-                state.board.matched.fetch_add(buffer.stats().messages, Ordering::Relaxed);
+                state.status.matched.fetch_add(buffer.stats().messages, Ordering::Relaxed);
                 *state.buffer.write() = Some(Arc::new(Mutex::new(buffer)));
-                state.board.buffer_trouble(None);
+                state.status.buffer_trouble(None);
                 self.restart_pool(&state, name);
             }
             // Enabled again while the old one was removed.
@@ -70,7 +70,7 @@ impl Reconciler {
     pub(super) fn buffer_unusable(&self, state: &LinkState, name: &str, error: &SegmentError) {
         let detail = format!("{}: {}", self.buffer_dir(name).display(), with_causes(error));
         let word = ReasonWord::BufferUnusable;
-        state.board.buffer_trouble(Some(Reason::with_detail(word, &detail)));
+        state.status.buffer_trouble(Some(Reason::with_detail(word, &detail)));
         let event = "cluster_link_buffer_unusable";
         if let Some(omitted) = self.common.throttle.admit(event, name, word.as_str()) {
             tracing::error!(link = name, detail, omitted, "{event}");
@@ -87,7 +87,7 @@ impl Reconciler {
             };
             state.rest_buffer();
             if let Some(stats) = state.buffer_stats() {
-                state.board.overflowed(stats.dropped_queue_full + stats.rejected);
+                state.status.overflowed(stats.dropped_queue_full + stats.rejected);
                 continue;
             }
             let config = running.config.clone();
@@ -100,7 +100,7 @@ impl Reconciler {
         self.common.registry.dropped.lock().insert(name.to_owned());
         // Actors that still end hold it too: they must not touch the files of a later one.
         if let Some(buffer) = state.buffer.write().take() {
-            state.board.buffer_closed(&buffer.lock().close());
+            state.status.buffer_closed(&buffer.lock().close());
         }
         self.remove_folder(name);
     }

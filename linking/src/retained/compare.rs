@@ -11,7 +11,7 @@ use spanmq_state::{Retained, Stamp};
 
 use super::fetch::Fetch;
 use crate::client::ordinary::publisher_id;
-use crate::place::Place;
+use crate::context::LinkContext;
 use crate::store::Outbound;
 
 /// Topics between two turns of the thread's other tasks.
@@ -26,22 +26,22 @@ struct Ours {
 
 /// Returns the topics that were repaired.
 pub(super) async fn compare(
-    place: &Arc<Place>,
+    context: &Arc<LinkContext>,
     scope: Scope,
 ) -> Result<BTreeSet<Arc<str>>, Reason> {
-    let link = &place.link;
-    let before = place.common.ports.cluster.get(|state| state.retained().clone());
+    let link = &context.link;
+    let before = context.common.ports.cluster.get(|state| state.retained().clone());
     // What was written just before should have reached the other side.
     tokio::time::sleep(super::PERIOD).await;
-    let mut fetch = Fetch::open(place).await?;
+    let mut fetch = Fetch::open(context).await?;
     let mut topics = match scope {
         Scope::Topics(topics) => topics,
         Scope::All => {
             let filters: Vec<_> =
                 link.prefixes.there(&link.topics).iter().map(ToString::to_string).collect();
             fetch.read(&filters).await?;
-            let (place, before) = (place.clone(), before.clone());
-            tokio::task::spawn_blocking(move || listed(&place, &before)).await.unwrap_or_default()
+            let (context, before) = (context.clone(), before.clone());
+            tokio::task::spawn_blocking(move || listed(&context, &before)).await.unwrap_or_default()
         }
     };
     // Brokers cut long answers short, and some answer no wildcard at all. A value counts as missing
@@ -54,16 +54,16 @@ pub(super) async fn compare(
     fetch.connection.disconnect().await;
     topics.extend(fetch.found.keys().cloned());
 
-    mend(place, &before, fetch, topics).await
+    mend(context, &before, fetch, topics).await
 }
 
 async fn mend(
-    place: &Place,
+    context: &LinkContext,
     before: &Retained,
     mut fetch: Fetch<'_>,
     topics: BTreeSet<Arc<str>>,
 ) -> Result<BTreeSet<Arc<str>>, Reason> {
-    let (link, cluster) = (&place.link, &place.common.ports.cluster);
+    let (link, cluster) = (&context.link, &context.common.ports.cluster);
     let mut repaired = BTreeSet::new();
     for portion in Vec::from_iter(topics).chunks(PORTION) {
         let (mut taken, mut given) = (Vec::new(), Vec::new());
@@ -72,44 +72,44 @@ async fn mend(
             .iter()
             .filter(|topic| cluster.get(|now| now.retained().stamp(topic)) == before.stamp(topic))
         {
-            let (ours, theirs) = (ours(place, before, topic), fetch.found.remove(topic));
+            let (ours, theirs) = (ours(context, before, topic), fetch.found.remove(topic));
             let there = theirs.as_ref().map(|(record, written_ms)| Value {
                 payload: &record.payload,
                 written_ms: *written_ms,
             });
             match repair(link, topic, ours.as_ref().map(Ours::value), there) {
                 Some(Repair::Take) => {
-                    taken.push(adopted(place, topic, theirs, before.stamp(topic)))
+                    taken.push(adopted(context, topic, theirs, before.stamp(topic)))
                 }
                 Some(Repair::Give) => given.extend(ours),
                 None => continue,
             }
             repaired.insert(topic.clone());
         }
-        place
+        context
             .state
-            .board
+            .status
             .inbound
             .retained_synced
             .fetch_add((taken.len() + given.len()) as u64, Ordering::Relaxed);
-        taken.iter().for_each(|record| super::crossed(place, &record.topic, Direction::In));
-        give(place, given).await;
-        place.deliver(taken).await?;
+        taken.iter().for_each(|record| super::crossed(context, &record.topic, Direction::In));
+        give(context, given).await;
+        context.deliver(taken).await?;
         tokio::task::yield_now().await;
     }
     Ok(repaired)
 }
 
 /// The local topics where it matters if the remote has no value.
-fn listed(place: &Place, retained: &Retained) -> BTreeSet<Arc<str>> {
-    let link = &place.link;
+fn listed(context: &LinkContext, retained: &Retained) -> BTreeSet<Arc<str>> {
+    let link = &context.link;
     let filters = link.prefixes.here(&link.topics).into_iter();
     let topics = filters
         .flat_map(|filter| retained.page(&filter, 0, usize::MAX).0)
         .map(|(topic, _)| topic.into());
     let matters = |topic: &Arc<str>| {
         link.prefixes.outward(topic, Some(&link.topics)).is_some()
-            && repair(link, topic, ours(place, retained, topic).as_ref().map(Ours::value), None)
+            && repair(link, topic, ours(context, retained, topic).as_ref().map(Ours::value), None)
                 .is_some()
     };
     topics.filter(matters).collect()
@@ -127,20 +127,20 @@ impl Ours {
     }
 }
 
-fn ours(place: &Place, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
-    let (stamp, name) = (retained.stamp(topic)?, place.link.name.as_str());
+fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
+    let (stamp, name) = (retained.stamp(topic)?, context.link.name.as_str());
     let (mut record, came_over) = match retained.get(topic) {
         Some(stored) if stored.expiry_at_ms.is_some_and(|at| at <= spanmq_clock::wall_ms()) => {
             return None;
         }
-        Some(stored) => place.common.ports.cluster.decode(stored)?,
-        None => (deletion(place, topic), None),
+        Some(stored) => context.common.ports.cluster.decode(stored)?,
+        None => (deletion(context, topic), None),
     };
     if stamp.at_ms > 0 {
         redate(&mut record, stamp.at_ms);
     }
     let is_transit = |link: &str| {
-        place.common.registry.get(link).is_some_and(|it| it.entry.read().config.transit)
+        context.common.registry.get(link).is_some_and(|it| it.entry.read().config.transit)
     };
     let provenance = match came_over.as_deref() {
         link if link == Some(name) || stamp.came_over(Some(name)) => Provenance::ThisLink,
@@ -151,11 +151,11 @@ fn ours(place: &Place, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
     Some(Ours { record, came_over, provenance })
 }
 
-fn deletion(place: &Place, topic: &Arc<str>) -> MessageRecord {
+fn deletion(context: &LinkContext, topic: &Arc<str>) -> MessageRecord {
     MessageRecord {
         id: rand::random(),
         qos: Qos::AtLeastOnce,
-        from: Sender::Client(publisher_id(&place.link)),
+        from: Sender::Client(publisher_id(&context.link)),
         retain: true,
         dup: false,
         topic: topic.clone(),
@@ -168,12 +168,12 @@ fn deletion(place: &Place, topic: &Arc<str>) -> MessageRecord {
 
 /// The remote's value, dated just late enough to replace ours: a later write may be on its way.
 fn adopted(
-    place: &Place,
+    context: &LinkContext,
     topic: &Arc<str>,
     theirs: Option<(MessageRecord, Option<u64>)>,
     ours: Option<Stamp>,
 ) -> MessageRecord {
-    let (mut record, written_ms) = theirs.unwrap_or_else(|| (deletion(place, topic), Some(0)));
+    let (mut record, written_ms) = theirs.unwrap_or_else(|| (deletion(context, topic), Some(0)));
     let written_ms = written_ms.unwrap_or(record.timestamp_ms.cast_unsigned());
     redate(&mut record, written_ms.max(ours.map_or(0, |stamp| stamp.at_ms.saturating_add(1))));
     record
@@ -187,11 +187,11 @@ fn redate(record: &mut MessageRecord, at_ms: u64) {
     record.timestamp_ms = i64::try_from(at_ms).unwrap_or(i64::MAX);
 }
 
-async fn give(place: &Place, values: Vec<Ours>) {
+async fn give(context: &LinkContext, values: Vec<Ours>) {
     if values.is_empty() {
         return;
     }
-    let (link, count): (Arc<str>, _) = (place.link.name.as_str().into(), values.len());
+    let (link, count): (Arc<str>, _) = (context.link.name.as_str().into(), values.len());
     let outbound = move |Ours { record, came_over, .. }| Outbound {
         links: [link.clone()].into(),
         lane: 0,
@@ -199,7 +199,7 @@ async fn give(place: &Place, values: Vec<Ours>) {
         came_over,
     };
     let (tell, told) = tokio::sync::oneshot::channel();
-    place.common.store.append(
+    context.common.store.append(
         count,
         Box::new(|all| all.extend(values.into_iter().map(outbound))),
         Box::new(|kept| drop(tell.send(kept))),

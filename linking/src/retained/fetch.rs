@@ -13,7 +13,7 @@ use spanmq_link_protocol::retained::READER_SUFFIX;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::ordinary::{self, Connection, Packet, Purpose};
-use crate::place::Place;
+use crate::context::LinkContext;
 
 /// MQTT does not mark the last retained message. They count as complete when none has come for this
 /// long and for a round trip after it.
@@ -23,7 +23,7 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const RECORD_BYTES: u64 = 64;
 
 pub(super) struct Fetch<'p> {
-    place: &'p Place,
+    context: &'p LinkContext,
     pub(super) connection: Connection,
     /// By local topic: the message, and when it was written.
     pub(super) found: HashMap<Arc<str>, (MessageRecord, Option<u64>)>,
@@ -32,17 +32,17 @@ pub(super) struct Fetch<'p> {
 }
 
 impl<'p> Fetch<'p> {
-    pub(super) async fn open(place: &'p Place) -> Result<Self, Reason> {
-        let login = place.login().clean(READER_SUFFIX).without_bridge_bit();
+    pub(super) async fn open(context: &'p LinkContext) -> Result<Self, Reason> {
+        let login = context.login().clean(READER_SUFFIX).without_bridge_bit();
         let connection = ordinary::open(&login).await.map_err(|failed| failed.reason)?.connection;
         let bytes_left =
-            place.common.ports.cluster.get(|state| state.cluster().limits().retained_bytes_max);
-        Ok(Self { place, connection, found: HashMap::new(), bytes_left })
+            context.common.ports.cluster.get(|state| state.cluster().limits().retained_bytes_max);
+        Ok(Self { context, connection, found: HashMap::new(), bytes_left })
     }
 
     /// Adds what these filters of the remote match to `found`.
     pub(super) async fn read(&mut self, filters: &[String]) -> Result<(), Reason> {
-        let at_once = self.place.link.mqtt.clone().unwrap_or_default().max_subscriptions;
+        let at_once = self.context.link.mqtt.clone().unwrap_or_default().max_subscriptions;
         for filters in filters.chunks(at_once as usize) {
             let packets =
                 (1..=u16::MAX).filter_map(NonZeroU16::new).zip(filters.chunks(FILTERS_PER_PACKET));
@@ -108,7 +108,7 @@ impl<'p> Fetch<'p> {
                     match message {
                         Ok(record) if record.retain => self.keep(*record)?,
                         Ok(_) => {}
-                        Err(reason) => self.place.warn(reason),
+                        Err(reason) => self.context.warn(reason),
                     }
                 }
                 _ => {}
@@ -121,7 +121,7 @@ impl<'p> Fetch<'p> {
         let written_ms = Trail::of(&record).and_then(|trail| trail.written_ms);
         // A value that was written here counts too.
         Trail::default().put_on(&mut record);
-        if crossing::enter(&self.place.link, &mut record, &self.place.common.registry.signature)
+        if crossing::enter(&self.context.link, &mut record, &self.context.common.registry.signature)
             .is_ok()
         {
             let bytes = RECORD_BYTES + (record.topic.len() + record.payload.len()) as u64;

@@ -14,12 +14,12 @@ pub enum Event<T> {
         item: Item,
         /// Who waits; none for QoS 0.
         token: Option<T>,
-        /// Another node can take it as well: if the peer is away and has not been sent it, it is
+        /// Another node can take it as well: if the peer is unreachable and has not been sent it, it is
         /// refused with [`crate::UNREACHABLE`] instead of being kept.
         elsewhere: bool,
         /// Who waits has time, and sends on through another node if this one dies: what only the
         /// spool here holds would come behind that.
-        has_time: bool,
+        from_link: bool,
     },
     /// The wire is up; whatever was under way is void.
     Up,
@@ -29,8 +29,8 @@ pub enum Event<T> {
     Answers(Vec<(u64, Outcome)>),
     /// What was to be chosen for again ([`Command::ChooseAgain`]) is settled.
     Chosen(Vec<u64>),
-    /// What gives way ([`Command::MakeRoom`]), by number, in order.
-    GivesWay(Vec<u64>),
+    /// What is evicted ([`Command::ChooseEvictions`]), by number, in order.
+    Evict(Vec<u64>),
     /// Everything asked to be spooled up to this sequence number is on disk.
     Spooled(u64),
     /// The spool could not be written; its items up to this number are refused.
@@ -50,9 +50,9 @@ pub enum Command<T> {
     Forget(u64),
     /// Tell whoever waits.
     Done(T, Outcome),
-    /// The queue, all of which is here, is about to be full: choose what gives way, then report
-    /// [`Event::GivesWay`].
-    MakeRoom(Vec<Item>),
+    /// The queue, all of which is here, is about to be full: choose what is evicted, then report
+    /// [`Event::Evict`].
+    ChooseEvictions(Vec<Item>),
     /// Acknowledged long since and held here for members of shared groups, who do not take them any
     /// more: others are to be found, then report [`Event::Chosen`].
     ChooseAgain(Vec<Item>),

@@ -1,7 +1,7 @@
 //! Messages to other nodes of the cluster (docs/ARCHITECTURE.md).
 //!
 //! Decides when a message to a peer counts as held, what is sent again after a broken wire, what
-//! goes to the spool on disk, what gives way when the queue is full, and which repeats a receiver drops.
+//! goes to the spool on disk, what is evicted when the queue is full, and which repeats a receiver drops.
 //! Leaves wires, files and clocks to the shell, and does not look into messages.
 //!
 //! *Invariants*: items of one stream are delivered in the order of their sequence numbers, each at
@@ -9,11 +9,11 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod event;
+pub mod eviction;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod receiver;
-pub mod room;
 mod sender;
 #[cfg(test)]
 mod tests;

@@ -30,7 +30,7 @@ pub struct Limits {
     /// Pause after an answer [`BUSY`]. Default: 500 ms.
     pub pause: Duration,
     /// Default: drop the oldest. Shortly before the queue is full, the sessions with the most in it lose
-    /// theirs ([`crate::room`]), so the oldest of all goes only in a burst.
+    /// theirs ([`crate::eviction`]), so the oldest of all goes only in a burst.
     pub overflow: Overflow,
 }
 
@@ -57,8 +57,8 @@ pub struct Stats {
     pub waiting_bytes: usize,
     /// Items that the spool holds.
     pub spooled: usize,
-    /// QoS 0 items dropped because the peer is away.
-    pub dropped_away: u64,
+    /// QoS 0 items dropped because the peer is unreachable.
+    pub dropped_unreachable: u64,
     /// Items refused because the queue is full.
     pub refused_full: u64,
     /// Items that gave way to newer ones.
@@ -68,13 +68,13 @@ pub struct Stats {
 }
 
 #[derive(Debug)]
-struct Entry<T> {
+struct Unanswered<T> {
     item: Item,
     token: Option<T>,
     since: Instant,
     spool: SpoolState,
     elsewhere: bool,
-    has_time: bool,
+    from_link: bool,
     /// Not for this peer any more; it stays until another member has it.
     leaves: bool,
 }
@@ -91,7 +91,7 @@ enum SpoolState {
 pub struct Sender<T> {
     limits: Limits,
     next: u64,
-    queue: Queue<Entry<T>>,
+    queue: Queue<Unanswered<T>>,
     /// No publisher waits for an entry before this one, which saves walking a long queue.
     first_awaited: u64,
     up: bool,
@@ -99,14 +99,14 @@ pub struct Sender<T> {
     down_since: Option<Instant>,
     /// The peer was busy: until then nothing is sent, so that the order holds.
     busy_until: Option<Instant>,
-    /// What gives way is being chosen.
-    making_room: bool,
+    /// What is evicted is being chosen.
+    choosing_evictions: bool,
     /// See [`Sender::set_replicated`].
     replicated: bool,
     stats: Stats,
 }
 
-impl<T> Queued for Entry<T> {
+impl<T> Queued for Unanswered<T> {
     fn size(&self) -> usize {
         self.item.message.len()
     }
@@ -120,7 +120,7 @@ impl<T> Queued for Entry<T> {
     }
 }
 
-impl<T> Entry<T> {
+impl<T> Unanswered<T> {
     /// Its publisher was told that it is held, and it is for members of shared groups only.
     fn is_promised_to_a_group(&self) -> bool {
         let for_groups = !self.item.plain && !self.item.groups.is_empty();
@@ -153,7 +153,7 @@ impl<T> Sender<T> {
             up: false,
             down_since: None,
             busy_until: None,
-            making_room: false,
+            choosing_evictions: false,
             replicated: false,
             stats: Stats::default(),
         }
@@ -167,13 +167,13 @@ impl<T> Sender<T> {
             self.stats.spooled += 1;
             self.queue.push(
                 item.sequence,
-                Entry {
+                Unanswered {
                     item,
                     token: None,
                     since: now,
                     spool: SpoolState::Held,
                     elsewhere: false,
-                    has_time: false,
+                    from_link: false,
                     leaves: false,
                 },
             );
@@ -198,10 +198,10 @@ impl<T> Sender<T> {
     pub fn handle(&mut self, now: Instant, event: Event<T>) -> Vec<Command<T>> {
         let mut out = Vec::new();
         match event {
-            Event::Append { item, token, elsewhere, has_time } => {
+            Event::Append { item, token, elsewhere, from_link } => {
                 let elsewhere = elsewhere && token.is_some();
                 let (since, spool, leaves) = (now, SpoolState::Not, false);
-                let entry = Entry { item, token, since, spool, elsewhere, has_time, leaves };
+                let entry = Unanswered { item, token, since, spool, elsewhere, from_link, leaves };
                 self.append(entry, &mut out);
             }
             Event::Up => {
@@ -223,9 +223,9 @@ impl<T> Sender<T> {
                     .into_iter()
                     .for_each(|sequence| self.end(sequence, Outcome::Held, &mut out));
             }
-            Event::GivesWay(sequences) => {
-                self.making_room = false;
-                self.give_way(&sequences, &mut out);
+            Event::Evict(sequences) => {
+                self.choosing_evictions = false;
+                self.evict_all(&sequences, &mut out);
             }
             Event::Spooled(upto) => self.spooled(now, upto, &mut out),
             Event::SpoolFailed(upto) => self.spool_failed(now, upto, &mut out),
@@ -235,13 +235,13 @@ impl<T> Sender<T> {
                 }
                 self.tick(now, &mut out);
                 self.answer_spooled(now, &mut out);
-                self.make_room(&mut out);
+                self.choose_evictions(&mut out);
             }
         }
         out
     }
 
-    /// Frames for what was appended since the last call. For a peer that is known to be away the
+    /// Frames for what was appended since the last call. For a peer that is known to be unreachable the
     /// spool takes it at once: patience is for a peer that may still answer, and would otherwise
     /// delay each acknowledgement of a publisher that waits for the one before.
     pub fn flush(&mut self, now: Instant) -> Vec<Command<T>> {
@@ -249,11 +249,12 @@ impl<T> Sender<T> {
         self.flush_into(&mut out);
         let patience = self.limits.patience;
         let gone = |since| now.saturating_duration_since(since) >= patience;
-        let is_away = !self.up && (self.stats.spooled > 0 || self.down_since.is_some_and(gone));
-        if (is_away || self.busy_until.is_some()) && !self.replicated {
+        let is_unreachable =
+            !self.up && (self.stats.spooled > 0 || self.down_since.is_some_and(gone));
+        if (is_unreachable || self.busy_until.is_some()) && !self.replicated {
             self.spool_through(u64::MAX, &mut out);
         }
-        self.make_room(&mut out);
+        self.choose_evictions(&mut out);
         out
     }
 
@@ -266,7 +267,7 @@ impl<T> Sender<T> {
         self.flush_into(out);
     }
 
-    fn append(&mut self, mut entry: Entry<T>, out: &mut Vec<Command<T>>) {
+    fn append(&mut self, mut entry: Unanswered<T>, out: &mut Vec<Command<T>>) {
         let limit = Usage { messages: self.limits.items_max, bytes: self.limits.bytes_max };
         loop {
             match self.queue.admit(entry.size(), Tier::Memory, limit, self.overflow()) {
@@ -294,7 +295,7 @@ impl<T> Sender<T> {
     }
 
     /// The sequence numbers of some entries from `first` on.
-    fn select(&self, first: u64, which: impl Fn(&Entry<T>) -> bool) -> Vec<u64> {
+    fn select(&self, first: u64, which: impl Fn(&Unanswered<T>) -> bool) -> Vec<u64> {
         self.queue.iter_from(first).filter(|e| which(e)).map(|e| e.item.sequence).collect()
     }
 
@@ -323,7 +324,7 @@ impl<T> Sender<T> {
     }
 
     fn answers(&mut self, now: Instant, outcomes: Vec<(u64, Outcome)>, out: &mut Vec<Command<T>>) {
-        let mut homeless = Vec::new();
+        let mut reassigned = Vec::new();
         for (sequence, outcome) in outcomes {
             let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.leaves) else {
                 continue;
@@ -332,13 +333,13 @@ impl<T> Sender<T> {
                 self.busy_until = Some(now + self.limits.pause);
             } else if outcome != Outcome::Held && entry.is_promised_to_a_group() {
                 entry.leaves = true;
-                homeless.push(entry.item.clone());
+                reassigned.push(entry.item.clone());
             } else {
                 self.end(sequence, outcome, out);
             }
         }
-        if !homeless.is_empty() {
-            out.push(Command::ChooseAgain(homeless));
+        if !reassigned.is_empty() {
+            out.push(Command::ChooseAgain(reassigned));
         }
         if self.busy_until.is_some() {
             self.spool_through(u64::MAX, out);
@@ -370,10 +371,10 @@ impl<T> Sender<T> {
         }
     }
 
-    fn drop_qos_0(&mut self, which: impl Fn(&Entry<T>) -> bool) {
+    fn drop_qos_0(&mut self, which: impl Fn(&Unanswered<T>) -> bool) {
         for sequence in self.select(0, |entry| !entry.item.acknowledged && which(entry)) {
             self.queue.remove(sequence);
-            self.stats.dropped_away += 1;
+            self.stats.dropped_unreachable += 1;
         }
     }
 
@@ -381,17 +382,17 @@ impl<T> Sender<T> {
     /// for members of shared groups goes to others.
     pub fn abandon(&mut self) -> Vec<Command<T>> {
         self.up = false;
-        let (mut out, mut homeless) = (Vec::new(), Vec::new());
+        let (mut out, mut reassigned) = (Vec::new(), Vec::new());
         let ended = self.select(0, |entry| !entry.is_promised_to_a_group());
         for sequence in &ended {
             self.remove(*sequence, Outcome::NoSubscribers, &mut out);
         }
         for entry in self.queue.iter_mut_from(0).filter(|entry| !entry.leaves) {
             entry.leaves = true;
-            homeless.push(entry.item.clone());
+            reassigned.push(entry.item.clone());
         }
-        if !homeless.is_empty() {
-            out.push(Command::ChooseAgain(homeless));
+        if !reassigned.is_empty() {
+            out.push(Command::ChooseAgain(reassigned));
         }
         if !ended.is_empty() {
             self.forget(self.next - 1, &mut out);

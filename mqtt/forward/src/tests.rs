@@ -19,7 +19,7 @@ pub(crate) fn item(byte: u8) -> Item {
 pub(crate) fn append(sender: &mut Sender<u8>, now: Instant, byte: u8) -> Vec<Command<u8>> {
     sender.handle(
         now,
-        Event::Append { item: item(byte), token: Some(byte), elsewhere: false, has_time: false },
+        Event::Append { item: item(byte), token: Some(byte), elsewhere: false, from_link: false },
     )
 }
 
@@ -74,8 +74,12 @@ fn a_sender_that_has_time_waits_for_a_peer_that_is_only_slow() {
     let now = Instant::now();
     let limits = Limits::default();
     let spooled = |sender: &mut Sender<u8>, byte| {
-        let event =
-            Event::Append { item: item(byte), token: Some(byte), elsewhere: false, has_time: true };
+        let event = Event::Append {
+            item: item(byte),
+            token: Some(byte),
+            elsewhere: false,
+            from_link: true,
+        };
         sender.handle(now, event);
         sender.flush(now);
         let late = now + limits.patience;
@@ -132,12 +136,12 @@ fn qos_0_waits_for_a_wire_that_opens_and_is_dropped_when_the_peer_stays_away() {
     let mut sender: Sender<u8> = Sender::new(limits, 1);
     sender.handle(
         now,
-        Event::Append { item: item(1), token: None, elsewhere: false, has_time: false },
+        Event::Append { item: item(1), token: None, elsewhere: false, from_link: false },
     );
     assert_eq!(sent(&sender.handle(now, Event::Up)), [1]);
     sender.handle(now, Event::Down);
     sender.handle(now + limits.patience, Event::Tick);
-    assert_eq!(sender.stats().dropped_away, 1);
+    assert_eq!(sender.stats().dropped_unreachable, 1);
     assert_eq!(sender.stats().waiting, 0);
 }
 
@@ -184,7 +188,7 @@ fn another_member_takes_what_a_busy_peer_cannot() {
     let mut sender = Sender::new(Limits::default(), 1);
     sender.handle(now, Event::Up);
     let (item, token) = (for_group(1), Some(1_u8));
-    sender.handle(now, Event::Append { item, token, elsewhere: true, has_time: false });
+    sender.handle(now, Event::Append { item, token, elsewhere: true, from_link: false });
     sender.flush(now);
     let busy = Event::Answers(vec![(1, Outcome::Refused(BUSY))]);
     assert_eq!(sender.handle(now, busy), [Command::Done(1, Outcome::Refused(BUSY))]);
@@ -222,7 +226,7 @@ fn what_another_node_can_take_does_not_wait_for_a_peer_that_is_away() {
             item: for_group(byte),
             token: Some(byte),
             elsewhere: true,
-            has_time: false,
+            from_link: false,
         };
         assert_eq!(sender.handle(now, event), []);
     };
@@ -386,7 +390,7 @@ impl World {
                 }
                 Command::Forget(_) => {}
                 Command::Done(token, _) => self.answered.push(token),
-                Command::ChooseAgain(items) | Command::MakeRoom(items) => {
+                Command::ChooseAgain(items) | Command::ChooseEvictions(items) => {
                     panic!("{items:?} are few, and for no group")
                 }
             }
@@ -416,7 +420,7 @@ impl World {
                     item,
                     token: Some(self.appended),
                     elsewhere: false,
-                    has_time: false,
+                    from_link: false,
                 });
                 self.appended += 1;
                 let commands = self.sender.flush(self.now);

@@ -55,7 +55,7 @@ impl Certificates {
                 spanmq_tls::certificates(Source::File(file)),
             ));
         }
-        for (link, ..) in links.iter().filter_map(|name| linking.board(name)) {
+        for (link, ..) in links.iter().filter_map(|name| linking.status(name)) {
             let tls = &link.config.ssl;
             for (usage, setting) in [("link", &tls.certfile), ("link_ca", &tls.cacertfile)] {
                 if let Some(setting) = setting.as_deref().filter(|_| tls.enable) {

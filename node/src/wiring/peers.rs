@@ -1,7 +1,7 @@
 //! Messages to the other nodes: one queue per peer, its decisions in `spanmq-forward`.
 
+mod eviction;
 mod port;
-mod room;
 
 pub(crate) use port::{Inherited, InstancePeers};
 
@@ -35,7 +35,7 @@ use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
 use super::{Slot, regroup};
 
-/// Batches that wait for the task of a peer; each is one turn of one worker.
+/// Batches that wait for the task of a peer; each is one tick of one worker.
 const BATCHES_WAITING_MAX: usize = 4_096;
 /// Frames taken at once from a wire.
 const FRAMES_AT_ONCE: usize = 64;
@@ -176,8 +176,8 @@ struct PeerQueue {
     spool: SpoolWork,
     /// Sequence numbers of what other members have taken.
     chosen: (mpsc::Sender<Vec<u64>>, mpsc::Receiver<Vec<u64>>),
-    /// What gives way is being chosen.
-    choosing: Option<oneshot::Receiver<room::Choice>>,
+    /// What is evicted is being chosen.
+    choosing: Option<oneshot::Receiver<eviction::Choice>>,
     /// The machine's numbers when they were counted last.
     counted: Stats,
 }
@@ -190,9 +190,9 @@ impl PeerQueue {
         files: Arc<tokio::sync::Mutex<()>>,
     ) -> Self {
         // An earlier run may still have them open.
-        let turn = files.lock_owned().await;
+        let lock = files.lock_owned().await;
         let Opened { spool, stream, held } = open_spool(&common, node).await;
-        let spool = SpoolWork::new(spool, turn);
+        let spool = SpoolWork::new(spool, lock);
         // An earlier run of the queue may have sent more than the spool knows.
         let first = first_sequence(common.raft.incarnation()).max(next.load(Ordering::Acquire));
         let mut machine = Sender::new(common.limits, first);
@@ -249,7 +249,7 @@ impl PeerQueue {
                 written = queue.spool.done() => queue.spooled(written).await,
                 ack = next_ack(&mut queue.session) => queue.acknowledged(ack).await,
                 session = answer_to(&mut queue.opening) => queue.opened(session).await,
-                choice = answer_to(&mut queue.choosing) => queue.gives_way(choice).await,
+                choice = answer_to(&mut queue.choosing) => queue.evict(choice).await,
                 Some(sequences) = queue.chosen.1.recv() => {
                     let commands = queue.machine.handle(Instant::now(), Event::Chosen(sequences));
                     queue.perform(commands).await;
@@ -277,7 +277,7 @@ impl PeerQueue {
             let waits = forward.message.qos != QoS::AtMostOnce;
             let elsewhere = forward.elsewhere;
             // The link's buffer at the remote keeps it until it is acknowledged.
-            let has_time = forward.message.origin != Origin::Local;
+            let from_link = forward.message.origin != Origin::Local;
             let text = |text: &Arc<str>| text.to_string();
             let item = Item {
                 sequence: 0,
@@ -292,7 +292,7 @@ impl PeerQueue {
                 set_outcome(&gather, index, Outcome::Held);
             }
             let commands =
-                self.machine.handle(now, Event::Append { item, token, elsewhere, has_time });
+                self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
             // Nothing is sent here: these are refusals, and what the spool may forget later, too.
             commands.into_iter().for_each(|command| self.finish(command));
         }
@@ -316,7 +316,7 @@ impl PeerQueue {
                     let (broker, chosen) = (self.common.broker.clone(), self.chosen.0.clone());
                     tokio::spawn(regroup::choose_again(self.node, broker, items, chosen));
                 }
-                Command::MakeRoom(items) => self.choose(items),
+                Command::ChooseEvictions(items) => self.choose(items),
                 done @ Command::Done(..) => self.finish(done),
             }
         }

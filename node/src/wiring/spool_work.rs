@@ -33,7 +33,7 @@ pub(super) struct Written {
 /// A spool whose files nobody else has open.
 struct Held {
     spool: PeerSpool,
-    _turn: OwnedMutexGuard<()>,
+    _lock: OwnedMutexGuard<()>,
 }
 
 pub(super) struct SpoolWork {
@@ -46,10 +46,10 @@ pub(super) struct SpoolWork {
 }
 
 impl SpoolWork {
-    /// `turn` is given up when the files are closed, also behind a queue that has panicked.
-    pub(super) fn new(spool: PeerSpool, turn: OwnedMutexGuard<()>) -> Self {
+    /// `lock` is given up when the files are closed, also behind a queue that has panicked.
+    pub(super) fn new(spool: PeerSpool, lock: OwnedMutexGuard<()>) -> Self {
         let records = spool.records();
-        let held = Some(Box::new(Held { spool, _turn: turn }));
+        let held = Some(Box::new(Held { spool, _lock: lock }));
         Self { held, round: None, waiting: Vec::new(), records }
     }
 
@@ -171,9 +171,9 @@ mod tests {
     async fn what_is_handed_over_is_done_in_order_beside_the_queue() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("2");
-        let turn = std::sync::Arc::new(tokio::sync::Mutex::new(()));
+        let lock = std::sync::Arc::new(tokio::sync::Mutex::new(()));
         let spool = PeerSpool::open(dir.clone(), false).unwrap().spool;
-        let mut work = SpoolWork::new(spool, turn.clone().lock_owned().await);
+        let mut work = SpoolWork::new(spool, lock.clone().lock_owned().await);
         (1..=3).for_each(|sequence| work.add(append(sequence)));
         work.add(Work::Forget(2));
         let mut kept = 0;
@@ -184,7 +184,7 @@ mod tests {
         }
         drop(work);
         // Whoever comes next waits until the files are closed.
-        let _turn = turn.lock().await;
+        let _lock = lock.lock().await;
         let held = PeerSpool::open(dir, false).unwrap().held;
         assert_eq!(held.last().map(|item| item.sequence), Some(3));
     }

@@ -44,10 +44,10 @@ pub(super) fn write(text: &mut Text, node: &dyn Node) {
         if let Some(metrics) = metrics(node, &linking, link) {
             counters(text, link, &metrics);
         }
-        if let Some((_, board, _)) = linking.board(link) {
+        if let Some((_, status, _)) = linking.status(link) {
             let label = [("link", &**link)];
-            let view = board.view();
-            latency(text, link, &board.latency_view());
+            let view = status.view();
+            latency(text, link, &status.latency_view());
             let reconnects = view.forwarded.reconnects;
             let name = "cluster_link_reconnects_total";
             let help = "Connections of the pool that were opened again.";

@@ -76,7 +76,7 @@ impl Publisher {
             let (groups, message) = Default::default();
             let item = Item { sequence: 0, lane, plain: true, groups, acknowledged: true, message };
             let append =
-                Event::Append { item, token: Some(lane), elsewhere: false, has_time: false };
+                Event::Append { item, token: Some(lane), elsewhere: false, from_link: false };
             commands.extend(self.queue.handle(now, append));
         }
         commands.extend(self.queue.flush(now));

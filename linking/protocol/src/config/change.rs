@@ -20,8 +20,6 @@ pub struct ChangeEffect {
     pub pool: PartEffect,
     /// Buffered messages are lost: only when the link goes away or is disabled (C-15).
     pub drop_buffers: bool,
-    /// The buffered messages must be spread anew over the lanes (C-15).
-    pub rehash_buffers: bool,
     /// The hidden counter grows by one in the same replicated change (C-12).
     pub bump_counter: bool,
 }
@@ -31,7 +29,6 @@ impl ChangeEffect {
         replication: PartEffect::Keep,
         pool: PartEffect::Keep,
         drop_buffers: false,
-        rehash_buffers: false,
         bump_counter: false,
     };
 
@@ -73,8 +70,6 @@ impl ChangeEffect {
                 ChangeEffect {
                     replication: restart_if(speaks),
                     pool: restart_if(reconnect || forwards_differently(old, new)),
-                    rehash_buffers: old.resource_opts.worker_pool_size
-                        != new.resource_opts.worker_pool_size,
                     ..changed
                 }
             }

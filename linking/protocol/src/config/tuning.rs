@@ -13,7 +13,7 @@ pub struct TcpOpts {
     /// Accepted and ignored: reads are as large as what has come.
     pub buffer: Option<ByteSize>,
     pub keepalive: Option<bool>,
-    /// Accepted and ignored: what one turn sends is always one write.
+    /// Accepted and ignored: what one tick sends is always one write.
     pub delay_send: Option<bool>,
 }
 

@@ -24,9 +24,9 @@ pub struct Forwarder {
     retry: Retry,
     attempt: u64,
     /// Fetched and not yet trimmed, in order of `seq`.
-    queue: VecDeque<Entry>,
+    queue: VecDeque<WindowSlot>,
     /// Entries at the front that this connection has dealt with: on the wire, or settled.
-    dealt: usize,
+    cursor: usize,
     inflight: usize,
     /// The window was full since the last answer.
     is_full: bool,
@@ -47,7 +47,7 @@ enum State {
     Stopped,
 }
 
-struct Entry {
+struct WindowSlot {
     item: Item,
     sent_before: bool,
     /// Unacknowledged on this connection since.
@@ -65,7 +65,7 @@ impl Forwarder {
             retry: Retry::new(RETRY_BASE),
             attempt: 0,
             queue: VecDeque::new(),
-            dealt: 0,
+            cursor: 0,
             inflight: 0,
             is_full: false,
             more: true,
@@ -143,7 +143,7 @@ impl Forwarder {
     /// Changes the payloads of what is held: the next connection may lead to a remote that reads
     /// another form. To be called before [`Event::Connected`].
     pub fn rewrite(&mut self, rewrite: impl Fn(&Bytes) -> Option<Bytes>) {
-        for Entry { item, .. } in &mut self.queue {
+        for WindowSlot { item, .. } in &mut self.queue {
             if let Some(payload) = rewrite(&item.payload) {
                 item.payload = payload;
             }
@@ -213,7 +213,7 @@ impl Forwarder {
     fn fetched(&mut self, now: Instant, items: Vec<Item>, out: &mut Vec<Command>) {
         self.fetching = false;
         self.more = !items.is_empty();
-        let entry = |item| Entry { item, sent_before: false, on_wire: None, settled: false };
+        let entry = |item| WindowSlot { item, sent_before: false, on_wire: None, settled: false };
         self.queue.extend(items.into_iter().map(entry));
         self.pump(now, out);
     }
@@ -242,7 +242,7 @@ impl Forwarder {
             return;
         }
         let payload_max = payload_max(packet_bytes_max, &self.settings.topic);
-        while let Some(entry) = self.queue.get(self.dealt) {
+        while let Some(entry) = self.queue.get(self.cursor) {
             if !entry.settled {
                 let refused = refusal(&entry.item, now, payload_max);
                 let takes_room =
@@ -258,7 +258,7 @@ impl Forwarder {
                     None => self.send(now, out),
                 }
             }
-            self.dealt += 1;
+            self.cursor += 1;
         }
         self.is_full |= self.inflight >= window.size();
         self.trim(out);
@@ -269,9 +269,9 @@ impl Forwarder {
         }
     }
 
-    /// Sends the entry at `dealt`; QoS 0 is done with it (W-33).
+    /// Sends the entry at `cursor`; QoS 0 is done with it (W-33).
     fn send(&mut self, now: Instant, out: &mut Vec<Command>) {
-        let Some(entry) = self.queue.get_mut(self.dealt) else { return };
+        let Some(entry) = self.queue.get_mut(self.cursor) else { return };
         let resend = std::mem::replace(&mut entry.sent_before, true);
         let carrier_qos = entry.item.qos.on_carrier();
         let payload = match carrier_qos {
@@ -289,9 +289,9 @@ impl Forwarder {
         self.inflight += 1;
     }
 
-    /// Settles the entry at `dealt`.
+    /// Settles the entry at `cursor`.
     fn settle(&mut self, outcome: Outcome, out: &mut Vec<Command>) {
-        let Some(entry) = self.queue.get_mut(self.dealt) else { return };
+        let Some(entry) = self.queue.get_mut(self.cursor) else { return };
         entry.settled = true;
         let seq = entry.item.seq;
         self.count(outcome);
@@ -307,7 +307,7 @@ impl Forwarder {
             if entry.item.qos != Qos::AtMostOnce {
                 self.acknowledged.push(entry.item);
             }
-            self.dealt = self.dealt.saturating_sub(1);
+            self.cursor = self.cursor.saturating_sub(1);
         }
         if let Some(below) = below {
             out.push(Command::Trim { below });
@@ -320,7 +320,7 @@ impl Forwarder {
         let items = std::mem::take(&mut self.acknowledged);
         fail::fail_point!("mutant::link-resends", |_| {
             for item in items.into_iter().rev() {
-                let entry = Entry { item, sent_before: true, on_wire: None, settled: false };
+                let entry = WindowSlot { item, sent_before: true, on_wire: None, settled: false };
                 self.queue.push_front(entry);
             }
         });
@@ -343,7 +343,7 @@ impl Forwarder {
         for entry in &mut self.queue {
             entry.on_wire = None;
         }
-        (self.dealt, self.inflight, self.is_full) = (0, 0, false);
+        (self.cursor, self.inflight, self.is_full) = (0, 0, false);
         let reason = self.retry.judge_takeover(now, reason);
         let retry_at = self.retry.next_attempt(now, (self.entropy)());
         self.state = State::Disconnected { retry_at };

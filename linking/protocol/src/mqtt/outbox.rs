@@ -16,7 +16,7 @@ use crate::reason::{Reason, ReasonWord};
 /// Batches at a time; each node offers one. Further ones are returned unsent.
 const BATCHES_MAX: usize = 256;
 /// After this long, the rest of a batch goes back to its node, and the other nodes have their turn.
-const TURN: Duration = Duration::from_secs(2);
+const TIME_SLICE: Duration = Duration::from_secs(2);
 /// Messages under way to a remote that names no limit, unless `max_inflight` is set.
 const UNTOLD_WINDOW: u16 = 32;
 const LOSSES_UNTIL_ALONE: u32 = 2;
@@ -245,7 +245,7 @@ impl Outbox {
 
 impl Batch {
     fn has_more(&self, now: Instant) -> bool {
-        self.unsent.len() > 0 && self.began.is_none_or(|began| now < began + TURN)
+        self.unsent.len() > 0 && self.began.is_none_or(|began| now < began + TIME_SLICE)
     }
 }
 

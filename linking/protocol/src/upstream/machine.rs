@@ -26,7 +26,7 @@ pub struct UpstreamConnection {
     limits: DecodeLimits,
     session: Option<Session>,
     /// Handshakes that wait for their entry to be applied.
-    waiting: BTreeMap<PublishToken, Waiting>,
+    waiting: BTreeMap<PublishToken, PendingRequest>,
     /// Proposals that were not answered yet.
     outstanding: usize,
     closed: bool,
@@ -41,7 +41,7 @@ struct Session {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingRequest {
     actor: ActorKey,
     reply_to: ReplyTo,
     /// Incarnation of this handshake.
@@ -151,7 +151,7 @@ impl UpstreamConnection {
         }
         let incarnation = init.incarnation;
         self.session = Some(Session { actor: actor.clone(), incarnation, accepted: false });
-        self.waiting.insert(token, Waiting { actor: actor.clone(), reply_to, incarnation });
+        self.waiting.insert(token, PendingRequest { actor: actor.clone(), reply_to, incarnation });
         let principal = Principal::of(&self.client);
         vec![Command::ActorInit { token, actor, incarnation, principal }]
     }
@@ -188,7 +188,8 @@ impl UpstreamConnection {
     }
 
     fn init_done(&mut self, token: PublishToken, outcome: InitOutcome) -> Vec<Command> {
-        let Some(Waiting { actor, reply_to, incarnation }) = self.waiting.remove(&token) else {
+        let Some(PendingRequest { actor, reply_to, incarnation }) = self.waiting.remove(&token)
+        else {
             return Vec::new();
         };
         let word = match outcome {

@@ -17,20 +17,22 @@ impl<T> Sender<T> {
         self.end(sequence, Outcome::Refused(0x97), out);
     }
 
-    /// Asks what is to give way when less than an eighth of the queue is free.
-    pub(super) fn make_room(&mut self, out: &mut Vec<Command<T>>) {
+    /// Asks what is to be evicted when less than an eighth of the queue is free.
+    pub(super) fn choose_evictions(&mut self, out: &mut Vec<Command<T>>) {
         let Limits { items_max, bytes_max, .. } = self.limits;
         let is_short = self.stats().waiting > items_max - items_max.div_ceil(8)
             || self.stats().waiting_bytes > bytes_max - bytes_max.div_ceil(8);
-        if is_short && !self.making_room && self.overflow() == Overflow::DropOldest {
-            self.making_room = true;
-            out.push(Command::MakeRoom(self.queue.iter_from(0).map(|e| e.item.clone()).collect()));
+        if is_short && !self.choosing_evictions && self.overflow() == Overflow::DropOldest {
+            self.choosing_evictions = true;
+            out.push(Command::ChooseEvictions(
+                self.queue.iter_from(0).map(|e| e.item.clone()).collect(),
+            ));
         }
     }
 
-    /// Whoever waits hears that a queue is full, which is no refusal where the oldest gives way, and
+    /// Whoever waits hears that a queue is full, which is no refusal where the oldest is evicted, and
     /// lets another member of a group have the message.
-    pub(super) fn give_way(&mut self, sequences: &[u64], out: &mut Vec<Command<T>>) {
+    pub(super) fn evict_all(&mut self, sequences: &[u64], out: &mut Vec<Command<T>>) {
         for &sequence in sequences {
             if self.queue.get(sequence).is_some_and(|entry| !entry.leaves) {
                 self.stats.dropped_full += 1;
@@ -72,13 +74,15 @@ mod tests {
             acknowledged: false,
             message: vec![byte].into(),
         };
-        let event = Event::Append { item, token: Some(byte), elsewhere: false, has_time: false };
+        let event = Event::Append { item, token: Some(byte), elsewhere: false, from_link: false };
         sender.handle(now, event)
     }
 
     fn asked(commands: &[Command<u8>]) -> Option<Vec<u64>> {
         commands.iter().find_map(|command| match command {
-            Command::MakeRoom(items) => Some(items.iter().map(|item| item.sequence).collect()),
+            Command::ChooseEvictions(items) => {
+                Some(items.iter().map(|item| item.sequence).collect())
+            }
             _ => None,
         })
     }
@@ -95,7 +99,7 @@ mod tests {
         assert_eq!(asked(&sender.flush(now)), Some((1..=15).collect()));
         append(&mut sender, now, 16);
         assert_eq!(asked(&sender.flush(now)), None);
-        let commands = sender.handle(now, Event::GivesWay(vec![2, 4]));
+        let commands = sender.handle(now, Event::Evict(vec![2, 4]));
         let refused = |byte| Command::Done(byte, Outcome::Refused(0x97));
         assert_eq!(commands[..2], [refused(2), refused(4)]);
         assert_eq!((sender.stats().waiting, sender.stats().dropped_full), (14, 2));
@@ -119,7 +123,7 @@ mod tests {
         (1..=4).for_each(|byte| drop(append(&mut sender, now, byte)));
         sender.handle(now + Duration::from_secs(1), Event::Tick);
         sender.handle(now, Event::Spooled(4));
-        assert_eq!(sender.handle(now, Event::GivesWay(vec![1, 3])), [Command::Forget(1)]);
+        assert_eq!(sender.handle(now, Event::Evict(vec![1, 3])), [Command::Forget(1)]);
         let kept: Vec<u64> = sender.spooled_items().map(|item| item.sequence).collect();
         assert_eq!((kept, sender.stats().spooled), (vec![2, 4], 2));
         let Command::Send(items) = &sender.handle(now, Event::Up)[0] else { panic!() };

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use spanmq_queue::{BUSY, Outcome, UNREACHABLE};
 
-use super::{Entry, Sender, SpoolState};
+use super::{Sender, SpoolState, Unanswered};
 use crate::event::Command;
 
 impl<T> Sender<T> {
@@ -31,8 +31,8 @@ impl<T> Sender<T> {
             return;
         }
         let (up, patience) = (self.up, self.limits.patience_of_links);
-        let waits_on = |entry: &Entry<T>| {
-            up && entry.has_time && now.saturating_duration_since(entry.since) < patience
+        let waits_on = |entry: &Unanswered<T>| {
+            up && entry.from_link && now.saturating_duration_since(entry.since) < patience
         };
         for entry in self.queue.iter_mut_from(self.first_awaited) {
             if entry.spool == SpoolState::Held && !waits_on(entry) {
@@ -46,7 +46,7 @@ impl<T> Sender<T> {
     /// What the peer may still answer waits for that: whoever publishes it again would double it.
     pub(super) fn spool_failed(&mut self, now: Instant, upto: u64, out: &mut Vec<Command<T>>) {
         let is_open = self.up && self.busy_until.is_none();
-        let failed = |e: &Entry<T>| e.item.sequence <= upto && e.spool == SpoolState::Asked;
+        let failed = |e: &Unanswered<T>| e.item.sequence <= upto && e.spool == SpoolState::Asked;
         for sequence in self.select(self.first_awaited, failed) {
             if is_open
                 && self.queue.is_sent(sequence)
@@ -62,11 +62,12 @@ impl<T> Sender<T> {
     /// Whatever has waited too long goes to the spool, with everything acknowledged before it, so
     /// that the spool holds a gapless beginning of the queue. QoS 0 of an absent peer is dropped.
     pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Command<T>>) {
-        let late = |e: &Entry<T>| now.saturating_duration_since(e.since) >= self.limits.patience;
+        let late =
+            |e: &Unanswered<T>| now.saturating_duration_since(e.since) >= self.limits.patience;
         let Some(last) = self.queue.iter_from(0).rfind(|e| late(e)) else { return };
         self.spool_through(last.item.sequence, out);
         if !self.up {
-            // QoS 0 waits for a wire that is being opened, not for a peer that is away.
+            // QoS 0 waits for a wire that is being opened, not for a peer that is unreachable.
             let patience = self.limits.patience;
             self.drop_qos_0(|entry| now.saturating_duration_since(entry.since) >= patience);
         }
@@ -79,7 +80,7 @@ impl<T> Sender<T> {
         let first = asked.map_or(0, |entry| entry.item.sequence + 1);
         if !self.up {
             // What another node can take, and this peer was never sent, does not wait for it.
-            let goes = |entry: &Entry<T>| entry.elsewhere && entry.item.sequence <= last;
+            let goes = |entry: &Unanswered<T>| entry.elsewhere && entry.item.sequence <= last;
             for sequence in self.select(first.max(self.sent_below()), goes) {
                 self.remove(sequence, Outcome::Refused(UNREACHABLE), out);
             }
@@ -113,7 +114,7 @@ mod tests {
             item: item(byte),
             token: None,
             elsewhere: false,
-            has_time: false,
+            from_link: false,
         };
         let mut sender = Sender::new(Limits::default(), 1);
         sender.set_replicated(true);

@@ -47,12 +47,6 @@ fn the_hidden_counter_is_no_change_by_itself() {
 }
 
 #[test]
-fn only_the_number_of_lanes_spreads_buffers_anew() {
-    assert!(effect(json!({ "resource_opts": { "worker_pool_size": 4 } })).rehash_buffers);
-    assert!(!effect(json!({ "pool_size": 4 })).rehash_buffers);
-}
-
-#[test]
 fn enabling_starts_and_disabling_stops_and_loses_the_buffer() {
     let on = created(json!({}));
     let off = created(json!({ "enable": false, "pool_size": 1 }));

@@ -1,4 +1,4 @@
-//! What the connections of one link on this node tell each other about its server.
+//! A circuit breaker that the connections of one link on this node share.
 //!
 //! While nobody has got through, one of them tries and the others wait for what comes of it. Else a
 //! thousand links to dead addresses made ten thousand connects a second, and the thread that makes
@@ -15,18 +15,18 @@ const FRESH: Duration = Duration::from_millis(700);
 
 /// Whether the server of a link can be reached.
 #[derive(Debug, Default)]
-pub(crate) struct Reach {
+pub(crate) struct Breaker {
     is_up: AtomicBool,
     /// When and why the last attempt failed. Who tries holds the lock.
     last: Mutex<Option<(Instant, Reason)>>,
 }
 
-impl Reach {
-    /// Waits until it is this connection's turn. None: the server is up, so there are no turns.
+impl Breaker {
+    /// Waits until this connection may try. None: the server is up, so all may try.
     ///
     /// # Errors
     /// Why another connection has just failed.
-    pub(super) async fn turn(&self) -> Result<Option<Turn<'_>>, Reason> {
+    pub(super) async fn permit(&self) -> Result<Option<Permit<'_>>, Reason> {
         if self.is_up.load(Ordering::Acquire) {
             return Ok(None);
         }
@@ -36,23 +36,23 @@ impl Reach {
         }
         match &*last {
             Some((at, reason)) if at.elapsed() < FRESH => Err(reason.clone()),
-            _ => Ok(Some(Turn { is_up: &self.is_up, last })),
+            _ => Ok(Some(Permit { is_up: &self.is_up, last })),
         }
     }
 
-    /// A connection that took no turn did not get through either.
-    pub(super) fn is_away(&self) {
+    /// A connection that took no permit did not get through either.
+    pub(super) fn trip(&self) {
         self.is_up.store(false, Ordering::Release);
     }
 }
 
 /// The right to try. Dropping it passes it on.
-pub(super) struct Turn<'a> {
+pub(super) struct Permit<'a> {
     is_up: &'a AtomicBool,
     last: MutexGuard<'a, Option<(Instant, Reason)>>,
 }
 
-impl Turn<'_> {
+impl Permit<'_> {
     pub(super) fn got_through(mut self) {
         *self.last = None;
         self.is_up.store(true, Ordering::Release);
@@ -70,29 +70,29 @@ mod tests {
 
     #[tokio::test]
     async fn one_tries_and_the_others_take_its_word() {
-        let reach = Reach::default();
-        let turn = reach.turn().await.unwrap().unwrap();
-        let (other, ()) = tokio::join!(reach.turn(), async {
-            turn.failed(&ReasonWord::ConnectionRefused.into());
+        let breaker = Breaker::default();
+        let permit = breaker.permit().await.unwrap().unwrap();
+        let (other, ()) = tokio::join!(breaker.permit(), async {
+            permit.failed(&ReasonWord::ConnectionRefused.into());
         });
         assert_eq!(other.err().map(|reason| reason.word), Some(ReasonWord::ConnectionRefused));
     }
 
     #[tokio::test]
     async fn who_gets_through_opens_the_way_for_all_until_one_fails() {
-        let reach = Reach::default();
-        let turn = reach.turn().await.unwrap().unwrap();
-        let (other, ()) = tokio::join!(reach.turn(), async { turn.got_through() });
+        let breaker = Breaker::default();
+        let permit = breaker.permit().await.unwrap().unwrap();
+        let (other, ()) = tokio::join!(breaker.permit(), async { permit.got_through() });
         assert!(other.unwrap().is_none());
-        assert!(reach.turn().await.unwrap().is_none());
-        reach.is_away();
-        assert!(reach.turn().await.unwrap().is_some());
+        assert!(breaker.permit().await.unwrap().is_none());
+        breaker.trip();
+        assert!(breaker.permit().await.unwrap().is_some());
     }
 
     #[tokio::test]
     async fn an_attempt_that_was_given_up_passes_the_turn_on() {
-        let reach = Reach::default();
-        drop(reach.turn().await.unwrap());
-        assert!(reach.turn().await.unwrap().is_some());
+        let breaker = Breaker::default();
+        drop(breaker.permit().await.unwrap());
+        assert!(breaker.permit().await.unwrap().is_some());
     }
 }

@@ -11,14 +11,14 @@ const SHOWN: Duration = Duration::from_secs(60);
 const LOSS_SHOWN: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Default)]
-pub(crate) struct Notices {
+pub(crate) struct Warnings {
     /// The last incident of each kind, and until when it is shown.
     incidents: Vec<(Reason, Instant)>,
     /// Of an MQTT link that is connected from this node, with what the remote cannot do.
     pub(crate) session: Option<(SessionReport, Vec<Reason>)>,
 }
 
-impl Notices {
+impl Warnings {
     pub(crate) fn add(&mut self, reason: Reason) {
         use ReasonWord as W;
         let is_loss = matches!(

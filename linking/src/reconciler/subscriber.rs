@@ -8,13 +8,13 @@ use spanmq_link_protocol::reason::ReasonWord;
 use tokio::task::JoinHandle;
 
 use super::Common;
+use crate::context::LinkContext;
 use crate::mqtt_link::{self, MqttLink};
-use crate::place::Place;
 use crate::registry::LinkState;
 use crate::replicator::{self, Replicator, ReplicatorParts};
 
-pub(super) struct Front {
-    place: Arc<Place>,
+pub(super) struct Subscriber {
+    context: Arc<LinkContext>,
     actor: Speaker,
     /// With `retained = sync`.
     comparing: Option<JoinHandle<()>>,
@@ -26,23 +26,26 @@ enum Speaker {
     Mqtt(Addr<MqttLink>),
 }
 
-impl Front {
+impl Subscriber {
     pub(super) fn start(common: &Common, state: &Arc<LinkState>, link: &Arc<LinkConfig>) -> Self {
-        let place =
-            Arc::new(Place { common: common.clone(), link: link.clone(), state: state.clone() });
-        *state.notices.lock() = Default::default();
+        let context = Arc::new(LinkContext {
+            common: common.clone(),
+            link: link.clone(),
+            state: state.clone(),
+        });
+        *state.warnings.lock() = Default::default();
         let actor = if link.mqtt.is_some() {
-            state.board.forget_connections_above(0);
-            Speaker::Mqtt(state.mqtt.write().insert(MqttLink::new(place.clone()).start()).clone())
+            state.status.forget_connections_above(0);
+            Speaker::Mqtt(state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone())
         } else {
             let parts = ReplicatorParts {
-                place: place.clone(),
+                context: context.clone(),
                 link: link.clone(),
                 local_cluster: common.local_cluster.clone(),
                 node: common.node.clone(),
                 resync_interval: common.resync_interval,
                 heartbeat_interval: common.heartbeat_interval,
-                board: state.board.clone(),
+                status: state.status.clone(),
                 interest: common.ports.interest.clone(),
                 incarnations: common.incarnations.clone(),
                 throttle: common.throttle.clone(),
@@ -50,8 +53,8 @@ impl Front {
             Speaker::Link(Replicator::new(parts).start())
         };
         let comparing =
-            link.syncs_retained.then(|| actix::spawn(crate::retained::run(place.clone())));
-        Self { place, actor, comparing }
+            link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone())));
+        Self { context, actor, comparing }
     }
 
     /// `next` is the configuration that takes its place.
@@ -61,9 +64,9 @@ impl Front {
             Speaker::Link(actor) => actor.do_send(replicator::Stop(word)),
             Speaker::Mqtt(actor) => {
                 let is_other = |next: &LinkConfig| {
-                    next.mqtt.is_none() || next.clientid != self.place.link.clientid
+                    next.mqtt.is_none() || next.clientid != self.context.link.clientid
                 };
-                *self.place.state.mqtt.write() = None;
+                *self.context.state.mqtt.write() = None;
                 actor.do_send(mqtt_link::Stop {
                     ends_session: word == ReasonWord::Disabled || next.is_some_and(is_other),
                 });

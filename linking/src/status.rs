@@ -14,7 +14,7 @@ use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use spanmq_link_protocol::upstream::code;
 
 use crate::buffer::BufferStats;
-use crate::client::Reach;
+use crate::client::Breaker;
 use crate::events::{Event, Events};
 use crate::inbound_counters::InboundCounters;
 use crate::latency::{RecentLatency, RecentView};
@@ -75,7 +75,7 @@ struct Inner {
 
 /// A copy for one answer.
 #[derive(Debug, Clone)]
-pub struct BoardView {
+pub struct StatusView {
     /// By actor.
     pub replication: BTreeMap<String, (Standing<Phase>, ReplicationCounters)>,
     /// By connection of the pool, from 1: state, counters, in flight.
@@ -132,16 +132,16 @@ pub(crate) const LATENCY_BOUNDS_US: [u64; 14] = [
 /// A buffer that was full is named for so long.
 const OVERFLOW_SHOWN: Duration = Duration::from_secs(60);
 
-/// The board of one link.
+/// The status of one link.
 #[derive(Debug)]
-pub struct Board {
+pub struct Status {
     inner: Mutex<Inner>,
     /// Messages handed to the link.
     pub matched: AtomicU64,
     /// Inbound counters.
     pub inbound: InboundCounters,
     /// What the connections of the link know of its server.
-    reach: Mutex<Arc<Reach>>,
+    breaker: Mutex<Arc<Breaker>>,
     answers: Mutex<Answers>,
     /// The remote's nodes read the compact form of messages; what is appended has it then.
     pub(crate) reads_compact: AtomicBool,
@@ -149,7 +149,7 @@ pub struct Board {
     pub(crate) connections_wanted: AtomicU32,
 }
 
-impl Board {
+impl Status {
     pub(crate) fn new() -> Arc<Self> {
         let latency = Histogram::new_with_bounds(1, 3_600_000_000, 2);
         Arc::new(Self {
@@ -170,7 +170,7 @@ impl Board {
             }),
             matched: AtomicU64::new(0),
             inbound: InboundCounters::default(),
-            reach: Mutex::default(),
+            breaker: Mutex::default(),
             answers: Mutex::default(),
             reads_compact: AtomicBool::new(false),
             connections_wanted: AtomicU32::new(0),
@@ -323,13 +323,13 @@ impl Board {
     }
 
     /// What the link's connections know of its server.
-    pub(crate) fn reach(&self) -> Arc<Reach> {
-        self.reach.lock().clone()
+    pub(crate) fn breaker(&self) -> Arc<Breaker> {
+        self.breaker.lock().clone()
     }
 
     /// The link may lead elsewhere now: what was found before counts no more.
     pub(crate) fn forget_server(&self) {
-        *self.reach.lock() = Arc::default();
+        *self.breaker.lock() = Arc::default();
         self.connections_wanted.store(0, Ordering::Relaxed);
     }
 
@@ -366,9 +366,9 @@ impl Board {
 
     /// A copy of all of it.
     #[must_use]
-    pub fn view(&self) -> BoardView {
+    pub fn view(&self) -> StatusView {
         let inner = self.inner.lock();
-        BoardView {
+        StatusView {
             replication: inner.replication.clone(),
             fault: inner.fault.clone(),
             connections: inner.connections.clone(),
@@ -382,7 +382,7 @@ impl Board {
     }
 }
 
-impl Board {
+impl Status {
     /// Costs a pass over the histogram: for whoever shows it, not for states.
     #[must_use]
     pub fn latency_view(&self) -> LatencyView {

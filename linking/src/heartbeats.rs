@@ -14,7 +14,7 @@ const ACTORS_PER_REPORT_MAX: usize = 10_000;
 
 /// What a node heard of one actor since its last report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Beat {
+pub struct Heartbeat {
     /// Name of the remote.
     pub cluster: String,
     /// Its actor.
@@ -50,11 +50,11 @@ struct Heard {
 
 /// Everything heard since the last report.
 #[derive(Debug, Default)]
-pub(crate) struct Beats {
+pub(crate) struct Heartbeats {
     heard: Mutex<HashMap<ActorKey, Heard>>,
 }
 
-impl Beats {
+impl Heartbeats {
     pub(crate) fn note(&self, actor: &ActorKey, incarnation: u64, sign: Sign) {
         let mut heard = self.heard.lock();
         let entry = heard.entry(actor.clone()).or_default();
@@ -78,7 +78,7 @@ impl Beats {
     }
 
     /// Takes what is to be reported now.
-    pub(crate) fn take(&self) -> Vec<Beat> {
+    pub(crate) fn take(&self) -> Vec<Heartbeat> {
         let mut heard = self.heard.lock();
         let mut report = Vec::new();
         heard.retain(|key, entry| {
@@ -86,7 +86,7 @@ impl Beats {
                 return true;
             }
             let idle = entry.in_flight == 0;
-            report.push(Beat {
+            report.push(Heartbeat {
                 cluster: key.cluster.clone(),
                 actor: key.actor.clone(),
                 incarnation: entry.incarnation,
@@ -108,35 +108,38 @@ mod tests {
         ActorKey { cluster: "eu".into(), actor: "n1@h".into() }
     }
 
-    fn only(beats: &Beats) -> Beat {
-        let mut report = beats.take();
+    fn only(heartbeats: &Heartbeats) -> Heartbeat {
+        let mut report = heartbeats.take();
         assert_eq!(report.len(), 1);
         report.remove(0)
     }
 
     #[test]
     fn a_heartbeat_waits_until_the_batch_before_it_is_applied() {
-        let beats = Beats::default();
-        beats.note(&key(), 1, Sign::BatchReceived);
-        beats.note(&key(), 1, Sign::Heartbeat);
-        let first = only(&beats);
+        let heartbeats = Heartbeats::default();
+        heartbeats.note(&key(), 1, Sign::BatchReceived);
+        heartbeats.note(&key(), 1, Sign::Heartbeat);
+        let first = only(&heartbeats);
         assert!(first.batches && !first.heartbeat);
-        beats.note(&key(), 1, Sign::BatchDone);
-        let second = only(&beats);
+        heartbeats.note(&key(), 1, Sign::BatchDone);
+        let second = only(&heartbeats);
         assert!(second.batches && !second.heartbeat, "a batch came after the heartbeat");
-        beats.note(&key(), 1, Sign::Heartbeat);
-        assert!(only(&beats).heartbeat);
-        assert_eq!(beats.take(), []);
+        heartbeats.note(&key(), 1, Sign::Heartbeat);
+        assert!(only(&heartbeats).heartbeat);
+        assert_eq!(heartbeats.take(), []);
     }
 
     #[test]
     fn a_newer_run_replaces_what_was_heard_of_the_older() {
-        let beats = Beats::default();
-        beats.note(&key(), 1, Sign::BatchReceived);
-        beats.note(&key(), 2, Sign::Handshake);
-        beats.note(&key(), 1, Sign::Heartbeat);
-        let beat = only(&beats);
-        assert_eq!((beat.incarnation, beat.handshake, beat.heartbeat), (2, true, false));
-        assert!(!beat.batches);
+        let heartbeats = Heartbeats::default();
+        heartbeats.note(&key(), 1, Sign::BatchReceived);
+        heartbeats.note(&key(), 2, Sign::Handshake);
+        heartbeats.note(&key(), 1, Sign::Heartbeat);
+        let heartbeat = only(&heartbeats);
+        assert_eq!(
+            (heartbeat.incarnation, heartbeat.handshake, heartbeat.heartbeat),
+            (2, true, false)
+        );
+        assert!(!heartbeat.batches);
     }
 }

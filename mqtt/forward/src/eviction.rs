@@ -1,4 +1,4 @@
-//! What gives way in the full queue of a peer: messages that only those wait for who have the most in
+//! What is evicted in the full queue of a peer: messages that only those wait for who have the most in
 //! it. So one session that wants everything costs the others of its node nothing.
 
 use std::cmp::Reverse;
@@ -59,7 +59,7 @@ impl Interest {
 /// more have lost all that is only theirs; of one session the oldest goes first. What nobody waits for
 /// any more goes before all.
 #[must_use]
-pub fn make_room(held: &[Held], interest: &Interest) -> Choice {
+pub fn choose_evictions(held: &[Held], interest: &Interest) -> Choice {
     let weight = |held: &Held| held.size as u64 + ITEM_BYTES;
     let mut of_kind = vec![0; interest.kinds.len()];
     for held in held {
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn who_has_the_most_loses_his_oldest_and_nobody_else_anything() {
-        let choice = make_room(&held(80), &interest());
+        let choice = choose_evictions(&held(80), &interest());
         assert_eq!(choice.sequences, [1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
         assert_eq!(choice.losers, [0]);
     }
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn several_who_want_everything_are_no_reason_to_take_from_the_others() {
         let filters = vec![vec![0, 2, 3], vec![1]];
-        let choice = make_room(&held(80), &Interest { sessions: 4, filters, ..interest() });
+        let choice = choose_evictions(&held(80), &Interest { sessions: 4, filters, ..interest() });
         assert_eq!(choice.sequences.len(), 10);
         assert!(choice.sequences.iter().all(|sequence| sequence % 10 != 0));
         assert_eq!(choice.losers, [0, 2, 3]);
@@ -141,20 +141,20 @@ mod tests {
         held[15].kind = 2;
         let mut interest = interest();
         interest.kinds.push(Vec::new());
-        assert_eq!(make_room(&held, &interest).sequences, [1, 15]);
+        assert_eq!(choose_evictions(&held, &interest).sequences, [1, 15]);
     }
 
     #[test]
     fn when_nothing_else_is_left_each_loses_his_oldest() {
         let held: Vec<_> = held(100).into_iter().filter(|held| held.kind == ALARMS).collect();
-        let choice = make_room(&held, &interest());
+        let choice = choose_evictions(&held, &interest());
         assert_eq!((choice.sequences, choice.losers), (vec![0, 10], vec![0, 1]));
     }
 
     #[test]
     fn nothing_is_chosen_of_nothing_and_garbage_does_no_harm() {
-        assert_eq!(make_room(&[], &Interest::default()), Choice::default());
-        let choice = make_room(&[Held { sequence: 7, size: 0, kind: 9 }], &interest());
+        assert_eq!(choose_evictions(&[], &Interest::default()), Choice::default());
+        let choice = choose_evictions(&[Held { sequence: 7, size: 0, kind: 9 }], &interest());
         assert_eq!((choice.sequences, choice.losers), (vec![7], vec![]));
     }
 }

@@ -12,13 +12,13 @@ use crate::client::ordinary::Login;
 use crate::reconciler::Common;
 use crate::registry::LinkState;
 
-pub(crate) struct Place {
+pub(crate) struct LinkContext {
     pub(crate) common: Common,
     pub(crate) link: Arc<LinkConfig>,
     pub(crate) state: Arc<LinkState>,
 }
 
-impl Place {
+impl LinkContext {
     pub(crate) fn is_runner(&self) -> bool {
         self.common.ports.cluster.runner() == Some(self.common.node_id)
     }
@@ -33,7 +33,7 @@ impl Place {
         if let Some(omitted) = self.common.throttle.admit(event, link, reason.word.as_str()) {
             tracing::warn!(link, word = reason.word.as_str(), %reason, omitted, "{event}");
         }
-        self.state.notices.lock().add(reason);
+        self.state.warnings.lock().add(reason);
     }
 
     /// Publishes messages of the remote in this cluster, in order, and waits until they are held.
@@ -52,7 +52,7 @@ impl Place {
             records,
             Box::new(|all| drop(tell.send(all))),
         );
-        let counters = &self.state.board.inbound;
+        let counters = &self.state.status.inbound;
         for delivered in told.await.unwrap_or_else(|_| vec![Outcome::Refused(BUSY)]) {
             match delivered {
                 Outcome::Held => counters.delivered.fetch_add(1, Ordering::Relaxed),

@@ -1,4 +1,4 @@
-//! Looks once a second whether the links that are up also work, and tells the board what it finds.
+//! Looks once a second whether the links that are up also work, and tells the status what it finds.
 //! The signs and what follows from them: `spanmq_link_protocol::checkup`.
 
 use std::sync::Arc;
@@ -39,9 +39,9 @@ fn look(state: &LinkState, leader: &dyn Leader) -> Option<String> {
         // The signs are those of the link protocol.
         (entry.config.enable && entry.config.mqtt.is_none(), entry.config.name.clone())
     };
-    let online = enabled && state.board.is_online();
+    let online = enabled && state.status.is_online();
     let heard = online && leader.is_heard(&name);
-    let signs = Signs { online, heard, answers: state.board.answers() };
+    let signs = Signs { online, heard, answers: state.status.answers() };
     let found = state.checkup.lock().look(Instant::now(), signs);
     let fault = found.fault.map(|fault| match fault {
         // If the remote was turned away here, that is why.
@@ -55,7 +55,7 @@ fn look(state: &LinkState, leader: &dyn Leader) -> Option<String> {
         }
     });
     let why = fault.as_ref().map(|(_, reason)| reason.to_string());
-    if state.board.fault(&name, fault) {
+    if state.status.fault(&name, fault) {
         match why {
             Some(reason) => tracing::warn!(link = name, reason, "cluster_link_does_not_work"),
             None => tracing::info!(link = name, "cluster_link_works_again"),

@@ -1,11 +1,11 @@
-//! What gives way when the queue for a peer is full. The session directory tells who waits for what; the
-//! choice is `spanmq_forward::room`.
+//! What is evicted when the queue for a peer is full. The session directory tells who waits for what; the
+//! choice is `spanmq_forward::eviction`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_forward::room::{Held, Interest, make_room};
+use spanmq_forward::eviction::{Held, Interest, choose_evictions};
 use spanmq_forward::{Event, Item};
 use spanmq_mqtt::FullQueues;
 use spanmq_session::DropReason;
@@ -19,7 +19,7 @@ use super::PeerQueue;
 /// Records of the spool that may be there for nothing before it is written anew.
 const WASTE_MAX: usize = 1_024;
 
-/// What gives way, and who loses it.
+/// What is evicted, and who loses it.
 pub(super) struct Choice {
     sequences: Vec<u64>,
     losers: FullQueues,
@@ -104,7 +104,7 @@ fn choose(state: &State, node: NodeId, items: &[Item]) -> Choice {
     kinds.sort_unstable_by_key(|(_, kind)| *kind);
     let kinds = kinds.into_iter().map(|(wanted, _)| wanted).collect();
     let interest = Interest { sessions: sessions.names.len(), filters: sessions.of, kinds };
-    let chosen = make_room(&held, &interest);
+    let chosen = choose_evictions(&held, &interest);
     let mut losers = FullQueues::default();
     let names = chosen.losers.iter().filter_map(|number| sessions.names.get(*number as usize));
     names.for_each(|name| losers.add(name.clone()));
@@ -124,14 +124,14 @@ impl PeerQueue {
     }
 
     /// `None`: it could not be chosen, and will be asked for again.
-    pub(super) async fn gives_way(&mut self, choice: Option<Choice>) {
+    pub(super) async fn evict(&mut self, choice: Option<Choice>) {
         self.choosing = None;
         let sequences = choice.map_or_else(Vec::new, |Choice { sequences, losers }| {
             tracing::debug!(node = self.node, count = sequences.len(), ?losers, "a full queue");
             self.common.full.lock().insert(self.node, losers);
             sequences
         });
-        let commands = self.machine.handle(Instant::now(), Event::GivesWay(sequences));
+        let commands = self.machine.handle(Instant::now(), Event::Evict(sequences));
         self.perform(commands).await;
         // What gave way in the middle is on disk still.
         if self.spool.records() > 2 * self.machine.stats().spooled + WASTE_MAX {

@@ -10,7 +10,7 @@ use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_state::Command as StateCommand;
 use spanmq_state::command::{ActorRef, RemoteCommand};
 
-use crate::beats::Beat;
+use crate::heartbeats::Heartbeat;
 use crate::ports::Ports;
 use crate::upstream::now_ms;
 
@@ -18,7 +18,7 @@ use crate::upstream::now_ms;
 const LOOK_MAX: Duration = Duration::from_secs(1);
 
 /// The machine, and what it was told last.
-pub(crate) struct Keeper {
+pub(crate) struct ExpiryWatch {
     state: Mutex<State>,
     period: Duration,
     ports: Ports,
@@ -31,7 +31,7 @@ struct State {
     known: HashMap<ActorKey, (u64, u64)>,
 }
 
-impl Keeper {
+impl ExpiryWatch {
     pub(crate) fn new(settings: ExpirySettings, ports: Ports) -> Arc<Self> {
         let period = settings.gc_interval.min(LOOK_MAX);
         let state = State { machine: Expiry::new(settings), leads: false, known: HashMap::new() };
@@ -39,10 +39,10 @@ impl Keeper {
     }
 
     /// What a node heard of remote actors, on the leader.
-    pub(crate) fn heard(&self, beats: Vec<Beat>) -> Vec<Command> {
+    pub(crate) fn heard(&self, heartbeats: Vec<Heartbeat>) -> Vec<Command> {
         let mut state = self.state.lock();
         let now = Instant::now();
-        let events = beats.into_iter().flat_map(events_of);
+        let events = heartbeats.into_iter().flat_map(events_of);
         events.flat_map(|event| state.machine.handle(now, event)).collect()
     }
 
@@ -117,8 +117,8 @@ impl State {
 
 /// A batch that is still being applied counts as one just done: its node keeps reporting it, and
 /// keeps heartbeats back until it is applied.
-fn events_of(beat: Beat) -> Vec<Event> {
-    let Beat { cluster, actor, incarnation, handshake, batches, heartbeat } = beat;
+fn events_of(heartbeat: Heartbeat) -> Vec<Event> {
+    let Heartbeat { cluster, actor, incarnation, handshake, batches, heartbeat } = heartbeat;
     let actor = ActorKey { cluster, actor };
     let mut events = Vec::new();
     if handshake {
