@@ -188,9 +188,10 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
         ("security", &security(terms)),
         ("receives", &terms.to_site.join(" ")),
         ("sends", &terms.from_site.join(" ")),
-        ("prefix at the hub", &terms.prefix),
+        ("hub prefix", &terms.prefix),
     ];
-    table::fields(fields.map(|(name, value)| (name, printable(value))))
+    let given = fields.into_iter().filter(|(_, value)| !value.is_empty());
+    table::fields(given.map(|(name, value)| (name, printable(value))))
 }
 
 pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
