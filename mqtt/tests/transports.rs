@@ -64,6 +64,10 @@ impl Authority {
         address: std::net::SocketAddr,
         name: Option<&str>,
     ) -> rustls::StreamOwned<rustls::ClientConnection, TcpStream> {
+        dial_tls(address, self.client(name))
+    }
+
+    fn client(&self, name: Option<&str>) -> Arc<rustls::ClientConfig> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.certificate.der().clone()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -80,11 +84,60 @@ impl Authority {
                 builder.with_client_auth_cert(chain, key).unwrap()
             }
         };
-        let server = ServerName::try_from("localhost").unwrap();
-        let connection = rustls::ClientConnection::new(Arc::new(config), server).unwrap();
-        let socket = TcpStream::connect(address).unwrap();
-        socket.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
-        rustls::StreamOwned::new(connection, socket)
+        Arc::new(config)
+    }
+}
+
+fn dial_tls(
+    address: std::net::SocketAddr,
+    config: Arc<rustls::ClientConfig>,
+) -> rustls::StreamOwned<rustls::ClientConnection, TcpStream> {
+    let server = ServerName::try_from("localhost").unwrap();
+    let connection = rustls::ClientConnection::new(config, server).unwrap();
+    let socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
+    rustls::StreamOwned::new(connection, socket)
+}
+
+#[test]
+fn a_tls_session_is_resumed_after_hundreds_of_other_clients() {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let tls = TlsConfig { clients: ClientCertificates::Ignored, ..authority.write(dir.path()) };
+    let broker =
+        TestBroker::with(|config| config.listeners = vec![listener("tls", Transport::Tls(tls))]);
+    let handshake = |config| {
+        let mut stream = dial_tls(broker.address_of("tls"), config);
+        stream.sock.set_nodelay(true).unwrap();
+        Client::over(&mut stream, true).connect(&Connect::new(""));
+        stream.conn.handshake_kind()
+    };
+    let first = authority.client(None);
+    handshake(first.clone());
+    for _ in 0..300 {
+        assert_eq!(handshake(authority.client(None)), Some(rustls::HandshakeKind::Full));
+    }
+    assert_eq!(handshake(first), Some(rustls::HandshakeKind::Resumed));
+}
+
+#[test]
+fn large_and_small_packets_arrive_whole_and_in_order() {
+    let broker =
+        TestBroker::with(|config| config.listeners = vec![listener("tcp", Transport::Tcp)]);
+    let [mut from, mut to] = ["from", "to"].map(|id| {
+        let socket = TcpStream::connect(broker.address_of("tcp")).unwrap();
+        socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+        let mut client = Client::over(socket, true);
+        client.connect(&Connect::new(id));
+        client
+    });
+    to.subscribe("t", 0);
+    let sizes = [16_377, 3, 65_536, 4_096, 131_072, 0, 500_000, 20_000, 1];
+    let payloads = sizes.map(|size| (0..size).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+    for _ in 0..10 {
+        for payload in &payloads {
+            from.publish(0, "t", 0, payload);
+        }
+        assert!(payloads.iter().all(|payload| to.read_publish().payload == *payload));
     }
 }
 

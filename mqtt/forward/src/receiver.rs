@@ -69,8 +69,7 @@ impl Receiver {
     }
 
     fn known(&mut self, sequence: u64) -> Known {
-        let found = self.answers.binary_search_by_key(&sequence, |(s, _)| *s);
-        let Some((_, outcome)) = found.ok().and_then(|at| self.answers.get_mut(at)) else {
+        let Some(outcome) = self.answer_to(sequence) else {
             // So old that it was held long ago.
             return Known::Answered(Outcome::Held);
         };
@@ -90,11 +89,20 @@ impl Receiver {
         if self.stream != Some(stream) {
             return false;
         }
-        if let Ok(at) = self.answers.binary_search_by_key(&sequence, |(s, _)| *s)
-            && let Some(entry) = self.answers.get_mut(at)
-        {
-            entry.1 = Some(outcome);
+        if let Some(answer) = self.answer_to(sequence) {
+            *answer = Some(outcome);
         }
         true
+    }
+
+    fn answer_to(&mut self, sequence: u64) -> Option<&mut Option<Outcome>> {
+        // Without gaps, the distance from the newest item is the index.
+        let behind = usize::try_from(self.next.checked_sub(sequence)?).ok()?;
+        let guess = self.answers.len().wrapping_sub(behind);
+        let index = match self.answers.get(guess) {
+            Some((found, _)) if *found == sequence => guess,
+            _ => self.answers.binary_search_by_key(&sequence, |(s, _)| *s).ok()?,
+        };
+        self.answers.get_mut(index).map(|(_, answer)| answer)
     }
 }

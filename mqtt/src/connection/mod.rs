@@ -44,12 +44,12 @@ enum Served {
 /// Serves one accepted socket on this thread.
 pub(crate) fn spawn(worker: WorkerCell, accepted: Accepted) {
     let shared = worker.borrow().shared.clone();
+    // Boxed apart from the task, which lives as long as the connection: most connections are idle, and
+    // a CONNECT needs many times the memory that waiting for bytes does.
+    let beginning = Box::pin(begin(worker.clone(), shared.clone(), accepted));
     tokio::task::spawn_local(async move {
         let _open = shared.open.clone();
-
-        // Apart from the task, which lives as long as the connection: most of them are idle, and what
-        // a CONNECT needs is many times what waiting for bytes does.
-        let served = Box::pin(begin(worker.clone(), shared.clone(), accepted)).await;
+        let served = beginning.await;
         serve(&worker, &shared, served).await;
     });
 }
@@ -84,11 +84,11 @@ async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
         None => {}
         Some(Served::Here { io, key, number }) => {
             read_packets(worker, &io, key, number).await;
-            linger(&io).await;
+            Box::pin(linger(&io)).await;
         }
         Some(Served::Elsewhere(relay)) => {
             let io = Box::pin(relay.run(worker, shared)).await;
-            linger(&io).await;
+            Box::pin(linger(&io)).await;
         }
     }
 }

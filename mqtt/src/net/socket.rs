@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::{self, Shutdown};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use ntex_bytes::{BytePageSize, BytePages, BytesMut};
 use ntex_io::{Handle, Io, IoConfig, IoContext, IoStream, IoTaskStatus, Readiness};
 use ntex_service::cfg::SharedCfg;
 use ntex_util::time::Seconds;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -43,6 +43,10 @@ const WRITE_PIECES: usize = 64;
 /// A read this short gets a buffer of its own size. Those of the library have
 /// [`READ_BYTES`]: thousands of clients that each say a little would take them all, and cold ones.
 const SHORT_READ_BYTES: usize = 1_000;
+/// So much of one packet in the buffer shows that a client sends large ones.
+const LARGE_PACKET_BYTES: usize = 4 * 1024;
+/// Bytes read at once from such a client.
+const LARGE_READ_BYTES: usize = 128 * 1024;
 
 thread_local! {
     /// Where all sockets of a thread read into; what came is copied to its connection.
@@ -79,6 +83,8 @@ impl Stream {
 
     fn try_write(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         let pipe = match self {
+            // `send` is cheaper than `writev`, which passes through the file system layer.
+            Self::Tcp(stream) if pieces.len() == 1 => return stream.try_write(&pieces[0]),
             Self::Tcp(stream) => return stream.try_write_vectored(pieces),
             Self::Relayed(pipe) => pipe.as_mut().ok_or(io::ErrorKind::BrokenPipe)?,
         };
@@ -107,6 +113,8 @@ struct SocketState {
     stream: RefCell<Stream>,
     /// The peer has closed or an error came: nobody reads what we say.
     gone: Cell<bool>,
+    /// The last read was long, so a large packet may be under way.
+    read_much: Cell<bool>,
 }
 
 /// Puts an accepted socket under ntex-io.
@@ -134,8 +142,11 @@ pub(crate) fn open_relayed(pipe: Box<dyn Pipe>, config: SharedCfg, metrics: Arc<
 
 impl IoStream for Socket {
     fn start(self, context: IoContext) -> Box<dyn Handle> {
-        let shared =
-            Rc::new(SocketState { stream: RefCell::new(self.stream), gone: Cell::new(false) });
+        let shared = Rc::new(SocketState {
+            stream: RefCell::new(self.stream),
+            gone: Cell::new(false),
+            read_much: Cell::new(false),
+        });
         tokio::task::spawn_local({
             let (shared, context) = (shared.clone(), context.clone());
             async move { poll_fn(|cx| shared.poll_reading(&context, cx)).await }
@@ -146,7 +157,7 @@ impl IoStream for Socket {
                 poll_fn(|cx| shared.poll_writing(&context, cx)).await;
                 // The connection's buffers go now; only the socket stays.
                 drop(context);
-                linger(&shared, &self.lingering, &self.metrics).await;
+                Box::pin(linger(&shared, &self.lingering, &self.metrics)).await;
             }
         });
         Box::new(Direct(shared))
@@ -185,6 +196,11 @@ impl SocketState {
     /// One read from the socket. After a read that did not fill the buffer, the runtime knows that
     /// there is nothing more, and the next one waits without asking the system.
     fn receive(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<IoTaskStatus> {
+        if self.read_much.get()
+            && let Some(status) = self.receive_large(context, cx)
+        {
+            return status;
+        }
         let mut scratch = take_scratch();
         let mut into = ReadBuf::new(&mut scratch);
         let read = self.stream.borrow_mut().poll_read(cx, &mut into);
@@ -201,16 +217,53 @@ impl SocketState {
             buf.extend_from_slice(came);
             buf
         };
+        SCRATCH.set(scratch);
+        Poll::Ready(self.received(context, buf, result))
+    }
+
+    /// Reads on in a large packet, straight into its buffer. None: no such packet is under way.
+    fn receive_large(
+        &self,
+        context: &IoContext,
+        cx: &mut Context<'_>,
+    ) -> Option<Poll<IoTaskStatus>> {
+        let mut buf = context.get_read_buf();
+        let read = match &mut *self.stream.borrow_mut() {
+            Stream::Tcp(stream) if buf.len() >= LARGE_PACKET_BYTES => {
+                Some(match stream.poll_read_ready(cx) {
+                    Poll::Pending => Poll::Pending,
+                    Poll::Ready(_) => {
+                        buf.reserve(LARGE_READ_BYTES);
+                        pin!(stream.read_buf(&mut bytes::BufMut::limit(&mut buf, LARGE_READ_BYTES)))
+                            .poll(cx)
+                    }
+                })
+            }
+            _ => None,
+        };
+        if let Some(Poll::Ready(result)) = read {
+            return Some(Poll::Ready(self.received(context, buf, result)));
+        }
+        // This only puts the buffer back.
+        context.update_read_status(buf, Ok(0));
+        read.map(|_| Poll::Pending)
+    }
+
+    fn received(
+        &self,
+        context: &IoContext,
+        buf: BytesMut,
+        result: io::Result<usize>,
+    ) -> IoTaskStatus {
         match result {
             Ok(0) => {
                 self.gone.set(true);
                 context.stop(None);
             }
-            Ok(_) => {}
+            Ok(count) => self.read_much.set(count >= READ_BYTES),
             Err(_) => self.gone.set(true),
         }
-        SCRATCH.set(scratch);
-        Poll::Ready(context.update_read_status(buf, result))
+        context.update_read_status(buf, result)
     }
 
     /// Writes until the connection has ended and its last output is written, or it was cut off.

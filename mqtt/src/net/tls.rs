@@ -61,7 +61,12 @@ impl Acceptor {
                 builder.with_client_cert_verifier(Arc::new(trust))
             }
         };
-        let server = builder.with_cert_resolver(certificate.clone());
+        let mut server = builder.with_cert_resolver(certificate.clone());
+        // Tickets let any number of clients resume; rustls' own cache holds 256 sessions. Clients with
+        // certificates get no tickets, as resuming skips the check that a certificate is still valid.
+        if config.clients == ClientCertificates::Ignored {
+            server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Settings)?;
+        }
         Ok(Self { config: Arc::new(server), certificate })
     }
 

@@ -3,9 +3,9 @@
 //! Counts the subscriptions of sessions that end with their connection. Those of persistent sessions
 //! are known to all nodes from the session directory, which has events of its own.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use parking_lot::Mutex;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;

@@ -3,9 +3,9 @@
 //! Workers report the first and last subscriber of a filter; they are summed up per node, in the
 //! node's worker view at once. `announce` proposes the node's first and last to Raft.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use left_right::ReadHandleFactory;
 use parking_lot::Mutex;
 use spanmq_state::command::RouteChange;

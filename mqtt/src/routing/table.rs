@@ -1,8 +1,8 @@
 //! Who of this worker's sessions wants a topic.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use smallvec::SmallVec;
 use spanmq_session::{
     MatchedOptions, Message, SharedMember, SharedPicker, SharedStrategy, SubscriptionOptions,

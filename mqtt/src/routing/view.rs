@@ -1,9 +1,9 @@
 //! The node's worker view: which workers want a topic. Two copies (left-right), so that readers
 //! never wait and never make the writer's lock visible.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use left_right::{Absorb, ReadHandle, ReadHandleFactory, WriteHandle};
 use spanmq_session::Share;
 use spanmq_topic::{FilterTable, SharedFilter, TopicFilter, TopicName};

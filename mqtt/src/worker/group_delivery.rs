@@ -3,10 +3,11 @@
 //! which slows its publisher down instead of losing it. That is for members that are slow: where none
 //! has taken anything for a while, nobody waits any more.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hashbrown::HashMap;
 use spanmq_clock::Instant;
 use spanmq_session::{DropReason, Message};
 use spanmq_topic::SharedFilter;

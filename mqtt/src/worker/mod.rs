@@ -48,12 +48,13 @@ mod v3_refusal;
 mod wills;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use hashbrown::HashMap;
 use spanmq_clock::Instant;
 use spanmq_session::{JournalOp, MatchedOptions, Outgoing, Share};
 use spanmq_state::SharedGroup;
