@@ -1,4 +1,4 @@
-//! What the MQTT shell needs from others. `node/src/wiring.rs` connects these traits.
+//! What the MQTT shell needs from others. `node/src/wiring` connects these traits.
 //!
 //! Calls never block and are made in batches, one per tick of a worker's loop; answers come back
 //! through [`Done`] from any thread. Nothing here knows Raft, wires or links.

@@ -299,7 +299,7 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> in
             }
         }
         #[cfg(feature = "testing")]
-        fail::fail_point!("session_store::round");
+        fail::fail_point!("store::round");
         #[cfg(feature = "mutants")]
         answer_early(&batches, workers);
         let written = journal.write(&batches);
