@@ -29,7 +29,11 @@ fn routes_of_a_killed_node_go_after_its_time_and_those_of_others_stay() -> anyho
     b.nodes[1].kill();
     routes_learnt(&a.nodes[0], "b", 1)?;
     let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
-    assert_eq!(publisher.publish("g/goes", b"x", 1)?, 0x10);
+    // Publishers see a change a moment after the REST API does.
+    eventually(SETTLE, || {
+        anyhow::ensure!(publisher.publish("g/goes", b"x", 1)? == 0x10, "the route is still there");
+        Ok(())
+    })?;
     assert_eq!(publisher.publish("g/stays", b"x", 1)?, 0);
     assert_eq!(stays.payload()?, b"x");
     Ok(())

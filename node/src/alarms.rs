@@ -66,7 +66,7 @@ impl Sources {
     }
 }
 
-const LIMITS: [Limit; 9] = [
+const LIMITS: [Limit; 10] = [
     Limit {
         name: "auth_service_failing",
         message: "an HTTP authentication, authorization or JWKS service is down, too slow or sends \
@@ -121,6 +121,12 @@ const LIMITS: [Limit; 9] = [
                   refused",
         // Each look above the mark counts.
         trigger: Trigger::Hits(|of| of.broker.looks_above_memory_mark()),
+    },
+    Limit {
+        name: "data_folder_restored",
+        message: "the node started from an old copy of its data folder: it catches up from the other \
+                  members, but sessions without copies are back at that older state",
+        trigger: Trigger::Hits(|of| of.raft.was_restored().into()),
     },
     Limit {
         name: "part_restarted",

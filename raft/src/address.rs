@@ -60,8 +60,10 @@ pub(crate) async fn read_barrier(core: &Arc<Core>) -> Result<u64, ProposeError> 
     Ok(index)
 }
 
-fn number_run(core: &Core) {
+/// Returns whether the cluster has heard of a run that the data folder knows nothing of.
+fn number_run(core: &Core) -> bool {
     let next = announced(core) + 1;
+    let was_restored = next > core.identity.lock().incarnation;
     let stored =
         core.update_identity(|identity| identity.incarnation = identity.incarnation.max(next));
     if let Err(error) = stored {
@@ -69,6 +71,7 @@ fn number_run(core: &Core) {
     }
     let run = core.identity.lock().incarnation;
     core.context.update_identity(|identity| identity.incarnation = run);
+    was_restored
 }
 
 /// Tells where this node is, if the cluster may not know. True: it does.

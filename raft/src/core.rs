@@ -81,8 +81,9 @@ pub(crate) struct Core {
     pub(crate) proposed: AtomicU64,
     /// The lowest of them that is under way.
     pub(crate) awaited: AtomicU64,
-    /// This run has its number for good; see `place`.
-    pub(crate) run: tokio::sync::OnceCell<()>,
+    /// Set when this run has its number for good; see `address`. True: the data folder is older than the
+    /// node's last run.
+    pub(crate) run: tokio::sync::OnceCell<bool>,
     /// The order of what members propose.
     pub(crate) sequencer: Sequencer,
     /// On its way into our log.

@@ -381,6 +381,11 @@ impl RaftNode {
         self.0.core.identity.lock().incarnation
     }
 
+    /// Whether this run began with an older copy of the data folder than the last run had.
+    pub fn was_restored(&self) -> bool {
+        self.0.core.run.get() == Some(&true)
+    }
+
     /// `host:port` of the cluster port as others are told; empty before it listens.
     pub fn cluster_addr(&self) -> String {
         self.0.core.advertised.lock().clone()

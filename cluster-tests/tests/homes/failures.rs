@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, on_node};
 use nix::sys::signal::Signal;
 
 use crate::{absent, collect, destroy, fail_point, is_elsewhere, publish, under_load, until};
@@ -160,9 +160,16 @@ fn a_folder_from_a_backup_or_without_its_journal_does_not_overwrite_the_copies()
     })?;
     cluster.wait_for_copies()?;
     publish(&cluster.nodes[0], "s", 5..10)?;
+    let alarms = cluster.nodes[1].rest().get("/alarms")?.text;
+    ensure!(!alarms.contains("data_folder_restored"), "a restart is no restore: {alarms}");
     restart_all(&mut cluster, |node| {
         std::fs::remove_dir_all(node.data_dir())?;
         std::fs::rename(&backup, node.data_dir())
+    })?;
+    eventually(PATIENCE, || {
+        let (status, _) = on_node(&cluster.nodes[1], &["cluster", "status"], 0)?;
+        ensure!(status.contains("Alarm data_folder_restored on n1"), "{status}");
+        Ok(())
     })?;
     cluster.wait_for_copies()?;
     publish(&cluster.nodes[0], "s", 10..15)?;

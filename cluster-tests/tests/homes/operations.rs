@@ -102,6 +102,31 @@ fn sessions_outlive_the_members_that_had_them_and_their_home_ends_with_the_last(
 }
 
 #[test]
+fn a_copy_from_before_the_change_to_one_copy_brings_nothing_back() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("fewer", 3, &with("session.copies = 3"))?;
+    absent(&cluster.nodes[0], "s")?;
+    publish(&cluster.nodes[1], "s", 0..5)?;
+    for place in 0..3 {
+        let node = &mut cluster.nodes[place];
+        node.stop()?;
+        node.write_config("session.copies = 1")?;
+        node.start()?;
+        until(node, "n1", |home| !is_elsewhere(home) && copies(home).count() == 1)?;
+        if place == 0 {
+            let advises = |home: &Value| home["advice"].to_string().contains("the same `session");
+            until(&cluster.nodes[1], "n1", advises)?;
+        }
+    }
+    collect(&cluster.nodes[0], "s", 0..5)?;
+    destroy(&mut cluster.nodes[0])?;
+    on_node(&cluster.nodes[1], &["cluster", "remove", "n1@127.0.0.1", "--yes"], 0)?;
+    let connect = Connect::new("s").persistent();
+    eventually(PATIENCE, || Client::connect(cluster.nodes[1].mqtt_port(), &connect))?
+        .0
+        .expect_silence()
+}
+
+#[test]
 fn copies_move_to_new_members_so_that_each_zone_has_one() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("zones", 3, &with("node.zone = a"))?;
     cluster.add(&with("node.zone = b"))?;

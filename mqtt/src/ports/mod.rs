@@ -6,6 +6,7 @@
 mod access;
 mod directory;
 mod done;
+mod handover;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -16,7 +17,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use smallvec::SmallVec;
 use spanmq_session::{Message, QoS};
-use spanmq_state::command::Holder;
 use spanmq_state::view::ViewReader;
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId, Opaque, Reply};
 use spanmq_topic::{TopicFilter, TopicName};
@@ -30,6 +30,7 @@ pub use self::access::{
 pub use self::directory::{Directory, KnownSession, OrphanedWill, UNCLAIMED};
 pub(crate) use self::directory::{from_stored, stored_form};
 pub use self::done::Done;
+pub use self::handover::HandoverPeers;
 pub use spanmq_queue::{BUSY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHABLE};
 
 /// A boxed future that may be awaited on any thread.
@@ -152,36 +153,6 @@ pub trait Peers: Send + Sync + 'static {
     fn relay(&self, _to: NodeId, _greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(async { None })
     }
-
-    /// Asks the previous owner of a session to freeze it: its connection ends, and the owner notes
-    /// what still comes. The answer is that of `BrokerHandle::freeze` there. `None`: that node is
-    /// unreachable or does not have it.
-    fn freeze(&self, from: Holder, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Option<Bytes>>;
-
-    /// Asks the other nodes to answer when everything that they had routed to `to` has come there
-    /// (`BrokerHandle::fence`), once they go by all that this node has applied. Yields those that did
-    /// not say so in time: they may hold something.
-    fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>>;
-
-    /// Fetches a copy of a frozen session from its previous owner: the answer of
-    /// `BrokerHandle::hand_over` there.
-    fn take_over(
-        &self,
-        from: Holder,
-        client_id: Arc<str>,
-        epoch: Epoch,
-        pending_sources: Vec<NodeId>,
-    ) -> BoxFuture<Option<Bytes>>;
-
-    /// The other nodes of the cluster, reachable or not.
-    fn others(&self) -> Vec<NodeId>;
-
-    /// Whether somebody took this session over while this node could not be asked: all that waits
-    /// here for it is owed to its owner.
-    fn owes(&self, client_id: &str) -> bool;
-
-    /// Whether a node is a member of the cluster, reachable or not.
-    fn is_member(&self, node: NodeId) -> bool;
 
     /// Waits until the wills of a client's connections before `epoch` are out. Yields those that their
     /// nodes cannot publish any more, oldest first: the caller is to, ahead of all that the client says.
@@ -376,6 +347,8 @@ pub struct Ports {
     pub routes: Arc<dyn Routes>,
     /// The other nodes.
     pub peers: Arc<dyn Peers>,
+    /// The same, for sessions without copies that move.
+    pub handover: Arc<dyn HandoverPeers>,
     /// Out over links.
     pub link_out: Arc<dyn LinkOut>,
     /// In over links.

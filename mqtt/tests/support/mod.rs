@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 use spanmq_mqtt::config::{BrokerConfig, ListenerConfig, StoreConfig, Transport};
 use spanmq_mqtt::ports::{
     Authenticate, Authenticated, BoxFuture, ControlPublish, Credentials, Directory, Done, Forward,
-    Identity, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill, Outcome,
-    Outcomes, Peers, Ports, Propose, ProposeError, Retained, RetainedPage, RetainedSource, Routes,
-    RoutesReader, Targets, Verdict,
+    HandoverPeers, Identity, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill,
+    Outcome, Outcomes, Peers, Ports, Propose, ProposeError, Retained, RetainedPage, RetainedSource,
+    Routes, RoutesReader, Targets, Verdict,
 };
 use spanmq_mqtt::{Broker, BrokerHandle, StartError};
 use spanmq_session::Message;
@@ -278,14 +278,7 @@ pub struct Outside {
 
 pub struct OutsidePort(pub Arc<Outside>, pub Arc<OneNode>);
 
-impl Peers for OutsidePort {
-    fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
-        let mut next = self.0.outcomes.lock();
-        let outcomes = batch.iter().map(|_| next.pop_front().unwrap_or(Outcome::Held)).collect();
-        self.0.forwards.lock().extend(batch.into_iter().map(|forward| (node, forward)));
-        done.answer(Outcomes::Each(outcomes));
-    }
-
+impl HandoverPeers for OutsidePort {
     fn freeze(
         &self,
         _: Holder,
@@ -324,6 +317,15 @@ impl Peers for OutsidePort {
 
     fn is_member(&self, _: NodeId) -> bool {
         true
+    }
+}
+
+impl Peers for OutsidePort {
+    fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        let mut next = self.0.outcomes.lock();
+        let outcomes = batch.iter().map(|_| next.pop_front().unwrap_or(Outcome::Held)).collect();
+        self.0.forwards.lock().extend(batch.into_iter().map(|forward| (node, forward)));
+        done.answer(Outcomes::Each(outcomes));
     }
 
     /// Waits for those of this node; all others are dead.
@@ -431,6 +433,7 @@ impl TestBroker {
             propose: Arc::new(ProposeHere(node.clone())),
             routes: Arc::new(RoutesHere(node.clone())),
             peers: Arc::new(OutsidePort(outside.clone(), node.clone())),
+            handover: Arc::new(OutsidePort(outside.clone(), node.clone())),
             link_out: Arc::new(OutsidePort(outside.clone(), node.clone())),
             link_in: Arc::new(OutsidePort(outside.clone(), node.clone())),
             authenticate: Arc::new(Users),

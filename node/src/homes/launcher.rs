@@ -19,6 +19,7 @@ use crate::wiring::home_router::{HomeRouter, Served};
 use crate::wiring::links::LinkPort;
 use crate::wiring::peers::{Inherited, InstancePeers, PeerPort};
 use crate::wiring::sessions::directory::DirectoryFollower;
+use crate::wiring::sessions::handover::HandoverPort;
 use crate::wiring::{Fence, settings};
 
 /// The id of a gateway. No node has it, so every route leads elsewhere.
@@ -164,11 +165,14 @@ impl Launcher {
             Arc::new(RaftPort { raft: self.raft.clone(), home, fence: planned.fence.clone() });
         let inherited = planned.inherited.clone();
         let peers = InstancePeers { port: self.peers.clone(), home, inherited };
+        let handover =
+            HandoverPort { raft: self.raft.clone(), runtime: self.runtime.clone(), home };
         let ports = Ports {
             identity: Identity { node: home, name: self.name.clone(), incarnation },
             propose: raft.clone(),
             routes: raft.clone(),
             peers: Arc::new(peers),
+            handover: Arc::new(handover),
             link_out: self.links.clone(),
             link_in: self.links.clone(),
             authenticate: self.access.clone(),

@@ -135,10 +135,7 @@ impl Homes {
         } else if self.members().len() < COPIES {
             (HomeState::Degraded, Some(TOO_FEW))
         } else if self.is_upgraded() {
-            (
-                HomeState::Copying,
-                Some("If this lasts, give all nodes the same `session.copies` and `durability`."),
-            )
+            (HomeState::Copying, Some(UNEQUAL))
         } else {
             (HomeState::Degraded, Some("Copies are made once all nodes are upgraded."))
         };
@@ -170,7 +167,10 @@ impl Homes {
                     "The copy on {node} is out of sync: {problem}. Repair or replace that node."
                 )),
             ),
-            None => (HomeState::Degraded, Some(TOO_FEW.to_owned())),
+            None if self.members().len() < COPIES => {
+                (HomeState::Degraded, Some(TOO_FEW.to_owned()))
+            }
+            None => (HomeState::Degraded, Some(UNEQUAL.to_owned())),
         };
         let former = if self.members().contains(&home.id) { "" } else { " (removed)" };
         HomeInfo {
@@ -214,3 +214,4 @@ impl Homes {
 }
 
 const TOO_FEW: &str = "Three copies need three nodes. Add nodes, or set `session.copies = 1`.";
+const UNEQUAL: &str = "If this lasts, give all nodes the same `session.copies` and `durability`.";

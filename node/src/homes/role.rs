@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_replica::{Standing, hand_over, take_over};
+use spanmq_replica::{Position, Standing, hand_over, take_over};
 use spanmq_state::command::{ClusterCommand, HOMES_LEVEL, RouteCommand};
 use spanmq_state::{Command, Home, NodeId, Replica};
 use tokio::sync::watch;
@@ -208,6 +208,11 @@ impl HomeRole {
     /// The operator has removed every node with a copy in sync: the home goes on from the best of the older
     /// ones, once all members have said what they have. If nobody has any, its sessions begin empty.
     async fn salvage(&self, home: Home, own: Standing) {
+        if self.homes.copies_asked() == 1 && own.position != Position::default() {
+            // It dates from a time with three copies, and would bring back what was delivered since.
+            let copy = self.copy.clone();
+            return blocking(move || copy.delete()).await;
+        }
         for node in self.homes.members() {
             let report = self.homes.ask(node, self.id).await;
             if !report.is_ok_and(|it| it.standing.position <= own.position) {

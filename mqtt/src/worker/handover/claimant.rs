@@ -65,7 +65,7 @@ pub(crate) async fn take_from_node(
     leave_here(shared, &client.client_id).await;
     let here = worker.borrow().id;
     let (client_id, epoch) = (&client.client_id, claimed.epoch);
-    let (me, peers) = (shared.ports.identity.node, &shared.ports.peers);
+    let (me, peers) = (shared.ports.identity.node, &shared.ports.handover);
     let frozen = peers.freeze(previous, client_id.clone(), epoch).await;
     let frozen = frozen.and_then(|bytes| readable(decode_export(&bytes, Instant::now())));
     let known = || claimed.subscriptions.iter().filter_map(from_stored).collect();
@@ -124,7 +124,7 @@ pub(crate) async fn take_from_node(
 /// Ends a copy that lost its ownership while this node could not hear of it. What only this node has
 /// follows the session, which is on its way to this node again.
 async fn leave_here(shared: &Shared, client_id: &Arc<str>) {
-    let whole = shared.ports.peers.owes(client_id);
+    let whole = shared.ports.handover.owes(client_id);
     forget(shared, client_id, Epoch::MAX, true, whole).await;
 }
 
@@ -191,7 +191,7 @@ fn settle(worker: WorkerCell, shared: Arc<Shared>, client_id: Arc<str>) {
 /// Waits until everything that any node had routed to `to` has come there. Yields the nodes of
 /// which that is not certain.
 async fn fence_all(shared: &Arc<Shared>, to: NodeId) -> Vec<NodeId> {
-    let others = shared.ports.peers.fence(to);
+    let others = shared.ports.handover.fence(to);
     let passed = fence(shared, to).await;
     let mut pending_sources = others.await;
     pending_sources.extend((!passed).then_some(shared.ports.identity.node));

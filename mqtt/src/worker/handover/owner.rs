@@ -32,7 +32,7 @@ pub(crate) async fn forget(
     };
     let mut waits = Vec::new();
     if goes_on && (whole || unsure) {
-        pending_sources = shared.ports.peers.others();
+        pending_sources = shared.ports.handover.others();
         let Some(transfer) = copy(shared, client_id, epoch, pending_sources.clone()).await else {
             return;
         };

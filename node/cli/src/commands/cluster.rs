@@ -50,7 +50,7 @@ pub(crate) enum Condition {
     Healthy,
 }
 
-/// Shows members, leader, copies of sessions, and how many more failures the cluster tolerates.
+/// Shows members, leader, copies of sessions, alarms, and how many more failures the cluster tolerates.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -143,10 +143,12 @@ fn is_healthy(cluster: &Value) -> bool {
 }
 
 fn run_status(args: &StatusArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let Some(Condition::Healthy) = args.wait else {
-        return Ok(show(&look(&Client::new(remote)?)?, remote.output));
+    let (mut cluster, healthy) = match args.wait {
+        Some(Condition::Healthy) => wait_for(remote, look, is_healthy)?,
+        None => (look(&Client::new(remote)?)?, true),
     };
-    let (cluster, healthy) = wait_for(remote, look, is_healthy)?;
+    // A key's scopes may exclude them.
+    cluster["alarms"] = Client::new(remote).and_then(|it| it.get("/alarms")).unwrap_or_default();
     let shown = show(&cluster, remote.output);
     match healthy {
         true => Ok(shown),
@@ -173,10 +175,19 @@ fn show(cluster: &Value, format: Format) -> Exit {
     let (name, leader) = (text(&cluster["name"]), text(&cluster["leader"]));
     let term = &cluster["term"];
     out::print(format!(
-        "Cluster {name}: leader {leader} (term {term}), {health}\n{}\n{}",
+        "Cluster {name}: leader {leader} (term {term}), {health}\n{}\n{}{}",
         table.trim_fmt(),
-        homes::table(&cluster["homes"])
+        homes::table(&cluster["homes"]),
+        cluster["alarms"].as_array().into_iter().flatten().map(alarm_line).collect::<String>()
     ))
+}
+
+fn alarm_line(alarm: &Value) -> String {
+    let [name, node, message] =
+        ["name", "node", "message"].map(|field| alarm[field].as_str().unwrap_or_default());
+    let place = if node.is_empty() { "the cluster" } else { node };
+    // A message may quote a client or a remote.
+    format!("Alarm {name} on {place}: {}\n", message.replace(char::is_control, " "))
 }
 
 fn run_token(args: &TokenArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {

@@ -7,12 +7,11 @@ use bytes::Bytes;
 use spanmq_mqtt::ports::{
     BUSY, BoxFuture, Done, Forward, OrphanedWill, Outcome, Outcomes, Peers, Pipe,
 };
-use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
 
 use super::{Batch, PeerPort};
 use crate::wiring::relay;
-use crate::wiring::sessions::{handover, wills};
+use crate::wiring::sessions::wills;
 
 /// Connections that ended with the last server of a home: their wills are for the next one to publish.
 pub(crate) type Inherited = Arc<OnceLock<HashMap<Arc<str>, Epoch>>>;
@@ -44,40 +43,6 @@ impl Peers for InstancePeers {
 
     fn relay(&self, to: NodeId, greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(self.port.relays.carry(to, greeting))
-    }
-
-    fn freeze(&self, from: Holder, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Option<Bytes>> {
-        Box::pin(handover::freeze(self.port.common.raft.clone(), from, client_id, epoch))
-    }
-
-    fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>> {
-        let (raft, runtime) = (self.port.common.raft.clone(), self.port.runtime.clone());
-        // Asked at once, on our runtime, whoever waits for it.
-        let asked = runtime.spawn(handover::fence(raft, to));
-        // It does not end early but with the whole runtime.
-        Box::pin(async move { asked.await.unwrap_or_default() })
-    }
-
-    fn take_over(
-        &self,
-        from: Holder,
-        client_id: Arc<str>,
-        epoch: Epoch,
-        owing: Vec<NodeId>,
-    ) -> BoxFuture<Option<Bytes>> {
-        Box::pin(handover::take_over(self.port.common.raft.clone(), from, client_id, epoch, owing))
-    }
-
-    fn others(&self) -> Vec<NodeId> {
-        handover::others(&self.port.common.raft)
-    }
-
-    fn owes(&self, client_id: &str) -> bool {
-        handover::orphan(&self.port.common.raft, self.home, client_id).is_some()
-    }
-
-    fn is_member(&self, node: NodeId) -> bool {
-        self.port.common.raft.state().cluster().member(node).is_some()
     }
 
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {

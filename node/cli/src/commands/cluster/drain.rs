@@ -125,15 +125,13 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
     if remote.output != Format::Table {
         out::document(&state, remote.output);
     }
-    let (connections, sessions) = (&state["connections"], &state["sessions"]);
+    let connections = &state["connections"];
     copies_are_elsewhere(&node, &state)?;
     if !drained {
         let what = format!("{node} still has {connections} clients, or leads; draining continues");
         return Err(Failure::new(Exit::ConditionNotMet, what));
     }
-    out::notice(format!(
-        "{node} has no clients; {sessions} sessions wait there for clients that are away"
-    ));
+    out::notice(format!("{node} has no clients{}", sessions_left(&state, "that stay there")));
     Ok(Exit::Ok)
 }
 
@@ -150,9 +148,15 @@ pub(crate) fn run_leave(args: &LeaveArgs, remote: &RemoteArgs) -> Result<Exit, F
         client.delete(&path(&node))?;
         return Err(failure);
     }
-    out::notice(format!(
-        "{node} is no member any more and ends; {} sessions of clients that are away ended with it",
-        state["sessions"]
-    ));
+    let lost = sessions_left(&state, "that ended with it");
+    out::notice(format!("{node} is no member any more and ends{lost}"));
     Ok(Exit::Ok)
+}
+
+/// The end of a sentence about the sessions that no other node has taken, if there are any.
+fn sessions_left(state: &Value, fate: &str) -> String {
+    match state["sessions"].as_u64() {
+        None | Some(0) => String::new(),
+        Some(count) => format!("; offline sessions {fate}: {count}"),
+    }
 }
