@@ -47,9 +47,14 @@ pub(crate) fn was_resumed() -> bool {
 
 /// Milliseconds since 1970, whatever somebody does to the wall clock.
 pub fn expiry_clock_ms() -> u64 {
+    expiry_clock_ms_at(Instant::now())
+}
+
+/// The same for a caller that has just read the time.
+pub(crate) fn expiry_clock_ms_at(now: Instant) -> u64 {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::expiry-by-wall-clock", |_| spanmq_clock::wall_ms());
-    CLOCK.now()
+    CLOCK.at(now)
 }
 
 /// Milliseconds that [`expiry_clock_ms`] is ahead of the wall clock as it is set; negative behind.
@@ -121,8 +126,8 @@ impl Clock {
         self.base_ms.store(now_ms.saturating_sub(passed), Ordering::Relaxed);
     }
 
-    fn now(&self) -> u64 {
-        let passed = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
+    fn at(&self, now: Instant) -> u64 {
+        let passed = u64::try_from((now - self.begun).as_millis()).unwrap_or(u64::MAX);
         let looked = self.looked_ms.load(Ordering::Relaxed);
         let due = passed >= looked.saturating_add(LOOK_MS);
         let order = Ordering::Relaxed;

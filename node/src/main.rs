@@ -24,6 +24,9 @@ use std::process::ExitCode;
 
 use spanmq_cli::{Exit, Program, StartArgs};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     spanmq_cli::run(&Program {
         start,

@@ -66,7 +66,11 @@ impl Frame {
     /// Never: writing into memory does not fail and every field has an encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![VERSION];
+        let mut out = Vec::with_capacity(match self {
+            Self::Items { items, .. } => items.iter().map(|item| item.message.len() + 32).sum(),
+            Self::Answers { outcomes, .. } => outcomes.len() * 12,
+        });
+        out.push(VERSION);
         bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
             .expect("a Vec takes all bytes and every field has an encoding");
         out

@@ -1,8 +1,8 @@
 //! The subscriptions of a session and their options.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use hashbrown::HashMap;
 use serde::{Deserialize, Serialize};
 use spanmq_topic::{SharedFilter, Subscription};
 

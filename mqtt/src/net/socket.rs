@@ -107,7 +107,7 @@ struct Socket {
     metrics: Arc<Metrics>,
 }
 
-/// What the tasks of a connection and its handle share.
+/// What the task of a socket and its handle share.
 struct SocketState {
     /// Borrowed for single calls only: reading wants it whole.
     stream: RefCell<Stream>,
@@ -147,24 +147,25 @@ impl IoStream for Socket {
             gone: Cell::new(false),
             read_much: Cell::new(false),
         });
-        tokio::task::spawn_local({
-            let (shared, context) = (shared.clone(), context.clone());
-            async move { poll_fn(|cx| shared.poll_reading(&context, cx)).await }
+        let direct = Direct(shared.clone());
+        // One task for both directions: a second one would be a twentieth of an idle connection.
+        tokio::task::spawn_local(async move {
+            let mut is_reading = true;
+            poll_fn(|cx| {
+                let written = shared.poll_writing(&context, cx);
+                is_reading = is_reading && shared.poll_reading(&context, cx).is_pending();
+                written
+            })
+            .await;
+            // The connection's buffers go now; only the socket stays.
+            drop(context);
+            Box::pin(linger(&shared, &self.lingering, &self.metrics)).await;
         });
-        tokio::task::spawn_local({
-            let shared = shared.clone();
-            async move {
-                poll_fn(|cx| shared.poll_writing(&context, cx)).await;
-                // The connection's buffers go now; only the socket stays.
-                drop(context);
-                Box::pin(linger(&shared, &self.lingering, &self.metrics)).await;
-            }
-        });
-        Box::new(Direct(shared))
+        Box::new(direct)
     }
 }
 
-/// Writes at once when the output is handed over, without waking the write task.
+/// Writes at once when the output is handed over, without waking the socket's task.
 struct Direct(Rc<SocketState>);
 
 impl Handle for Direct {

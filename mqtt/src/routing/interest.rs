@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
 use parking_lot::Mutex;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
@@ -60,18 +61,13 @@ struct Pending {
 impl State {
     /// Whether it was the first or the last of its filter.
     fn count(&mut self, filter: &Subscription, came: bool) -> bool {
-        match (self.wanted.get_mut(filter), came) {
-            (None, true) => self.wanted.insert(filter.clone(), 1).is_none(),
-            (Some(count), true) => {
-                *count += 1;
+        match (self.wanted.entry(filter.clone()), came) {
+            (entry, true) => *entry.and_modify(|count| *count += 1).or_insert(1) == 1,
+            (Entry::Occupied(last), false) if *last.get() == 1 => last.remove() == 1,
+            (entry, false) => {
+                entry.and_modify(|count| *count -= 1);
                 false
             }
-            (Some(1), false) => self.wanted.remove(filter).is_some(),
-            (Some(count), false) => {
-                *count -= 1;
-                false
-            }
-            (None, false) => false,
         }
     }
 }

@@ -106,7 +106,8 @@ impl NodeRoutes {
 
     /// Applies what a worker's tick has changed.
     pub(crate) fn report(&self, RouteBatch { worker, batch, ops }: RouteBatch) {
-        let (mut changes, mut unpublished) = (Vec::new(), HashMap::new());
+        let (mut changes, mut unpublished) =
+            (Vec::with_capacity(ops.len()), HashMap::with_capacity(ops.len()));
         let mut sums = self.sums.lock();
         for op in ops {
             match op {
@@ -135,7 +136,7 @@ impl NodeRoutes {
     pub(super) fn all(&self) -> Vec<RouteChange> {
         let sums = self.sums.lock();
         let mut all = Vec::new();
-        sums.view.for_each_plain(|filter| all.push(RouteChange::Add(filter.as_str().into())));
+        sums.view.for_each_plain(|filter| all.push(RouteChange::Add(filter.clone().into())));
         all.extend(sums.shared.iter().map(|(filter, counts)| {
             shared_change(filter, counts.iter().map(|of| of.members).sum())
         }));
@@ -152,9 +153,9 @@ impl Sums {
         changes: &mut Vec<RouteChange>,
     ) {
         if after == 0 {
-            changes.push(RouteChange::Remove(filter.as_str().into()));
+            changes.push(RouteChange::Remove(filter.clone().into()));
         } else if before == 0 {
-            changes.push(RouteChange::Add(filter.as_str().into()));
+            changes.push(RouteChange::Add(filter.clone().into()));
         }
         self.view.append(ViewOp::Plain { filter, workers: after });
     }

@@ -46,7 +46,7 @@ impl Worker {
         self.scratch.ops.clear();
         let conn = Conn::new(conn, self.now);
         let mut slot = Slot::new(session, client);
-        (slot.conn, slot.will) = (Some(conn), will);
+        (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         let (key, _) = self.adopt(slot);
         self.shared.clients.put(client_id, Place { worker: self.id, key });
         self.shared.metrics.clients.add(1);

@@ -202,11 +202,11 @@ impl Worker {
 
     /// Asks the store for messages that were spilled, once memory has drained.
     pub(super) fn refill(&mut self, key: SlotKey) {
-        let Some(handle) = self.store.handle.clone() else { return };
         let Some(slot) = self.slots.get_mut(key) else { return };
         if slot.session.spilled_messages() == 0 {
             return;
         }
+        let Some(handle) = self.store.handle.clone() else { return };
         let mut ids = Vec::new();
         slot.session.refill(&mut ids);
         if ids.is_empty() {

@@ -57,16 +57,12 @@ impl Worker {
         Some(filter)
     }
 
-    fn balancer_of(&mut self, filter: &Arc<SharedFilter>) -> GroupBalancer {
-        if let Some(balancer) = self.balancers.get(filter) {
-            return balancer.clone();
-        }
-        if self.balancers.len() >= GROUPS_MAX {
+    /// Borrowed, not cloned: workers that count references to one balancer wait for each other.
+    fn balancer_of(&mut self, filter: &Arc<SharedFilter>) -> &GroupBalancer {
+        if self.balancers.len() >= GROUPS_MAX && !self.balancers.contains_key(filter) {
             self.balancers.clear();
         }
-        let balancer = self.shared.balancers.of(filter);
-        self.balancers.insert(filter.clone(), balancer.clone());
-        balancer
+        self.balancers.entry(filter.clone()).or_insert_with(|| self.shared.balancers.of(filter))
     }
 
     /// One member of the group in the whole cluster. What this node knows of itself is newer than
@@ -114,8 +110,7 @@ impl Worker {
         nodes.extend(replicated.iter().filter(|(node, _)| *node != me));
         let here = workers.iter().map(|(_, members)| members).sum();
         nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
-        let balancer = self.balancer_of(filter);
-        let mut balancer = balancer.lock();
+        let mut balancer = self.balancer_of(filter).lock();
         let chosen = match balancer.node(&nodes, me, message) {
             Some((node, place)) if node == me => {
                 worker_of(balancer.worker(workers, Some(place), message))
@@ -123,6 +118,7 @@ impl Worker {
             Some((node, _)) => Some(Chosen::Node(node)),
             None => None,
         };
+        drop(balancer);
         self.scratch.nodes = nodes;
         chosen
     }

@@ -31,6 +31,7 @@ impl Worker {
         let (version, limit) = (conn.version(), conn.listener.config.packet_bytes_max);
         let before = buf.len();
         let rulings_max = self.shared.ports.authorize.rulings_max();
+        let mut publishes = 0;
         let step = loop {
             let frame = match codec::cut(buf, limit) {
                 Ok(Some(frame)) if frame.is_complete(buf.len()) => frame,
@@ -44,6 +45,7 @@ impl Worker {
             if rulings_max.is_some_and(|max| self.needs_lookup(key, version, frame, bytes, max)) {
                 break Step::LookUp;
             }
+            publishes += u64::from(frame.kind() == kind::PUBLISH);
             let handled = self.on_packet(key, version, frame, bytes);
             buf.advance_to(frame.total);
             if let Err(close) = handled {
@@ -55,6 +57,10 @@ impl Worker {
                 Some(_) => {}
             }
         };
+        // Once per read: all workers write to these counters.
+        if publishes > 0 {
+            self.shared.metrics.publishes_received.add(publishes);
+        }
         self.shared.metrics.bytes_received.add((before - buf.len()) as u64);
         step
     }
@@ -121,7 +127,6 @@ impl Worker {
     fn on_publish(&mut self, key: SlotKey, packet: &PublishIn<'_>) -> Result<(), Close> {
         #[cfg(feature = "testing")]
         fail::fail_point!("connection::publish");
-        self.shared.metrics.publishes_received.inc();
         let qos = QoS::from_u8(packet.qos).unwrap_or_default();
         let topic = self.topic_of(key, packet)?;
         let offered = self.check_offers(&topic, qos, packet.retain);
@@ -328,7 +333,7 @@ impl Worker {
             properties: properties(packet),
             from: slot.session.client_id().clone(),
             publisher: conn.publisher.clone(),
-            timestamp_ms: crate::clock::expiry_clock_ms(),
+            timestamp_ms: crate::clock::expiry_clock_ms_at(self.now),
             received: self.now,
             origin: Origin::Local,
             repeated: false,

@@ -36,7 +36,7 @@ impl Worker {
     /// The connection of a client, if it lives under this epoch.
     pub(crate) fn presence(&self, client_id: &str, epoch: Epoch) -> Option<Presence> {
         let slot = self.slots.get(self.connected_as(client_id, epoch)?)?;
-        let (client, will) = (slot.client.clone(), slot.will.clone());
+        let (client, will) = (slot.client.clone(), slot.will.as_deref().cloned());
         Some(Presence { client, expiry: slot.session.meta().expiry, will })
     }
 

@@ -28,7 +28,7 @@ pub(super) fn command(
     limits: &Limits,
     rules: RetainerRules,
 ) -> Result<Command, u8> {
-    let topic = message.topic.as_str().into();
+    let topic = message.topic.clone().into();
     if message.payload.is_empty() {
         return Ok(Command::Retained(RetainedCommand::Clear { topic }));
     }
@@ -101,10 +101,13 @@ impl Worker {
 
     /// Feeds the retained messages of new subscriptions, as many as the session takes now.
     pub(super) fn feed_replays(&mut self, key: SlotKey) {
-        let source = self.shared.ports.retained.clone();
+        let source = &self.shared.ports.retained;
         let Some(slot) = self.slots.get_mut(key) else { return };
+        let Some(replay) = slot.replays.front_mut() else { return };
         let room = slot.session.inbox_room().min(PORTION);
-        let Some(replay) = slot.replays.front_mut().filter(|_| room > 0) else { return };
+        if room == 0 {
+            return;
+        }
         while replay.waiting.len() < room
             && let Some(cursor) = replay.cursor
         {

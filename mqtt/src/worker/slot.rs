@@ -27,7 +27,7 @@ pub(crate) struct Slot {
     pub(crate) client: Arc<Client>,
     pub(crate) conn: Option<Conn>,
     /// Will of the present connection, or a delayed one of the last.
-    pub(crate) will: Option<Will>,
+    pub(crate) will: Option<Box<Will>>,
     pub(crate) will_due: Option<Instant>,
     pub(crate) ends_at: Option<Instant>,
     /// Whether the slot waits in the worker's list of sessions to pump.
@@ -45,7 +45,7 @@ pub(crate) struct Slot {
     /// On its way to another worker: what it still gets here.
     pub(crate) frozen: Option<HashSet<MessageId>>,
     /// Once a copy was given to another node.
-    pub(crate) handed: Option<Handed>,
+    pub(crate) handed: Option<Box<Handed>>,
     /// It is of an earlier run of this node.
     pub(crate) recovered: bool,
     /// Came from another worker with these; copies of them may still be on their way to this one.

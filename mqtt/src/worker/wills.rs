@@ -30,7 +30,7 @@ impl Worker {
     pub(super) fn publish_will(&mut self, key: SlotKey) -> WillFate {
         let Some(slot) = self.slots.get_mut(key) else { return WillFate::Discard };
         slot.will_due = None;
-        let Some(will) = slot.will.take() else { return WillFate::Discard };
+        let Some(will) = slot.will.take().map(|will| *will) else { return WillFate::Discard };
         let (client, epoch) = (slot.client.clone(), slot.session.meta().epoch);
         let publisher = Publisher {
             username: client.username.clone(),

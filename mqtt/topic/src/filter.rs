@@ -66,6 +66,9 @@ pub fn check_filter(text: &str) -> Result<(), BadFilter> {
     if text.starts_with("$share/") || text.starts_with("$queue/") {
         return Err(BadFilter::ShareNotAllowed);
     }
+    if !text.bytes().any(|byte| matches!(byte, b'+' | b'#' | 0)) {
+        return Ok(());
+    }
     let mut words = text.split('/').peekable();
     while let Some(word) = words.next() {
         match word {

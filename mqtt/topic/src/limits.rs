@@ -35,7 +35,7 @@ pub fn check_limits(text: &str, limits: &TopicLimits) -> Result<(), OverLimit> {
     if text.len() > limits.bytes_max {
         return Err(OverLimit::Bytes { bytes: text.len(), bytes_max: limits.bytes_max });
     }
-    if text.split('/').take(limits.levels_max + 1).count() > limits.levels_max {
+    if text.bytes().filter(|byte| *byte == b'/').count() >= limits.levels_max {
         return Err(OverLimit::Levels { levels_max: limits.levels_max });
     }
     Ok(())

@@ -123,7 +123,7 @@ impl RetainedSource for RaftPort {
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {
         let (page, next) = self.raft.try_state()?.retained().page(filter.as_str(), cursor, limit);
         let retained = page.into_iter().map(|(topic, message)| Retained {
-            topic: Arc::from(topic.as_str()),
+            topic: topic.into(),
             message: message.message,
             expiry_at_ms: message.expiry_at_ms,
         });

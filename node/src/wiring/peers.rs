@@ -155,8 +155,8 @@ struct Token {
 
 type BatchOutcomes = Mutex<Gather<Outcome, Done<Outcomes>>>;
 
-fn set_outcome(gather: &BatchOutcomes, index: usize, outcome: Outcome) {
-    if let Some((done, outcomes)) = gather.lock().add([(index, outcome)]) {
+fn add_outcomes(gather: &BatchOutcomes, part: impl IntoIterator<Item = (usize, Outcome)>) {
+    if let Some((done, outcomes)) = gather.lock().add(part) {
         done.answer(Outcomes::Each(outcomes));
     }
 }
@@ -265,16 +265,20 @@ impl PeerQueue {
         #[cfg(feature = "testing")]
         fail::fail_point!("peers::queue");
         let count = batch.forwards.len();
-        let gather =
-            Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; count], count, batch.done)));
+        let waits = |forward: &Forward| forward.message.qos != QoS::AtMostOnce;
+        // One part for each message that a publisher waits for, and one for all the others.
+        let parts = batch.forwards.iter().filter(|forward| waits(forward)).count() + 1;
+        let gather = Gather::new(vec![Outcome::Held; count], parts, batch.done);
+        let gather = Arc::new(Mutex::new(gather));
         for (index, forward) in batch.forwards.into_iter().enumerate() {
-            let mut message = Vec::new();
+            let (waits, mut message) = (waits(&forward), Vec::new());
             if let Err(error) = encode_message(&forward.message, age_at, &mut message) {
                 tracing::error!(%error, "a message cannot be forwarded");
-                set_outcome(&gather, index, Outcome::Refused(0x95));
+                if waits {
+                    add_outcomes(&gather, [(index, Outcome::Refused(0x95))]);
+                }
                 continue;
             }
-            let waits = forward.message.qos != QoS::AtMostOnce;
             let elsewhere = forward.elsewhere;
             // The link's buffer at the remote keeps it until it is acknowledged.
             let from_link = forward.message.origin != Origin::Local;
@@ -288,19 +292,17 @@ impl PeerQueue {
                 message: message.into(),
             };
             let token = waits.then(|| Token { gather: gather.clone(), index });
-            if !waits {
-                set_outcome(&gather, index, Outcome::Held);
-            }
             let commands =
                 self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
             // Nothing is sent here: these are refusals, and what the spool may forget later, too.
             commands.into_iter().for_each(|command| self.finish(command));
         }
+        add_outcomes(&gather, []);
     }
 
     fn finish(&self, command: Command<Token>) {
         if let Command::Done(token, outcome) = command {
-            set_outcome(&token.gather, token.index, outcome);
+            add_outcomes(&token.gather, [(token.index, outcome)]);
         }
     }
 

@@ -8,7 +8,7 @@ mod inbound;
 mod outbound;
 mod replay;
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use spanmq_topic::Subscription;
@@ -37,7 +37,7 @@ pub struct Session {
     window: Window,
     inbound: crate::inbound::Inbound,
     /// Messages it has had, whose publishers may repeat them ([`JournalOp::Took`]).
-    taken: HashSet<MessageId>,
+    taken: BTreeSet<MessageId>,
     connection: Option<Connection>,
     next_seq: u64,
     drops: Drops,
@@ -56,7 +56,7 @@ impl Session {
             inbox: Inbox::default(),
             window: Window::default(),
             inbound: crate::inbound::Inbound::default(),
-            taken: HashSet::new(),
+            taken: BTreeSet::new(),
             connection: None,
             next_seq: 0,
             drops: Drops::default(),

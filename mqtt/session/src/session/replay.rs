@@ -120,9 +120,7 @@ impl Session {
         named.sort_unstable();
         let named = named.into_iter();
         ops.extend(named.map(|(packet_id, message)| JournalOp::Qos2Begun { packet_id, message }));
-        let mut taken: Vec<_> = self.taken.iter().copied().collect();
-        taken.sort_unstable();
-        ops.extend(taken.into_iter().map(|message| JournalOp::Took { message }));
+        ops.extend(self.taken.iter().copied().map(|message| JournalOp::Took { message }));
         ops
     }
 }

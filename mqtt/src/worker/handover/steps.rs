@@ -325,7 +325,7 @@ impl Slot {
     /// came before it is still owed to the newer one.
     pub(crate) fn note_handed(&mut self, copy: Handed) {
         if self.handed.as_ref().is_none_or(|newest| newest.epoch <= copy.epoch) {
-            self.handed = Some(copy);
+            self.handed = Some(Box::new(copy));
         }
     }
 }

@@ -17,7 +17,7 @@ use spanmq_topic::SteadyMap;
 use crate::changes::{Changes, Event, ViewOp};
 use crate::digest::EntryHash;
 use crate::route_entry::{EntryPool, RouteEntry};
-use crate::shards::{SHARDS, Shards, page};
+use crate::shards::{SHARDS, Shards, page, shard_of};
 use crate::types::{Incarnation, NodeId};
 use command::{RouteChange, RouteCommand, RouteReply};
 use replace::{NodeRun, RouteKey};
@@ -170,7 +170,8 @@ impl Routes {
         members: u32,
         changes: &mut Changes,
     ) -> Option<()> {
-        let (old_key, old) = match self.shards.of(filter).entries.get_key_value(filter) {
+        let number = shard_of(filter);
+        let (old_key, old) = match self.shards.at(number)?.entries.get_key_value(filter) {
             Some((key, entry)) => (Some(key), Some(entry)),
             None => (None, None),
         };
@@ -192,7 +193,7 @@ impl Routes {
         let hash = after.hash(&filter).wrapping_sub(before.hash(&filter));
         let is_new = old.is_none();
         let entry = (!after.is_empty()).then(|| self.pool.share(after));
-        let shard = self.shards.of_mut(&filter);
+        let shard = self.shards.at_mut(number)?;
         shard.digest = shard.digest.wrapping_add(hash);
         match &entry {
             Some(entry) => drop(shard.entries.insert(filter.clone(), entry.clone())),
