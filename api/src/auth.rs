@@ -1,4 +1,4 @@
-//! Who asks, may they, and what is written down about it (A-1, A-3, A-4, O-5).
+//! Authentication, authorization and the audit log (A-1, A-3, A-4, O-5).
 
 use std::time::{Duration, Instant, SystemTime};
 

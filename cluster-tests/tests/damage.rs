@@ -285,8 +285,8 @@ const PARTS: [&str; 6] = [
     "raft::lease",
     "raft::propose",
     "sessions::event",
-    "beats::gather",
-    "upkeep::look",
+    "heartbeats::gather",
+    "housekeeping::look",
 ];
 
 fn panics_at(node: &Node, point: &str) -> usize {

@@ -30,7 +30,7 @@ impl LinkContext {
     /// Names an incident in the status and in the log.
     pub(crate) fn warn(&self, reason: Reason) {
         let (event, link) = ("cluster_link_warning", self.link.name.as_str());
-        if let Some(omitted) = self.common.throttle.admit(event, link, reason.word.as_str()) {
+        if let Some(omitted) = self.common.log_limit.admit(event, link, reason.word.as_str()) {
             tracing::warn!(link, word = reason.word.as_str(), %reason, omitted, "{event}");
         }
         self.state.warnings.lock().add(reason);

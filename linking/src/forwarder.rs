@@ -26,8 +26,8 @@ use spanmq_link_protocol::topics;
 
 use crate::buffer::LinkBuffer;
 use crate::client::{self, ConnectSpec, Connected, Incoming, Wire};
+use crate::log_limit::LogLimit;
 use crate::status::{Status, state_word};
-use crate::throttle::Throttle;
 use crate::timer::{self, Timed, Timers};
 
 /// When to look again whether a full connection has room, or what has waited may go on.
@@ -45,7 +45,7 @@ pub(crate) struct ForwarderParts {
     pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
     /// Of the buffer's lanes, for which this connection was made.
     pub(crate) generation: u64,
-    pub(crate) throttle: Arc<Throttle>,
+    pub(crate) log_limit: Arc<LogLimit>,
     /// Set while a wake-up is on its way, so that at most one is.
     pub(crate) woken: Arc<AtomicBool>,
     pub(crate) paused: bool,
@@ -256,7 +256,7 @@ impl ForwardActor {
 
     fn log_too_large(&self, item: &Item, payload_max: usize) {
         let (event, link) = ("cluster_link_message_too_large", self.parts.link.name.as_str());
-        let Some(omitted) = self.parts.throttle.admit(event, link, "") else { return };
+        let Some(omitted) = self.parts.log_limit.admit(event, link, "") else { return };
         let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
         let record = MessageRecord::decode(item.payload.clone(), limits);
         let topic = record.map(|record| record.message.topic).unwrap_or_default();
@@ -282,7 +282,7 @@ impl ForwardActor {
         let word = reason.as_ref().map_or("", |reason| reason.word.as_str());
         if state == ConnectionState::Disconnected
             && loud
-            && self.parts.throttle.admit(event, link, word).is_some()
+            && self.parts.log_limit.admit(event, link, word).is_some()
         {
             tracing::info!(
                 link,

@@ -19,7 +19,9 @@ use spanmq_link_protocol::upstream::code;
 use spanmq_queue::{Gather, Outcome};
 
 use crate::registry::{LinkState, Speaker};
-use crate::upstream::{Answer, ControlPublish, InboundClient, Shared, Verdict, now_ms, stranger};
+use crate::upstream::{
+    Answer, ControlPublish, ControlReply, InboundClient, Shared, now_ms, stranger,
+};
 
 /// An inbound connection: for whom it speaks, and what becomes of its messages.
 pub(crate) struct Caller {
@@ -134,7 +136,7 @@ impl Caller {
         cluster: &Arc<str>,
         payload: Bytes,
         deliveries: &mut Vec<Deliveries>,
-    ) -> Verdict {
+    ) -> ControlReply {
         let index = match deliveries.iter().position(|d| d.name == *cluster) {
             Some(index) => index,
             None => match self.shared.registry.get(cluster) {
@@ -144,16 +146,16 @@ impl Caller {
                 }
                 // This node is behind: a refusal would be final.
                 None if self.shared.ports.leader.has_link(cluster) => {
-                    return Verdict::Disconnect(code::SERVER_BUSY);
+                    return ControlReply::Disconnect(code::SERVER_BUSY);
                 }
                 None => {
                     self.log_drop(cluster, &DropCause::UnknownLink);
-                    return Verdict::Ack(code::NOT_AUTHORIZED);
+                    return ControlReply::Ack(code::NOT_AUTHORIZED);
                 }
             },
         };
         let Some(delivery) = deliveries.get_mut(index) else {
-            return Verdict::Ack(code::NOT_AUTHORIZED);
+            return ControlReply::Ack(code::NOT_AUTHORIZED);
         };
         let counters = &delivery.link.status.inbound;
         delivery.received.0 += 1;
@@ -177,12 +179,12 @@ impl Caller {
                 delivery.places.push(place);
                 delivery.ids.push(may_repeat.then_some(record.id));
                 delivery.records.push(record);
-                Verdict::Ack(code::SUCCESS)
+                ControlReply::Ack(code::SUCCESS)
             }
             Err(Dropped { code, why }) => {
                 counters.dropped(&why);
                 self.log_drop(&delivery.name, &why);
-                Verdict::Ack(code)
+                ControlReply::Ack(code)
             }
         }
     }
@@ -268,7 +270,7 @@ impl Caller {
         }
         let event = "unexpected_cluster_link_forwarded_msg_payload";
         let cause = format!("{why:?}");
-        if let Some(omitted) = self.shared.throttle.admit(event, cluster, drop_word(why)) {
+        if let Some(omitted) = self.shared.log_limit.admit(event, cluster, drop_word(why)) {
             let cause = spanmq_link_protocol::reason::bounded(&cause);
             let link = spanmq_link_protocol::reason::bounded(cluster);
             tracing::warn!(
@@ -301,23 +303,23 @@ impl Drop for Caller {
 }
 
 /// One verdict for each PUBLISH, of those for its messages.
-fn of_bundles(bundles: &[usize], verdicts: Vec<Verdict>) -> Vec<Verdict> {
+fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlReply> {
     let mut verdicts = verdicts.into_iter();
     let one = |count: &usize| {
-        let each: Vec<Verdict> = verdicts.by_ref().take(*count).collect();
-        let first = each.first().cloned().unwrap_or(Verdict::Ack(code::SUCCESS));
+        let each: Vec<ControlReply> = verdicts.by_ref().take(*count).collect();
+        let first = each.first().cloned().unwrap_or(ControlReply::Ack(code::SUCCESS));
         if each.iter().all(|verdict| *verdict == first) {
             return first;
         }
         let mut codes = Vec::with_capacity(each.len());
         for verdict in each {
             match verdict {
-                Verdict::Ack(code) => codes.push(code),
+                ControlReply::Ack(code) => codes.push(code),
                 // All come again; those that are held are known by their ids.
                 other => return other,
             }
         }
-        Verdict::AckEach(write_codes(&codes))
+        ControlReply::AckEach(write_codes(&codes))
     };
     bundles.iter().map(one).collect()
 }
@@ -334,12 +336,12 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
     link.status.inbound.delivered.fetch_add(held as u64, Ordering::Relaxed);
 }
 
-fn verdict_of(delivered: Outcome) -> Verdict {
+fn verdict_of(delivered: Outcome) -> ControlReply {
     if !delivered.is_final() {
         // An acknowledgement would be final, whatever its code.
-        return Verdict::Disconnect(code::SERVER_BUSY);
+        return ControlReply::Disconnect(code::SERVER_BUSY);
     }
-    Verdict::Ack(match delivered.for_publisher() {
+    ControlReply::Ack(match delivered.for_publisher() {
         Outcome::Held => delivered_code(true),
         Outcome::NoSubscribers => delivered_code(false),
         Outcome::Refused(code) => code,
@@ -365,7 +367,7 @@ mod tests {
 
     #[test]
     fn a_bundle_has_one_answer_which_tells_more_where_its_messages_differ() {
-        use Verdict::{Ack, AckEach, Disconnect};
+        use ControlReply::{Ack, AckEach, Disconnect};
         let verdicts = |codes: &[u8]| codes.iter().map(|code| Ack(*code)).collect::<Vec<_>>();
         let all = verdicts(&[0, 0x10, 0x10, 0, 0, 0x97, 0]);
         let answers = of_bundles(&[1, 2, 3, 1], all);

@@ -22,6 +22,7 @@ mod inbound;
 mod inbound_counters;
 mod incarnation;
 mod latency;
+mod log_limit;
 mod mqtt_link;
 pub mod ports;
 mod probe;
@@ -32,7 +33,6 @@ mod replicator;
 mod retained;
 mod status;
 mod store;
-mod throttle;
 mod timer;
 mod upstream;
 mod warnings;
@@ -48,7 +48,7 @@ pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
 pub use status::{LatencyView, Standing, Status, StatusView};
 pub use store::{Batch, Outbound};
-pub use upstream::{Answer, ControlPublish, InboundClient, Verdict};
+pub use upstream::{Answer, ControlPublish, ControlReply, InboundClient};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -66,11 +66,11 @@ use spanmq_supervisor::{Critical, Supervisor};
 use expiry::ExpiryWatch;
 use heartbeats::Heartbeats;
 use incarnation::Incarnations;
+use log_limit::LogLimit;
 use ports::Ports;
 use reconciler::{Common, Configure, Heard, Reconciler, StopAll};
 use registry::Registry;
 use store::Store;
-use throttle::Throttle;
 use upstream::Upstream;
 
 /// How often a caller that waits for a pool looks again.
@@ -165,7 +165,7 @@ impl Linking {
             resync_interval: config.resync_interval,
             heartbeat_interval: HEARTBEAT_INTERVAL.min(config.expiry.ttl / 3),
             fsync: config.fsync,
-            throttle: Arc::new(Throttle::default()),
+            log_limit: Arc::new(LogLimit::default()),
             registry: registry.clone(),
             ports: ports.clone(),
             store: store.clone(),

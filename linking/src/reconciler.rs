@@ -20,11 +20,11 @@ use crate::buffer::LinkBuffer;
 use crate::certs;
 use crate::forwarder::{ForwardActor, ForwarderParts, SetPaused, StopForwarding};
 use crate::incarnation::Incarnations;
+use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkEntry, LinkState, Registry, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
 use crate::store::Store;
-use crate::throttle::Throttle;
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 use subscriber::Subscriber;
 
@@ -44,7 +44,7 @@ pub(crate) struct Common {
     pub(crate) resync_interval: Option<Duration>,
     pub(crate) heartbeat_interval: Duration,
     pub(crate) fsync: bool,
-    pub(crate) throttle: Arc<Throttle>,
+    pub(crate) log_limit: Arc<LogLimit>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) ports: Ports,
     pub(crate) store: Arc<Store>,
@@ -204,7 +204,7 @@ impl Reconciler {
                 status: state.status.clone(),
                 buffer: buffer.clone(),
                 generation,
-                throttle: self.common.throttle.clone(),
+                log_limit: self.common.log_limit.clone(),
                 woken: woken.clone(),
                 paused,
             };

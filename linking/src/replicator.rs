@@ -26,9 +26,9 @@ use crate::client::{self, ConnectSpec, Connected, Incoming, Outgoing, Wire};
 use crate::context::LinkContext;
 use crate::demand;
 use crate::incarnation::Incarnations;
+use crate::log_limit::LogLimit;
 use crate::ports::{DurableEvent, DurableSubscription, InterestEvent, LocalInterest};
 use crate::status::Status;
-use crate::throttle::Throttle;
 use crate::timer::{self, Timed, Timers};
 
 /// What an actor is started with; it builds all its state from this, also after a panic.
@@ -43,7 +43,7 @@ pub(crate) struct ReplicatorParts {
     pub(crate) status: Arc<Status>,
     pub(crate) interest: Arc<dyn LocalInterest>,
     pub(crate) incarnations: Arc<Incarnations>,
-    pub(crate) throttle: Arc<Throttle>,
+    pub(crate) log_limit: Arc<LogLimit>,
 }
 
 /// Who wants something here.
@@ -191,7 +191,7 @@ impl Replicator {
         let actor = &*self.parts.node;
         let why = reason.as_ref().map(ToString::to_string);
         let word = reason.as_ref().map_or("", |reason| reason.word.as_str());
-        let admit = |event| self.parts.throttle.admit(event, link, word).is_some();
+        let admit = |event| self.parts.log_limit.admit(event, link, word).is_some();
         match (phase, loud) {
             (Phase::Online, _) => tracing::info!(link, actor, "cluster_link_routerepl_online"),
             (Phase::Rejected, true) if admit("cluster_link_routerepl_handshake_rejected") => {

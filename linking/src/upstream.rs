@@ -22,9 +22,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::heartbeats::{Heartbeats, Sign};
 use crate::inbound::Caller;
+use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry};
-use crate::throttle::Throttle;
 
 /// Batches of one connection that may wait; a batch is what one tick of its worker read, so the
 /// remote's own window bounds it further.
@@ -58,7 +58,7 @@ pub struct ControlPublish {
 
 /// How one PUBLISH is answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ControlReply {
     /// PUBACK or PUBREC with this code.
     Ack(u8),
     /// PUBACK for several messages that do not fare alike, with the user property [`CODES`].
@@ -70,7 +70,7 @@ pub enum Verdict {
 }
 
 /// Takes the verdicts of a batch, one each.
-pub type Answer = Box<dyn FnOnce(Vec<Verdict>) + Send>;
+pub type Answer = Box<dyn FnOnce(Vec<ControlReply>) + Send>;
 
 struct Batch {
     publishes: Vec<ControlPublish>,
@@ -97,7 +97,7 @@ pub(crate) struct Shared {
     pub(crate) ports: Ports,
     heartbeats: Arc<Heartbeats>,
     pub(crate) limits: DecodeLimits,
-    pub(crate) throttle: Throttle,
+    pub(crate) log_limit: LogLimit,
 }
 
 impl Upstream {
@@ -111,8 +111,8 @@ impl Upstream {
     ) -> Self {
         // A low limit for clients does not lower that of compressed messages.
         let limits = DecodeLimits::for_message_limit(packet_bytes_max.max(1 << 20));
-        let throttle = Throttle::default();
-        let shared = Shared { local_cluster, registry, ports, heartbeats, limits, throttle };
+        let log_limit = LogLimit::default();
+        let shared = Shared { local_cluster, registry, ports, heartbeats, limits, log_limit };
         let shared = Arc::new(shared);
         Self { connections: Mutex::default(), shared, runtime }
     }
@@ -147,7 +147,7 @@ impl Upstream {
         });
         if let Err(refused) = sender.try_send(Batch { publishes, answer }) {
             let batch = refused.into_inner();
-            let busy = Verdict::Disconnect(code::SERVER_BUSY);
+            let busy = ControlReply::Disconnect(code::SERVER_BUSY);
             (batch.answer)(vec![busy; batch.publishes.len()]);
         }
     }
@@ -182,7 +182,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn batch(&mut self, publishes: Vec<ControlPublish>) -> Vec<Verdict> {
+    async fn batch(&mut self, publishes: Vec<ControlPublish>) -> Vec<ControlReply> {
         self.caller.lock().begin();
         let mut verdicts = Vec::with_capacity(publishes.len());
         let mut messages = Vec::new();
@@ -199,11 +199,11 @@ impl Connection {
     }
 
     /// Messages among route publishes: the next one waits until they are held.
-    async fn messages(&self, publishes: Vec<ControlPublish>) -> Vec<Verdict> {
+    async fn messages(&self, publishes: Vec<ControlPublish>) -> Vec<ControlReply> {
         if publishes.is_empty() {
             return Vec::new();
         }
-        let refused = vec![Verdict::Disconnect(code::SERVER_BUSY); publishes.len()];
+        let refused = vec![ControlReply::Disconnect(code::SERVER_BUSY); publishes.len()];
         let (sender, receiver) = oneshot::channel();
         // Whoever waits here ends only with the node.
         let answer = Box::new(move |verdicts| drop(sender.send(verdicts)));
@@ -211,11 +211,11 @@ impl Connection {
         receiver.await.unwrap_or(refused)
     }
 
-    async fn route(&mut self, publish: ControlPublish) -> Verdict {
+    async fn route(&mut self, publish: ControlPublish) -> ControlReply {
         self.next_token += 1;
         let link = self.shared.registry.get(&publish.cluster);
         if link.is_none() && self.shared.ports.leader.has_link(&publish.cluster) {
-            return Verdict::Disconnect(code::SERVER_BUSY);
+            return ControlReply::Disconnect(code::SERVER_BUSY);
         }
         let holder =
             link.as_ref().and_then(|link| self.caller.lock().holder(link, &publish.cluster));
@@ -234,25 +234,25 @@ impl Connection {
             response_topic: publish.response_topic,
             correlation_data: publish.correlation_data,
         });
-        let mut verdict = Verdict::Ack(code::SUCCESS);
+        let mut verdict = ControlReply::Ack(code::SUCCESS);
         let mut events = vec![event];
         while let Some(event) = events.pop() {
             for command in self.machine.handle(event) {
                 match command {
-                    Command::Ack { code, .. } => verdict = Verdict::Ack(code),
+                    Command::Ack { code, .. } => verdict = ControlReply::Ack(code),
                     Command::Disconnect { code, cause } => {
                         if let Some(link) = link.as_ref().filter(|_| code != code::SERVER_BUSY) {
                             link.refuses(Reason::with_detail(ReasonWord::ProtocolError, &cause));
                         }
                         self.log_disconnect(&cause);
-                        return Verdict::Disconnect(code);
+                        return ControlReply::Disconnect(code);
                     }
                     // It was silent for too long, and its routes are gone: it has to tell them anew.
                     Command::Heartbeat { actor, incarnation }
                         if !self.shared.ports.leader.is_stored(&actor, incarnation) =>
                     {
                         self.log_disconnect("a heartbeat of an actor that has expired");
-                        return Verdict::Disconnect(code::IMPLEMENTATION_SPECIFIC_ERROR);
+                        return ControlReply::Disconnect(code::IMPLEMENTATION_SPECIFIC_ERROR);
                     }
                     other => events.extend(self.perform(other, link.as_ref()).await),
                 }
@@ -298,7 +298,7 @@ impl Connection {
     fn log_disconnect(&self, cause: &str) {
         let client_id = self.client.identity.client_id.as_str();
         let event = "cluster_link_protocol_error";
-        if let Some(omitted) = self.shared.throttle.admit(event, client_id, cause) {
+        if let Some(omitted) = self.shared.log_limit.admit(event, client_id, cause) {
             tracing::warn!(client_id, cause, omitted, "cluster_link_protocol_error");
         }
     }
@@ -320,7 +320,9 @@ impl Connection {
             }
             Note::OverCap { cluster, what } => ("cluster_link_over_cap", cluster, *what, ""),
         };
-        let Some(omitted) = self.shared.throttle.admit(event, from_cluster, reason) else { return };
+        let Some(omitted) = self.shared.log_limit.admit(event, from_cluster, reason) else {
+            return;
+        };
         let client_id = self.client.identity.client_id.as_str();
         tracing::warn!(
             event,

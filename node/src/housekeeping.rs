@@ -137,7 +137,7 @@ impl Housekeeping {
         loop {
             tokio::time::sleep(PAUSE).await;
             #[cfg(feature = "testing")]
-            fail::fail_point!("upkeep::look");
+            fail::fail_point!("housekeeping::look");
             if self.raft.is_leader() {
                 self.detach_of_lost().await;
                 self.end_sessions().await;

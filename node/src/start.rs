@@ -421,7 +421,7 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
     loop {
         tokio::time::sleep(period).await;
         #[cfg(feature = "testing")]
-        fail::fail_point!("beats::gather");
+        fail::fail_point!("heartbeats::gather");
         let heartbeats = linking.heartbeats();
         if heartbeats.is_empty() {
             continue;

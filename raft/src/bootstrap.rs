@@ -117,7 +117,7 @@ async fn bootstrap_as(core: &Arc<Core>, id: [u8; 16]) -> Result<(), JoinError> {
     }
     core.context.update_identity(|identity| identity.cluster_id = Some(ClusterId(id)));
     listen(core, core.options.listen).await?;
-    initialize(core, &ClusterIdentity { id, name, stage: Stage::Founding }).await?;
+    initialize(core, &ClusterIdentity { id, name, stage: Stage::Bootstrapping }).await?;
     become_member(core, Vec::new());
     Ok(())
 }

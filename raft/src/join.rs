@@ -8,7 +8,7 @@ use std::{
 };
 
 use spanmq_membership::{
-    Greeting, JoinAttempt, JoinDeadline, JoinRequest, Next, NotJoined, SeedAnswer, Verdict,
+    Greeting, JoinAnswer, JoinAttempt, JoinDeadline, JoinRequest, Next, NotJoined, SeedAnswer,
 };
 use spanmq_port::{
     Acceptor, ClusterId, Credentials, DialError, EnrolError, JoinToken, PeerId, Port, Purpose,
@@ -149,11 +149,11 @@ async fn ask_seed(core: &Core, asking: &mut JoinAttempt, seed: &str) -> Result<b
     let body = codec::encode(&request).into();
     let (verdict, cluster) =
         match core.pool.ask(seed, Purpose::Join, kinds::JOIN, body, ASK_TIMEOUT).await {
-            Ok((peer, _)) => (Verdict::LetIn, peer.cluster_id),
+            Ok((peer, _)) => (JoinAnswer::LetIn, peer.cluster_id),
             Err(RequestError::Failed { code: kinds::REFUSED, message }) => {
-                (Verdict::Refused(message), None)
+                (JoinAnswer::Refused(message), None)
             }
-            Err(error) => (Verdict::NotNow(format!("{seed}: {error}")), None),
+            Err(error) => (JoinAnswer::NotNow(format!("{seed}: {error}")), None),
         };
     let is_in = asking.judged(verdict)?;
     if is_in {

@@ -217,7 +217,7 @@ pub struct NodeInfo {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
-    /// Seconds that it is good for, at most ten years; 0 = without end. Default: 86,400.
+    /// Seconds that it is good for, at most ten years; 0 = never expires. Default: 86,400.
     pub expires_in: Option<u64>,
 }
 

@@ -81,7 +81,7 @@ pub enum Command {
     /// Answers [`Event::Offered`], with one fate for each message.
     Return {
         batch: u64,
-        fates: Vec<Fate>,
+        fates: Vec<SendResult>,
     },
     /// Something went wrong that the link's state does not show.
     Warn(Reason),
@@ -90,7 +90,7 @@ pub enum Command {
 /// What became of an offered message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fate {
+pub enum SendResult {
     /// To be offered again.
     Unsent,
     /// Sent without success; to be offered again.

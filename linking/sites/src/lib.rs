@@ -14,7 +14,7 @@ mod tests;
 pub use accept::{Acceptance, NotAcceptable};
 pub use invitation::{BadToken, Invitation};
 pub use password::Password;
-pub use site::{Admission, Refusal, Site};
+pub use site::{LoginDecision, Refusal, Site};
 pub use terms::{BadTerms, Terms};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};

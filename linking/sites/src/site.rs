@@ -27,7 +27,7 @@ pub struct Site {
 
 /// What the hub does with a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Admission {
+pub enum LoginDecision {
     Admit(Site),
     /// The first login: store this record, then decide again.
     Bind(Site),
@@ -54,7 +54,7 @@ impl Refusal {
     }
 }
 
-impl Admission {
+impl LoginDecision {
     /// Without the secret, the answer is the same whether or not the site exists.
     pub fn of(hub: &Identity, site: Option<Site>, password: &Password<'_>, now_ms: u64) -> Self {
         // The hub's ID only explains a refusal: it changes when a hub is restored or recovered.

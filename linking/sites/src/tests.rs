@@ -13,9 +13,9 @@ fn invitation(secret: u8) -> Invitation {
     Invitation::issue(&cluster(1), "plant", terms(&["a/#"]), 10, [secret; 24]).unwrap()
 }
 
-fn log_in(hub: u128, record: Option<&Site>, site: u128, now_ms: u64) -> Admission {
+fn log_in(hub: u128, record: Option<&Site>, site: u128, now_ms: u64) -> LoginDecision {
     let text = Password::text(&invitation(0), &cluster(site));
-    Admission::of(
+    LoginDecision::of(
         &cluster(hub),
         record.cloned(),
         &Password::parse(text.as_bytes()).unwrap(),
@@ -26,20 +26,20 @@ fn log_in(hub: u128, record: Option<&Site>, site: u128, now_ms: u64) -> Admissio
 #[test]
 fn the_first_site_in_time_keeps_the_invitation_for_good() {
     let open = Site::new(&invitation(0), 100, None);
-    assert_eq!(log_in(1, Some(&open), 7, 100), Admission::Refuse(Refusal::Expired));
-    let Admission::Bind(bound) = log_in(1, Some(&open), 7, 99) else { panic!("not bound") };
-    assert_eq!(log_in(1, Some(&bound), 8, 99), Admission::Refuse(Refusal::Used));
+    assert_eq!(log_in(1, Some(&open), 7, 100), LoginDecision::Refuse(Refusal::Expired));
+    let LoginDecision::Bind(bound) = log_in(1, Some(&open), 7, 99) else { panic!("not bound") };
+    assert_eq!(log_in(1, Some(&bound), 8, 99), LoginDecision::Refuse(Refusal::Used));
     // Hub 2 was restored from a backup of hub 1.
     for hub in [1, 2] {
-        assert_eq!(log_in(hub, Some(&bound), 7, u64::MAX), Admission::Admit(bound.clone()));
+        assert_eq!(log_in(hub, Some(&bound), 7, u64::MAX), LoginDecision::Admit(bound.clone()));
     }
 }
 
 #[test]
 fn a_wrong_secret_does_not_reveal_whether_the_site_exists() {
     for record in [None, Some(&Site::new(&invitation(1), 100, None))] {
-        assert_eq!(log_in(1, record, 7, 0), Admission::Refuse(Refusal::Revoked));
-        assert_eq!(log_in(2, record, 7, 0), Admission::Refuse(Refusal::OtherCluster));
+        assert_eq!(log_in(1, record, 7, 0), LoginDecision::Refuse(Refusal::Revoked));
+        assert_eq!(log_in(2, record, 7, 0), LoginDecision::Refuse(Refusal::OtherCluster));
     }
 }
 

@@ -11,7 +11,7 @@ use actix::Recipient;
 use parking_lot::Mutex;
 use spanmq_link_protocol::forward::{ForwardCounters, Item};
 use spanmq_link_protocol::message::Qos;
-use spanmq_link_protocol::mqtt::Fate;
+use spanmq_link_protocol::mqtt::SendResult;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use tokio::sync::Notify;
 
@@ -84,7 +84,7 @@ fn weed(context: &LinkContext, buffer: &Mutex<LinkBuffer>, batch: &mut Vec<Item>
             ReasonWord::PacketTooLarge,
             "an MQTT link sends at most 15 MB",
         ));
-        settle(context, buffer, &mut vec![item], vec![Fate::Code(TOO_LARGE)], Duration::ZERO);
+        settle(context, buffer, &mut vec![item], vec![SendResult::Code(TOO_LARGE)], Duration::ZERO);
     }
 }
 
@@ -93,22 +93,22 @@ fn settle(
     context: &LinkContext,
     buffer: &Mutex<LinkBuffer>,
     batch: &mut Vec<Item>,
-    fates: Vec<Fate>,
+    fates: Vec<SendResult>,
     took: Duration,
 ) {
     let (status, mut fates) = (&context.state.status, fates.into_iter());
     let (mut counters, mut done, mut codes) = (ForwardCounters::default(), Vec::new(), Vec::new());
     batch.retain(|item| {
-        let failure = match fates.next().unwrap_or(Fate::Unconfirmed) {
-            Fate::Unsent => return true,
-            Fate::Unconfirmed if item.qos != Qos::AtMostOnce => {
+        let failure = match fates.next().unwrap_or(SendResult::Unconfirmed) {
+            SendResult::Unsent => return true,
+            SendResult::Unconfirmed if item.qos != Qos::AtMostOnce => {
                 counters.retried += 1;
                 return true;
             }
-            Fate::Unconfirmed => Some(ReasonWord::ConnectionLost),
-            Fate::Code(TOO_LARGE) => Some(ReasonWord::PacketTooLarge),
-            Fate::Code(0x80..) => Some(ReasonWord::PublishRefused),
-            Fate::Code(code) => {
+            SendResult::Unconfirmed => Some(ReasonWord::ConnectionLost),
+            SendResult::Code(TOO_LARGE) => Some(ReasonWord::PacketTooLarge),
+            SendResult::Code(0x80..) => Some(ReasonWord::PublishRefused),
+            SendResult::Code(code) => {
                 codes.extend((item.qos != Qos::AtMostOnce).then_some(code));
                 counters.success += 1;
                 counters.bytes += item.payload.len() as u64;

@@ -23,7 +23,7 @@ use futures_util::future::{AbortHandle, abortable};
 use futures_util::{Stream, StreamExt, stream};
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{Command, Event, Fate, Session};
+use spanmq_link_protocol::mqtt::{Command, Event, SendResult, Session};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use tokio::sync::oneshot;
@@ -54,7 +54,7 @@ struct Run {
     reading: Option<Task>,
     recording: Option<Task>,
     _demand: Task,
-    offers: HashMap<u64, oneshot::Sender<Vec<Fate>>>,
+    offers: HashMap<u64, oneshot::Sender<Vec<SendResult>>>,
     last_offer: u64,
 }
 
@@ -207,7 +207,7 @@ impl MqttLink {
                 "cluster_link_mqtt_state",
                 reason.as_ref().map_or(phase.as_str(), |it| it.word.as_str()),
             );
-            if is_news && common.throttle.admit(event, &link.name, word).is_some() {
+            if is_news && common.log_limit.admit(event, &link.name, word).is_some() {
                 tracing::info!(
                     link = link.name,
                     state = phase.as_str(),
@@ -267,7 +267,7 @@ impl Handler<Wake> for MqttLink {
 /// Messages of one node's buffer, and where to tell their fates.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Offer(Vec<MessageRecord>, oneshot::Sender<Vec<Fate>>);
+struct Offer(Vec<MessageRecord>, oneshot::Sender<Vec<SendResult>>);
 
 impl Handler<Offer> for MqttLink {
     type Result = ();
@@ -276,7 +276,7 @@ impl Handler<Offer> for MqttLink {
         // QoS 0 has no window. While the socket is full it stays in the buffers, which have limits.
         let has_room = |run: &&mut Run| run.connection.as_ref().is_some_and(|it| !it.is_full());
         let Some(run) = self.run.as_mut().filter(has_room) else {
-            return drop(tell.send(vec![Fate::Unsent; records.len()]));
+            return drop(tell.send(vec![SendResult::Unsent; records.len()]));
         };
         run.last_offer += 1;
         let batch = run.last_offer;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use futures_util::{Stream, stream};
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::Fate;
+use spanmq_link_protocol::mqtt::SendResult;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::term::DecodeLimits;
@@ -60,9 +60,9 @@ pub(crate) async fn answer(registry: &Registry, mut request: Bytes) -> Option<Ve
     }
 }
 
-async fn take(state: &LinkState, messages: Vec<Bytes>) -> Option<Vec<Fate>> {
+async fn take(state: &LinkState, messages: Vec<Bytes>) -> Option<Vec<SendResult>> {
     let Some(actor) = state.mqtt.read().clone() else {
-        return Some(vec![Fate::Unsent; messages.len()]);
+        return Some(vec![SendResult::Unsent; messages.len()]);
     };
     let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
     let records: Vec<_> =
@@ -74,14 +74,17 @@ async fn take(state: &LinkState, messages: Vec<Bytes>) -> Option<Vec<Fate>> {
         .await
         .ok()?;
     let mut fates = told.await.ok()?.into_iter();
-    readable.into_iter().map(|is| if is { fates.next() } else { Some(Fate::Code(0x99)) }).collect()
+    readable
+        .into_iter()
+        .map(|is| if is { fates.next() } else { Some(SendResult::Code(0x99)) })
+        .collect()
 }
 
 /// Hands messages to the runner. None: it is not known what became of them.
-pub(super) async fn offer(context: &LinkContext, messages: Vec<Bytes>) -> Option<Vec<Fate>> {
+pub(super) async fn offer(context: &LinkContext, messages: Vec<Bytes>) -> Option<Vec<SendResult>> {
     let cluster = &context.common.ports.cluster;
     match cluster.runner() {
-        None => Some(vec![Fate::Unsent; messages.len()]),
+        None => Some(vec![SendResult::Unsent; messages.len()]),
         Some(runner) if runner == context.common.node_id => take(&context.state, messages).await,
         Some(runner) => serde_json::from_slice(
             &ask(context, runner, request(OFFER, context, &messages), OFFER_LIMIT).await?,

@@ -72,7 +72,7 @@ impl Reconciler {
         let word = ReasonWord::BufferUnusable;
         state.status.buffer_trouble(Some(Reason::with_detail(word, &detail)));
         let event = "cluster_link_buffer_unusable";
-        if let Some(omitted) = self.common.throttle.admit(event, name, word.as_str()) {
+        if let Some(omitted) = self.common.log_limit.admit(event, name, word.as_str()) {
             tracing::error!(link = name, detail, omitted, "{event}");
         }
     }

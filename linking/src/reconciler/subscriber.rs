@@ -48,7 +48,7 @@ impl Subscriber {
                 status: state.status.clone(),
                 interest: common.ports.interest.clone(),
                 incarnations: common.incarnations.clone(),
-                throttle: common.throttle.clone(),
+                log_limit: common.log_limit.clone(),
             };
             Speaker::Link(Replicator::new(parts).start())
         };

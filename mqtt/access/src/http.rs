@@ -6,7 +6,7 @@ mod response;
 
 pub use cache::{CacheLimits, ResponseCache};
 pub use request::{BadTemplate, Method, Request, RequestTemplate, Unsendable};
-pub use response::{BadResponse, Response, Verdict};
+pub use response::{BadResponse, HttpDecision, Response};
 
 #[cfg(test)]
 mod tests;

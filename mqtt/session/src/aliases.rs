@@ -103,7 +103,7 @@ pub(crate) struct AliasesOut {
     slots: HashMap<TopicName, u16>,
     /// Who has the alias, and the time of its last use.
     used: Vec<(TopicName, u64)>,
-    turn: u64,
+    uses: u64,
 }
 
 impl AliasesOut {
@@ -123,13 +123,13 @@ impl AliasesOut {
         if self.is_off() {
             return AliasUse::None;
         }
-        self.turn += 1;
+        self.uses += 1;
         if let Some(slot) = self.slots.get(topic) {
-            self.used[usize::from(*slot)].1 = self.turn;
+            self.used[usize::from(*slot)].1 = self.uses;
             return AliasUse::Known(slot + 1);
         }
         let slot = self.free_slot();
-        let owner = (topic.clone(), self.turn);
+        let owner = (topic.clone(), self.uses);
         match self.used.get_mut(usize::from(slot)) {
             Some(place) => {
                 let former = std::mem::replace(place, owner);
@@ -146,7 +146,7 @@ impl AliasesOut {
         if self.used.len() < usize::from(self.max) {
             return self.used.len() as u16;
         }
-        let oldest = self.used.iter().enumerate().min_by_key(|(_, (_, turn))| *turn);
+        let oldest = self.used.iter().enumerate().min_by_key(|(_, (_, uses))| *uses);
         oldest.map_or(0, |(slot, _)| slot as u16)
     }
 }

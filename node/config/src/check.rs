@@ -15,7 +15,7 @@ use spanmq_link_protocol::config::{Secret, SecretSource};
 /// The rules that need no file.
 pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
     binds(config, origin, findings);
-    forming(config, origin, findings);
+    bootstrap_and_join(config, origin, findings);
     access(config, origin, findings);
     for (at, tls) in tls_servers(config) {
         server_tls(&at, tls, origin, findings);
@@ -100,7 +100,7 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() != 0 && one.port() == other.port() && same
 }
 
-fn forming(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
+fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
     let cluster = &config.cluster;
     let seeds = KeyPath::of("cluster.join.seeds");
     let joins = !cluster.join.seeds.is_empty();

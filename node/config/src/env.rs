@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::error::{ConfigError, Problem, Warning, closest};
 use crate::hocon::load_document;
-use crate::legacy::{Fate, fate};
+use crate::legacy::{Treatment, fate};
 use crate::origin::{KeyPath, Node, Origin};
 use crate::overlay::{PutError, put};
 
@@ -102,11 +102,11 @@ fn spelled(segments: &[String]) -> String {
 
 fn unknown(variable: &Variable<'_>, nearest: Option<KeyPath>) -> Option<Warning> {
     // A key of EMQX without meaning here needs no second word: its file says so too.
-    if variable.alias && matches!(fate(&variable.path), Some(Fate::Ignored(_))) {
+    if variable.alias && matches!(fate(&variable.path), Some(Treatment::Ignored(_))) {
         return None;
     }
     let nearest = match fate(&variable.path) {
-        Some(Fate::Moved(ours)) => Some(KeyPath::of(ours)),
+        Some(Treatment::Moved(ours)) => Some(KeyPath::of(ours)),
         _ => nearest,
     };
     let nearest = nearest.map(|path| spelled(path.segments()));

@@ -1,5 +1,6 @@
 //! The access control of a node, and how it authenticates a client; `authorize` has the other half.
 
+pub(crate) mod auth_result;
 pub(crate) mod authorize;
 pub(crate) mod chain;
 pub(crate) mod logins;
@@ -8,7 +9,6 @@ pub(crate) mod rules;
 pub(crate) mod services;
 pub(crate) mod sites;
 pub(crate) mod tokens;
-pub(crate) mod verdict;
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use spanmq_config::{Config, KeyPath};
 use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Credentials};
 use spanmq_raft::RaftNode;
 
+use auth_result::{AuthResult, BAD_LOGIN, SERVER_BUSY};
 use chain::{ChainStats, External};
 use logins::{Claim, Logins};
 use passwords::{Busy, Check, Passwords};
 use rules::Rules;
-use verdict::{BAD_LOGIN, Outcome, SERVER_BUSY};
 
 /// Pause between two checks for a JWKS that is due.
 const KEYS_PERIOD: Duration = Duration::from_secs(1);
@@ -137,19 +137,19 @@ impl AccessPort {
         let ahead =
             logins.external.partition_point(|one| position.is_none_or(|at| one.number < at));
         match chain::run(&logins.external[..ahead], &credentials, position.is_some()).await {
-            Outcome::Accepted(granted) => granted,
-            Outcome::Unknown(_) | Outcome::Failed(..) if position.is_some() => {
+            AuthResult::Accepted(granted) => granted,
+            AuthResult::Unknown(_) | AuthResult::Failed(..) if position.is_some() => {
                 self.by_built_in_users(credentials).await
             }
-            Outcome::Denied(code, why) | Outcome::Failed(code, why) => {
+            AuthResult::Denied(code, why) | AuthResult::Failed(code, why) => {
                 Authenticated::DeniedBecause(code, why)
             }
-            Outcome::Unknown(_)
+            AuthResult::Unknown(_)
                 if credentials.username.is_none() && credentials.password.is_none() =>
             {
                 logins.without_login()
             }
-            Outcome::Unknown(why) => {
+            AuthResult::Unknown(why) => {
                 // Takes as long as a wrong password, so the time does not tell which users exist.
                 self.by_built_in_users(credentials).await;
                 Authenticated::DeniedBecause(BAD_LOGIN, why)

@@ -25,7 +25,7 @@ use spanmq_linking::ports::{
     self, BoxFuture, DurableStream, InterestEvent, InterestStream, Leader, Learnt, LocalInterest,
     LocalPublish, NoQuorum, OnOutcomes,
 };
-use spanmq_linking::{ControlPublish, InboundClient, Linking, Outbound, Verdict};
+use spanmq_linking::{ControlPublish, ControlReply, InboundClient, Linking, Outbound};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{
     self as mqtt, ControlKind, Done, LinkClient, LinkForward, LinkIn, LinkOffer, LinkOut, Outcome,
@@ -133,11 +133,11 @@ impl LinkPort {
             response_topic: publish.response_topic.map(String::from),
             correlation_data: publish.correlation_data,
         });
-        let answer = move |verdicts: Vec<Verdict>| {
+        let answer = move |verdicts: Vec<ControlReply>| {
             let verdict = |verdict| match verdict {
-                Verdict::Ack(code) => mqtt::Verdict::Ack(code),
-                Verdict::AckEach(codes) => mqtt::Verdict::AckWith((CODES, codes)),
-                Verdict::Disconnect(code) => mqtt::Verdict::Disconnect(code),
+                ControlReply::Ack(code) => mqtt::Verdict::Ack(code),
+                ControlReply::AckEach(codes) => mqtt::Verdict::AckWith((CODES, codes)),
+                ControlReply::Disconnect(code) => mqtt::Verdict::Disconnect(code),
             };
             done.answer(verdicts.into_iter().map(verdict).collect());
         };

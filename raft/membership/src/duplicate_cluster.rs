@@ -22,7 +22,9 @@ pub fn is_duplicate(
     sought: (NodeId, &str),
 ) -> bool {
     let stage = cluster.map(|cluster| cluster.stage);
-    matches!(stage, Some(Stage::Founding | Stage::Founder)) && me.1 == sought.1 && me.0 != sought.0
+    matches!(stage, Some(Stage::Bootstrapping | Stage::Bootstrapped))
+        && me.1 == sought.1
+        && me.0 != sought.0
 }
 
 #[cfg(test)]
@@ -38,15 +40,15 @@ mod tests {
 
     #[test]
     fn a_founder_whose_name_has_another_number_in_an_older_cluster_has_lost_its_disk() {
-        assert!(second_at(Stage::Founder, (1, "n1@a")));
-        assert!(second_at(Stage::Founding, (1, "n1@a")));
+        assert!(second_at(Stage::Bootstrapped, (1, "n1@a")));
+        assert!(second_at(Stage::Bootstrapping, (1, "n1@a")));
     }
 
     #[test]
     fn a_cluster_that_expects_somebody_else_or_an_operator_has_spoken_for_changes_nothing() {
-        assert!(!second_at(Stage::Founder, (1, "n2@a")), "this address was another node's");
+        assert!(!second_at(Stage::Bootstrapped, (1, "n2@a")), "this address was another node's");
         assert!(!second_at(Stage::Member, (1, "n1@a")), "it joined, or goes on alone");
-        assert!(!second_at(Stage::Founder, ME), "it has its disk, and went on alone");
+        assert!(!second_at(Stage::Bootstrapped, ME), "it has its disk, and went on alone");
         assert!(!is_duplicate(None, ME, (1, "n1@a")));
     }
 

@@ -15,7 +15,8 @@ pub struct ClusterIdentity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// `--init` was begun: its first entry may not be stored yet.
-    Founding,
+    #[serde(rename = "Founding")]
+    Bootstrapping,
     /// A member let us in: its log may not have reached us yet.
     Joining,
     /// There is Raft data here. If it is gone, so is our vote, and we must not speak any more.
@@ -23,7 +24,8 @@ pub enum Stage {
     /// We left, or were removed.
     Left,
     /// As [`Stage::Member`], of a cluster that this node has bootstrapped on an empty disk.
-    Founder,
+    #[serde(rename = "Founder")]
+    Bootstrapped,
     /// Bootstrapped beside an older cluster that has this node as a member: it must serve nobody.
     Second,
 }
@@ -44,10 +46,10 @@ impl Stage {
     #[must_use]
     pub fn on_restart(self, has_log: bool) -> Resume {
         match self {
-            Self::Founding => Resume::Initialize,
+            Self::Bootstrapping => Resume::Initialize,
             Self::Joining if !has_log => Resume::AskAgain,
             // Its vote counts, and perhaps nobody else is there who could let it in.
-            Self::Joining | Self::Member | Self::Left | Self::Founder | Self::Second => {
+            Self::Joining | Self::Member | Self::Left | Self::Bootstrapped | Self::Second => {
                 Resume::Serve
             }
         }
@@ -57,7 +59,7 @@ impl Stage {
     #[must_use]
     pub fn with_log(self) -> Self {
         match self {
-            Self::Founding | Self::Founder => Self::Founder,
+            Self::Bootstrapping | Self::Bootstrapped => Self::Bootstrapped,
             Self::Joining | Self::Member => Self::Member,
             Self::Left | Self::Second => self,
         }
@@ -67,7 +69,7 @@ impl Stage {
     #[must_use]
     pub fn on_the_operators_word(self) -> Self {
         match self {
-            Self::Founder | Self::Second => Self::Member,
+            Self::Bootstrapped | Self::Second => Self::Member,
             other => other,
         }
     }
@@ -75,7 +77,7 @@ impl Stage {
     /// Whether there is Raft data, and with it perhaps a vote.
     #[must_use]
     pub fn has_log(self) -> bool {
-        matches!(self, Self::Member | Self::Founder)
+        matches!(self, Self::Member | Self::Bootstrapped)
     }
 }
 
@@ -122,7 +124,7 @@ pub fn bootstrap(cluster: &mut Option<ClusterIdentity>, id: [u8; 16], name: &str
     cluster.get_or_insert_with(|| ClusterIdentity {
         id,
         name: name.into(),
-        stage: Stage::Founding,
+        stage: Stage::Bootstrapping,
     });
     is_ours
 }
@@ -150,12 +152,12 @@ mod tests {
     #[test]
     fn a_member_without_its_raft_data_and_one_that_has_left_do_not_start() {
         let at = |stage| ClusterIdentity { id: [1; 16], name: "east".into(), stage };
-        for stage in [Stage::Member, Stage::Founder] {
+        for stage in [Stage::Member, Stage::Bootstrapped] {
             assert_eq!(check_start(Some(&at(stage)), true), Err(UnusableData::RaftDataGone));
         }
         assert_eq!(check_start(Some(&at(Stage::Second)), false), Err(UnusableData::IsSecond));
         assert_eq!(check_start(Some(&at(Stage::Left)), false), Err(UnusableData::HasLeft));
-        for stage in [Stage::Founding, Stage::Joining] {
+        for stage in [Stage::Bootstrapping, Stage::Joining] {
             assert_eq!(check_start(Some(&at(stage)), true), Ok(()), "{stage:?}");
         }
         assert_eq!(check_start(None, true), Ok(()));

@@ -19,7 +19,7 @@ pub enum Greeting {
 
 /// What came of the request to join.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum JoinAnswer {
     LetIn,
     /// The word of the cluster's leader.
     Refused(String),
@@ -83,11 +83,11 @@ impl JoinAttempt {
     ///
     /// # Errors
     /// [`NotJoined::Refused`]: the cluster does not want us; no other seed would say otherwise.
-    pub fn judged(&mut self, verdict: Verdict) -> Result<bool, NotJoined> {
+    pub fn judged(&mut self, verdict: JoinAnswer) -> Result<bool, NotJoined> {
         match verdict {
-            Verdict::LetIn => Ok(true),
-            Verdict::Refused(reason) => Err(NotJoined::Refused { reason }),
-            Verdict::NotNow(reason) => {
+            JoinAnswer::LetIn => Ok(true),
+            JoinAnswer::Refused(reason) => Err(NotJoined::Refused { reason }),
+            JoinAnswer::NotNow(reason) => {
                 self.answers.push(SeedAnswer::NotNow(reason));
                 Ok(false)
             }
@@ -116,7 +116,7 @@ mod tests {
         }
         assert_eq!(asking.next(t0), Ok(Next::Ask("a".into())));
         assert!(asking.greeted(Greeting::Welcome));
-        assert_eq!(asking.judged(Verdict::LetIn), Ok(true));
+        assert_eq!(asking.judged(JoinAnswer::LetIn), Ok(true));
     }
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
         let t0 = Instant::now();
         let mut asking = asking(t0);
         let reason = "the name is taken".to_owned();
-        let refused = asking.judged(Verdict::Refused(reason.clone()));
+        let refused = asking.judged(JoinAnswer::Refused(reason.clone()));
         assert_eq!(refused, Err(NotJoined::Refused { reason }));
     }
 }

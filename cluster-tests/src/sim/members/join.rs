@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::Rng as _;
-use spanmq_membership::{JoinAttempt, JoinRequest, Next, NotJoined, Verdict};
+use spanmq_membership::{JoinAnswer, JoinAttempt, JoinRequest, Next, NotJoined};
 
 use super::group::ClusterId;
 use super::node::{Greeted, Node, Task, address, greet};
@@ -64,14 +64,14 @@ impl World {
         let leader = leader.filter(|leader| self.reach(to, *leader));
         let group = cluster.filter(|_| leader.is_some()).and_then(|id| self.groups.get_mut(&id));
         let verdict = match group {
-            None => Verdict::NotNow("no leader".into()),
+            None => JoinAnswer::NotNow("no leader".into()),
             Some(group) if self.planted == Planted::AdmitsAll => {
                 group.members.insert(request.node, request.info.clone());
-                Verdict::LetIn
+                JoinAnswer::LetIn
             }
             Some(group) => match group.admit(&request) {
-                Ok(()) => Verdict::LetIn,
-                Err(no) => Verdict::Refused(no.to_string()),
+                Ok(()) => JoinAnswer::LetIn,
+                Err(no) => JoinAnswer::Refused(no.to_string()),
             },
         };
         if let Some(cluster) = cluster.filter(|_| self.random.random_ratio(1, 10)) {
@@ -79,14 +79,14 @@ impl World {
             self.after(ms, Due::Repeat { cluster, request });
         }
         if self.random.random_ratio(1, 6) {
-            let verdict = Verdict::NotNow("the answer was lost".into());
+            let verdict = JoinAnswer::NotNow("the answer was lost".into());
             self.after(ASK_TIMEOUT_MS, Due::Judged { place, run, verdict, cluster: None });
         } else {
             self.soon(Due::Judged { place, run, verdict, cluster });
         }
     }
 
-    pub(super) fn judged(&mut self, place: usize, verdict: Verdict, cluster: Option<ClusterId>) {
+    pub(super) fn judged(&mut self, place: usize, verdict: JoinAnswer, cluster: Option<ClusterId>) {
         let Node { run, process: Some(process), disk, .. } = &mut self.nodes[place] else { return };
         let (run, task) = (*run, Task::Join);
         process.busy = None;

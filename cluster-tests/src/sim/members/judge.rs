@@ -23,8 +23,8 @@ impl World {
             if first != known.id {
                 return Err(format!("node {} went from one cluster to another", node.place));
             }
-            let is_alive =
-                known.stage == Stage::Founding || (known.stage.has_log() && node.disk.has_raft);
+            let is_alive = known.stage == Stage::Bootstrapping
+                || (known.stage.has_log() && node.disk.has_raft);
             if is_alive {
                 living.insert(known.id);
             }
@@ -54,11 +54,11 @@ impl World {
             .map(|node| {
                 let stage = match node.disk.cluster.as_ref().map(|known| known.stage) {
                     None => 0,
-                    Some(Stage::Founding) => 1,
+                    Some(Stage::Bootstrapping) => 1,
                     Some(Stage::Joining) => 2,
                     Some(Stage::Member) => 3,
                     Some(Stage::Left) => 4,
-                    Some(Stage::Founder) => 5,
+                    Some(Stage::Bootstrapped) => 5,
                     Some(Stage::Second) => 6,
                 };
                 let process = node.process.as_ref();

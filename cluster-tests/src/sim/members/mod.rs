@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use spanmq_membership::{JoinAttempt, JoinRequest, Resume, Verdict, check_start};
+use spanmq_membership::{JoinAnswer, JoinAttempt, JoinRequest, Resume, check_start};
 
 use super::Trace;
 use group::{ClusterId, Group};
@@ -70,7 +70,7 @@ enum Due {
     Judged {
         place: usize,
         run: u64,
-        verdict: Verdict,
+        verdict: JoinAnswer,
         cluster: Option<ClusterId>,
     },
     Initialize {

@@ -124,7 +124,7 @@ impl ControlOp {
             ControlOp::Route(batch) => {
                 super::batch::encode(&batch.actor, batch.incarnation, batch.ops.iter())
             }
-            ControlOp::Heartbeat(beat) => beat.encode(),
+            ControlOp::Heartbeat(heartbeat) => heartbeat.encode(),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
 use super::subscriptions::FIRST_ID;
-use super::{Command, Fate, Remote};
+use super::{Command, Remote, SendResult};
 use crate::forward::window::Window;
 use crate::message::{MessageRecord, Qos};
 use crate::reason::{Reason, ReasonWord};
@@ -34,7 +34,7 @@ const TOO_LARGE: u8 = 0x95;
 
 struct Batch {
     unsent: std::vec::IntoIter<MessageRecord>,
-    fates: Vec<Fate>,
+    fates: Vec<SendResult>,
     open: usize,
     began: Option<Instant>,
 }
@@ -100,7 +100,7 @@ impl Outbox {
         is_up: bool,
         out: &mut Vec<Command>,
     ) {
-        let fates = vec![Fate::Unsent; records.len()];
+        let fates = vec![SendResult::Unsent; records.len()];
         if !is_up || self.batches.len() >= BATCHES_MAX {
             return out.push(Command::Return { batch, fates });
         }
@@ -142,10 +142,10 @@ impl Outbox {
         batch.began.get_or_insert(now);
         record.retain &= self.keeps_retain && remote.retain_available;
         if !remote.has_room_for(&record) {
-            *fate = Fate::Code(TOO_LARGE);
+            *fate = SendResult::Code(TOO_LARGE);
             out.push(Command::Warn(refusal(&record.topic, TOO_LARGE)));
         } else if record.qos == Qos::AtMostOnce || remote.maximum_qos == 0 {
-            *fate = Fate::Code(0);
+            *fate = SendResult::Code(0);
             out.push(Command::Publish { id: None, record: record.into() });
         } else {
             let mut ids =
@@ -156,7 +156,7 @@ impl Outbox {
             if self.flights.is_empty() {
                 self.progress_at = Some(now);
             }
-            (*fate, self.last_id, self.is_alone) = (Fate::Unconfirmed, id.get(), is_suspect);
+            (*fate, self.last_id, self.is_alone) = (SendResult::Unconfirmed, id.get(), is_suspect);
             batch.open += 1;
             self.flights.insert(
                 id,
@@ -208,7 +208,7 @@ impl Outbox {
         if let Some(batch) = self.batches.get_mut(&flight.batch)
             && let Some(fate) = batch.fates.get_mut(flight.place)
         {
-            *fate = Fate::Code(code);
+            *fate = SendResult::Code(code);
             batch.open -= 1;
         }
     }

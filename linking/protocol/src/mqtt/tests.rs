@@ -113,7 +113,7 @@ impl Rig {
             .collect()
     }
 
-    fn fates(&mut self, event: Event) -> Vec<Fate> {
+    fn fates(&mut self, event: Event) -> Vec<SendResult> {
         let Some(Command::Return { fates, .. }) = self.step(event).pop() else {
             panic!("no batch was returned")
         };
@@ -151,7 +151,10 @@ fn no_more_is_under_way_than_the_remote_allows_and_a_loss_returns_the_rest() {
     assert_eq!(ids.len(), 2);
     rig.step(Event::PubAck { id: ids[1], code: 0 });
     let fates = rig.fates(Event::Lost(ReasonWord::ConnectionLost.into()));
-    assert_eq!(fates, [Fate::Unconfirmed, Fate::Code(0), Fate::Unconfirmed, Fate::Unsent]);
+    assert_eq!(
+        fates,
+        [SendResult::Unconfirmed, SendResult::Code(0), SendResult::Unconfirmed, SendResult::Unsent]
+    );
 }
 
 #[test]
@@ -163,13 +166,16 @@ fn only_a_message_that_the_remote_keeps_hanging_up_on_is_given_up() {
         rig.fates(Event::Lost(word.into()))
     };
     for _ in 0..20 {
-        assert_eq!(round(ReasonWord::ServerBusy, 0)[0], Fate::Unconfirmed);
-        assert_eq!(round(ReasonWord::ConnectionLost, 5)[0], Fate::Unconfirmed);
+        assert_eq!(round(ReasonWord::ServerBusy, 0)[0], SendResult::Unconfirmed);
+        assert_eq!(round(ReasonWord::ConnectionLost, 5)[0], SendResult::Unconfirmed);
     }
     for _ in 1..outbox::HANGUPS_MAX {
-        assert_eq!(round(ReasonWord::ConnectionLost, 0), [Fate::Unconfirmed, Fate::Unsent]);
+        assert_eq!(
+            round(ReasonWord::ConnectionLost, 0),
+            [SendResult::Unconfirmed, SendResult::Unsent]
+        );
     }
-    assert_eq!(round(ReasonWord::ConnectionLost, 0), [Fate::Code(0x80), Fate::Unsent]);
+    assert_eq!(round(ReasonWord::ConnectionLost, 0), [SendResult::Code(0x80), SendResult::Unsent]);
 }
 
 #[test]
@@ -177,8 +183,11 @@ fn a_refusal_that_may_pass_is_retried_for_a_while() {
     let mut rig = Rig::new(|_| {});
     for attempt in 1..=outbox::REFUSALS_MAX {
         let id = rig.offer(1)[0];
-        let fate =
-            if attempt < outbox::REFUSALS_MAX { Fate::Unconfirmed } else { Fate::Code(0x83) };
+        let fate = if attempt < outbox::REFUSALS_MAX {
+            SendResult::Unconfirmed
+        } else {
+            SendResult::Code(0x83)
+        };
         assert_eq!(rig.fates(Event::PubAck { id, code: 0x83 }), [fate]);
     }
 }
@@ -194,6 +203,6 @@ fn a_message_waits_for_as_long_as_the_remote_is_out_of_quota() {
     let mut rig = Rig::new(|_| {});
     for _ in 0..outbox::REFUSALS_MAX * 3 {
         let id = rig.offer(1)[0];
-        assert_eq!(rig.fates(Event::PubAck { id, code: 0x97 }), [Fate::Unconfirmed]);
+        assert_eq!(rig.fates(Event::PubAck { id, code: 0x97 }), [SendResult::Unconfirmed]);
     }
 }

@@ -368,11 +368,11 @@ impl Replication {
             return;
         };
         self.heartbeat_at = now + self.settings.heartbeat_interval;
-        let beat = Heartbeat { actor: self.settings.actor.clone(), incarnation };
+        let heartbeat = Heartbeat { actor: self.settings.actor.clone(), incarnation };
         // A remote that is slow to acknowledge one gets the next at QoS 0: at most one waits.
         let token = self.heartbeat.is_none().then(|| self.token());
         self.heartbeat = self.heartbeat.or(token);
-        out.push(self.packet(token, beat.encode(), None));
+        out.push(self.packet(token, heartbeat.encode(), None));
     }
 
     fn lost(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {

@@ -123,7 +123,7 @@ impl UpstreamConnection {
         out.extend(match received.message {
             ControlOp::ActorInit(init) => self.init(publish, init),
             ControlOp::Route(batch) => self.routes(&publish, batch),
-            ControlOp::Heartbeat(beat) => self.heartbeat(&publish, &beat),
+            ControlOp::Heartbeat(heartbeat) => self.heartbeat(&publish, &heartbeat),
             ControlOp::ActorInitAck(_) => self.protocol_error("an answer instead of a request"),
         });
         out
@@ -265,9 +265,9 @@ impl UpstreamConnection {
         }
     }
 
-    fn heartbeat(&mut self, publish: &RoutePublish, beat: &Heartbeat) -> Vec<Command> {
+    fn heartbeat(&mut self, publish: &RoutePublish, heartbeat: &Heartbeat) -> Vec<Command> {
         let ack = Command::Ack { token: publish.token, code: code::NO_MATCHING_SUBSCRIBERS };
-        match self.speaker(publish, &beat.actor, beat.incarnation) {
+        match self.speaker(publish, &heartbeat.actor, heartbeat.incarnation) {
             Ok(Some((actor, incarnation))) => {
                 vec![Command::Heartbeat { actor, incarnation }, ack]
             }

@@ -18,7 +18,7 @@ pub struct Response {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict<T> {
+pub enum HttpDecision<T> {
     Allow(T),
     Deny,
     /// The next authenticator or rule source decides.
@@ -67,7 +67,7 @@ impl Response {
     fn verdict<T>(
         &self,
         allowed: impl FnOnce(&Value) -> Result<T, BadResponse>,
-    ) -> Result<Verdict<T>, BadResponse> {
+    ) -> Result<HttpDecision<T>, BadResponse> {
         let status = self.status;
         let body = match status {
             204 => json!({ "result": "allow" }),
@@ -76,22 +76,22 @@ impl Response {
             _ => self.object()?,
         };
         match body.get("result").map_or(Some("ignore"), Value::as_str) {
-            Some("allow") => allowed(&body).map(Verdict::Allow),
-            Some("deny") => Ok(Verdict::Deny),
-            Some("ignore") => Ok(Verdict::Ignore { status }),
+            Some("allow") => allowed(&body).map(HttpDecision::Allow),
+            Some("deny") => Ok(HttpDecision::Deny),
+            Some("ignore") => Ok(HttpDecision::Ignore { status }),
             _ => Err(BadResponse::Result),
         }
     }
 
     /// # Errors
     /// [`BadResponse`].
-    pub fn authorization(&self) -> Result<Verdict<()>, BadResponse> {
+    pub fn authorization(&self) -> Result<HttpDecision<()>, BadResponse> {
         self.verdict(|_| Ok(()))
     }
 
     /// # Errors
     /// [`BadResponse`].
-    pub fn authentication(&self) -> Result<Verdict<Accepted>, BadResponse> {
+    pub fn authentication(&self) -> Result<HttpDecision<Accepted>, BadResponse> {
         self.verdict(|body| {
             let expires_at_ms = match &body["expire_at"] {
                 Value::Null => None,

@@ -30,7 +30,7 @@ fn response(status: u16, body: &str) -> Response {
 fn accepted(mut fields: Value) -> Result<Accepted, BadResponse> {
     fields["result"] = "allow".into();
     match response(200, &fields.to_string()).authentication()? {
-        Verdict::Allow(accepted) => Ok(accepted),
+        HttpDecision::Allow(accepted) => Ok(accepted),
         other => panic!("{other:?}"),
     }
 }
@@ -62,11 +62,11 @@ fn values_that_would_change_the_request_are_not_sent() {
 #[test]
 fn only_an_explicit_allow_or_a_204_allows() {
     for (status, body, expected) in [
-        (204, "", Ok(Verdict::Allow(()))),
-        (200, "\u{feff}{\"result\":\"allow\"}", Ok(Verdict::Allow(()))),
-        (200, r#"{"result":"deny","is_superuser":true}"#, Ok(Verdict::Deny)),
-        (200, "{}", Ok(Verdict::Ignore { status: 200 })),
-        (403, r#"{"result":"allow"}"#, Ok(Verdict::Ignore { status: 403 })),
+        (204, "", Ok(HttpDecision::Allow(()))),
+        (200, "\u{feff}{\"result\":\"allow\"}", Ok(HttpDecision::Allow(()))),
+        (200, r#"{"result":"deny","is_superuser":true}"#, Ok(HttpDecision::Deny)),
+        (200, "{}", Ok(HttpDecision::Ignore { status: 200 })),
+        (403, r#"{"result":"allow"}"#, Ok(HttpDecision::Ignore { status: 403 })),
         (200, r#"{"result":true}"#, Err(BadResponse::Result)),
         (200, "", Err(BadResponse::NotJson)),
         (302, "", Err(BadResponse::Redirect(302))),
@@ -76,7 +76,7 @@ fn only_an_explicit_allow_or_a_204_allows() {
         assert_eq!(response(status, body).authorization(), expected, "{status} {body}");
     }
     let form = Response { content_type: FORM.into(), ..response(200, "result=allow\n") };
-    assert_eq!(form.authorization(), Ok(Verdict::Allow(())));
+    assert_eq!(form.authorization(), Ok(HttpDecision::Allow(())));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::out::{self, Format};
 use crate::terminal::table::table;
 use crate::{CheckConfig, Exit};
-use checks::{Finding, Verdict};
+use checks::{CheckResult, Finding};
 
 /// Checks whether a node runs well on this machine: descriptors, ports, disk, space, certificates and
 /// the clocks of the cluster.
@@ -43,20 +43,20 @@ pub(crate) fn run_doctor(args: &DoctorArgs, check: CheckConfig) -> Exit {
     match check(&inputs) {
         Ok(loaded) => {
             let config = &loaded.config;
-            findings.push(Finding::new("config", Verdict::Ok, "a node would start with it"));
+            findings.push(Finding::new("config", CheckResult::Ok, "a node would start with it"));
             findings.extend(checks::ports(config));
             findings.extend(checks::disk(&config.node.data_dir));
             findings.extend(checks::certificates(config));
         }
         Err(errors) => findings.extend(errors.errors.iter().map(|error| {
             let text = format!("{}: {}", error.origin, error.problem);
-            Finding::new("config", Verdict::Fail, text)
+            Finding::new("config", CheckResult::Fail, text)
         })),
     }
     findings.extend(checks::clocks(&args.remote));
     let printed = show(&findings, args.remote.output);
     match findings.iter().map(|finding| finding.verdict).max() {
-        Some(Verdict::Fail) => Exit::ConditionNotMet,
+        Some(CheckResult::Fail) => Exit::ConditionNotMet,
         _ => printed,
     }
 }

@@ -125,7 +125,10 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let mut body = json!({ "name": args.name, "role": role, "desc": args.description });
     if let Some(valid_for) = args.valid_for {
         let end = SystemTime::now().checked_add(valid_for).ok_or_else(|| {
-            Failure::new(Exit::Usage, "--valid-for: too long; leave it out for a key without end")
+            Failure::new(
+                Exit::Usage,
+                "--valid-for: too long; leave it out for a key that never expires",
+            )
         })?;
         body["expired_at"] = json!(humantime::format_rfc3339_seconds(end).to_string());
     }

@@ -1,10 +1,10 @@
 //! The keys of EMQX that are no keys here. From the public configuration manuals of EMQX 4.x to 6.x.
 
-use super::Fate::{self, Absent, Ignored, Moved, Only};
+use super::Treatment::{self, Absent, Ignored, Moved, Only};
 
 const VM: &str = "there is no Erlang VM";
 const PORT: &str = "members talk over `cluster.listen`, always by TLS 1.3";
-const FORMING: &str = "members find each other by --init and --join";
+const DISCOVERY: &str = "members find each other by --init and --join";
 const SOCKETS: &str = "the node sizes its sockets and buffers itself";
 const TLS: &str = "the TLS library decides it";
 const LINES: &str = "the form of log lines is fixed";
@@ -19,7 +19,7 @@ const OAUTH: &str = "prove the node to the service by a header or a client certi
 const REVOKED: &str = "revoked certificates are not recognised";
 
 /// `*` stands for any segment; all keys below one share its fate, unless they have their own.
-pub(super) const KEYS: &[(&str, Fate)] = &[
+pub(super) const KEYS: &[(&str, Treatment)] = &[
     // Nodes and cluster.
     ("node.cookie", Ignored("nodes prove themselves by certificates of the cluster CA")),
     ("node.etc_dir", Ignored("relative paths count from the file's folder")),
@@ -28,11 +28,11 @@ pub(super) const KEYS: &[(&str, Fate)] = &[
     ("node.*", Ignored(VM)),
     ("cluster.static", Moved("cluster.join")),
     ("cluster.static.seeds", Moved("cluster.join.seeds")),
-    ("cluster.discovery_strategy", Ignored(FORMING)),
-    ("cluster.discovery", Ignored(FORMING)),
-    ("cluster.dns", Ignored(FORMING)),
-    ("cluster.etcd", Ignored(FORMING)),
-    ("cluster.k8s", Ignored(FORMING)),
+    ("cluster.discovery_strategy", Ignored(DISCOVERY)),
+    ("cluster.discovery", Ignored(DISCOVERY)),
+    ("cluster.dns", Ignored(DISCOVERY)),
+    ("cluster.etcd", Ignored(DISCOVERY)),
+    ("cluster.k8s", Ignored(DISCOVERY)),
     ("cluster.autoclean", Ignored("members are removed by `spanmq cluster remove NODE`")),
     ("cluster.autoheal", Ignored("a partition heals by Raft")),
     ("cluster.prevent_overlapping_partitions", Ignored("a partition heals by Raft")),

@@ -13,7 +13,7 @@ use keys::KEYS;
 
 /// What a key of EMQX is here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Treatment {
     /// It may stay, and is ignored for this reason.
     Ignored(&'static str),
     /// Its function does not exist; only when it is off may it stay.
@@ -27,7 +27,7 @@ pub(crate) enum Fate {
 /// What is said of functions that are off.
 const NOT_MISSED: &str = "SpanMQ does not have this, and with this value it is not missed";
 
-impl Fate {
+impl Treatment {
     /// Whether a function that does not exist is not asked for either.
     fn is_met(self, node: &Node) -> bool {
         match self {
@@ -39,8 +39,8 @@ impl Fate {
 }
 
 /// The fate of a key, by the longest entry that covers it; `None` for every other key.
-pub(crate) fn fate(path: &KeyPath) -> Option<Fate> {
-    let covers = |pattern: &&(&str, Fate)| {
+pub(crate) fn fate(path: &KeyPath) -> Option<Treatment> {
+    let covers = |pattern: &&(&str, Treatment)| {
         let segments = path.segments();
         matches(pattern.0, segments) && pattern.0.split('.').count() <= segments.len()
     };
@@ -59,11 +59,11 @@ pub fn keys_of_emqx() -> Vec<(Vec<&'static str>, String)> {
     let mut rows: Vec<(Vec<&str>, String)> = vec![];
     for (key, fate) in KEYS {
         let answer = match fate {
-            Fate::Ignored(reason) => format!("ignored: {reason}"),
-            Fate::Absent(reason) | Fate::Only(_, reason) => {
+            Treatment::Ignored(reason) => format!("ignored: {reason}"),
+            Treatment::Absent(reason) | Treatment::Only(_, reason) => {
                 format!("refused when in use: {reason}")
             }
-            Fate::Moved(ours) => format!("called `{ours}`"),
+            Treatment::Moved(ours) => format!("called `{ours}`"),
         };
         match rows.iter_mut().find(|(_, known)| *known == answer) {
             Some((keys, _)) => keys.push(*key),
@@ -107,7 +107,7 @@ pub(crate) fn explain(
     let (keys, origin) = (vec![path.clone()], node.origin.clone());
     let problem = match fate(path) {
         None => return false,
-        Some(Fate::Ignored(reason)) => {
+        Some(Treatment::Ignored(reason)) => {
             warnings.push(Warning::Ignored { keys, reason, origin });
             return true;
         }
@@ -115,8 +115,10 @@ pub(crate) fn explain(
             warnings.push(Warning::Ignored { keys, reason: NOT_MISSED, origin });
             return true;
         }
-        Some(Fate::Absent(reason) | Fate::Only(_, reason)) => Problem::Absent { keys, reason },
-        Some(Fate::Moved(ours)) => Problem::Moved { key: path.clone(), ours },
+        Some(Treatment::Absent(reason) | Treatment::Only(_, reason)) => {
+            Problem::Absent { keys, reason }
+        }
+        Some(Treatment::Moved(ours)) => Problem::Moved { key: path.clone(), ours },
     };
     errors.push(ConfigError { origin, problem });
     true

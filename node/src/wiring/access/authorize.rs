@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use spanmq_access::http::{Response, Verdict};
+use spanmq_access::http::{HttpDecision, Response};
 use spanmq_access::{Action, ClientInfo, Decision, Values, is_reserved};
 use spanmq_mqtt::ports::{self, Authorize, BoxFuture, Client, Refused, Ruling};
 use spanmq_session::QoS;
@@ -93,9 +93,9 @@ impl InForce {
                 Err(service) => service,
             };
             match service.call(&values, Lane::Normal, Response::authorization).await {
-                Ok(Verdict::Allow(())) => return None,
-                Ok(Verdict::Ignore { .. }) => ignored += 1,
-                Ok(Verdict::Deny) => break (format!("{} denied it", service.origin), false),
+                Ok(HttpDecision::Allow(())) => return None,
+                Ok(HttpDecision::Ignore { .. }) => ignored += 1,
+                Ok(HttpDecision::Deny) => break (format!("{} denied it", service.origin), false),
                 // Going on would let an outage reach a later rule that allows everything.
                 Err(failure) => {
                     break (

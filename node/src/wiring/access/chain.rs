@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use spanmq_access::http::{Response, Verdict};
+use spanmq_access::http::{HttpDecision, Response};
 use spanmq_access::{Accepted, Values};
 use spanmq_config::{AuthBackend, Authenticator, Config, Mechanism, TokenField, UserIdType};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 
+use super::auth_result::AuthResult;
 use super::services::{Lane, Service, Settings, Stats};
 use super::tokens::Tokens;
-use super::verdict::Outcome;
 
 const NOT_AUTHORIZED: u8 = 0x87;
 
@@ -93,7 +93,7 @@ pub(crate) async fn run(
     mut chain: &[External],
     credentials: &Credentials,
     is_built_in: bool,
-) -> Outcome<Authenticated> {
+) -> AuthResult<Authenticated> {
     let values = Values {
         client_id: &credentials.client_id,
         username: credentials.username.as_deref(),
@@ -119,36 +119,38 @@ pub(crate) async fn run(
         };
         let cause = |why| format!("authentication.{}: {why}", one.number);
         match outcome {
-            Outcome::Accepted(accepted) => {
-                return Outcome::Accepted(one.admit(accepted, credentials));
+            AuthResult::Accepted(accepted) => {
+                return AuthResult::Accepted(one.admit(accepted, credentials));
             }
-            Outcome::Denied(code, why) => return Outcome::Denied(code, cause(why)),
-            Outcome::Unknown(why) => causes.push(cause(why)),
-            Outcome::Failed(code, why) => {
+            AuthResult::Denied(code, why) => return AuthResult::Denied(code, cause(why)),
+            AuthResult::Unknown(why) => causes.push(cause(why)),
+            AuthResult::Failed(code, why) => {
                 failed = Some(code);
                 causes.push(cause(why));
             }
         }
     }
     match failed {
-        Some(code) => Outcome::Failed(code, causes.join("; ")),
-        None => Outcome::Unknown(causes.join("; ")),
+        Some(code) => AuthResult::Failed(code, causes.join("; ")),
+        None => AuthResult::Unknown(causes.join("; ")),
     }
 }
 
-async fn ask(service: &Arc<Service>, values: &Values<'_>, lane: Lane) -> Outcome {
+async fn ask(service: &Arc<Service>, values: &Values<'_>, lane: Lane) -> AuthResult {
     let origin = &service.origin;
     match service.call(values, lane, Response::authentication).await {
-        Ok(Verdict::Allow(accepted)) => match accepted.grant.expires_at_ms() {
+        Ok(HttpDecision::Allow(accepted)) => match accepted.grant.expires_at_ms() {
             Some(at) if at <= spanmq_mqtt::unix_ms() => {
-                Outcome::Denied(NOT_AUTHORIZED, format!("{origin}: `expire_at` is in the past"))
+                AuthResult::Denied(NOT_AUTHORIZED, format!("{origin}: `expire_at` is in the past"))
             }
-            _ => Outcome::Accepted(accepted),
+            _ => AuthResult::Accepted(accepted),
         },
-        Ok(Verdict::Deny) => Outcome::Denied(NOT_AUTHORIZED, format!("{origin} denied the client")),
-        Ok(Verdict::Ignore { status }) => {
-            Outcome::Unknown(format!("{origin} does not know the client (status {status})"))
+        Ok(HttpDecision::Deny) => {
+            AuthResult::Denied(NOT_AUTHORIZED, format!("{origin} denied the client"))
         }
-        Err(failure) => Outcome::failed(origin, &failure),
+        Ok(HttpDecision::Ignore { status }) => {
+            AuthResult::Unknown(format!("{origin} does not know the client (status {status})"))
+        }
+        Err(failure) => AuthResult::failed(origin, &failure),
     }
 }

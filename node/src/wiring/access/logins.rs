@@ -8,8 +8,8 @@ use spanmq_access::{
 use spanmq_config::{Authenticator, BootstrapType, Config, HashName};
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 
+use super::auth_result::BAD_LOGIN;
 use super::chain::{ChainStats, External};
-use super::verdict::BAD_LOGIN;
 
 /// Principal of everybody who did not prove who he is: they cannot be told apart (A6).
 const ANONYMOUS: &str = "anonymous";

@@ -7,11 +7,11 @@ use spanmq_mqtt::ports::{Authenticated, Credentials};
 use spanmq_mqtt::query::ClientQuery;
 use spanmq_mqtt::{BrokerHandle, unix_ms};
 use spanmq_raft::RaftNode;
-use spanmq_sites::{Admission, Identity, LOGIN_PREFIX, Password, Site, login_name, site_of};
+use spanmq_sites::{Identity, LOGIN_PREFIX, LoginDecision, Password, Site, login_name, site_of};
 use spanmq_state::{Command, State};
 use tokio::sync::Semaphore;
 
-use super::verdict::{BAD_LOGIN, SERVER_BUSY, SERVER_UNAVAILABLE};
+use super::auth_result::{BAD_LOGIN, SERVER_BUSY, SERVER_UNAVAILABLE};
 
 /// Logins that wait for the leader. Strangers can cause these, so further ones are refused as busy.
 static ASKING: Semaphore = Semaphore::const_new(256);
@@ -38,25 +38,30 @@ pub(crate) async fn authenticate(raft: RaftNode, credentials: Credentials) -> Au
 async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<Authenticated> {
     let decide = || {
         let state = raft.state();
-        Some(Admission::of(&Identity::of(&state)?, Site::find(&state, name), password, unix_ms()))
+        Some(LoginDecision::of(
+            &Identity::of(&state)?,
+            Site::find(&state, name),
+            password,
+            unix_ms(),
+        ))
     };
-    if let Admission::Admit(site) = decide()? {
+    if let LoginDecision::Admit(site) = decide()? {
         return granted(&site);
     }
     let Ok(_turn) = ASKING.try_acquire() else { return Some(Authenticated::Denied(SERVER_BUSY)) };
     // Another member may have issued the invitation a moment ago.
     raft.read_barrier().await.ok()?;
-    if let Admission::Bind(site) = decide()? {
+    if let LoginDecision::Bind(site) = decide()? {
         // Of two sites with one token, only the first write finds the record unchanged.
         raft.propose(vec![Command::Access(site.put())]).await.ok()?;
     }
     match decide()? {
-        Admission::Admit(site) => {
+        LoginDecision::Admit(site) => {
             tracing::info!(site = name, "a site has accepted its invitation");
             granted(&site)
         }
-        Admission::Refuse(refusal) => Some(Authenticated::DeniedOpenly(refusal.word())),
-        Admission::Bind(_) => None,
+        LoginDecision::Refuse(refusal) => Some(Authenticated::DeniedOpenly(refusal.word())),
+        LoginDecision::Bind(_) => None,
     }
 }
 

@@ -11,8 +11,8 @@ use spanmq_clock::Instant;
 use spanmq_config::{Authenticator, TokenField};
 use tokio::sync::Mutex;
 
+use super::auth_result::{AuthResult, BAD_LOGIN};
 use super::services::{Failure, Lane, Service, Settings, Stats};
-use super::verdict::{BAD_LOGIN, Outcome};
 
 /// Tokens with unknown keys cause at most one fetch in this time.
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
@@ -114,10 +114,10 @@ impl Tokens {
         self: &Arc<Self>,
         values: &Values<'_>,
         lane: impl FnOnce() -> Lane,
-    ) -> Outcome {
+    ) -> AuthResult {
         let token = match self.token(values) {
             Ok(token) => token,
-            Err(error) => return Outcome::Unknown(error.to_string()),
+            Err(error) => return AuthResult::Unknown(error.to_string()),
         };
         let mut claims = self.verify(&token);
         if let (Some(jwks), Err(error)) = (&self.jwks, &claims)
@@ -125,7 +125,7 @@ impl Tokens {
             && lane() == Lane::Normal
         {
             if let Err(failure) = self.fetch_for(jwks, &token).await {
-                return Outcome::failed(
+                return AuthResult::failed(
                     &format!("unknown key, and no JWKS from {}", jwks.service.origin),
                     &failure,
                 );
@@ -133,9 +133,9 @@ impl Tokens {
             claims = self.verify(&token);
         }
         match claims.map(|claims| self.rules.check(&claims, values, spanmq_mqtt::unix_ms())) {
-            Ok(Ok(accepted)) => Outcome::Accepted(accepted),
-            Ok(Err(error)) => Outcome::Denied(BAD_LOGIN, error.to_string()),
-            Err(error) => Outcome::Unknown(error.to_string()),
+            Ok(Ok(accepted)) => AuthResult::Accepted(accepted),
+            Ok(Err(error)) => AuthResult::Denied(BAD_LOGIN, error.to_string()),
+            Err(error) => AuthResult::Unknown(error.to_string()),
         }
     }
 

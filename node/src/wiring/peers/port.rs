@@ -63,9 +63,15 @@ impl Peers for InstancePeers {
         from: Holder,
         client_id: Arc<str>,
         epoch: Epoch,
-        owing: Vec<NodeId>,
+        pending_sources: Vec<NodeId>,
     ) -> BoxFuture<Option<Bytes>> {
-        Box::pin(handover::take_over(self.port.common.raft.clone(), from, client_id, epoch, owing))
+        Box::pin(handover::take_over(
+            self.port.common.raft.clone(),
+            from,
+            client_id,
+            epoch,
+            pending_sources,
+        ))
     }
 
     fn others(&self) -> Vec<NodeId> {

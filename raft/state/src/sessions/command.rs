@@ -148,11 +148,11 @@ pub enum SessionCommand {
         /// The epoch of the connection it belonged to.
         epoch: Epoch,
     },
-    /// A left-behind owner has delivered its late batch (or has nothing).
+    /// A former owner has delivered its late batch (or has nothing).
     OrphanDrained {
         /// Client id.
         client_id: Arc<str>,
-        /// The left-behind owner's epoch.
+        /// The former owner's epoch.
         epoch: Epoch,
     },
 }

@@ -8,7 +8,7 @@ use crate::digest::EntryHash;
 use crate::sessions::command::{Subscription, Will};
 use crate::types::{Epoch, Holder, Millis, NodeId};
 
-/// Left-behind owners remembered per session; the oldest is forgotten beyond this.
+/// Former owners remembered per session; the oldest is forgotten beyond this.
 pub(crate) const ORPHANS_MAX: usize = 8;
 
 /// `expiry_s` of a session that never expires (MQTT 5.0 §3.1.2.11.2).

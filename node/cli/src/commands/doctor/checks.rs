@@ -33,7 +33,7 @@ const CLOCK_FAR_OFF: Duration = Duration::from_secs(30);
 pub(crate) fn descriptors() -> Finding {
     match getrlimit(Resource::RLIMIT_NOFILE) {
         Ok((soft, _)) => judge_descriptors(soft),
-        Err(error) => Finding::new("descriptors", Verdict::Warn, format!("not known: {error}")),
+        Err(error) => Finding::new("descriptors", CheckResult::Warn, format!("not known: {error}")),
     }
 }
 
@@ -41,10 +41,10 @@ fn judge_descriptors(limit: u64) -> Finding {
     let advice = "each client needs one; raise `ulimit -n`, or LimitNOFILE= of the service";
     let verdict = match limit {
         DESCRIPTORS_GOOD.. => {
-            return Finding::new("descriptors", Verdict::Ok, format!("{limit} may be open"));
+            return Finding::new("descriptors", CheckResult::Ok, format!("{limit} may be open"));
         }
-        DESCRIPTORS_FEW.. => Verdict::Warn,
-        _ => Verdict::Fail,
+        DESCRIPTORS_FEW.. => CheckResult::Warn,
+        _ => CheckResult::Fail,
     };
     Finding::new("descriptors", verdict, format!("only {limit} may be open: {advice}"))
 }
@@ -76,13 +76,13 @@ fn is_running(data_dir: &Path) -> bool {
 fn port(name: &str, address: SocketAddr, running: bool) -> Finding {
     let finding = |verdict, text: String| Finding::new("port", verdict, text);
     match TcpListener::bind(address) {
-        Ok(_) => finding(Verdict::Ok, format!("{address} is free ({name})")),
+        Ok(_) => finding(CheckResult::Ok, format!("{address} is free ({name})")),
         Err(error) if error.kind() == ErrorKind::AddrInUse && running => finding(
-            Verdict::Ok,
+            CheckResult::Ok,
             format!("{address} is in use, and a node runs on this data folder ({name})"),
         ),
         Err(error) => finding(
-            Verdict::Fail,
+            CheckResult::Fail,
             format!("{address}: {error}; change {name}, or stop what holds it (`ss -ltnp`)"),
         ),
     }
@@ -96,12 +96,14 @@ pub(crate) fn disk(data_dir: &Path) -> Vec<Finding> {
     let speed = match sync_times(there) {
         Ok(times) => judge_sync(&times),
         Err(error) => {
-            Finding::new("disk", Verdict::Fail, format!("{shown} cannot be written: {error}"))
+            Finding::new("disk", CheckResult::Fail, format!("{shown} cannot be written: {error}"))
         }
     };
     let space = match statvfs(there) {
         Ok(seen) => judge_space(seen.blocks_available().saturating_mul(seen.fragment_size())),
-        Err(error) => Finding::new("space", Verdict::Warn, format!("{shown}: not known: {error}")),
+        Err(error) => {
+            Finding::new("space", CheckResult::Warn, format!("{shown}: not known: {error}"))
+        }
     };
     vec![speed, space]
 }
@@ -124,15 +126,15 @@ fn judge_sync(times: &[Duration]) -> Finding {
     let at = |place: usize| times.get(place).copied().unwrap_or_default();
     let (middle, worst) = (at(times.len() / 2), at(times.len().saturating_sub(1)));
     let verdict = match () {
-        () if middle >= SYNC_TOO_SLOW => Verdict::Fail,
-        () if middle >= SYNC_SLOW || worst >= SYNC_TOO_SLOW => Verdict::Warn,
-        () => Verdict::Ok,
+        () if middle >= SYNC_TOO_SLOW => CheckResult::Fail,
+        () if middle >= SYNC_SLOW || worst >= SYNC_TOO_SLOW => CheckResult::Warn,
+        () => CheckResult::Ok,
     };
     let ms = |time: Duration| time.as_secs_f64() * 1_000.0;
     let seen =
         format!("a write reaches the disk in {:.1} ms, at worst {:.1} ms", ms(middle), ms(worst));
     match verdict {
-        Verdict::Ok => Finding::new("disk", verdict, seen),
+        CheckResult::Ok => Finding::new("disk", verdict, seen),
         _ => Finding::new(
             "disk",
             verdict,
@@ -144,11 +146,17 @@ fn judge_sync(times: &[Duration]) -> Finding {
 fn judge_space(free: u64) -> Finding {
     let seen = format!("{} MiB are free", free / MIB);
     match free {
-        SPACE_LOW.. => Finding::new("space", Verdict::Ok, seen),
-        SPACE_OUT.. => {
-            Finding::new("space", Verdict::Warn, format!("{seen}: buffers of links may need more"))
-        }
-        _ => Finding::new("space", Verdict::Fail, format!("{seen}: make room for the data folder")),
+        SPACE_LOW.. => Finding::new("space", CheckResult::Ok, seen),
+        SPACE_OUT.. => Finding::new(
+            "space",
+            CheckResult::Warn,
+            format!("{seen}: buffers of links may need more"),
+        ),
+        _ => Finding::new(
+            "space",
+            CheckResult::Fail,
+            format!("{seen}: make room for the data folder"),
+        ),
     }
 }
 
@@ -191,7 +199,7 @@ enum Use {
 
 fn certificate(file: &Path, of: Use) -> Finding {
     let shown = file.display();
-    let fail = |what: String| Finding::new("certificate", Verdict::Fail, what);
+    let fail = |what: String| Finding::new("certificate", CheckResult::Fail, what);
     let chain = match read_certificates(file) {
         Ok(chain) => chain,
         Err(failure) => return fail(failure.to_string()),
@@ -211,27 +219,27 @@ fn certificate(file: &Path, of: Use) -> Finding {
     }
     let own = chain.first().filter(|_| of != Use::Authority);
     if let Some(flaw) = own.and_then(|own| spanmq_tls::flaw(own, of == Use::Server)) {
-        return Finding::new("certificate", Verdict::Warn, format!("{shown}: {flaw}"));
+        return Finding::new("certificate", CheckResult::Warn, format!("{shown}: {flaw}"));
     }
     let (verdict, text) = judge_end(first_end.saturating_sub(now));
     Finding::new("certificate", verdict, format!("{shown}: {text}"))
 }
 
 /// `left_s` until the first certificate of a file ends.
-fn judge_end(left_s: i64) -> (Verdict, String) {
+fn judge_end(left_s: i64) -> (CheckResult, String) {
     let days = left_s / (24 * 3_600);
     match u64::try_from(left_s) {
-        Err(_) => (Verdict::Fail, "expired; renew it, nodes read the file anew".to_owned()),
+        Err(_) => (CheckResult::Fail, "expired; renew it, nodes read the file anew".to_owned()),
         Ok(left) if left < EXPIRES_SOON.as_secs() => {
-            (Verdict::Warn, format!("ends in {days} days; renew it in time"))
+            (CheckResult::Warn, format!("ends in {days} days; renew it in time"))
         }
-        Ok(_) => (Verdict::Ok, format!("good for {days} days")),
+        Ok(_) => (CheckResult::Ok, format!("good for {days} days")),
     }
 }
 
 /// The clock of the node that is asked against ours, and those of the members against its own.
 pub(crate) fn clocks(remote: &RemoteArgs) -> Vec<Finding> {
-    let skipped = |why: String| vec![Finding::new("clock", Verdict::Skipped, why)];
+    let skipped = |why: String| vec![Finding::new("clock", CheckResult::Skipped, why)];
     let asked = match Target::of(remote) {
         Ok(target) if target.credentials.is_none() => {
             return skipped(
@@ -264,7 +272,7 @@ fn judge_expiry(name: &str, off: Duration) -> Option<Finding> {
              which makes up for that within {hours} hours, or when the machine restarts"
         )
     };
-    (off > CLOCK_OFF).then(|| Finding::new("clock", Verdict::Warn, seen()))
+    (off > CLOCK_OFF).then(|| Finding::new("clock", CheckResult::Warn, seen()))
 }
 
 fn member_clock(node: &Value) -> Finding {
@@ -276,7 +284,7 @@ fn member_clock(node: &Value) -> Finding {
         }
         None => {
             let why = format!("{name}: it does not answer the others; run doctor there");
-            Finding::new("clock", Verdict::Skipped, why)
+            Finding::new("clock", CheckResult::Skipped, why)
         }
     }
 }
@@ -286,25 +294,25 @@ fn judge_clock(name: &str, whose: &str, off: Duration) -> Finding {
     let seen = format!("{name}: {} s from the clock of {whose}", off.as_secs());
     match off {
         off if off >= CLOCK_FAR_OFF => {
-            Finding::new("clock", Verdict::Fail, format!("{seen}; set both by NTP (chrony)"))
+            Finding::new("clock", CheckResult::Fail, format!("{seen}; set both by NTP (chrony)"))
         }
         off if off > CLOCK_OFF => {
-            Finding::new("clock", Verdict::Warn, format!("{seen}; expiries differ, use NTP"))
+            Finding::new("clock", CheckResult::Warn, format!("{seen}; expiries differ, use NTP"))
         }
-        _ => Finding::new("clock", Verdict::Ok, format!("{name}: as that of {whose}")),
+        _ => Finding::new("clock", CheckResult::Ok, format!("{name}: as that of {whose}")),
     }
 }
 
 /// How a check ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Verdict {
+pub(crate) enum CheckResult {
     Ok,
     Skipped,
     Warn,
     Fail,
 }
 
-impl Verdict {
+impl CheckResult {
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -319,13 +327,13 @@ impl Verdict {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) check: &'static str,
-    pub(crate) verdict: Verdict,
+    pub(crate) verdict: CheckResult,
     /// What was seen, and what to do about it.
     pub(crate) text: String,
 }
 
 impl Finding {
-    pub(crate) fn new(check: &'static str, verdict: Verdict, text: impl Into<String>) -> Self {
+    pub(crate) fn new(check: &'static str, verdict: CheckResult, text: impl Into<String>) -> Self {
         Self { check, verdict, text: text.into() }
     }
 }
@@ -336,32 +344,35 @@ mod tests {
 
     #[test]
     fn each_measure_has_its_bounds() {
-        assert_eq!(judge_descriptors(1_024).verdict, Verdict::Fail);
-        assert_eq!(judge_descriptors(4_096).verdict, Verdict::Warn);
-        assert_eq!(judge_descriptors(1 << 20).verdict, Verdict::Ok);
+        assert_eq!(judge_descriptors(1_024).verdict, CheckResult::Fail);
+        assert_eq!(judge_descriptors(4_096).verdict, CheckResult::Warn);
+        assert_eq!(judge_descriptors(1 << 20).verdict, CheckResult::Ok);
         let sync = |ms: [u64; 3]| judge_sync(&ms.map(Duration::from_millis)).verdict;
-        assert_eq!(sync([1, 2, 9]), Verdict::Ok);
-        assert_eq!(sync([1, 2, 300]), Verdict::Warn);
-        assert_eq!(sync([1, 20, 30]), Verdict::Warn);
-        assert_eq!(sync([1, 200, 300]), Verdict::Fail);
-        assert_eq!(judge_space(100 * MIB).verdict, Verdict::Fail);
-        assert_eq!(judge_space(1_000 * MIB).verdict, Verdict::Warn);
-        assert_eq!(judge_end(-1).0, Verdict::Fail);
-        assert_eq!(judge_end(24 * 3_600).0, Verdict::Warn);
-        assert_eq!(judge_end(100 * 24 * 3_600).0, Verdict::Ok);
+        assert_eq!(sync([1, 2, 9]), CheckResult::Ok);
+        assert_eq!(sync([1, 2, 300]), CheckResult::Warn);
+        assert_eq!(sync([1, 20, 30]), CheckResult::Warn);
+        assert_eq!(sync([1, 200, 300]), CheckResult::Fail);
+        assert_eq!(judge_space(100 * MIB).verdict, CheckResult::Fail);
+        assert_eq!(judge_space(1_000 * MIB).verdict, CheckResult::Warn);
+        assert_eq!(judge_end(-1).0, CheckResult::Fail);
+        assert_eq!(judge_end(24 * 3_600).0, CheckResult::Warn);
+        assert_eq!(judge_end(100 * 24 * 3_600).0, CheckResult::Ok);
         let clock = |s| judge_clock("n", "m", Duration::from_secs(s)).verdict;
-        assert_eq!((clock(2), clock(3), clock(30)), (Verdict::Ok, Verdict::Warn, Verdict::Fail));
+        assert_eq!(
+            (clock(2), clock(3), clock(30)),
+            (CheckResult::Ok, CheckResult::Warn, CheckResult::Fail)
+        );
         let expiry = |s| judge_expiry("n", Duration::from_secs(s)).map(|finding| finding.verdict);
-        assert_eq!((expiry(2), expiry(7_200)), (None, Some(Verdict::Warn)));
+        assert_eq!((expiry(2), expiry(7_200)), (None, Some(CheckResult::Warn)));
     }
 
     #[test]
     fn a_port_that_another_holds_fails_unless_the_node_itself_runs() {
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = held.local_addr().unwrap();
-        assert_eq!(port("x", address, false).verdict, Verdict::Fail);
-        assert_eq!(port("x", address, true).verdict, Verdict::Ok);
+        assert_eq!(port("x", address, false).verdict, CheckResult::Fail);
+        assert_eq!(port("x", address, true).verdict, CheckResult::Ok);
         drop(held);
-        assert_eq!(port("x", "127.0.0.1:0".parse().unwrap(), false).verdict, Verdict::Ok);
+        assert_eq!(port("x", "127.0.0.1:0".parse().unwrap(), false).verdict, CheckResult::Ok);
     }
 }

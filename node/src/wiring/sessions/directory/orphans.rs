@@ -37,9 +37,9 @@ impl DirectoryFollower {
         let end = self.broker.claimed_elsewhere(client_id.clone(), owner.epoch);
         wills::end_former(&self.raft, self.home, &self.broker, client_id, orphan, end).await;
         // Any of them may have messages for it in the spool of this node, from before the owner.
-        let owing = others(&self.raft);
+        let pending_sources = others(&self.raft);
         let (name, epoch) = (client_id.clone(), owner.epoch);
-        for batch in self.broker.late_batches(name, epoch, owing).await {
+        for batch in self.broker.late_batches(name, epoch, pending_sources).await {
             if !give_late(&self.raft, &self.broker, owner.node, batch).await {
                 return false;
             }

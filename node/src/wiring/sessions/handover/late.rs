@@ -25,9 +25,9 @@ pub(crate) async fn settle(raft: RaftNode, me: NodeId, broker: BrokerHandle) {
         if !raft.lease_held() {
             continue;
         }
-        let (owing, mark) = broker.pending_sources();
+        let (pending_sources, mark) = broker.pending_sources();
         let mut asked = tokio::task::JoinSet::new();
-        for node in owing {
+        for node in pending_sources {
             let (raft, broker) = (raft.clone(), broker.clone());
             asked.spawn(async move {
                 let gone = raft.state().cluster().member(node).is_none();

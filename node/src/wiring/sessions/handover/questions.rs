@@ -37,7 +37,7 @@ struct Question {
     epoch: Epoch,
     offset: u64,
     /// Nodes that may hold something for the session.
-    owing: Vec<NodeId>,
+    pending_sources: Vec<NodeId>,
     client_id: Arc<str>,
 }
 
@@ -47,9 +47,10 @@ impl Question {
         out.extend(self.epoch.to_be_bytes());
         out.extend(self.offset.to_be_bytes());
         // A cluster has fewer than 65,536 nodes.
-        let owing = &self.owing[..self.owing.len().min(usize::from(u16::MAX))];
-        out.extend((owing.len() as u16).to_be_bytes());
-        owing.iter().for_each(|node| out.extend(node.to_be_bytes()));
+        let pending_sources =
+            &self.pending_sources[..self.pending_sources.len().min(usize::from(u16::MAX))];
+        out.extend((pending_sources.len() as u16).to_be_bytes());
+        pending_sources.iter().for_each(|node| out.extend(node.to_be_bytes()));
         out.extend(self.client_id.as_bytes());
         out.into()
     }
@@ -59,13 +60,16 @@ impl Question {
         let (epoch, rest) = rest.split_first_chunk::<8>()?;
         let (offset, rest) = rest.split_first_chunk::<8>()?;
         let (count, rest) = rest.split_first_chunk::<2>()?;
-        let (owing, client_id) =
+        let (pending_sources, client_id) =
             rest.split_at_checked(usize::from(u16::from_be_bytes(*count)) * 8)?;
-        let (owing, _) = owing.as_chunks::<8>();
+        let (pending_sources, _) = pending_sources.as_chunks::<8>();
         Some(Self {
             epoch: u64::from_be_bytes(*epoch),
             offset: u64::from_be_bytes(*offset),
-            owing: owing.iter().map(|node| NodeId::from_be_bytes(*node)).collect(),
+            pending_sources: pending_sources
+                .iter()
+                .map(|node| NodeId::from_be_bytes(*node))
+                .collect(),
             client_id: std::str::from_utf8(client_id).ok().filter(|_| *version == VERSION)?.into(),
         })
     }
@@ -78,7 +82,7 @@ pub(crate) async fn freeze(
     client_id: Arc<str>,
     epoch: Epoch,
 ) -> Option<Bytes> {
-    let question = Question { epoch, offset: 0, owing: Vec::new(), client_id }.encode();
+    let question = Question { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
     let answer = raft.peers().query(from.node, FREEZE, question, ANSWER_LIMIT).await.ok()?;
     (!answer.is_empty()).then_some(answer)
 }
@@ -89,12 +93,14 @@ pub(crate) async fn take_over(
     from: Holder,
     client_id: Arc<str>,
     epoch: Epoch,
-    owing: Vec<NodeId>,
+    pending_sources: Vec<NodeId>,
 ) -> Option<Bytes> {
     let mut whole = Vec::new();
     loop {
         let (client_id, offset) = (client_id.clone(), whole.len() as u64);
-        let question = Question { epoch, offset, owing: owing.clone(), client_id }.encode();
+        let question =
+            Question { epoch, offset, pending_sources: pending_sources.clone(), client_id }
+                .encode();
         let answer = raft.peers().query(from.node, TAKE_OVER, question, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
@@ -229,7 +235,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
 async fn part(broker: &BrokerHandle, parted: &Parted, asked: Question) -> Option<Bytes> {
     let key = (asked.client_id, asked.epoch);
     let whole = if asked.offset == 0 {
-        Bytes::from(broker.hand_over(key.0.clone(), key.1, asked.owing).await?)
+        Bytes::from(broker.hand_over(key.0.clone(), key.1, asked.pending_sources).await?)
     } else {
         parted.lock().remove(&key)?
     };
@@ -254,7 +260,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_question_is_read_as_it_was_asked() {
-        let question = Question { epoch: 7, offset: 9, owing: vec![3, 4], client_id: "c".into() };
+        let question =
+            Question { epoch: 7, offset: 9, pending_sources: vec![3, 4], client_id: "c".into() };
         let bytes = question.encode();
         assert_eq!(Question::decode(&bytes), Some(question));
         assert_eq!(Question::decode(&bytes[..34]), None);

@@ -8,14 +8,14 @@ pub(crate) const SERVER_UNAVAILABLE: u8 = 0x88;
 pub(crate) const SERVER_BUSY: u8 = 0x89;
 
 /// What one authenticator, or a run of them, makes of a client. Numbers are CONNACK codes.
-pub(crate) enum Outcome<T = Accepted> {
+pub(crate) enum AuthResult<T = Accepted> {
     Accepted(T),
     Denied(u8, String),
     Unknown(String),
     Failed(u8, String),
 }
 
-impl Outcome {
+impl AuthResult {
     pub(crate) fn failed(service: &str, failure: &Failure) -> Self {
         let why = format!("{service}: {failure}");
         match failure {

@@ -15,11 +15,11 @@ type Line = (&'static str, String, String);
 
 /// Remembers which lines were written lately.
 #[derive(Debug, Default)]
-pub(crate) struct Throttle {
+pub(crate) struct LogLimit {
     written: Mutex<HashMap<Line, (Instant, u64)>>,
 }
 
-impl Throttle {
+impl LogLimit {
     /// Whether to write the line now, and how many like it were left out since the last one.
     pub(crate) fn admit(&self, event: &'static str, link: &str, reason: &str) -> Option<u64> {
         self.admit_at(Instant::now(), event, link, reason)
@@ -53,22 +53,22 @@ mod tests {
 
     #[test]
     fn a_line_is_written_once_a_minute_and_says_how_many_were_left_out() {
-        let throttle = Throttle::default();
+        let log_limit = LogLimit::default();
         let t0 = Instant::now();
-        assert_eq!(throttle.admit_at(t0, "e", "eu", "r"), Some(0));
-        assert_eq!(throttle.admit_at(t0 + PERIOD / 2, "e", "eu", "r"), None);
-        assert_eq!(throttle.admit_at(t0, "e", "us", "r"), Some(0), "another link is another line");
-        assert_eq!(throttle.admit_at(t0 + PERIOD, "e", "eu", "r"), Some(1));
+        assert_eq!(log_limit.admit_at(t0, "e", "eu", "r"), Some(0));
+        assert_eq!(log_limit.admit_at(t0 + PERIOD / 2, "e", "eu", "r"), None);
+        assert_eq!(log_limit.admit_at(t0, "e", "us", "r"), Some(0), "another link is another line");
+        assert_eq!(log_limit.admit_at(t0 + PERIOD, "e", "eu", "r"), Some(1));
     }
 
     #[test]
     fn names_of_strangers_do_not_fill_memory() {
-        let throttle = Throttle::default();
+        let log_limit = LogLimit::default();
         let t0 = Instant::now();
         for number in 0..2 * LINES_MAX {
-            throttle.admit_at(t0, "e", &number.to_string(), "r");
+            log_limit.admit_at(t0, "e", &number.to_string(), "r");
         }
-        assert_eq!(throttle.written.lock().len(), LINES_MAX);
-        assert_eq!(throttle.admit_at(t0 + PERIOD, "e", "new", "r"), Some(0));
+        assert_eq!(log_limit.written.lock().len(), LINES_MAX);
+        assert_eq!(log_limit.admit_at(t0 + PERIOD, "e", "new", "r"), Some(0));
     }
 }
