@@ -2,11 +2,12 @@
 //! gone. The replicated state has no clock of its own.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use siphasher::sip::SipHasher13;
 use spanmq_access::{Action, ClientInfo, Permission};
 use spanmq_api::ports::Node as _;
 use spanmq_config::Config;
@@ -367,7 +368,8 @@ fn decoded(client_id: &Arc<str>, epoch: Epoch, bytes: &[u8]) -> Option<Message> 
 /// The same each time that the same will is published.
 fn id_of(client_id: &str, epoch: Epoch) -> MessageId {
     let half = |salt: u8| {
-        let mut hasher = DefaultHasher::new();
+        // Not std's default hasher: it may change between compilers, and nodes must agree.
+        let mut hasher = SipHasher13::new();
         (salt, client_id, epoch).hash(&mut hasher);
         hasher.finish().to_be_bytes()
     };
