@@ -1,7 +1,5 @@
 //! Refusals: `{"code", "message"}` with an HTTP status.
 
-use std::fmt;
-
 use actix_web::http::StatusCode;
 use actix_web::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError};
@@ -10,7 +8,8 @@ use serde_json::json;
 use crate::ports::{NoQuorum, NotChanged, NotMade};
 
 /// What the caller is told.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{code}: {message}")]
 pub(crate) struct ApiError {
     pub(crate) status: u16,
     pub(crate) code: &'static str,
@@ -81,12 +80,6 @@ impl From<NotChanged> for ApiError {
             NotChanged::Refused(sentence) => Self::new(409, "CONFLICT", sentence),
             NotChanged::NotMade(why) => why.into(),
         }
-    }
-}
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.code, self.message)
     }
 }
 

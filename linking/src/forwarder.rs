@@ -27,7 +27,7 @@ use spanmq_link_protocol::topics;
 use crate::buffer::LinkBuffer;
 use crate::client::{self, ConnectSpec, Connected, Incoming, Wire};
 use crate::log_limit::LogLimit;
-use crate::status::{Status, state_word};
+use crate::status::Status;
 use crate::timer::{self, Timed, Timers};
 
 /// When to look again whether a full connection has room, or what has waited may go on.
@@ -291,7 +291,7 @@ impl ForwardActor {
                 "cluster_link_forwarding_client_disconnected"
             );
         } else {
-            let state = state_word(state);
+            let state: &str = state.into();
             tracing::debug!(link, connection, state, reason = why, "forwarding connection");
         }
         self.show(state, reason);

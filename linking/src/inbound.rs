@@ -270,7 +270,7 @@ impl Caller {
         }
         let event = "unexpected_cluster_link_forwarded_msg_payload";
         let cause = format!("{why:?}");
-        if let Some(omitted) = self.shared.log_limit.admit(event, cluster, drop_word(why)) {
+        if let Some(omitted) = self.shared.log_limit.admit(event, cluster, why.into()) {
             let cause = spanmq_link_protocol::reason::bounded(&cause);
             let link = spanmq_link_protocol::reason::bounded(cluster);
             tracing::warn!(
@@ -346,19 +346,6 @@ fn verdict_of(delivered: Outcome) -> ControlReply {
         Outcome::NoSubscribers => delivered_code(false),
         Outcome::Refused(code) => code,
     })
-}
-
-fn drop_word(why: &DropCause) -> &'static str {
-    match why {
-        DropCause::UnknownLink => "unknown_link",
-        DropCause::IdentityMismatch => "identity_mismatch",
-        DropCause::LinkDisabled => "link_disabled",
-        DropCause::BadPayload(_) => "bad_payload",
-        DropCause::BadTopic => "bad_topic",
-        DropCause::Filtered => "filtered",
-        DropCause::Duplicate => "duplicate",
-        DropCause::Looped => "looped",
-    }
 }
 
 #[cfg(test)]

@@ -213,7 +213,7 @@ impl Status {
         let old = old.map(|(standing, ..)| standing);
         let standing = follow(old, state, reason.clone());
         if standing.1 {
-            inner.note("forwarding", number.to_string(), state_word(state), reason);
+            inner.note("forwarding", number.to_string(), state.into(), reason);
         }
         inner.connections.insert(number, (standing.0, counters, inflight));
     }
@@ -459,14 +459,5 @@ fn follow<S: PartialEq + Copy + Up>(
             (Standing { state, reason, since: old.since, down_since }, news)
         }
         _ => (Standing { state, reason, since: now, down_since }, true),
-    }
-}
-
-pub(crate) fn state_word(state: ConnectionState) -> &'static str {
-    match state {
-        ConnectionState::Connecting => "connecting",
-        ConnectionState::Connected => "connected",
-        ConnectionState::Disconnected => "disconnected",
-        ConnectionState::Stopped => "stopped",
     }
 }

@@ -1,27 +1,21 @@
 //! What happens when going on would mean answering wrongly.
 
-use std::{fmt, io::Write, sync::Arc};
+use std::{io::Write, sync::Arc};
 
 /// Why the node must stop.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub enum FatalCause {
     /// The node contradicts itself: its log cannot be read back, its state cannot go on.
+    #[display("FATAL-INVARIANT {_0}")]
     Invariant(String),
     /// The disk refused to make something durable, and asking again would not tell the truth.
+    #[display("FATAL-DISK {_0}")]
     Disk(String),
 }
 
-impl fmt::Display for FatalCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invariant(what) => write!(f, "FATAL-INVARIANT {what}"),
-            Self::Disk(what) => write!(f, "FATAL-DISK {what}"),
-        }
-    }
-}
-
 /// Ends the node. Called once, from the thread that noticed.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("FatalHook")]
 pub struct FatalHook(Arc<dyn Fn(&FatalCause) + Send + Sync>);
 
 impl FatalHook {
@@ -43,11 +37,5 @@ impl Default for FatalHook {
     /// Exits at once. Nothing is flushed: whatever was promised is on disk already.
     fn default() -> Self {
         Self::new(|_| std::process::exit(spanmq_supervisor::FATAL_EXIT_CODE))
-    }
-}
-
-impl fmt::Debug for FatalHook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FatalHook")
     }
 }

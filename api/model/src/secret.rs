@@ -1,12 +1,11 @@
 //! A text that must not be seen (A9).
 
-use std::fmt;
-
 use serde::Deserialize;
 
 /// A password in a request. It prints as `***` and cannot be serialized.
-#[derive(Clone, Deserialize)]
+#[derive(Clone, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
+#[debug("***")]
 pub struct Secret(String);
 
 impl Secret {
@@ -14,11 +13,5 @@ impl Secret {
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
     }
 }

@@ -1,7 +1,6 @@
 //! Who may speak for a remote's name (A-7, K4).
 
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// An authenticated MQTT client, as the broker saw it at CONNECT.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -13,12 +12,15 @@ pub struct ClientIdentity {
 }
 
 /// What a name is bound to when no rule binds it: the certificate if there is one, else the user.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Principal {
+    #[display("certificate {}", crate::reason::bounded(_0))]
     Certificate(String),
+    #[display("user {}", crate::reason::bounded(_0))]
     User(String),
     /// Anonymous clients are allowed here, and this is one; they cannot be told apart.
+    #[display("an anonymous client")]
     Anonymous,
 }
 
@@ -48,18 +50,6 @@ impl Principal {
             Some(("cert", name)) => Some(Principal::Certificate(name.to_owned())),
             Some(("user", name)) => Some(Principal::User(name.to_owned())),
             _ => (text == "anonymous").then_some(Principal::Anonymous),
-        }
-    }
-}
-
-impl fmt::Display for Principal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Principal::Certificate(name) => {
-                write!(f, "certificate {}", crate::reason::bounded(name))
-            }
-            Principal::User(name) => write!(f, "user {}", crate::reason::bounded(name)),
-            Principal::Anonymous => f.write_str("an anonymous client"),
         }
     }
 }

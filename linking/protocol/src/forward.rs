@@ -20,7 +20,6 @@ pub use spanmq_queue::{EXPIRED, Outcome, TOO_LARGE};
 use crate::message::Qos;
 use crate::reason::Reason;
 use bytes::Bytes;
-use std::fmt;
 use std::time::{Duration, Instant};
 
 /// Pause between two attempts before jitter: with +10 % still below 1 s.
@@ -41,25 +40,17 @@ pub struct ForwardSettings {
 }
 
 /// One buffered message, encoded. `Debug` shows the size of the payload only.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct Item {
     /// Grows with the order of publishing.
     pub seq: u64,
     /// QoS of the message; the carrier's is at most 1 (W-32).
     pub qos: Qos,
+    #[debug("{} bytes", payload.len())]
     pub payload: Bytes,
     /// When it is too old to be sent; `None` = never.
+    #[debug(skip)]
     pub expires_at: Option<Instant>,
-}
-
-impl fmt::Debug for Item {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Item")
-            .field("seq", &self.seq)
-            .field("qos", &self.qos)
-            .field("payload_bytes", &self.payload.len())
-            .finish_non_exhaustive()
-    }
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -123,8 +114,19 @@ pub enum Command {
 }
 
 /// State of one connection of the pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum ConnectionState {
     Connecting,
     Connected,

@@ -1,7 +1,6 @@
 //! Client ids of a link's connections (W-4) and request ids of handshakes (W-20).
 
 use sha1::{Digest, Sha1};
-use std::fmt;
 
 /// The first 8 hex digits of SHA-1 of a node name: what makes client ids differ per node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -38,7 +37,7 @@ pub fn is_forwarder(client_id: &str) -> bool {
 }
 
 /// Correlation data of one handshake: 16 lower-case hex digits.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, derive_more::Display)]
 pub struct RequestId(String);
 
 impl RequestId {
@@ -54,12 +53,6 @@ impl RequestId {
     /// Whether an answer carries this id.
     pub fn answered_by(&self, correlation_data: &[u8]) -> bool {
         self.0.as_bytes() == correlation_data
-    }
-}
-
-impl fmt::Display for RequestId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

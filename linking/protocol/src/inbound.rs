@@ -29,7 +29,8 @@ pub struct Dropped {
     pub why: DropCause,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum DropCause {
     /// No link has this name.
     UnknownLink,

@@ -20,7 +20,6 @@ pub use syncer::Syncer;
 use crate::message::{RouteKey, RouteOp};
 use crate::reason::Reason;
 use bytes::Bytes;
-use std::fmt;
 use std::time::Duration;
 
 /// Heartbeat period, also the age of the last acknowledged traffic that forces a bootstrap.
@@ -117,30 +116,31 @@ pub enum Command {
 }
 
 /// A PUBLISH to the route topic. `Debug` shows the size of the payload only.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct Packet {
     /// `None` for QoS 0, which has no acknowledgement.
     pub token: Option<PacketToken>,
     pub topic: String,
+    #[debug("{} bytes", payload.len())]
     pub payload: Bytes,
     /// Response-Topic and Correlation-Data.
     pub answer: Option<(String, String)>,
 }
 
-impl fmt::Debug for Packet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Packet")
-            .field("token", &self.token)
-            .field("topic", &self.topic)
-            .field("payload_bytes", &self.payload.len())
-            .field("answer", &self.answer)
-            .finish()
-    }
-}
-
 /// Where the actor stands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Phase {
     Connecting,
     Handshaking,
@@ -153,16 +153,8 @@ pub enum Phase {
 }
 
 impl Phase {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Phase::Connecting => "connecting",
-            Phase::Handshaking => "handshaking",
-            Phase::Bootstrapping => "bootstrapping",
-            Phase::Online => "online",
-            Phase::Rejected => "rejected",
-            Phase::Disconnected => "disconnected",
-            Phase::Disabled => "disabled",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

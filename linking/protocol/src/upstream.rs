@@ -13,7 +13,6 @@ pub use machine::UpstreamConnection;
 use crate::binding::{InboundRule, Principal};
 use crate::message::RouteOp;
 use bytes::Bytes;
-use std::fmt;
 
 /// Names the inbound PUBLISH that a command belongs to; chosen by the shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,28 +28,18 @@ pub struct LinkFacts {
 }
 
 /// A PUBLISH on `$LINK/cluster/route/<cluster>`. `Debug` shows the size of the payload only.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct RoutePublish {
     pub token: PublishToken,
     /// The name in the topic: who the publisher says it is.
     pub cluster: String,
     /// `None`: no link has this name.
     pub link: Option<LinkFacts>,
+    #[debug("{} bytes", payload.len())]
     pub payload: Bytes,
     pub response_topic: Option<String>,
+    #[debug(skip)]
     pub correlation_data: Option<Bytes>,
-}
-
-impl fmt::Debug for RoutePublish {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RoutePublish")
-            .field("token", &self.token)
-            .field("cluster", &self.cluster)
-            .field("link", &self.link)
-            .field("payload_bytes", &self.payload.len())
-            .field("response_topic", &self.response_topic)
-            .finish_non_exhaustive()
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

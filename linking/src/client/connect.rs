@@ -27,8 +27,9 @@ pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const ADDRESS_LIMIT: Duration = Duration::from_secs(4);
 
 /// Steps of an attempt, as the connection test shows them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Stage {
     /// The name of the server.
     Dns,
@@ -50,15 +51,7 @@ impl Stage {
     /// Its name in answers.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Dns => "dns",
-            Self::Tcp => "tcp",
-            Self::Tls => "tls",
-            Self::Websocket => "websocket",
-            Self::Connack => "connack",
-            Self::Suback => "suback",
-            Self::Handshake => "handshake",
-        }
+        self.into()
     }
 }
 

@@ -14,7 +14,6 @@ mod pattern;
 mod rule;
 mod term;
 
-use std::fmt;
 use std::sync::Arc;
 
 use spanmq_topic::{Subscription, matches};
@@ -43,32 +42,23 @@ pub struct Decision {
     pub cause: Cause,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Cause {
     /// The rule that begins on this line.
-    Rule {
-        file: Arc<str>,
-        line: u32,
-    },
+    #[display("the rule at {file}:{line}")]
+    Rule { file: Arc<str>, line: u32 },
+    #[display("a superuser may do everything")]
     Superuser,
     /// No rule that names `$SYS/…` or `$LINK/…` allowed it.
+    #[display("only a rule that names $SYS/ or $LINK/ opens it")]
     Reserved,
     /// No rule matched; `no_match` decided.
+    #[display("no rule allows it")]
     NoMatch,
     /// The text is no topic name or filter.
+    #[display("it is no topic")]
     Malformed,
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Rule { file, line } => write!(f, "the rule at {file}:{line}"),
-            Self::Superuser => f.write_str("a superuser may do everything"),
-            Self::Reserved => f.write_str("only a rule that names $SYS/ or $LINK/ opens it"),
-            Self::NoMatch => f.write_str("no rule allows it"),
-            Self::Malformed => f.write_str("it is no topic"),
-        }
-    }
 }
 
 impl Decision {

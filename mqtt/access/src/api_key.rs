@@ -1,8 +1,5 @@
 //! Keys of the management API.
 
-use std::fmt;
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -10,8 +7,22 @@ use crate::secret::{Secret, hex, same_bytes};
 use crate::users::BadRecord;
 
 /// What a caller of the management API may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Default,
+    Serialize,
+    Deserialize,
+    strum::IntoStaticStr,
+    strum::Display,
+    strum::EnumString,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "snake_case")]
+#[strum(parse_err_ty = UnknownRole, parse_err_fn = unknown_role)]
 pub enum Role {
     /// Everything.
     #[default]
@@ -24,17 +35,7 @@ pub enum Role {
 
 impl Role {
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Administrator => "administrator",
-            Self::Viewer => "viewer",
-            Self::Publisher => "publisher",
-        }
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+        self.into()
     }
 }
 
@@ -43,14 +44,8 @@ impl fmt::Display for Role {
 #[error("the role is unknown; use administrator, viewer or publisher")]
 pub struct UnknownRole;
 
-impl FromStr for Role {
-    type Err = UnknownRole;
-    fn from_str(text: &str) -> Result<Self, UnknownRole> {
-        [Self::Administrator, Self::Viewer, Self::Publisher]
-            .into_iter()
-            .find(|role| role.as_str() == text)
-            .ok_or(UnknownRole)
-    }
+fn unknown_role(_: &str) -> UnknownRole {
+    UnknownRole
 }
 
 /// Salted SHA-256 of an API secret.
@@ -58,7 +53,8 @@ impl FromStr for Role {
 /// Such secrets are long and random (ours have 256 bits), so guessing is hopeless and a slow hash
 /// would only cost every request. Passwords that people choose go through
 /// [`HashScheme`](crate::HashScheme) instead.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("***")]
 pub struct ApiSecretHash {
     salt: String,
     hash: String,
@@ -78,12 +74,6 @@ impl ApiSecretHash {
 
     fn digest(salt: &str, secret: &str) -> String {
         hex(&Sha256::new().chain_update(salt).chain_update(secret).finalize())
-    }
-}
-
-impl fmt::Debug for ApiSecretHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
     }
 }
 

@@ -62,7 +62,7 @@ impl<'a> Token<'a> {
         if name.eq_ignore_ascii_case("none") {
             return Err(BadToken::Unsigned);
         }
-        let algorithm = Algorithm::named(name).filter(|_| header["crit"].is_null());
+        let algorithm = name.parse::<Algorithm>().ok().filter(|_| header["crit"].is_null());
         Ok(Self {
             algorithm: algorithm.ok_or(BadToken::Unsupported)?,
             key_id: header["kid"].as_str().map(str::to_owned),

@@ -7,7 +7,9 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 /// A password or key. It prints as `***`, is never serialized, and is wiped when dropped.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug, derive_more::Display)]
+#[debug("***")]
+#[display("***")]
 pub struct Secret(Zeroizing<String>);
 
 impl Secret {
@@ -33,18 +35,6 @@ impl PartialEq for Secret {
 }
 
 impl Eq for Secret {}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
-
-impl fmt::Display for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
 
 impl From<&str> for Secret {
     fn from(text: &str) -> Self {

@@ -25,7 +25,7 @@ impl Drops {
 
     /// All reasons that occurred.
     pub fn iter(&self) -> impl Iterator<Item = (DropReason, u32)> + '_ {
-        DropReason::ALL.into_iter().zip(self.0).filter(|(_, count)| *count > 0)
+        DropReason::ALL.iter().copied().zip(self.0).filter(|(_, count)| *count > 0)
     }
 }
 
@@ -45,8 +45,9 @@ pub enum Delivered {
 }
 
 /// Why a message did not reach a session. Every case is counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr, strum::VariantArray)]
 #[repr(u8)]
+#[strum(serialize_all = "snake_case")]
 pub enum DropReason {
     /// QoS 0 and nobody is connected.
     Offline,
@@ -66,27 +67,11 @@ pub enum DropReason {
 
 impl DropReason {
     /// All reasons, in the order of their counters.
-    pub const ALL: [Self; 7] = [
-        Self::Offline,
-        Self::QueueFull,
-        Self::Evicted,
-        Self::Expired,
-        Self::TooLarge,
-        Self::Lost,
-        Self::Moved,
-    ];
+    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
     /// Its label in metrics.
     #[must_use]
-    pub const fn label(self) -> &'static str {
-        match self {
-            Self::Offline => "offline",
-            Self::QueueFull => "queue_full",
-            Self::Evicted => "evicted",
-            Self::Expired => "expired",
-            Self::TooLarge => "too_large",
-            Self::Lost => "lost",
-            Self::Moved => "moved",
-        }
+    pub fn label(self) -> &'static str {
+        self.into()
     }
 }

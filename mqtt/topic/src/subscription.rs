@@ -31,7 +31,7 @@ impl fmt::Display for SharedFilter {
 }
 
 /// A parsed SUBSCRIBE filter. Its text form (Display, serde) parses back to the same value.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
 pub enum Subscription {
     Plain(TopicFilter),
     Shared(SharedFilter),
@@ -98,15 +98,6 @@ impl FromStr for Subscription {
     type Err = BadFilter;
     fn from_str(text: &str) -> Result<Self, BadFilter> {
         Self::parse(text)
-    }
-}
-
-impl fmt::Display for Subscription {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Plain(filter) => fmt::Display::fmt(filter, f),
-            Self::Shared(shared) => fmt::Display::fmt(shared, f),
-        }
     }
 }
 

@@ -7,29 +7,22 @@ Exit codes: 0 ok, 1 failed, 2 wrong usage, 3 not found, 4 unreachable, 5 conditi
 /// The exit codes of all commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    Ok,
+    Ok = 0,
     /// It was tried and did not work.
-    Failed,
+    Failed = 1,
     /// The command line makes no sense. Also what clap exits with.
-    Usage,
+    Usage = 2,
     /// What was named does not exist.
-    NotFound,
+    NotFound = 3,
     /// Nobody answered.
-    Unreachable,
+    Unreachable = 4,
     /// `--wait` or a check: the answer came and was no.
-    ConditionNotMet,
+    ConditionNotMet = 5,
 }
 
 impl Exit {
     pub(crate) fn code(self) -> u8 {
-        match self {
-            Self::Ok => 0,
-            Self::Failed => 1,
-            Self::Usage => 2,
-            Self::NotFound => 3,
-            Self::Unreachable => 4,
-            Self::ConditionNotMet => 5,
-        }
+        self as u8
     }
 }
 

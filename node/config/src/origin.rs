@@ -8,30 +8,21 @@ use indexmap::IndexMap;
 use serde_json::Value;
 
 /// Where a value was set. Later variants win over earlier ones.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, derive_more::Display)]
 pub enum Origin {
     /// Built in.
     #[default]
+    #[display("default")]
     Default,
     /// A configuration file; line and column count from 1.
+    #[display("{}:{line}:{column}", file.display())]
     File { file: Arc<Path>, line: u32, column: u32 },
     /// An environment variable, by its full name.
+    #[display("env {_0}")]
     Env(Arc<str>),
     /// A command line flag, with its dashes.
+    #[display("flag {_0}")]
     Flag(&'static str),
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File { file, line, column } => {
-                write!(f, "{}:{line}:{column}", file.display())
-            }
-            Self::Env(name) => write!(f, "env {name}"),
-            Self::Flag(name) => write!(f, "flag {name}"),
-        }
-    }
 }
 
 /// A key with its parents, written `listeners.tcp.default.bind`. List elements count from 1.

@@ -67,7 +67,8 @@ impl fmt::Display for HostPort {
 }
 
 /// `NAME@HOST`, unique in the cluster; becomes a topic level, hence no `/ + #`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{text}")]
 pub struct NodeName {
     text: String,
     at: usize,
@@ -115,14 +116,8 @@ impl NodeName {
     }
 }
 
-impl fmt::Display for NodeName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
 /// The name of a cluster as linked clusters know it; becomes a topic level.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub struct ClusterName(String);
 
 impl ClusterName {
@@ -149,11 +144,5 @@ impl ClusterName {
 
     pub fn as_str(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Display for ClusterName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }

@@ -4,16 +4,11 @@ pub(crate) const NAMES: [&str; 2] = ["us-east", "eu-west"];
 pub(crate) const NODES: usize = 3;
 
 /// A node: its cluster and its place there, both from 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display("n{} of {}", node + 1, NAMES[*cluster])]
 pub(crate) struct NodeIndex {
     pub(crate) cluster: usize,
     pub(crate) node: usize,
-}
-
-impl std::fmt::Display for NodeIndex {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "n{} of {}", self.node + 1, NAMES[self.cluster])
-    }
 }
 
 /// Ports and login, for those who want to look.

@@ -1,15 +1,16 @@
 //! Where certificates and keys come from, and what can be wrong there.
 
-use std::fmt;
 use std::io;
 use std::path::Path;
 
 /// A file, or the text itself.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, derive_more::Display)]
 pub enum Source<'a> {
     /// Read each time it is asked for.
+    #[display("{}", _0.display())]
     File(&'a Path),
     /// PEM text. No error shows it.
+    #[display("(text)")]
     Text(&'a str),
 }
 
@@ -35,15 +36,6 @@ impl<'a> Source<'a> {
 
     pub(crate) fn bad(self, problem: Problem) -> BadFile {
         BadFile { place: self.to_string(), problem }
-    }
-}
-
-impl fmt::Display for Source<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path) => path.display().fmt(f),
-            Self::Text(_) => f.write_str("(text)"),
-        }
     }
 }
 

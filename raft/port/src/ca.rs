@@ -4,7 +4,7 @@
 //! then no node could join or renew its certificate while that one is down or lost for good, and
 //! the key adds no power: each member takes part in every decision of the cluster anyway.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -34,6 +34,8 @@ const BACKDATED: time::Duration = time::Duration::days(1);
 const NAME_CHARS_MAX: usize = 64;
 
 /// Certificate and key of the cluster CA.
+#[derive(derive_more::Debug)]
+#[debug("ClusterCa({}, key: ***)", self.fingerprint())]
 pub struct ClusterCa {
     certificate: CertificateDer<'static>,
     certificate_pem: String,
@@ -153,12 +155,6 @@ impl ClusterCa {
         }
         let fingerprint = self.fingerprint();
         JoinToken { fingerprint, expires_unix_s, serial, secret: JoinSecret(secret) }
-    }
-}
-
-impl fmt::Debug for ClusterCa {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ClusterCa({}, key: ***)", self.fingerprint())
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the listening and the dialling half share: identity, certificates, dial map, limits.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -22,7 +22,8 @@ pub enum Security {
 }
 
 /// The shared half of port and pool; a cheap handle.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("PortContext({:?}, dev: {})", inner.identity.borrow(), self.is_dev())]
 pub struct PortContext {
     inner: Arc<Inner>,
 }
@@ -111,14 +112,5 @@ impl PortContext {
             self.inner.membership.sought(theirs);
         }
         checked
-    }
-}
-
-impl fmt::Debug for PortContext {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PortContext")
-            .field("identity", &self.inner.identity.borrow())
-            .field("dev", &self.is_dev())
-            .finish_non_exhaustive()
     }
 }

@@ -21,8 +21,9 @@ const HEAD_BYTES: u32 = 2;
 const RESERVE_BYTES_MAX: usize = 256 * 1024;
 
 /// What a frame is. The numbers are the wire format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::FromRepr)]
 #[repr(u8)]
+#[strum(serialize_all = "snake_case")]
 pub enum FrameKind {
     Hello = 1,
     Accepted = 2,
@@ -39,40 +40,9 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    fn from_byte(byte: u8) -> Option<Self> {
-        Some(match byte {
-            1 => Self::Hello,
-            2 => Self::Accepted,
-            3 => Self::Refused,
-            4 => Self::Ping,
-            5 => Self::Pong,
-            6 => Self::Request,
-            7 => Self::Response,
-            8 => Self::Failure,
-            9 => Self::Wire,
-            10 => Self::Ack,
-            11 => Self::Enrol,
-            12 => Self::Enrolled,
-            _ => return None,
-        })
-    }
-
     /// The kind's name, for texts.
     pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Hello => "hello",
-            Self::Accepted => "accepted",
-            Self::Refused => "refused",
-            Self::Ping => "ping",
-            Self::Pong => "pong",
-            Self::Request => "request",
-            Self::Response => "response",
-            Self::Failure => "failure",
-            Self::Wire => "wire",
-            Self::Ack => "ack",
-            Self::Enrol => "enrol",
-            Self::Enrolled => "enrolled",
-        }
+        self.into()
     }
 }
 
@@ -162,7 +132,7 @@ impl FrameDecoder {
             return Err(FrameError::Version { found: version });
         }
         let Ok(kind) = head.try_get_u8() else { return Ok(None) };
-        let kind = FrameKind::from_byte(kind).ok_or(FrameError::Kind { found: kind })?;
+        let kind = FrameKind::from_repr(kind).ok_or(FrameError::Kind { found: kind })?;
         let body_len = (length - HEAD_BYTES) as usize;
         let missing = body_len.saturating_sub(head.len());
         if missing > 0 {
@@ -238,10 +208,10 @@ mod tests {
         ];
         for (number, kind) in (1u8..).zip(kinds) {
             assert_eq!(kind as u8, number);
-            assert_eq!(FrameKind::from_byte(number), Some(kind));
+            assert_eq!(FrameKind::from_repr(number), Some(kind));
         }
-        assert_eq!(FrameKind::from_byte(0), None);
-        assert_eq!(FrameKind::from_byte(13), None);
+        assert_eq!(FrameKind::from_repr(0), None);
+        assert_eq!(FrameKind::from_repr(13), None);
     }
 
     #[test]

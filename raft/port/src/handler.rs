@@ -1,6 +1,6 @@
 //! What the owner of the port supplies: who answers which kind of connection.
 
-use std::{fmt, future::Future, pin::Pin, sync::Arc};
+use std::{future::Future, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 
@@ -48,7 +48,8 @@ impl<H: RequestHandler> DynRequestHandler for H {
 }
 
 /// What this node answers. A purpose without a handler is refused in the handshake.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Acceptor")]
 pub struct Acceptor {
     raft: Option<Arc<dyn DynRequestHandler>>,
     query: Option<Arc<dyn DynRequestHandler>>,
@@ -108,16 +109,5 @@ impl Acceptor {
 
     pub(crate) fn wire_handler(&self) -> Option<Arc<dyn WireHandler>> {
         self.wires.clone()
-    }
-}
-
-impl fmt::Debug for Acceptor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Acceptor")
-            .field("raft", &self.raft.is_some())
-            .field("query", &self.query.is_some())
-            .field("join", &self.join.is_some())
-            .field("wires", &self.wires.is_some())
-            .finish()
     }
 }

@@ -6,19 +6,24 @@ use serde::{Deserialize, Serialize};
 
 /// The number of a member, as Raft knows it. `0` means "not assigned yet" (while joining).
 #[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 pub struct NodeId(pub u64);
 
 impl NodeId {
     /// A node that asks to join and has no number yet.
     pub const UNASSIGNED: NodeId = NodeId(0);
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
 }
 
 macro_rules! random_id {

@@ -1,7 +1,6 @@
 //! What a node knows about the other end of a connection.
 
 use std::net::SocketAddr;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::hello::{Hello, Purpose};
@@ -51,12 +50,6 @@ pub struct PeerInfo {
 }
 
 /// A cheap handle to [`PeerInfo`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Deref)]
+#[deref(forward)]
 pub struct PeerId(pub(crate) Arc<PeerInfo>);
-
-impl Deref for PeerId {
-    type Target = PeerInfo;
-    fn deref(&self) -> &PeerInfo {
-        &self.0
-    }
-}

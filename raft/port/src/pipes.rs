@@ -162,16 +162,12 @@ impl Drop for Closing {
 
 /// One end of a byte stream to another node. Dropping it ends the stream; what was written before is
 /// still read there.
+#[derive(derive_more::Debug)]
+#[debug("Pipe({pipe})")]
 pub struct Pipe {
     pipe: u32,
     end: SharedEnd,
     shared: Arc<Shared>,
-}
-
-impl std::fmt::Debug for Pipe {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Pipe").field(&self.pipe).finish()
-    }
 }
 
 impl Pipe {
@@ -247,14 +243,9 @@ impl Drop for Pipe {
 }
 
 /// The side that opens pipes.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Pipes")]
 pub struct Pipes(Arc<Shared>);
-
-impl std::fmt::Debug for Pipes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Pipes")
-    }
-}
 
 impl Pipes {
     /// Pipes over a wire, and the task that has to run for them; it ends with the wire.

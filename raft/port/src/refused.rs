@@ -17,16 +17,11 @@ pub enum Meaning {
 }
 
 /// What the other side has answered.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{sentence}")]
 pub struct Refused {
     pub sentence: String,
     pub meaning: Meaning,
-}
-
-impl std::fmt::Display for Refused {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.sentence)
-    }
 }
 
 impl Meaning {

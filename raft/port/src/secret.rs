@@ -8,8 +8,6 @@
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
-use std::fmt;
-
 use data_encoding::BASE64URL_NOPAD;
 use ring::digest::{SHA256, digest};
 
@@ -22,14 +20,9 @@ const CHECKSUM_BYTES: usize = 4;
 const SECRET_BYTES: usize = 1 + SEED_BYTES + CHECKSUM_BYTES;
 
 /// What `spanmq cluster secret` prints. Never shown but by [`ClusterSecret::reveal`].
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("ClusterSecret(***)")]
 pub struct ClusterSecret([u8; SEED_BYTES]);
-
-impl fmt::Debug for ClusterSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterSecret(***)")
-    }
-}
 
 impl ClusterSecret {
     /// A new one.

@@ -8,8 +8,6 @@
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
-use std::fmt;
-
 use data_encoding::BASE64URL_NOPAD;
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
@@ -21,14 +19,9 @@ const CHECKSUM_BYTES: usize = 4;
 const TOKEN_BYTES: usize = 1 + 32 + 8 + 4 + SECRET_BYTES + CHECKSUM_BYTES;
 
 /// The secret half of a token. Never printed but by [`JoinToken::reveal`].
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("***")]
 pub(crate) struct JoinSecret(pub(crate) [u8; SECRET_BYTES]);
-
-impl fmt::Debug for JoinSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
 
 /// What `spanmq cluster token` prints and `--join` takes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,7 +133,9 @@ fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 /// SHA-256 of the CA certificate (DER).
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, derive_more::Display, derive_more::Debug)]
+#[display("{}", data_encoding::HEXLOWER.encode(_0))]
+#[debug("{self}")]
 pub struct CaFingerprint(pub [u8; 32]);
 
 impl CaFingerprint {
@@ -151,18 +146,6 @@ impl CaFingerprint {
             *to = *from;
         }
         Self(bytes)
-    }
-}
-
-impl fmt::Display for CaFingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&data_encoding::HEXLOWER.encode(&self.0))
-    }
-}
-
-impl fmt::Debug for CaFingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The writer of a log.
 
 use std::{
-    fmt, fs, io,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -20,6 +20,8 @@ use crate::{
 const BATCH_BYTES_MAX: u64 = 1 << 30;
 
 /// Writes the records of one directory. There is one writer per directory.
+#[derive(derive_more::Debug)]
+#[debug("SegmentLog({dir:?}, {}..{}, synced {synced}, {stopped:?})", self.first(), self.next())]
 pub struct SegmentLog {
     dir: PathBuf,
     options: SegmentOptions,
@@ -412,17 +414,5 @@ impl SegmentLog {
     fn stop(&mut self, error: SegmentError) -> SegmentError {
         self.stopped = Some(error.to_string());
         error
-    }
-}
-
-impl fmt::Debug for SegmentLog {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SegmentLog")
-            .field("dir", &self.dir)
-            .field("first", &self.first())
-            .field("next", &self.next())
-            .field("synced", &self.synced)
-            .field("stopped", &self.stopped)
-            .finish_non_exhaustive()
     }
 }

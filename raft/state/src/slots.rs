@@ -1,12 +1,11 @@
 //! A small set of small numbers: actors of a remote, links of a filter. 16 bytes while it has up to
 //! six members, which is nearly always.
 
-use std::fmt;
-
 const FEW: usize = 6;
 
 /// Ascending, without repeats.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, derive_more::Debug)]
+#[debug("{:?}", self.as_slice())]
 pub(crate) struct SlotSet(Repr);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -21,12 +20,6 @@ struct Slots(Vec<u16>);
 impl Default for SlotSet {
     fn default() -> Self {
         Self(Repr::Few { len: 0, slots: [0; FEW] })
-    }
-}
-
-impl fmt::Debug for SlotSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.as_slice()).finish()
     }
 }
 

@@ -1,6 +1,5 @@
 //! Words that every area of the state uses: ids, times, and texts that must not be printed.
 
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,8 +22,11 @@ pub type Millis = u64;
 pub type Revision = u64;
 
 /// A text that may hold secrets (link passwords, password hashes). Printing it shows only its size.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, derive_more::Debug,
+)]
 #[serde(transparent)]
+#[debug("*** ({} bytes)", _0.len())]
 pub struct SecretText(Arc<str>);
 
 impl SecretText {
@@ -40,15 +42,10 @@ impl SecretText {
     }
 }
 
-impl fmt::Debug for SecretText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "*** ({} bytes)", self.0.len())
-    }
-}
-
 /// Bytes that the state carries without looking inside, such as an encoded message.
-#[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
+#[debug("{} bytes", _0.len())]
 pub struct Opaque(pub Bytes);
 
 impl Opaque {
@@ -67,12 +64,6 @@ impl Opaque {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-}
-
-impl fmt::Debug for Opaque {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
     }
 }
 

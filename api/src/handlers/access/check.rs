@@ -41,12 +41,10 @@ async fn check(
         is_superuser: false,
     };
     let decision = shared.node.check_access(&client, action, &query.topic);
-    let (cause, file, line) = match &decision.cause {
-        Cause::Rule { file, line } => ("rule", Some(file.to_string()), Some(*line)),
-        Cause::Superuser => ("superuser", None, None),
-        Cause::Reserved => ("reserved", None, None),
-        Cause::NoMatch => ("no_match", None, None),
-        Cause::Malformed => ("malformed", None, None),
+    let cause: &str = (&decision.cause).into();
+    let (file, line) = match &decision.cause {
+        Cause::Rule { file, line } => (Some(file.to_string()), Some(*line)),
+        _ => (None, None),
     };
     let result = if decision.is_allowed() { "allow" } else { "deny" };
     let (result, cause) = (result.to_owned(), cause.to_owned());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::status::{ForwardingMetrics, LinkMetrics, PoolState};
+use strum::VariantArray;
 
 use spanmq_linking::LatencyView;
 
@@ -13,12 +14,6 @@ use crate::ports::Node;
 use crate::time::now_ms;
 
 use crate::question::links::{metrics, report};
-
-const POOL_STATES: [(PoolState, &str); 3] = [
-    (PoolState::Connected, "connected"),
-    (PoolState::Connecting, "connecting"),
-    (PoolState::Disconnected, "disconnected"),
-];
 
 const PHASES: [Phase; 7] = [
     Phase::Online,
@@ -65,8 +60,8 @@ fn latency(text: &mut Text, link: &str, view: &LatencyView) {
 }
 
 fn states(text: &mut Text, link: &str, pool: PoolState, replication: Phase) {
-    for (state, word) in POOL_STATES {
-        let labels = [("link", link), ("state", word)];
+    for &state in PoolState::VARIANTS {
+        let labels = [("link", link), ("state", state.into())];
         let value = f64::from(u8::from(state == pool));
         let help = "1 for the present state of the forwarding connections.";
         text.add(Kind::Gauge, "cluster_link_status", help, &labels, value);

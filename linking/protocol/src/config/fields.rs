@@ -1,6 +1,7 @@
 //! Reading typed fields out of a JSON object, every violation collected (docs/linking.md, R-1).
 
 use super::{ByteSize, DurationOrInfinity, Span, ValidationError};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::ops::RangeInclusive;
 
@@ -124,13 +125,10 @@ impl<'v, 'e> Fields<'v, 'e> {
     }
 
     /// One of a closed list of words.
-    pub(super) fn choice<T: Copy>(&mut self, name: &'static str, words: &[(&str, T)]) -> Option<T> {
+    pub(super) fn choice<T: DeserializeOwned>(&mut self, name: &'static str) -> Option<T> {
         let value = self.value(name)?;
-        let found = value.as_str().and_then(|text| words.iter().find(|(word, _)| *word == text));
-        match found {
-            Some((_, meaning)) => Some(*meaning),
-            None => self.reason(name, "not_a_enum_symbol"),
-        }
+        let found = T::deserialize(value).ok().filter(|_| value.is_string());
+        found.or_else(|| self.reason(name, "not_a_enum_symbol"))
     }
 
     /// As [`Fields::choice`], with an error that lists the words.

@@ -3,9 +3,9 @@
 use super::fields::Fields;
 use super::redact::{drop_redacted, keep_stored_secrets};
 use super::{
-    BufferConfig, BufferMode, DispatchStrategy, HopBufferMode, INFLIGHT_UNSET, LinkConfig,
-    MqttOptions, Overflow, POOL_UNSET, Prefixes, ReplayRate, ResourceOpts, Reveal, Scheme, Secret,
-    ServerName, Servers, Span, SslConfig, TcpOpts, TlsVersion, TopicList, ValidationError, Verify,
+    BufferConfig, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET, Prefixes, ReplayRate,
+    ResourceOpts, Reveal, Scheme, Secret, ServerName, Servers, Span, SslConfig, TcpOpts,
+    TlsVersion, TopicList, ValidationError,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
@@ -305,9 +305,7 @@ fn read_ssl(fields: &mut Fields<'_, '_>) -> SslConfig {
         certfile: fields.text_not_empty("certfile"),
         keyfile: fields.text_not_empty("keyfile").map(Secret::new),
         password: fields.text_not_empty("password").map(Secret::new),
-        verify: fields
-            .choice("verify", &[("verify_peer", Verify::Peer), ("verify_none", Verify::None)])
-            .unwrap_or(defaults.verify),
+        verify: fields.choice("verify").unwrap_or(defaults.verify),
         server_name_indication: match fields.text_not_empty("server_name_indication") {
             None => ServerName::FromServer,
             Some(name) if name == "disable" => ServerName::Disable,
@@ -334,11 +332,7 @@ fn read_versions(fields: &mut Fields<'_, '_>) -> Option<Vec<TlsVersion>> {
         Value::String(list) => list.split(',').map(|text| text.trim().to_owned()).collect(),
         _ => fields.texts("versions")?,
     };
-    let versions = texts.iter().map(|text| match text.as_str() {
-        "tlsv1.3" => Some(TlsVersion::V1_3),
-        "tlsv1.2" => Some(TlsVersion::V1_2),
-        _ => None,
-    });
+    let versions = texts.iter().map(|text| serde_json::from_value(json!(text)).ok());
     match versions.collect::<Option<Vec<_>>>() {
         Some(versions) if !versions.is_empty() => Some(versions),
         _ => {
@@ -372,15 +366,7 @@ fn read_resource_opts(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) ->
         worker_pool_size: fields
             .int32("worker_pool_size", 1..=1024, "1..1024")
             .unwrap_or(defaults.worker_pool_size),
-        dispatch_strategy: fields
-            .choice(
-                "dispatch_strategy",
-                &[
-                    ("per_clientid", DispatchStrategy::PerClientId),
-                    ("random", DispatchStrategy::Random),
-                ],
-            )
-            .unwrap_or(defaults.dispatch_strategy),
+        dispatch_strategy: fields.choice("dispatch_strategy").unwrap_or(defaults.dispatch_strategy),
         health_check_interval: health_check_interval.unwrap_or(defaults.health_check_interval),
         health_check_interval_jitter: fields
             .span("health_check_interval_jitter")
@@ -394,15 +380,7 @@ fn read_resource_opts(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) ->
             .filter_map(|name| fields.int32(name, 1..=u32::MAX, "pos_integer()"))
             .last()
             .unwrap_or(defaults.inflight_window),
-        buffer_mode: fields
-            .choice(
-                "buffer_mode",
-                &[
-                    ("memory_only", HopBufferMode::MemoryOnly),
-                    ("volatile_offload", HopBufferMode::VolatileOffload),
-                ],
-            )
-            .unwrap_or(defaults.buffer_mode),
+        buffer_mode: fields.choice("buffer_mode").unwrap_or(defaults.buffer_mode),
         buffer_seg_bytes: fields.size("buffer_seg_bytes"),
         resume_interval: fields.span("resume_interval"),
         metrics_flush_interval: fields.span("metrics_flush_interval"),
@@ -438,8 +416,7 @@ fn read_legacy_limits(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
 }
 
 fn read_buffer(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
-    let modes = [("disk", BufferMode::Disk), ("memory", BufferMode::Memory)];
-    if let Some(mode) = fields.choice("mode", &modes) {
+    if let Some(mode) = fields.choice("mode") {
         buffer.mode = mode;
     }
     if let Some(size) = fields.size("disk_max_bytes") {
@@ -451,12 +428,8 @@ fn read_buffer(fields: &mut Fields<'_, '_>, buffer: &mut BufferConfig) {
     if let Some(age) = fields.span_or_infinity("max_age") {
         buffer.max_age = age;
     }
-    let policies = [
-        ("drop_oldest", Overflow::DropOldest),
-        ("drop_newest", Overflow::DropNewest),
-        ("reject_qos1", Overflow::RejectQos1),
-    ];
-    if let Some(policy) = fields.choice("overflow", &policies) {
+
+    if let Some(policy) = fields.choice("overflow") {
         buffer.overflow = policy;
     }
     buffer.replay_rate = match fields.value("replay_rate").and_then(Value::as_str) {

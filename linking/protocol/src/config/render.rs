@@ -2,8 +2,8 @@
 
 use super::ssl::{ignored_defaults, is_pem, pem_path};
 use super::{
-    BufferConfig, BufferMode, DispatchStrategy, HopBufferMode, LinkConfig, Overflow, REDACTED,
-    ReplayRate, ResourceOpts, Secret, ServerName, SslConfig, TcpOpts, Verify,
+    BufferConfig, LinkConfig, REDACTED, ReplayRate, ResourceOpts, Secret, ServerName, SslConfig,
+    TcpOpts,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
@@ -90,11 +90,8 @@ fn certificate(source: &str, link: &str, field: &str, reveal: Reveal) -> String 
 fn ssl(ssl: &SslConfig, link: &str, reveal: Reveal) -> Value {
     let mut out = Map::new();
     out.insert("enable".into(), json!(ssl.enable));
-    let verify = match ssl.verify {
-        Verify::Peer => "verify_peer",
-        Verify::None => "verify_none",
-    };
-    out.insert("verify".into(), json!(verify));
+
+    out.insert("verify".into(), json!(ssl.verify));
     for (field, source) in [("cacertfile", &ssl.cacertfile), ("certfile", &ssl.certfile)] {
         put(&mut out, field, source.as_ref().map(|text| certificate(text, link, field, reveal)));
     }
@@ -107,8 +104,8 @@ fn ssl(ssl: &SslConfig, link: &str, reveal: Reveal) -> Value {
     };
     put(&mut out, "server_name_indication", name);
     out.insert("depth".into(), json!(ssl.depth));
-    let versions: Vec<&str> = ssl.versions.iter().map(|version| version.as_str()).collect();
-    out.insert("versions".into(), json!(versions));
+
+    out.insert("versions".into(), json!(ssl.versions));
     put(&mut out, "alpn", Some(&ssl.alpn).filter(|names| !names.is_empty()));
     for (name, default) in ignored_defaults() {
         put(&mut out, name, ssl.ignored.get(name).cloned().or(default));
@@ -129,18 +126,10 @@ fn tcp_opts(opts: &TcpOpts) -> Value {
 }
 
 fn resource_opts(opts: &ResourceOpts, buffer: &BufferConfig) -> Value {
-    let mode = match opts.buffer_mode {
-        HopBufferMode::MemoryOnly => "memory_only",
-        HopBufferMode::VolatileOffload => "volatile_offload",
-    };
-    let dispatch = match opts.dispatch_strategy {
-        DispatchStrategy::PerClientId => "per_clientid",
-        DispatchStrategy::Random => "random",
-    };
     let mut out = Map::new();
-    out.insert("buffer_mode".into(), json!(mode));
+    out.insert("buffer_mode".into(), json!(opts.buffer_mode));
     out.insert("worker_pool_size".into(), json!(opts.worker_pool_size));
-    out.insert("dispatch_strategy".into(), json!(dispatch));
+    out.insert("dispatch_strategy".into(), json!(opts.dispatch_strategy));
     for (name, text) in [
         ("health_check_interval", opts.health_check_interval.as_text()),
         ("health_check_interval_jitter", opts.health_check_interval_jitter.as_text()),
@@ -160,21 +149,12 @@ fn resource_opts(opts: &ResourceOpts, buffer: &BufferConfig) -> Value {
 }
 
 fn buffer(buffer: &BufferConfig) -> Value {
-    let mode = match buffer.mode {
-        BufferMode::Disk => "disk",
-        BufferMode::Memory => "memory",
-    };
-    let overflow = match buffer.overflow {
-        Overflow::DropOldest => "drop_oldest",
-        Overflow::DropNewest => "drop_newest",
-        Overflow::RejectQos1 => "reject_qos1",
-    };
     let mut out = json!({
-        "mode": mode,
+        "mode": buffer.mode,
         "disk_max_bytes": buffer.disk_max_bytes.as_text(),
         "memory_max_bytes": buffer.memory_max_bytes.as_text(),
         "max_age": buffer.max_age.as_text(),
-        "overflow": overflow,
+        "overflow": buffer.overflow,
     });
     // Not always: nodes of 0.1.0 do not know it.
     match buffer.replay_rate {

@@ -1,9 +1,9 @@
 //! Secrets: shown to nobody, read where they are used (C-9, R-6).
 
-use std::fmt;
-
 /// A password or key. `Debug` and `Display` print `***`; equality compares the value.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
+#[debug("***")]
+#[display("***")]
 pub struct Secret(String);
 
 /// Where the secret's value comes from.
@@ -35,17 +35,5 @@ impl Secret {
     /// A reference to a file is no secret itself.
     pub fn is_file_reference(&self) -> bool {
         self.0.starts_with("file://")
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
-
-impl fmt::Display for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
     }
 }

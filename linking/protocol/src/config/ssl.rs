@@ -1,6 +1,7 @@
 //! TLS of the client side of a link (docs/linking.md).
 
 use super::Secret;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
@@ -29,9 +30,11 @@ pub struct SslConfig {
     pub ignored: Map<String, Value>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verify {
+    #[serde(rename = "verify_peer")]
     Peer,
+    #[serde(rename = "verify_none")]
     None,
 }
 
@@ -42,19 +45,12 @@ pub enum ServerName {
     Disable,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TlsVersion {
+    #[serde(rename = "tlsv1.2")]
     V1_2,
+    #[serde(rename = "tlsv1.3")]
     V1_3,
-}
-
-impl TlsVersion {
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            TlsVersion::V1_2 => "tlsv1.2",
-            TlsVersion::V1_3 => "tlsv1.3",
-        }
-    }
 }
 
 impl Default for SslConfig {

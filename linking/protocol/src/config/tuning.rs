@@ -1,5 +1,7 @@
 //! Socket options, health checks and buffers (docs/linking.md).
 
+use serde::{Deserialize, Serialize};
+
 use super::{ByteSize, DurationOrInfinity, Span};
 
 /// Unset = the system's default.
@@ -68,14 +70,17 @@ impl Default for ResourceOpts {
 }
 
 /// W-31.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum DispatchStrategy {
+    #[serde(rename = "per_clientid")]
     PerClientId,
     Random,
 }
 
 /// `resource_opts.buffer_mode` of EMQX.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum HopBufferMode {
     MemoryOnly,
     VolatileOffload,
@@ -109,13 +114,15 @@ pub enum ReplayRate {
     Infinity,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum BufferMode {
     Disk,
     Memory,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Overflow {
     DropOldest,
     DropNewest,

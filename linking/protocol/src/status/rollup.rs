@@ -16,8 +16,19 @@ pub enum Dialect {
 }
 
 /// The forwarding pool of one node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Serialize,
+    Deserialize,
+    strum::IntoStaticStr,
+    strum::VariantArray,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum PoolState {
     Connected,
     Connecting,
@@ -138,11 +149,7 @@ const INCONSISTENT: &str = "inconsistent";
 impl NodeReport {
     /// The status word of this node.
     pub fn word(&self, dialect: Dialect) -> &'static str {
-        let pool = match self.pool {
-            PoolState::Connected => "connected",
-            PoolState::Connecting => "connecting",
-            PoolState::Disconnected => "disconnected",
-        };
+        let pool = self.pool.into();
         match dialect {
             Dialect::Emqx if !self.enabled => "disconnected",
             Dialect::Emqx => pool,

@@ -1,23 +1,17 @@
 //! Why a rule file was refused. A refused file means no start and no reload, never "allow all"
 //! (A8).
 
-use std::fmt;
 use std::sync::Arc;
 
 use spanmq_topic::BadFilter;
 
 /// A place in a rule file; line and column count from 1, columns in characters.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{file}:{line}:{column}")]
 pub struct Place {
     pub file: Arc<str>,
     pub line: u32,
     pub column: u32,
-}
-
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}:{}", self.file, self.line, self.column)
-    }
 }
 
 #[derive(Debug, Clone, thiserror::Error)]

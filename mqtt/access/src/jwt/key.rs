@@ -14,7 +14,8 @@ use crate::http::{BadResponse, Response};
 /// A token without a key ID is tried against at most this many keys.
 const TRIES_MAX: usize = 16;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::EnumString)]
+#[strum(serialize_all = "UPPERCASE")]
 pub(super) enum Algorithm {
     Hs256,
     Hs384,
@@ -27,28 +28,11 @@ pub(super) enum Algorithm {
     Ps512,
     Es256,
     Es384,
+    #[strum(serialize = "EdDSA", serialize = "Ed25519")]
     Ed25519,
 }
 
 impl Algorithm {
-    pub(super) fn named(name: &str) -> Option<Self> {
-        Some(match name {
-            "HS256" => Self::Hs256,
-            "HS384" => Self::Hs384,
-            "HS512" => Self::Hs512,
-            "RS256" => Self::Rs256,
-            "RS384" => Self::Rs384,
-            "RS512" => Self::Rs512,
-            "PS256" => Self::Ps256,
-            "PS384" => Self::Ps384,
-            "PS512" => Self::Ps512,
-            "ES256" => Self::Es256,
-            "ES384" => Self::Es384,
-            "EdDSA" | "Ed25519" => Self::Ed25519,
-            _ => return None,
-        })
-    }
-
     pub(super) fn is_hmac(self) -> bool {
         matches!(self, Self::Hs256 | Self::Hs384 | Self::Hs512)
     }
@@ -190,7 +174,7 @@ impl Key {
             _ => return None,
         };
         let only = match jwk["alg"].as_str() {
-            Some(name) => Some(Algorithm::named(name)?),
+            Some(name) => Some(name.parse().ok()?),
             None => None,
         };
         Some(Self { id: jwk["kid"].as_str().map(str::to_owned), only, material })

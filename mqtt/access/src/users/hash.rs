@@ -1,7 +1,5 @@
 //! A stored password, and whether another one is the same.
 
-use std::fmt;
-
 use argon2::{Algorithm, Argon2, Params, Version};
 use serde::{Deserialize, Serialize};
 
@@ -13,8 +11,9 @@ use crate::secret::{hex, same_bytes};
 ///
 /// Its serde form is for the replicated state; Debug shows the algorithm only. Values are made by
 /// [`HashScheme`](super::HashScheme), which checks their cost, or read from our own records.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
+#[debug("{}:***", self.algorithm())]
 pub struct PasswordHash(pub(super) Form);
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,9 +30,10 @@ pub(super) enum Form {
 }
 
 /// Binary salts come from files only and never reach the replicated state.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::From)]
 #[serde(untagged)]
 pub(super) enum Salt {
+    #[from]
     Text(String),
     Binary(Vec<u8>),
 }
@@ -44,12 +44,6 @@ impl Salt {
             Self::Text(text) => text.as_bytes(),
             Self::Binary(bytes) => bytes,
         }
-    }
-}
-
-impl From<String> for Salt {
-    fn from(text: String) -> Self {
-        Self::Text(text)
     }
 }
 
@@ -101,12 +95,6 @@ impl PasswordHash {
             Form::Bcrypt { .. } => "bcrypt",
             Form::Pbkdf2 { .. } => "pbkdf2",
         }
-    }
-}
-
-impl fmt::Debug for PasswordHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:***", self.algorithm())
     }
 }
 

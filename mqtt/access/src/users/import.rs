@@ -49,19 +49,12 @@ pub enum ImportError {
 }
 
 /// Which user of the file: a line of CSV, or an element of JSON counted from 1.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 pub enum ImportedUser {
+    #[display("line {_0}")]
     Line(u64),
+    #[display("user {_0} of the array")]
     Element(u64),
-}
-
-impl std::fmt::Display for ImportedUser {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Line(line) => write!(f, "line {line}"),
-            Self::Element(index) => write!(f, "user {index} of the array"),
-        }
-    }
 }
 
 /// One user as the file has it.

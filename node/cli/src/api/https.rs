@@ -54,15 +54,11 @@ fn in_words(error: io::Error) -> io::Error {
 }
 
 /// A connection behind its handshake.
+#[derive(derive_more::Debug)]
+#[debug("Encrypted")]
 pub(crate) struct Encrypted {
     buffers: LazyBuffers,
     stream: StreamOwned<ClientConnection, TransportAdapter>,
-}
-
-impl std::fmt::Debug for Encrypted {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Encrypted").finish_non_exhaustive()
-    }
 }
 
 impl Transport for Encrypted {

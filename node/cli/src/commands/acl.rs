@@ -67,7 +67,8 @@ pub(crate) struct RmArgs {
 }
 
 /// What the client would do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Action {
     Publish,
     Subscribe,
@@ -176,13 +177,10 @@ fn show(nodes: &Value, format: Format) -> Exit {
 
 fn run_check(args: &CheckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let (qos, ip) = (args.qos.to_string(), args.ip.map(|ip| ip.to_string()));
-    let action = match args.action {
-        Action::Publish => "publish",
-        Action::Subscribe => "subscribe",
-    };
+
     let query = [
         ("clientid", Some(args.client.as_str())),
-        ("action", Some(action)),
+        ("action", Some(args.action.into())),
         ("topic", Some(args.topic.as_str())),
         ("username", args.username.as_deref()),
         ("ip_address", ip.as_deref()),

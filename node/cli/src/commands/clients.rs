@@ -30,7 +30,8 @@ pub(crate) enum ClientsCommand {
 }
 
 /// Whether a client is connected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum State {
     Connected,
     /// Its session waits for it.
@@ -100,10 +101,7 @@ pub(crate) fn run_clients(args: &ClientsArgs) -> Exit {
 }
 
 fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let state = args.state.map(|state| match state {
-        State::Connected => "connected",
-        State::Disconnected => "disconnected",
-    });
+    let state = args.state.map(Into::into);
     let query = [
         ("like_clientid", args.like.as_deref()),
         ("username", args.username.as_deref()),

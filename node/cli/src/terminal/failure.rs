@@ -5,7 +5,8 @@ use crate::Exit;
 use crate::terminal::out;
 
 /// Why a command did not get its answer: what to print, and how to end.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{what}")]
 pub struct Failure {
     pub(crate) exit: Exit,
     pub(crate) what: String,
@@ -50,11 +51,5 @@ impl Failure {
     pub(crate) fn end(self) -> Exit {
         out::error(None, self.what);
         self.exit
-    }
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.what)
     }
 }

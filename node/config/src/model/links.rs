@@ -12,13 +12,15 @@ use crate::setting::{Effective, Reader, Setting};
 const TLS_FILES: [&str; 3] = ["cacertfile", "certfile", "keyfile"];
 
 /// The links of the file, in order. They seed the replicated list.
-#[derive(Clone, PartialEq, Default)]
+#[derive(Clone, PartialEq, Default, derive_more::Debug)]
+#[debug("{seeds:?}")]
 pub struct LinkSeeds {
     seeds: Vec<LinkSeed>,
 }
 
 /// One link of the file. `Debug` hides its secrets.
-#[derive(Clone, PartialEq)]
+#[derive(Clone, PartialEq, derive_more::Debug)]
+#[debug("{}", redact(value))]
 pub struct LinkSeed {
     value: Value,
     config: Option<LinkConfig>,
@@ -112,18 +114,6 @@ impl LinkSeed {
 /// link resolves itself.
 fn is_path(text: &str) -> bool {
     !text.is_empty() && !text.contains("-----BEGIN") && !text.contains("${")
-}
-
-impl std::fmt::Debug for LinkSeeds {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(&self.seeds).finish()
-    }
-}
-
-impl std::fmt::Debug for LinkSeed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}", redact(&self.value))
-    }
 }
 
 impl Setting for LinkSeeds {

@@ -168,7 +168,8 @@ settings! {
 }
 
 /// What a listener speaks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum ListenerKind {
     Tcp,
     Ssl,
@@ -179,12 +180,7 @@ pub enum ListenerKind {
 impl ListenerKind {
     /// The word as it stands in the configuration file.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Ssl => "ssl",
-            Self::Ws => "ws",
-            Self::Wss => "wss",
-        }
+        self.into()
     }
 }
 

@@ -95,14 +95,9 @@ settings! {
 }
 
 /// The fields of a request. Never printed, because fixed fields are often API keys.
-#[derive(Clone, Default, PartialEq)]
+#[derive(Clone, Default, PartialEq, derive_more::Debug)]
+#[debug("***")]
 pub struct RequestBody(pub Map<String, Value>);
-
-impl std::fmt::Debug for RequestBody {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("***")
-    }
-}
 
 impl Scalar for RequestBody {
     const SECRET: bool = true;

@@ -304,7 +304,8 @@ fn judge_clock(name: &str, whose: &str, off: Duration) -> Finding {
 }
 
 /// How a check ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum CheckResult {
     Ok,
     Skipped,
@@ -314,12 +315,7 @@ pub(crate) enum CheckResult {
 
 impl CheckResult {
     pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Skipped => "skipped",
-            Self::Warn => "warn",
-            Self::Fail => "fail",
-        }
+        self.into()
     }
 }
 
