@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
-use spanmq_link_protocol::config::{ChangeEffect, LinkConfig, POOL_UNSET, PartEffect};
+use spanmq_link_protocol::config::{LinkConfig, POOL_UNSET, Restarts};
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_segment::SegmentError;
@@ -143,22 +143,22 @@ impl Reconciler {
     /// What a change of a running link means for its parts (C-15).
     fn change(&mut self, state: &Arc<LinkState>, old: &LinkEntry, new: &LinkEntry) {
         let name = &new.config.name;
-        let effect = ChangeEffect::of_update(&old.config, &new.config);
-        if effect.pool == PartEffect::Restart || effect.replication == PartEffect::Restart {
+        let restarts = Restarts::between(&old.config, &new.config);
+        if restarts.pool || restarts.replication {
             state.status.forget_server();
         }
         if let Some(buffer) = state.buffer.read().as_ref() {
             buffer.lock().configure(new.config.buffer.clone());
         }
-        if effect.pool == PartEffect::Restart {
+        if restarts.pool {
             self.restart_pool(state, name);
         } else if old.paused != new.paused
             && let Some(running) = self.running.get(name)
         {
             running.pool.iter().for_each(|actor| actor.do_send(SetPaused(new.paused)));
         }
-        let sends_differently = new.config.mqtt.is_some() && effect.pool == PartEffect::Restart;
-        if effect.replication == PartEffect::Restart || sends_differently {
+        let sends_differently = new.config.mqtt.is_some() && restarts.pool;
+        if restarts.replication || sends_differently {
             self.restart_replication(state, name);
         }
     }

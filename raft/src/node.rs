@@ -304,11 +304,6 @@ impl RaftNode {
         self.0.views.reader()
     }
 
-    /// Makes readers of the publishers' view.
-    pub fn readers(&self) -> ViewReaderFactory {
-        self.0.views.clone()
-    }
-
     /// Whether this node may acknowledge what it matched before this call (docs/guarantees.md).
     pub fn lease_held(&self) -> bool {
         self.0.core.lease.is_held(LeaseTime::now())

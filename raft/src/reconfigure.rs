@@ -25,7 +25,7 @@ use crate::core::{Core, Metrics};
 use crate::kinds;
 use crate::leader_log::{not_leader, read_index, refused, stopping, write};
 use crate::members::membership;
-use crate::status::reachability;
+use crate::status::is_reachable;
 use crate::types::{NodeId, NodeInfo};
 
 /// Between two looks what is due.
@@ -63,7 +63,7 @@ fn goal(core: &Core) -> Option<Goal> {
     let learner = |id| {
         let matched = replication.get(&id).copied().flatten();
         let lag = matched.map(|matched| last.saturating_sub(matched.index));
-        Learner { id, lag, answers: reachability(core, id).0 }
+        Learner { id, lag, answers: is_reachable(core, id) }
     };
     let learners: Vec<_> =
         metrics.membership_config.membership().learner_ids().map(learner).collect();

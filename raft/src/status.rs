@@ -2,14 +2,10 @@
 
 use openraft::ServerState;
 use spanmq_membership::{failures_left, failures_tolerated};
-use spanmq_port::{NodeId as PortNodeId, PeerState};
+use spanmq_port::NodeId as PortNodeId;
 use spanmq_state::Digest;
 
-use crate::{
-    core::{Core, Phase},
-    lease::LeaseTime,
-    types::NodeId,
-};
+use crate::{core::Core, lease::LeaseTime, types::NodeId};
 
 /// What a node does in its Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,22 +26,16 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether its cluster port answers us. We ourselves are always reachable.
     pub reachable: bool,
-    /// Why not.
-    pub reason: Option<String>,
-    /// How far its log agrees with ours; only on the leader.
-    pub matched: Option<u64>,
 }
 
 /// A node's view of its cluster.
 #[derive(Debug, Clone)]
 pub struct Status {
     pub node_id: NodeId,
-    pub node_name: String,
     pub cluster_name: String,
     /// 32 hexadecimal digits, once the node belongs to a cluster.
     pub cluster_id: Option<String>,
     pub incarnation: u64,
-    pub phase: Phase,
     pub role: Role,
     pub term: u64,
     pub leader: Option<NodeId>,
@@ -86,25 +76,20 @@ pub(crate) fn status(core: &Core) -> Status {
     let voters: Vec<NodeId> = membership.voter_ids().collect();
     let committed = *metrics.membership_config.log_id() <= applied;
     let changing = membership.get_joint_config().len() > 1 || !committed;
-    let members = membership.nodes().map(|(id, info)| {
-        let (reachable, reason) = reachability(core, *id);
-        MemberStatus {
-            id: *id,
-            name: info.name.clone(),
-            addr: info.addr.clone(),
-            voter: voters.contains(id),
-            reachable,
-            reason,
-            matched: matched(&metrics, *id),
-        }
+    let members = membership.nodes().map(|(id, info)| MemberStatus {
+        id: *id,
+        name: info.name.clone(),
+        addr: info.addr.clone(),
+        voter: voters.contains(id),
+        reachable: is_reachable(core, *id),
     });
     Status {
         node_id: core.me,
-        node_name: identity.node_name,
+
         cluster_name: core.options.cluster_name.clone(),
         cluster_id: identity.cluster.map(|cluster| hex(cluster.id)),
         incarnation: identity.incarnation,
-        phase: core.phase.borrow().clone(),
+
         role: role(&metrics),
         term: metrics.current_term,
         leader: metrics.current_leader,
@@ -114,7 +99,7 @@ pub(crate) fn status(core: &Core) -> Status {
             && (voters.len() >= core.options.voters_max || membership.learner_ids().count() == 0),
         failures_left: failures_left(
             membership.get_joint_config(),
-            |voter| reachability(core, *voter).0,
+            |voter| is_reachable(core, *voter),
             committed,
         ),
         failures_tolerated: failures_tolerated(voters.len()),
@@ -140,22 +125,8 @@ fn role(metrics: &crate::core::Metrics) -> Role {
     }
 }
 
-fn matched(metrics: &crate::core::Metrics, id: NodeId) -> Option<u64> {
-    metrics.replication.as_ref()?.get(&id)?.map(|matched| matched.index)
-}
-
-pub(crate) fn reachability(core: &Core, id: NodeId) -> (bool, Option<String>) {
-    if id == core.me {
-        return (true, None);
-    }
-    match core.pool.get(PortNodeId(id)) {
-        None => (false, Some("not dialled yet".to_owned())),
-        Some(peer) => match &*peer.state().borrow() {
-            PeerState::Up { .. } => (true, None),
-            PeerState::Connecting => (false, Some("connecting".to_owned())),
-            PeerState::Down { reason, .. } => (false, Some(reason.to_string())),
-        },
-    }
+pub(crate) fn is_reachable(core: &Core, id: NodeId) -> bool {
+    id == core.me || core.pool.get(PortNodeId(id)).is_some_and(|peer| peer.state().borrow().is_up())
 }
 
 fn hex(bytes: [u8; 16]) -> String {

@@ -72,11 +72,9 @@ pub enum Event {
         actor: ActorKey,
         incarnation: u64,
     },
-    /// The actor, or all actors of a remote, were removed by someone else.
+    /// The actor was removed by someone else.
     ActorRemoved(ActorKey),
-    RemoteRemoved {
-        cluster: String,
-    },
+
     Tick,
 }
 

@@ -24,6 +24,7 @@ pub mod crossing;
 pub mod dedup;
 pub mod expiry;
 pub mod forward;
+#[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod ids;
 pub mod inbound;

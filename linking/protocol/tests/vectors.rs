@@ -10,7 +10,7 @@ use spanmq_link_protocol::config::TopicList;
 use spanmq_link_protocol::ids;
 use spanmq_link_protocol::message::{ControlOp, InitResult, MessageRecord, Qos, RouteOp, Sender};
 use spanmq_link_protocol::term::{DecodeLimits, compress_when_smaller};
-use spanmq_link_protocol::topics::ControlTopic;
+use spanmq_link_protocol::topics::PREFIX;
 use support::{bytes_of, canonical, notation, publish_payload, recorded, spec_vectors};
 
 const LIMITS: DecodeLimits = DecodeLimits { depth: 16, terms: 65_536, inflated_bytes: 1_114_112 };
@@ -58,7 +58,7 @@ fn every_encoder_vector_is_read_and_written_with_the_same_meaning() {
         let payload = bytes_of(&vector["payload_hex"]);
         let topic = vector["mqtt_topic"].as_str().unwrap();
         let kind = topic.split('/').nth(2).unwrap();
-        assert!(ControlTopic::parse(topic).is_some(), "{topic}");
+        assert!(topic.starts_with(PREFIX), "{topic}");
         check_payload(name, kind, &payload);
         let text = vector["term"].as_str().unwrap();
         assert_eq!(notation(&payload), text, "{name}");

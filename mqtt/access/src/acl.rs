@@ -72,6 +72,7 @@ impl Decision {
     }
 
     /// The line of the rule that decided.
+    #[cfg(test)]
     pub fn rule(&self) -> Option<u32> {
         match self.cause {
             Cause::Rule { line, .. } => Some(line),

@@ -101,14 +101,6 @@ impl UserStore {
         Self { user_id_type, users: BTreeMap::new() }
     }
 
-    pub fn len(&self) -> usize {
-        self.users.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.users.is_empty()
-    }
-
     pub fn get(&self, user_id: &str) -> Option<&User> {
         self.users.get(user_id)
     }
@@ -119,12 +111,9 @@ impl UserStore {
     }
 
     /// Adds or replaces a user; returns the former one.
+    #[cfg(test)]
     pub fn insert(&mut self, user: User) -> Option<User> {
         self.users.insert(user.user_id.clone(), user)
-    }
-
-    pub fn remove(&mut self, user_id: &str) -> Option<User> {
-        self.users.remove(user_id)
     }
 
     /// Adds the users that are not there yet and says how many those were.

@@ -1,8 +1,6 @@
 //! The reason codes that this crate's decisions lead to (MQTT 5.0 §2.4). The shell maps them to
 //! its codec's types, and for 3.1.1 to a close or to silence.
 
-/// 0x00: the normal answer.
-pub const SUCCESS: u8 = 0x00;
 /// 0x82: the peer broke the protocol.
 pub const PROTOCOL_ERROR: u8 = 0x82;
 /// 0x87: the client lacks the right.

@@ -14,17 +14,6 @@ pub enum BadTopic {
     InvalidChar,
 }
 
-impl BadTopic {
-    /// The machine word of C-6.
-    pub fn cause(&self) -> &'static str {
-        match self {
-            Self::Empty => "empty_topic",
-            Self::TooLong => "topic_too_long",
-            Self::InvalidChar => "topic_invalid_char",
-        }
-    }
-}
-
 /// Checks a topic name without keeping it.
 ///
 /// # Errors
@@ -53,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_name_holds_no_wildcard_and_no_nul() {
-        assert_eq!(TopicName::new("").unwrap_err().cause(), "empty_topic");
+        assert_eq!(TopicName::new("").unwrap_err(), BadTopic::Empty);
         assert_eq!(TopicName::new("a/+").unwrap_err(), BadTopic::InvalidChar);
         assert_eq!(TopicName::new("a#").unwrap_err(), BadTopic::InvalidChar);
         assert_eq!(TopicName::new("a\0").unwrap_err(), BadTopic::InvalidChar);
@@ -63,7 +52,7 @@ mod tests {
     #[test]
     fn a_name_ends_at_65535_bytes() {
         assert!(TopicName::new("x".repeat(65_535)).is_ok());
-        assert_eq!(TopicName::new("x".repeat(65_536)).unwrap_err().cause(), "topic_too_long");
+        assert_eq!(TopicName::new("x".repeat(65_536)).unwrap_err(), BadTopic::TooLong);
     }
 
     #[test]

@@ -70,16 +70,6 @@ impl<V> NameTable<V> {
         (entry != NONE).then(|| &self.entry(entry).1)
     }
 
-    pub fn get_mut(&mut self, name: &str) -> Option<&mut V> {
-        let entry = self.node(self.find(name)?).entry;
-        let slot = self.entries.get_mut(entry as usize)?;
-        slot.as_mut().map(|(_, value)| value)
-    }
-
-    pub fn contains(&self, name: &str) -> bool {
-        self.get(name).is_some()
-    }
-
     /// Sets the value of a name and returns the former one.
     pub fn insert(&mut self, name: TopicName, value: V) -> Option<V> {
         let mut at = ROOT;
@@ -118,10 +108,6 @@ impl<V> NameTable<V> {
             at = self.remove_leaf(at);
         }
         Some(value)
-    }
-
-    pub fn clear(&mut self) {
-        *self = Self::default();
     }
 
     /// All names, in no order.

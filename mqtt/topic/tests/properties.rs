@@ -230,7 +230,7 @@ proptest! {
         prop_assert_eq!(&all, &naive);
         for (f, v) in naive {
             prop_assert_eq!(table.get(&f), Some(&v));
-            prop_assert_eq!(table.get_mut(&f).copied(), Some(v));
+
         }
     }
 

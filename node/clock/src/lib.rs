@@ -50,12 +50,6 @@ impl Instant {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
     }
 
-    /// The same.
-    #[must_use]
-    pub fn duration_since(self, earlier: Self) -> Duration {
-        self.saturating_duration_since(earlier)
-    }
-
     /// None where that is beyond the years that can be told.
     #[must_use]
     pub fn checked_add(self, duration: Duration) -> Option<Self> {

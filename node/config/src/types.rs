@@ -105,11 +105,6 @@ impl NodeName {
         &self.text
     }
 
-    /// The part before the `@`.
-    pub fn name(&self) -> &str {
-        self.text.get(..self.at).unwrap_or_default()
-    }
-
     /// The part after the `@`.
     pub fn host(&self) -> &str {
         self.text.get(self.at + 1..).unwrap_or_default()

@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior},
 };
 
-use crate::counters::{Counters, add, count};
+use crate::counters::{Counters, count};
 use crate::frame::{self, Frame, FrameDecoder, FrameError, FrameKind};
 use crate::queue::{Held, QueueRx};
 use crate::tuning::PortTuning;
@@ -92,9 +92,6 @@ async fn read_frame<R: AsyncRead + Unpin>(
         };
         if n == 0 {
             return Err(CloseReason::Eof);
-        }
-        if let Some(counters) = counters {
-            add(&counters.bytes_in, n as u64);
         }
     }
 }
@@ -184,7 +181,7 @@ pub(crate) async fn run(
             }
         }
     };
-    let mut writer = Writer { io: write_half, out: BytesMut::new(), epoch, counters };
+    let mut writer = Writer { io: write_half, out: BytesMut::new(), epoch };
     let ended: Result<(), CloseReason> = tokio::select! {
         ended = reading => ended,
         ended = writer.run(outbox, pongs_rx, tuning) => ended,
@@ -205,14 +202,13 @@ fn stamp(mut body: &[u8], kind: &'static str) -> Result<u64, FrameError> {
     }
 }
 
-struct Writer<'a, W> {
+struct Writer<W> {
     io: W,
     out: BytesMut,
     epoch: Instant,
-    counters: &'a Counters,
 }
 
-impl<W: AsyncWrite + Unpin> Writer<'_, W> {
+impl<W: AsyncWrite + Unpin> Writer<W> {
     /// Writes what waits, in batches, and a ping at every tick. Ends when all senders are gone.
     async fn run(
         &mut self,
@@ -260,11 +256,9 @@ impl<W: AsyncWrite + Unpin> Writer<'_, W> {
 
     fn push(&mut self, frame: &OutFrame) {
         frame.encode(&mut self.out);
-        count(&self.counters.frames_out);
     }
 
     async fn write(&mut self) -> io::Result<()> {
-        add(&self.counters.bytes_out, self.out.len() as u64);
         self.io.write_all(&self.out).await?;
         self.out.clear();
         if self.out.capacity() > 4 * WRITE_BYTES {

@@ -23,26 +23,14 @@ macro_rules! counters {
             }
         }
 
-        impl CountersSnapshot {
-            /// Name and value of each counter, for metrics.
-            pub fn each(&self) -> impl Iterator<Item = (&'static str, u64)> {
-                [$((stringify!($name), self.$name),)*].into_iter()
-            }
-        }
+
     };
 }
 
 counters! {
-    /// Bytes received after TLS.
-    bytes_in,
-    /// Bytes sent before TLS.
-    bytes_out,
     frames_in,
-    frames_out,
     /// Connections that passed the handshake.
     connected,
-    /// Dials that did not end in a connection.
-    dials_failed,
     /// Connections after the first one of a stream.
     reconnects,
     /// Handshakes refused by us or by the other side.
@@ -73,10 +61,6 @@ counters! {
     rtt_us,
 }
 
-pub(crate) fn add(counter: &AtomicU64, n: u64) {
-    counter.fetch_add(n, Relaxed);
-}
-
 pub(crate) fn count(counter: &AtomicU64) {
-    add(counter, 1);
+    counter.fetch_add(1, Relaxed);
 }

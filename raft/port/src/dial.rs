@@ -1,11 +1,6 @@
 //! One attempt to reach a peer: address, TCP, TLS, handshake.
 
-use std::{
-    error::Error,
-    io,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-};
+use std::{error::Error, io, net::IpAddr, sync::Arc};
 
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::TlsConnector;
@@ -15,7 +10,7 @@ use crate::context::{PortContext, Security};
 use crate::dial_map::DialMap;
 use crate::error::{DialError, is_tls};
 use crate::frame::HANDSHAKE_FRAME_BYTES_MAX;
-use crate::handshake::{self, Greeting, HandshakeError};
+use crate::handshake::{self, HandshakeError};
 use crate::hello::{Purpose, Refusal, Sought};
 use crate::identity::NodeId;
 use crate::peer_info::{PeerId, PeerInfo};
@@ -95,8 +90,6 @@ async fn greet(
     purpose: Purpose,
     tcp: TcpStream,
 ) -> Result<(FrameIo, PeerId), DialError> {
-    let broken = |source| DialError::Broken { address: address.to_owned(), source };
-    let peer_address = tcp.peer_addr().map_err(broken)?;
     let io = secure(context, address, tcp).await?;
     let mut io = FrameIo::new(io, HANDSHAKE_FRAME_BYTES_MAX);
     let meant = |hello: &crate::Hello| match target.node {
@@ -106,14 +99,13 @@ async fn greet(
         _ => Ok(()),
     };
     let sought = target.node.zip(target.name.clone()).map(|(node, name)| Sought { node, name });
-    let greeting = handshake::greet(&mut io, context, purpose, sought, meant)
+    let hello = handshake::greet(&mut io, context, purpose, sought, meant)
         .await
         .map_err(|error| dial_error(address, error))?;
-    Ok((io, peer_id(greeting, peer_address)))
+    Ok((io, peer_id(hello)))
 }
 
-pub(crate) fn peer_id(greeting: Greeting, address: SocketAddr) -> PeerId {
-    let Greeting { hello, protocol } = greeting;
+pub(crate) fn peer_id(hello: crate::Hello) -> PeerId {
     PeerId(Arc::new(PeerInfo {
         node_id: hello.node_id,
         node_name: hello.node_name,
@@ -121,8 +113,6 @@ pub(crate) fn peer_id(greeting: Greeting, address: SocketAddr) -> PeerId {
         instance: hello.instance,
         incarnation: hello.incarnation,
         purpose: hello.purpose,
-        protocol,
-        address,
         advertised: hello.additions.address,
     }))
 }

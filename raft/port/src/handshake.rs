@@ -39,13 +39,6 @@ impl From<std::io::Error> for HandshakeError {
     }
 }
 
-/// What a finished handshake knows of the other side.
-#[derive(Debug)]
-pub(crate) struct Greeting {
-    pub(crate) hello: Hello,
-    pub(crate) protocol: u16,
-}
-
 /// The dialler's half. `sought`: the member that we mean to reach; `extra` adds conditions.
 pub(crate) async fn greet(
     io: &mut FrameIo,
@@ -53,13 +46,11 @@ pub(crate) async fn greet(
     purpose: Purpose,
     sought: Option<Sought>,
     extra: impl FnOnce(&Hello) -> Result<(), Refusal>,
-) -> Result<Greeting, HandshakeError> {
+) -> Result<Hello, HandshakeError> {
     let ours = context.hello_to(purpose, sought);
     io.write(&Frame::new(FrameKind::Hello, ours.encode())).await?;
     let theirs = read_hello(io).await?;
-    let verdict = context
-        .check(Side::Dialler, &ours, &theirs)
-        .and_then(|protocol| extra(&theirs).map(|()| protocol));
+    let verdict = context.check(Side::Dialler, &ours, &theirs).and_then(|_| extra(&theirs));
     conclude(io, theirs, verdict).await
 }
 
@@ -68,7 +59,7 @@ pub(crate) async fn answer(
     io: &mut FrameIo,
     context: &PortContext,
     extra: impl FnOnce(&Hello) -> Result<(), Refusal>,
-) -> Result<Greeting, HandshakeError> {
+) -> Result<Hello, HandshakeError> {
     let theirs = match read_hello(io).await {
         Ok(theirs) => theirs,
         Err(HandshakeError::Closed(CloseReason::Frame(error))) => {
@@ -80,22 +71,20 @@ pub(crate) async fn answer(
     };
     let ours = context.hello(theirs.purpose);
     io.write(&Frame::new(FrameKind::Hello, ours.encode())).await?;
-    let verdict = context
-        .check(Side::Acceptor, &ours, &theirs)
-        .and_then(|protocol| extra(&theirs).map(|()| protocol));
+    let verdict = context.check(Side::Acceptor, &ours, &theirs).and_then(|_| extra(&theirs));
     conclude(io, theirs, verdict).await
 }
 
 async fn conclude(
     io: &mut FrameIo,
     hello: Hello,
-    verdict: Result<u16, Refusal>,
-) -> Result<Greeting, HandshakeError> {
+    verdict: Result<(), Refusal>,
+) -> Result<Hello, HandshakeError> {
     match verdict {
-        Ok(protocol) => {
+        Ok(()) => {
             io.write(&Frame::new(FrameKind::Accepted, Vec::new())).await?;
             expect_accepted(io).await?;
-            Ok(Greeting { hello, protocol })
+            Ok(hello)
         }
         Err(refusal) => {
             refuse(io, &refusal.to_string(), refusal.meaning()).await;

@@ -1,7 +1,5 @@
 //! Who a node is: the ids that the handshake compares, and what is known of the other side.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// The number of a member, as Raft knows it. `0` means "not assigned yet" (while joining).
@@ -30,32 +28,14 @@ macro_rules! random_id {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[derive(derive_more::Debug, derive_more::Display)]
+        #[debug("{self}")]
+        #[display("{}", data_encoding::HEXLOWER.encode(_0))]
         pub struct $name(pub [u8; 16]);
 
-        impl $name {
-            /// A fresh one; equal ones do not happen (128 random bits).
-            pub fn random() -> Self {
-                Self(rand::random())
-            }
 
-            /// Reads what [`Display`](fmt::Display) wrote: 32 hexadecimal digits.
-            pub fn parse(text: &str) -> Option<Self> {
-                let bytes = data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?;
-                Some(Self(bytes.try_into().ok()?))
-            }
-        }
 
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&data_encoding::HEXLOWER.encode(&self.0))
-            }
-        }
 
-        impl fmt::Debug for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Display::fmt(self, f)
-            }
-        }
     };
 }
 
@@ -93,17 +73,4 @@ pub enum Known {
     Member(InstanceId),
     /// It was a member and has been removed.
     Removed,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_id_reads_back_what_it_prints() {
-        let id = ClusterId::random();
-        assert_eq!(ClusterId::parse(&id.to_string()), Some(id));
-        assert_eq!(ClusterId::parse("12"), None);
-        assert_eq!(ClusterId::parse("not hexadecimal"), None);
-    }
 }

@@ -230,11 +230,11 @@ async fn greet(
         permit = Some(shared.establish()?);
         Ok(())
     };
-    let greeting = handshake::answer(&mut io, &shared.context, extra).await?;
+    let hello = handshake::answer(&mut io, &shared.context, extra).await?;
     let limit = shared.context.tuning().established_max;
     let too_many = || HandshakeError::from(Refusal::TooManyConnections { limit });
     let permit = permit.ok_or_else(too_many)?;
-    Ok(Some(Member { io, peer: peer_id(greeting, address), permit }))
+    Ok(Some(Member { io, peer: peer_id(hello), permit }))
 }
 
 /// Members get their stream; who wants to enrol is served here and gets nothing else.

@@ -30,13 +30,10 @@ use crate::tuning::PortTuning;
 pub enum PeerState {
     /// The first dial has not ended yet.
     Connecting,
-    Up {
-        peer: PeerId,
-        since: Instant,
-    },
+    Up,
+
     Down {
         reason: Arc<str>,
-        since: Instant,
         /// It says that this node was removed from the cluster.
         removed_us: bool,
     },
@@ -45,7 +42,7 @@ pub enum PeerState {
 impl PeerState {
     /// Whether requests can be sent.
     pub fn is_up(&self) -> bool {
-        matches!(self, Self::Up { .. })
+        matches!(self, Self::Up)
     }
 }
 
@@ -62,7 +59,7 @@ pub(crate) struct PeerShared {
 /// A live connection, and the means to notice that its peer has moved or was removed.
 pub(crate) struct Connected {
     pub(crate) io: FrameIo,
-    pub(crate) peer: PeerId,
+
     pub(crate) target: watch::Receiver<Option<Target>>,
 }
 
@@ -79,7 +76,7 @@ impl PeerShared {
                 _ = target.changed() => continue,
             };
             match dialled {
-                Ok((io, peer)) => return Some(Connected { io, peer, target }),
+                Ok((io, _)) => return Some(Connected { io, target }),
                 Err(error) => log_failure(&current, purpose, &chain(&error), &mut last),
             }
             backoff.pause(&mut target).await;
@@ -94,12 +91,10 @@ impl PeerShared {
         let dialled = dial::dial(&self.context, target, purpose).await;
         match &dialled {
             Ok(_) => count(&self.counters.connected),
-            Err(error) => {
-                count(&self.counters.dials_failed);
-                if matches!(error, DialError::Refused(_) | DialError::RefusedByPeer { .. }) {
-                    count(&self.counters.refused);
-                }
+            Err(DialError::Refused(_) | DialError::RefusedByPeer { .. }) => {
+                count(&self.counters.refused)
             }
+            Err(_) => {}
         }
         dialled
     }
@@ -344,7 +339,7 @@ impl Driver {
         self.stream.send_replace(StreamState::Up(Arc::clone(&client)));
         tracing::info!(node = peer.node_id.0, purpose = ?self.purpose, "peer connected");
         if let Some(public) = &self.public {
-            public.send_replace(PeerState::Up { peer, since: Instant::now() });
+            public.send_replace(PeerState::Up);
         }
         let counters = &self.shared.counters;
         let reason = tokio::select! {
@@ -366,7 +361,7 @@ impl Driver {
             public.send_if_modified(|state| match state {
                 PeerState::Down { reason: known, .. } if *known == reason => false,
                 _ => {
-                    *state = PeerState::Down { reason, since: Instant::now(), removed_us };
+                    *state = PeerState::Down { reason, removed_us };
                     true
                 }
             });

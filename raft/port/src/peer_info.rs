@@ -1,6 +1,5 @@
 //! What a node knows about the other end of a connection.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::hello::{Hello, Purpose};
@@ -41,10 +40,6 @@ pub struct PeerInfo {
     pub incarnation: u64,
     /// What the connection is for.
     pub purpose: Purpose,
-    /// The protocol version that both sides speak.
-    pub protocol: u16,
-    /// The address at the other end of the socket (a proxy's, perhaps).
-    pub address: SocketAddr,
     /// Where members reach it; older versions do not say so.
     pub advertised: Option<String>,
 }

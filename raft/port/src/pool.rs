@@ -48,11 +48,6 @@ impl PeerPool {
         Self { inner: Arc::new(Inner { context, runtime, peers: Mutex::default() }) }
     }
 
-    /// The context that the pool was made with.
-    pub fn context(&self) -> &PortContext {
-        &self.inner.context
-    }
-
     /// Adds a peer and begins to dial it; a known one is dialled anew if its address changed.
     pub fn add(&self, node: NodeId, name: &str, address: &str) -> Peer {
         let target =

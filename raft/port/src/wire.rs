@@ -13,7 +13,6 @@ use crate::counters::{Counters, count};
 use crate::error::{WireClosed, WireSendError};
 use crate::frame::{Frame, FrameError, FrameKind};
 use crate::peer::{Connected, Peer, PeerShared};
-use crate::peer_info::PeerId;
 use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
 use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
@@ -129,7 +128,6 @@ impl WireTx {
 /// One connection of a wire, on the sending side.
 #[derive(Debug)]
 pub struct WireSession {
-    peer: Option<PeerId>,
     tx: WireTx,
     acks: QueueRx<WireAck>,
     ending: Ending,
@@ -140,13 +138,8 @@ impl WireSession {
     pub fn local() -> (Self, WireInbound) {
         let (tx, frames) = relay(FrameKind::Wire, |seq, body| WireFrame { seq, body });
         let (acker, acks) = relay(FrameKind::Ack, |seq, body| WireAck { seq, body });
-        let session = Self { peer: None, tx: WireTx(tx), acks, ending: Ending::default() };
+        let session = Self { tx: WireTx(tx), acks, ending: Ending::default() };
         (session, WireInbound { frames, acker: WireAcker(acker) })
-    }
-
-    /// Who is at the other end, if that is another node.
-    pub fn peer(&self) -> Option<&PeerId> {
-        self.peer.as_ref()
     }
 
     /// The sending end, to be cloned.
@@ -194,11 +187,6 @@ impl Wire {
         Self { shared, lane }
     }
 
-    /// The number of the lane.
-    pub fn lane(&self) -> u16 {
-        self.lane
-    }
-
     /// Dials until a session is there, with back-off between the attempts. Safe to cancel.
     ///
     /// # Errors
@@ -218,7 +206,7 @@ impl Wire {
 }
 
 fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession {
-    let Connected { io, peer, mut target } = connected;
+    let Connected { io, mut target } = connected;
     let tuning = shared.context.tuning().clone();
     let counters = Arc::clone(&shared.counters);
     let (queue, first) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
@@ -231,8 +219,7 @@ fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession 
         counters: Arc::clone(&counters),
         ending: ending.clone(),
     };
-    let session =
-        WireSession { peer: Some(peer), tx: WireTx(numbered), acks, ending: ending.clone() };
+    let session = WireSession { tx: WireTx(numbered), acks, ending: ending.clone() };
     shared.runtime.spawn(async move {
         let mut sink = AckSink(acks_tx);
         let outbox = Outbox { first, rest: None };

@@ -340,7 +340,7 @@ async fn an_idle_connection_lives_and_its_round_trip_is_measured() {
     let counters = peer.counters().snapshot();
     assert_eq!((counters.dead, counters.reconnects), (0, 0));
     assert!(counters.rtt_us > 0);
-    assert!(matches!(*peer.state().borrow(), PeerState::Up { .. }));
+    assert!(matches!(*peer.state().borrow(), PeerState::Up));
 }
 
 #[tokio::test]

@@ -91,6 +91,7 @@ impl SegmentLog {
     }
 
     /// Records before this sequence survive a power loss.
+    #[cfg(test)]
     pub fn synced(&self) -> u64 {
         self.synced
     }

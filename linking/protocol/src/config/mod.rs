@@ -29,7 +29,7 @@ mod tuning;
 mod units;
 mod warnings;
 
-pub use change::{ChangeEffect, PartEffect};
+pub use change::Restarts;
 pub use edit::{edit, merge};
 pub use error::{PathBase, ValidationError, all_errors_text, first_error_text};
 pub use link::{INFLIGHT_UNSET, LinkConfig, POOL_UNSET};

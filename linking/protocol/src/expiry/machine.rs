@@ -107,10 +107,7 @@ impl Expiry {
                 self.remove(&actor);
                 Vec::new()
             }
-            Event::RemoteRemoved { cluster } => {
-                self.remotes.remove(&cluster);
-                Vec::new()
-            }
+
             Event::Tick => {
                 let pause = self.settings.gc_interval;
                 if self.collected.is_some_and(|last| now.duration_since(last) < pause) {

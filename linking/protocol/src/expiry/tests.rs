@@ -204,7 +204,7 @@ fn what_others_removed_is_not_expired_again() {
     rig.init("eu", "n1", 1, false);
     rig.init("us", "n1", 1, false);
     rig.feed(Event::ActorRemoved(key("eu", "n1")));
-    rig.feed(Event::RemoteRemoved { cluster: "us".into() });
+    rig.feed(Event::ActorRemoved(key("us", "n1")));
     assert_eq!(rig.after(60 * SECOND), []);
 }
 

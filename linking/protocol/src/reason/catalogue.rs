@@ -94,29 +94,6 @@ words! {
 }
 
 impl ReasonWord {
-    /// Whether retrying sooner or later may help without anybody acting. The others are logged as
-    /// warnings, because a person must change something.
-    pub const fn heals_by_itself(self) -> bool {
-        use ReasonWord as W;
-        matches!(
-            self,
-            W::ConnectionRefused
-                | W::ConnectTimeout
-                | W::Unreachable
-                | W::ConnectionLost
-                | W::KeepAliveTimeout
-                | W::ServerBusy
-                | W::HandshakeTimeout
-                | W::BatchTimeout
-                | W::UnackedTooLong
-                | W::SessionEnded
-                | W::SyncOverflow
-                | W::NoQuorum
-                | W::NodeUnreachable
-                | W::Starting
-        )
-    }
-
     /// The remote answered, and somebody must change something there or here.
     pub const fn is_refusal(self) -> bool {
         use ReasonWord as W;

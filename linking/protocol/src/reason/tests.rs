@@ -35,11 +35,33 @@ fn machine_words_are_unique() {
     assert_eq!(words.len(), ReasonWord::ALL.len());
 }
 
+/// Whether retrying sooner or later may help without anybody acting.
+fn heals_by_itself(word: ReasonWord) -> bool {
+    use ReasonWord as W;
+    matches!(
+        word,
+        W::ConnectionRefused
+            | W::ConnectTimeout
+            | W::Unreachable
+            | W::ConnectionLost
+            | W::KeepAliveTimeout
+            | W::ServerBusy
+            | W::HandshakeTimeout
+            | W::BatchTimeout
+            | W::UnackedTooLong
+            | W::SessionEnded
+            | W::SyncOverflow
+            | W::NoQuorum
+            | W::NodeUnreachable
+            | W::Starting
+    )
+}
+
 #[test]
 fn what_needs_a_person_comes_with_advice() {
     for word in ReasonWord::ALL {
         let advice = Reason::new(*word).advice(&context());
-        assert!(word.heals_by_itself() || !advice.is_empty(), "{}", word.as_str());
+        assert!(heals_by_itself(*word) || !advice.is_empty(), "{}", word.as_str());
     }
 }
 

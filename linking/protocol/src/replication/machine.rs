@@ -93,10 +93,6 @@ impl Replication {
         ReplicationCounters { pending: self.syncer.len() as u64, ..self.counters }
     }
 
-    pub fn incarnation(&self) -> Option<u64> {
-        self.incarnation
-    }
-
     /// Takes an event, returns what to do, in order. Late or unexpected events change nothing.
     pub fn handle(&mut self, now: Instant, event: Event) -> Vec<Command> {
         let mut out = Vec::new();

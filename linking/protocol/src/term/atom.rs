@@ -2,54 +2,49 @@
 
 use std::borrow::Cow;
 
-macro_rules! atoms {
-    ($($(#[$doc:meta])* $variant:ident = $text:literal),* $(,)?) => {
-        /// An atom we may send. The remote decodes in safe mode: one unknown atom fails the whole
-        /// payload, so no other text can become an atom here.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum Atom { $($(#[$doc])* $variant),* }
-
-        impl Atom {
-            /// Every atom of the list.
-            pub const ALL: &'static [Atom] = &[$(Atom::$variant),*];
-
-            /// The text on the wire.
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Atom::$variant => $text),* }
-            }
-
-            /// The atom with this text, if it is on the list.
-            pub fn find(text: &str) -> Option<Atom> {
-                match text { $($text => Some(Atom::$variant),)* _ => None }
-            }
-        }
-    };
+/// An atom we may send. The remote decodes in safe mode: one unknown atom fails the whole
+/// payload, so no other text can become an atom here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
+#[cfg_attr(test, derive(strum::VariantArray))]
+#[strum(serialize_all = "snake_case")]
+pub enum Atom {
+    Message,
+    Dup,
+    Retain,
+    True,
+    False,
+    Undefined,
+    Ok,
+    Error,
+    Mqtt,
+    Properties,
+    ClientAttrs,
+    Peername,
+    Peerhost,
+    ProtoVer,
+    Protocol,
+    Username,
+    #[strum(serialize = "$op")]
+    Op,
+    #[strum(serialize = "Payload-Format-Indicator")]
+    PayloadFormatIndicator,
+    #[strum(serialize = "Message-Expiry-Interval")]
+    MessageExpiryInterval,
+    #[strum(serialize = "Content-Type")]
+    ContentType,
+    #[strum(serialize = "Response-Topic")]
+    ResponseTopic,
+    #[strum(serialize = "Correlation-Data")]
+    CorrelationData,
+    #[strum(serialize = "User-Property")]
+    UserProperty,
 }
 
-atoms! {
-    Message = "message",
-    Dup = "dup",
-    Retain = "retain",
-    True = "true",
-    False = "false",
-    Undefined = "undefined",
-    Ok = "ok",
-    Error = "error",
-    Mqtt = "mqtt",
-    Properties = "properties",
-    ClientAttrs = "client_attrs",
-    Peername = "peername",
-    Peerhost = "peerhost",
-    ProtoVer = "proto_ver",
-    Protocol = "protocol",
-    Username = "username",
-    Op = "$op",
-    PayloadFormatIndicator = "Payload-Format-Indicator",
-    MessageExpiryInterval = "Message-Expiry-Interval",
-    ContentType = "Content-Type",
-    ResponseTopic = "Response-Topic",
-    CorrelationData = "Correlation-Data",
-    UserProperty = "User-Property",
+impl Atom {
+    /// The text on the wire.
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
 }
 
 impl From<bool> for Atom {

@@ -179,12 +179,14 @@ fn payloads_are_compressed_only_when_that_pays() {
 }
 
 #[test]
-fn every_atom_is_found_by_its_text_and_no_other_text_is_one() {
-    for atom in Atom::ALL {
-        assert_eq!(Atom::find(atom.as_str()), Some(*atom));
-    }
-    assert_eq!(Atom::ALL.len(), 23);
-    assert_eq!(Atom::find("emqx_dashboard"), None);
+fn atoms_have_the_texts_that_the_remote_knows() {
+    let texts: Vec<_> =
+        <Atom as strum::VariantArray>::VARIANTS.iter().map(|atom| atom.as_str()).collect();
+    let known = "message dup retain true false undefined ok error mqtt properties client_attrs \
+        peername peerhost proto_ver protocol username $op Payload-Format-Indicator \
+        Message-Expiry-Interval Content-Type Response-Topic Correlation-Data \
+        User-Property";
+    assert_eq!(texts.join(" "), known);
 }
 
 proptest! {

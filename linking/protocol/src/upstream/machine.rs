@@ -90,6 +90,7 @@ impl UpstreamConnection {
     }
 
     /// The actor that speaks here, once accepted.
+    #[cfg(test)]
     pub fn actor(&self) -> Option<(&ActorKey, u64)> {
         let session = self.session.as_ref().filter(|session| session.accepted)?;
         Some((&session.actor, session.incarnation))

@@ -53,6 +53,7 @@ pub enum AclError {
 
 impl AclError {
     /// Where the fault is, when it is at one place.
+    #[cfg(test)]
     pub fn place(&self) -> Option<&Place> {
         match self {
             Self::Unexpected { at, .. }

@@ -181,7 +181,7 @@ fn existing_users_are_kept_on_bootstrap_a8() {
         namespace: None,
     });
     assert_eq!(store.bootstrap(csv(text, ImportKind::Plain).unwrap()), 1);
-    assert!(store.iter().all(|user| fits(&user.password)) && store.len() == 2);
+    assert!(store.iter().all(|user| fits(&user.password)) && store.iter().count() == 2);
 }
 
 fn csv(text: &str, kind: ImportKind) -> Result<Vec<User>, ImportError> {

@@ -102,6 +102,7 @@ impl Session {
 
     /// Bytes of these.
     #[must_use]
+    #[cfg(any(test, feature = "fuzz"))]
     pub const fn inbox_bytes(&self) -> u64 {
         self.inbox.bytes()
     }
@@ -114,6 +115,7 @@ impl Session {
 
     /// Bytes of these.
     #[must_use]
+    #[cfg(any(test, feature = "fuzz"))]
     pub const fn spilled_bytes(&self) -> u64 {
         self.inbox.spilled_bytes()
     }
@@ -126,6 +128,7 @@ impl Session {
 
     /// PUBLISH flows of the client that are not over.
     #[must_use]
+    #[cfg(any(test, feature = "fuzz"))]
     pub fn inbound_flows(&self) -> usize {
         self.inbound.len()
     }
@@ -258,6 +261,7 @@ impl Session {
 
     /// The options of one filter.
     #[must_use]
+    #[cfg(test)]
     pub fn subscription(&self, filter: &Subscription) -> Option<&SubscriptionOptions> {
         self.subscriptions.get(filter)
     }

@@ -38,14 +38,6 @@ impl LinkSeeds {
         self.seeds.iter().filter_map(|seed| seed.config.as_ref())
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.seeds.is_empty()
-    }
-
-    pub fn len(&self) -> usize {
-        self.seeds.len()
-    }
-
     pub(crate) fn seeds_mut(&mut self) -> &mut [LinkSeed] {
         &mut self.seeds
     }

@@ -69,12 +69,6 @@ impl Links {
         self.revision
     }
 
-    /// The last hidden counter of a name, also of one that is deleted.
-    #[must_use]
-    pub fn counter(&self, name: &str) -> Option<u64> {
-        self.counters.get(name).copied()
-    }
-
     /// Costs a pass over all links, so [`State`](crate::State) asks only after a change.
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = EntryHash::new(4).u64(self.revision).value(&self.counters);

@@ -105,12 +105,6 @@ impl Peer {
         self.held_since_ms.is_none() && !self.actors.is_empty()
     }
 
-    /// Whether any route has the filter.
-    #[must_use]
-    pub fn wants(&self, filter: &str) -> bool {
-        self.shards.of(filter).filters.contains_key(filter)
-    }
-
     /// Up to `limit` routes after (filter, id), in shard order.
     #[must_use]
     pub fn page(&self, after: Option<(&str, &str)>, limit: usize) -> Vec<LearntRoute> {

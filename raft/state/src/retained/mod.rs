@@ -6,7 +6,6 @@ mod stamps;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -69,23 +68,6 @@ impl Retained {
     #[must_use]
     pub fn get(&self, topic: &str) -> Option<&RetainedMessage> {
         self.shards.of(topic).names.get(topic)
-    }
-
-    /// The messages whose topic `filter` matches, in no order, until `found` breaks. Walks the
-    /// table under the caller's lock: give it a clone of the state when the filter is wide.
-    pub fn matching<B>(
-        &self,
-        filter: &str,
-        mut found: impl FnMut(&TopicName, &RetainedMessage) -> ControlFlow<B>,
-    ) -> ControlFlow<B> {
-        if !filter.contains(['+', '#']) {
-            let shard = self.shards.of(filter);
-            return shard.names.try_for_each_matching(filter, &mut found);
-        }
-        for shard in self.shards.iter() {
-            shard.names.try_for_each_matching(filter, &mut found)?;
-        }
-        ControlFlow::Continue(())
     }
 
     /// Messages that `filter` matches, a page at a time: from shard `cursor` on (0 = the first)

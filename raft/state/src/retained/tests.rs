@@ -80,12 +80,6 @@ fn pages_by_filter_meet_every_match_once() {
     assert_eq!(topics.len(), 300, "`#` does not match $-topics");
     let (page, next) = r.page("a/7", 0, 20);
     assert_eq!((page.len(), next), (1, None));
-    let mut seen = 0;
-    let flow = r.matching("a/+", |_, _| {
-        seen += 1;
-        if seen == 5 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    assert!(flow.is_break());
 }
 
 fn write(topic: &str, payload: &str, client: &str, at_ms: Millis) -> RetainedCommand {

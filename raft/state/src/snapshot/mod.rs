@@ -17,7 +17,6 @@ mod tests;
 
 pub use decoder::{SnapshotDecoder, SnapshotError};
 
-use crate::digest::Digest;
 use crate::state::State;
 
 /// The format written and read.
@@ -44,24 +43,6 @@ pub struct Snapshot {
 impl Snapshot {
     pub(crate) fn new(state: State) -> Self {
         Self { state }
-    }
-
-    /// The raft index it stands at.
-    #[must_use]
-    pub fn applied(&self) -> u64 {
-        self.state.applied()
-    }
-
-    /// Its digest.
-    #[must_use]
-    pub fn digest(&self) -> Digest {
-        self.state.digest()
-    }
-
-    /// The state itself, for reading without a lock.
-    #[must_use]
-    pub fn state(&self) -> &State {
-        &self.state
     }
 
     /// The stream, chunk by chunk of about 256 KiB; made while it is read, so memory stays small.

@@ -2,40 +2,38 @@
 
 use super::*;
 
-fn effect(fields: Value) -> ChangeEffect {
-    ChangeEffect::of_update(&created(json!({})), &created(fields))
+const NONE: Restarts = Restarts { replication: false, pool: false };
+
+fn effect(fields: Value) -> Restarts {
+    Restarts::between(&created(json!({})), &created(fields))
 }
 
 #[test]
 fn each_row_of_the_table_of_changes() {
-    use PartEffect::{Keep, Restart};
     for (fields, replication, pool) in [
-        (json!({ "server": "other" }), Restart, Restart),
-        (json!({ "clientid": "x" }), Restart, Restart),
-        (json!({ "username": "u" }), Restart, Restart),
-        (json!({ "password": "p" }), Restart, Restart),
-        (json!({ "ssl": { "enable": true } }), Restart, Restart),
-        (json!({ "topics": ["a"] }), Restart, Keep),
-        (json!({ "pool_size": 2 }), Keep, Restart),
-        (json!({ "retry_interval": "20s" }), Keep, Restart),
-        (json!({ "max_inflight": 2 }), Keep, Restart),
-        (json!({ "resource_opts": { "start_timeout": "1s" } }), Keep, Restart),
-        (json!({ "tcp_opts": { "nodelay": true } }), Keep, Restart),
-        (json!({ "inbound": { "username": "u" } }), Keep, Keep),
-        (json!({ "share_client_address": false }), Keep, Keep),
+        (json!({ "server": "other" }), true, true),
+        (json!({ "clientid": "x" }), true, true),
+        (json!({ "username": "u" }), true, true),
+        (json!({ "password": "p" }), true, true),
+        (json!({ "ssl": { "enable": true } }), true, true),
+        (json!({ "topics": ["a"] }), true, false),
+        (json!({ "pool_size": 2 }), false, true),
+        (json!({ "retry_interval": "20s" }), false, true),
+        (json!({ "max_inflight": 2 }), false, true),
+        (json!({ "resource_opts": { "start_timeout": "1s" } }), false, true),
+        (json!({ "tcp_opts": { "nodelay": true } }), false, true),
+        (json!({ "inbound": { "username": "u" } }), false, false),
+        (json!({ "share_client_address": false }), false, false),
     ] {
         let effect = effect(fields.clone());
         assert_eq!((effect.replication, effect.pool), (replication, pool), "{fields}");
-        assert!(effect.bump_counter, "{fields}");
-        assert!(!effect.drop_buffers, "{fields}: buffers survive every change (C-15)");
     }
 }
 
 #[test]
 fn no_difference_is_no_effect_however_it_is_written() {
     let effect = effect(json!({ "retry_interval": 15000, "pool_size": "8", "enable": "true" }));
-    assert_eq!(effect, ChangeEffect::of_update(&created(json!({})), &created(json!({}))));
-    assert!(!effect.bump_counter);
+    assert_eq!(effect, NONE);
 }
 
 // C-12
@@ -43,31 +41,21 @@ fn no_difference_is_no_effect_however_it_is_written() {
 fn the_hidden_counter_is_no_change_by_itself() {
     let old = created(json!({}));
     let counted = LinkConfig { ps_actor_incarnation: 7, ..old.clone() };
-    assert_eq!(ChangeEffect::of_update(&old, &counted), ChangeEffect::of_update(&old, &old));
+    assert_eq!(Restarts::between(&old, &counted), NONE);
 }
 
 #[test]
-fn enabling_starts_and_disabling_stops_and_loses_the_buffer() {
+fn enabling_and_disabling_are_no_restart() {
     let on = created(json!({}));
     let off = created(json!({ "enable": false, "pool_size": 1 }));
-    let stop = ChangeEffect::of_update(&on, &off);
-    assert_eq!((stop.replication, stop.pool), (PartEffect::Stop, PartEffect::Stop));
-    assert!(stop.drop_buffers && stop.bump_counter);
-    let start = ChangeEffect::of_update(&off, &on);
-    assert_eq!((start.replication, start.pool), (PartEffect::Start, PartEffect::Start));
-    assert!(!start.drop_buffers && start.bump_counter);
-    let create = ChangeEffect::of_create(&on);
-    assert_eq!((create.replication, create.bump_counter), (PartEffect::Start, false));
-    assert_eq!(ChangeEffect::of_create(&off).replication, PartEffect::Keep);
-    assert!(ChangeEffect::of_delete(&on).drop_buffers);
+    assert_eq!(Restarts::between(&on, &off), NONE);
+    assert_eq!(Restarts::between(&off, &on), NONE);
 }
 
 #[test]
-fn a_change_of_a_disabled_link_starts_nothing_but_counts() {
+fn a_change_of_a_disabled_link_starts_nothing() {
     let off = |size: u32| created(json!({ "enable": false, "pool_size": size }));
-    let effect = ChangeEffect::of_update(&off(1), &off(2));
-    assert_eq!((effect.replication, effect.pool), (PartEffect::Keep, PartEffect::Keep));
-    assert!(effect.bump_counter && !effect.drop_buffers);
+    assert_eq!(Restarts::between(&off(1), &off(2)), NONE);
 }
 
 fn codes(link: &LinkConfig) -> Vec<&'static str> {
