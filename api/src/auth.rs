@@ -183,8 +183,7 @@ fn no_header() -> ApiError {
 }
 
 fn find_key(shared: &Shared, name: &str, secret: &str) -> Option<StoredKey> {
-    let mut found = None;
-    shared.node.read(&mut |state| found = StoredKey::find(state, name));
+    let found = shared.node.get(|state| StoredKey::find(state, name));
     let now = now_ms();
     found.filter(|stored| {
         stored.key.secret.verify(secret)

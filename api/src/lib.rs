@@ -36,6 +36,7 @@ mod waiting;
 pub use audit::AuditLog;
 pub use config::{ApiConfig, HttpsConfig, OidcConfig};
 pub use handlers::access::{BootstrapError, FirstAdmin, bootstrap_admin};
+pub use handlers::links::spec as link_spec;
 pub use history::History;
 pub use question::{
     answer,

@@ -24,8 +24,7 @@ pub(crate) const LIFE_MAX_MS: u64 = 24 * 3_600 * 1_000;
 const RENEWED_EVERY_MS: u64 = 60_000;
 
 pub(crate) fn find_user(shared: &Shared, username: &str) -> Option<DashboardUser> {
-    let mut found = None;
-    shared.node.read(&mut |state| found = DashboardUser::find(state, username));
+    let found = shared.node.get(|state| DashboardUser::find(state, username));
     found.map(|(user, _)| user)
 }
 
@@ -76,8 +75,7 @@ fn find(shared: &Shared, id: &str) -> Option<(Login, Option<Revision>)> {
     if let Some(login) = shared.local_logins.0.lock().get(id) {
         return Some((login.clone(), None));
     }
-    let mut found = None;
-    shared.node.read(&mut |state| found = Login::find(state, id));
+    let found = shared.node.get(|state| Login::find(state, id));
     found.map(|(login, revision)| (login, Some(revision)))
 }
 

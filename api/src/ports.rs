@@ -244,6 +244,15 @@ pub trait Node: Send + Sync + 'static {
     fn certificates(&self) -> BoxFuture<Vec<CertificateView>>;
 }
 
+impl dyn Node {
+    /// What `look` finds in the replicated state, under the lock of [`Node::read`].
+    pub(crate) fn get<T>(&self, look: impl Fn(&State) -> T) -> T {
+        let mut found = None;
+        self.read(&mut |state| found = Some(look(state)));
+        found.expect("`read` calls back")
+    }
+}
+
 /// HTTP to the OpenID provider. It verifies the server's certificate, follows no redirect, and limits
 /// time and size.
 pub trait ProviderHttp: std::fmt::Debug + Send + Sync {

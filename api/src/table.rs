@@ -29,6 +29,7 @@ use crate::paths::is_followed;
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
 /// What the document says about one operation.
+#[derive(Default)]
 pub(crate) struct Op {
     tag: &'static str,
     summary: &'static str,
@@ -41,15 +42,7 @@ pub(crate) struct Op {
 
 /// Begins the documentation of an operation.
 pub(crate) fn op(tag: &'static str, summary: &'static str) -> Op {
-    Op {
-        tag,
-        summary,
-        params: Vec::new(),
-        body: None,
-        answers: Vec::new(),
-        schemas: Vec::new(),
-        open: false,
-    }
+    Op { tag, summary, ..Op::default() }
 }
 
 impl Op {
@@ -76,8 +69,7 @@ impl Op {
 
     pub(crate) fn json<T: ToSchema>(mut self, status: u16) -> Self {
         let content = self.content::<T>();
-        self.answers.push((status, Some(("application/json", content))));
-        self
+        self.answer(status, "application/json", content)
     }
 
     /// A page of rows. Each sort of page is a schema of its own, named after its rows.
@@ -88,35 +80,26 @@ impl Op {
         self.schemas.push((name.clone(), Page::<T>::schema()));
         let schema = RefOr::<Schema>::Ref(Ref::from_schema_name(name));
         let content = ContentBuilder::new().schema(Some(schema)).build();
-        self.answers.push((200, Some(("application/json", content))));
-        self
+        self.answer(200, "application/json", content)
     }
 
     pub(crate) fn list<T: ToSchema>(mut self, status: u16) -> Self {
         let content = self.list_content::<T>();
-        self.answers.push((status, Some(("application/json", content))));
-        self
+        self.answer(status, "application/json", content)
     }
 
-    pub(crate) fn text(mut self, status: u16) -> Self {
-        let schema = ObjectBuilder::new().schema_type(Type::String).build();
-        let content = Content::new(Some(Schema::from(schema)));
-        self.answers.push((status, Some(("text/plain", content))));
-        self
+    pub(crate) fn text(self, status: u16) -> Self {
+        self.answer(status, "text/plain", Content::new(Some(string())))
     }
 
-    pub(crate) fn event_stream(mut self, status: u16) -> Self {
-        let schema = ObjectBuilder::new().schema_type(Type::String).build();
-        let content = Content::new(Some(Schema::from(schema)));
-        self.answers.push((status, Some(("text/event-stream", content))));
-        self
+    pub(crate) fn event_stream(self, status: u16) -> Self {
+        self.answer(status, "text/event-stream", Content::new(Some(string())))
     }
 
     /// JSON of any shape.
-    pub(crate) fn any_json(mut self, status: u16) -> Self {
+    pub(crate) fn any_json(self, status: u16) -> Self {
         let content = Content::new(Some(Schema::from(ObjectBuilder::new().build())));
-        self.answers.push((status, Some(("application/json", content))));
-        self
+        self.answer(status, "application/json", content)
     }
 
     pub(crate) fn empty(mut self, status: u16) -> Self {
@@ -131,6 +114,11 @@ impl Op {
                 self = self.json::<ErrorBody>(*status);
             }
         }
+        self
+    }
+
+    fn answer(mut self, status: u16, kind: &'static str, content: Content) -> Self {
+        self.answers.push((status, Some((kind, content))));
         self
     }
 
@@ -280,6 +268,10 @@ fn operation(path: &str, method: &HttpMethod, op: Op) -> OperationBuilder {
     }
 }
 
+fn string() -> Schema {
+    ObjectBuilder::new().schema_type(Type::String).build().into()
+}
+
 fn verb(method: &HttpMethod) -> &'static str {
     match method {
         HttpMethod::Get => "get",
@@ -294,7 +286,7 @@ fn consistency() -> Parameter {
         .name("consistency")
         .parameter_in(ParameterIn::Query)
         .description(Some("`local`: what this node knows, without asking the leader."))
-        .schema(Some(Schema::from(ObjectBuilder::new().schema_type(Type::String).build())))
+        .schema(Some(string()))
         .build()
 }
 
@@ -305,7 +297,7 @@ fn path_parameters(path: &str) -> Vec<Parameter> {
             .name(name)
             .parameter_in(ParameterIn::Path)
             .required(Required::True)
-            .schema(Some(Schema::from(ObjectBuilder::new().schema_type(Type::String).build())))
+            .schema(Some(string()))
             .build()
     };
     names.map(parameter).collect()

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::Phase;
@@ -14,7 +15,6 @@ use spanmq_state::command::AlarmCommand;
 use crate::ports::Ports;
 use crate::registry::Registry;
 use crate::status::StatusView;
-use crate::upstream::now_ms;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// A pool that is down for a moment is no alarm: connections come back after a second.
@@ -86,7 +86,7 @@ pub(crate) async fn run(registry: Arc<Registry>, ports: Ports, node: u64) {
 }
 
 fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
-    let at_ms = now_ms();
+    let at_ms = wall_ms();
     let raised = wanted.iter().filter(|(name, _)| !known.contains_key(*name));
     let raised = raised.map(|(name, why)| AlarmCommand::Activate {
         name: name.as_str().into(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::expiry::{Command, Event, Expiry, ExpirySettings, StoredActor};
 use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_state::Command as StateCommand;
@@ -12,7 +13,6 @@ use spanmq_state::command::{ActorRef, RemoteCommand};
 
 use crate::heartbeats::Heartbeat;
 use crate::ports::Ports;
-use crate::upstream::now_ms;
 
 /// Longest time until the machine hears what other nodes have accepted.
 const LOOK_MAX: Duration = Duration::from_secs(1);
@@ -149,12 +149,12 @@ fn state_command(command: Command) -> StateCommand {
             incarnation,
         },
         Command::Hold { cluster } => {
-            RemoteCommand::Hold { peer: cluster.as_str().into(), since_ms: now_ms() }
+            RemoteCommand::Hold { peer: cluster.as_str().into(), since_ms: wall_ms() }
         }
         Command::Release { actor, incarnation } => RemoteCommand::ActorsSeen {
             peer: peer(&actor),
             actors: one(&actor, incarnation),
-            at_ms: now_ms(),
+            at_ms: wall_ms(),
         },
         Command::Forget { cluster } => RemoteCommand::PeerForget { peer: cluster.as_str().into() },
     })

@@ -210,7 +210,8 @@ impl ForwardActor {
         if self.bundle.count() == 0 {
             return;
         }
-        let id = (!self.bundled.is_empty()).then(|| self.packet_id());
+        let id =
+            (!self.bundled.is_empty()).then(|| client::free_id(&mut self.next_id, &self.waiting));
         self.waiting.extend(id.map(|id| (id, std::mem::take(&mut self.bundled))));
         let (link, payload) = (self.wire.link.as_ref(), self.bundle.payload());
         let result = link.map_or(Ok(()), |link| link.forward(&self.topic, id, payload));
@@ -224,16 +225,6 @@ impl ForwardActor {
     fn forget_answers(&mut self) {
         let unanswered = self.waiting.drain().flat_map(|(_, sent)| sent);
         self.sent_before.extend(unanswered);
-    }
-
-    fn packet_id(&mut self) -> NonZeroU16 {
-        loop {
-            self.next_id = self.next_id.wrapping_add(1);
-            match NonZeroU16::new(self.next_id) {
-                Some(id) if !self.waiting.contains_key(&id) => return id,
-                _ => {}
-            }
-        }
     }
 
     /// All that is done leaves the buffer at once.

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::binding::Principal;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing;
@@ -19,9 +20,7 @@ use spanmq_link_protocol::upstream::code;
 use spanmq_queue::{Gather, Outcome};
 
 use crate::registry::{LinkState, Speaker};
-use crate::upstream::{
-    Answer, ControlPublish, ControlReply, InboundClient, Shared, now_ms, stranger,
-};
+use crate::upstream::{Answer, ControlPublish, ControlReply, InboundClient, Shared, stranger};
 
 /// An inbound connection: for whom it speaks, and what becomes of its messages.
 pub(crate) struct Caller {
@@ -238,7 +237,7 @@ impl Caller {
 
     /// O-6.
     fn note_skew(&self, link: &LinkState, cluster: &str, records: &[MessageRecord]) {
-        let (now, now_ms) = (Instant::now(), now_ms());
+        let (now, now_ms) = (Instant::now(), wall_ms());
         let mut estimate = link.skew.lock();
         for record in records {
             estimate.note(now, now_ms, record.timestamp_ms);

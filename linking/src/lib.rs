@@ -37,7 +37,7 @@ mod timer;
 mod upstream;
 mod warnings;
 
-pub use buffer::{BufferProgress, CopiedBatch};
+pub use buffer::{BufferProgress, BufferStats, CopiedBatch};
 pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
@@ -120,27 +120,6 @@ pub struct Warning {
     pub reason: Reason,
     /// Who speaks for the remote on this node, if that matters.
     pub speaker: Option<Speaker>,
-}
-
-/// Buffer gauges and counters of a link.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct BufferView {
-    /// Messages that wait or are under way.
-    pub messages: u64,
-    /// Their bytes.
-    pub bytes: u64,
-    /// Of these on disk.
-    pub disk_bytes: u64,
-    /// Unix milliseconds of the oldest.
-    pub oldest_at_ms: Option<u64>,
-    /// Dropped for their age.
-    pub dropped_expired: u64,
-    /// Dropped for lack of room.
-    pub dropped_queue_full: u64,
-    /// Dropped for other reasons.
-    pub dropped_other: u64,
-    /// Refused to the publisher.
-    pub rejected: u64,
 }
 
 impl Linking {
@@ -377,22 +356,13 @@ impl Linking {
 
     /// What a link does on this node.
     #[must_use]
-    pub fn status(&self, link: &str) -> Option<(LinkEntry, Arc<Status>, BufferView)> {
+    pub fn status(&self, link: &str) -> Option<(LinkEntry, Arc<Status>, BufferStats)> {
         let state = self.registry.get(link)?;
         let mut buffer = state.buffer_stats().unwrap_or_default();
         buffer.add(&state.status.dropped());
-        let view = BufferView {
-            messages: buffer.messages,
-            bytes: buffer.bytes,
-            disk_bytes: buffer.disk_bytes,
-            oldest_at_ms: buffer.oldest_at_ms,
-            dropped_expired: buffer.dropped_expired,
-            dropped_queue_full: buffer.dropped_queue_full,
-            dropped_other: buffer.dropped_other,
-            rejected: buffer.rejected,
-        };
+
         let entry = state.entry.read().clone();
-        Some((entry, state.status.clone(), view))
+        Some((entry, state.status.clone(), buffer))
     }
 
     /// Messages handed to all links, and those that came over them, since start or reset.

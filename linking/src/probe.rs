@@ -23,7 +23,7 @@ use crate::reconciler::Reconciler;
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
 
 /// What the remote allows, from its CONNACK (W-6).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct PeerLimits {
     /// Unacknowledged messages.
     pub receive_maximum: u16,

@@ -125,7 +125,7 @@ impl Replicator {
                 client::connect(self, ctx, spec, attempt, CONNECT_LIMIT);
             }
             Command::Subscribe { topic } => {
-                let id = self.packet_id();
+                let id = client::free_id(&mut self.next_id, &self.waiting);
                 self.send(ctx, |link| link.subscribe(id, &topic));
             }
             Command::Publish(packet) => self.publish(packet, ctx),
@@ -152,7 +152,7 @@ impl Replicator {
 
     fn publish(&mut self, packet: Packet, ctx: &mut Context<Self>) {
         let id = packet.token.map(|token| {
-            let id = self.packet_id();
+            let id = client::free_id(&mut self.next_id, &self.waiting);
             self.waiting.insert(id, token);
             id
         });
@@ -161,16 +161,6 @@ impl Replicator {
             let topic = packet.topic.as_str();
             link.publish(&Outgoing { topic, payload: &packet.payload, id, dup: false, answer })
         });
-    }
-
-    fn packet_id(&mut self) -> NonZeroU16 {
-        loop {
-            self.next_id = self.next_id.wrapping_add(1);
-            match NonZeroU16::new(self.next_id) {
-                Some(id) if !self.waiting.contains_key(&id) => return id,
-                _ => {}
-            }
-        }
     }
 
     /// A connection that does not take a packet is lost; the machine hears it afterwards, so that

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use smallvec::SmallVec;
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::DispatchStrategy;
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::inbound::DropCause;
@@ -13,7 +14,7 @@ use spanmq_link_protocol::message::{MessageRecord, Qos};
 use spanmq_queue::{Outcome, REJECTED};
 use spanmq_supervisor::Critical;
 
-use crate::buffer::{Append, Appends, CopiedBatch, Head, now_ms};
+use crate::buffer::{Append, Appends, CopiedBatch, Head};
 use crate::forwarder::Wake;
 use crate::ports::OnOutcomes;
 use crate::registry::{LinkState, Registry, Waker};
@@ -278,7 +279,7 @@ fn encode(
     mine.sort_by_key(|(lane, ..)| lane % connections);
     let mut indexes = Vec::with_capacity(mine.len());
     let reads_compact = config.mqtt.is_some() || state.status.reads_compact.load(Ordering::Relaxed);
-    let (at_ms, mut appends) = (now_ms(), Appends::default());
+    let (at_ms, mut appends) = (wall_ms(), Appends::default());
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
         for &(lane, index, Outbound { record, came_over, .. }) in of_connection {
             let record = match crossing::leave(&config, record, came_over.as_deref(), own) {

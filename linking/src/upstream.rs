@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::message::{RouteAction, RouteOp};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
@@ -352,7 +353,7 @@ impl Connection {
         by: Option<String>,
     ) -> InitOutcome {
         let (peer, actor) = (key.cluster.as_str().into(), key.actor.as_str().into());
-        let at_ms = now_ms();
+        let at_ms = wall_ms();
         let init = match by.map(Arc::from) {
             None => RemoteCommand::ActorInit { peer, actor, incarnation, at_ms },
             Some(principal) => {
@@ -405,8 +406,4 @@ fn remote_op(op: RouteOp) -> RemoteOp {
         RouteAction::Add => RemoteOp::Add { filter, id },
         RouteAction::Delete => RemoteOp::Delete { filter, id },
     }
-}
-
-pub(crate) fn now_ms() -> u64 {
-    spanmq_clock::wall_ms()
 }

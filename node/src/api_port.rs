@@ -135,12 +135,11 @@ impl Node for ApiPort {
         }
         let raft = self.raft.clone();
         Box::pin(async move {
-            let proposed = raft.propose_at(commands).await.map_err(|error| match error {
+            raft.propose_at(commands).await.map_err(|error| match error {
                 ProposeError::DiskFull => NotMade::DiskFull,
                 ProposeError::Unknown | ProposeError::NotVisible => NotMade::Open,
                 _ => NotMade::NoQuorum,
-            })?;
-            Ok(Applied { index: proposed.index, replies: proposed.replies })
+            })
         })
     }
 
@@ -273,21 +272,6 @@ fn not_changed(error: MembershipError) -> NotChanged {
         MembershipError::Refused(sentence) => NotChanged::Refused(sentence),
         MembershipError::NoQuorum => NotChanged::NotMade(NotMade::NoQuorum),
         MembershipError::Unknown | MembershipError::Stopping => NotChanged::NotMade(NotMade::Open),
-    }
-}
-
-/// A checked link as the replicated state takes it.
-pub(crate) fn spec(
-    link: &spanmq_link_protocol::config::LinkConfig,
-) -> spanmq_state::command::LinkSpec {
-    use spanmq_link_protocol::config::Reveal;
-    spanmq_state::command::LinkSpec {
-        name: link.name.as_str().into(),
-        server: link.server.as_text().into(),
-        clientid: link.clientid.as_str().into(),
-        enable: link.enable,
-        config: spanmq_state::SecretText::new(link.to_json(Reveal::Stored).to_string()),
-        counter: link.ps_actor_incarnation,
     }
 }
 

@@ -70,13 +70,13 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     if config.cluster.links_source == LinksSource::File {
         let invited = invitation::acceptance(raft)?.map(|accepted| accepted.link);
         let links = config.cluster.links.configs().chain(&invited);
-        let links = links.map(crate::api_port::spec).collect();
+        let links = links.map(spanmq_api::link_spec).collect();
         commands.push(Command::Link(LinkCommand::ReplaceAll { links, expected: None }));
     } else if first {
-        let specs = config.cluster.links.configs().map(crate::api_port::spec);
+        let specs = config.cluster.links.configs().map(spanmq_api::link_spec);
         commands.extend(specs.map(|spec| Command::Link(LinkCommand::Create(spec))));
     } else {
-        let specs: Vec<_> = config.cluster.links.configs().map(crate::api_port::spec).collect();
+        let specs: Vec<_> = config.cluster.links.configs().map(spanmq_api::link_spec).collect();
         let differing = differing(&specs, &raft.state());
         if !differing.is_empty() {
             tracing::info!(

@@ -165,12 +165,12 @@ impl Node {
         let peers = launcher.peers.clone();
         let homes = Homes::start(&config, launcher).await?;
         let broker = homes.broker.clone();
-        broker_slot.set(broker.clone());
+        broker_slot.get_or_init(|| broker.clone());
         reload.on_hangup(Followers::new(&raft, &access, &broker, https.clone()));
         watch::follow_rules(&raft, &access, &broker, &supervisor);
 
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
-        linking_slot.set(linking.clone());
+        linking_slot.get_or_init(|| linking.clone());
         follow_links(&raft, &linking, link_port, &config, &supervisor);
         follow_remotes(&raft, &linking, &supervisor);
         report_heartbeats(&raft, &linking, config.links.actor_ttl, &supervisor);

@@ -36,20 +36,10 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// How many bytes [`encode`] would make.
 pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
-    struct Count(usize);
-    impl std::io::Write for Count {
-        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.0 += bytes.len();
-            Ok(bytes.len())
-        }
-        fn flush(&mut self) -> std::io::Result<()> {
-            Ok(())
-        }
-    }
-    let mut count = Count(1);
-    bincode::serde::encode_into_std_write(value, &mut count, bincode::config::standard())
+    let mut size = bincode::enc::write::SizeWriter { bytes_written: 1 };
+    bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard())
         .expect("counting never fails");
-    count.0
+    size.bytes_written
 }
 
 /// Decodes what [`encode`] wrote.

@@ -13,6 +13,7 @@ use spanmq_port::{PeerId, RequestError, RequestHandler, WireHandler, WireInbound
 
 use crate::core::Core;
 use crate::leader::{self, LeaderError, LeaderRequest};
+use crate::leader_log::stopping;
 use crate::types::{NodeId, TypeConfig};
 use crate::{codec, kinds, lease_tasks};
 
@@ -33,10 +34,6 @@ fn body_of<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
     codec::decode(body).map_err(|error| RequestError::failed(kinds::BAD_BODY, error.to_string()))
 }
 
-fn stopped(error: impl std::fmt::Display) -> RequestError {
-    RequestError::failed(kinds::STOPPING, error.to_string())
-}
-
 /// Requests on raft connections.
 pub(crate) struct RaftRequests(pub(crate) Weak<Core>);
 
@@ -48,14 +45,14 @@ impl RequestHandler for RaftRequests {
                 let request: AppendEntriesRequest<TypeConfig> = body_of(&body)?;
                 let applied = *core.replica.applied().borrow();
                 if let Some(first) = commits_first(applied, &request) {
-                    core.raft.append_entries(first).await.map_err(stopped)?;
+                    core.raft.append_entries(first).await.map_err(stopping)?;
                 }
-                let answer = core.raft.append_entries(request).await.map_err(stopped)?;
+                let answer = core.raft.append_entries(request).await.map_err(stopping)?;
                 Ok(codec::encode(&answer).into())
             }
             kinds::VOTE => {
                 let request: openraft::raft::VoteRequest<NodeId> = body_of(&body)?;
-                let answer = core.raft.vote(request).await.map_err(stopped)?;
+                let answer = core.raft.vote(request).await.map_err(stopping)?;
                 Ok(codec::encode(&answer).into())
             }
             kinds::LEASE => lease_tasks::answer_lease(&core, from.node_id.0, &body),
@@ -99,17 +96,17 @@ impl RequestHandler for Queries {
                 // Begun, it must come to its end, also when the asker gave up.
                 tokio::spawn(async move { core.receiver.install(&core.raft, from, &body).await })
                     .await
-                    .map_err(stopped)?
+                    .map_err(stopping)?
             }
             kinds::LEADER => {
                 let request: LeaderRequest = body_of(&body)?;
                 tokio::spawn(async move { leader::answer(&core, request).await })
                     .await
-                    .map_err(stopped)?
+                    .map_err(stopping)?
                     .map(|answer| codec::encode(&answer).into())
             }
             kinds::ELECT => {
-                core.raft.trigger().elect().await.map_err(stopped)?;
+                core.raft.trigger().elect().await.map_err(stopping)?;
                 Ok(Bytes::new())
             }
             kind => {

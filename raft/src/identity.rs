@@ -150,10 +150,7 @@ impl DataDir {
 
     /// Stores the identity durably.
     pub(crate) fn write(&self, identity: &NodeIdentity) -> Result<(), IdentityError> {
-        let body = codec::encode(identity);
-        let mut bytes = crc32fast::hash(&body).to_le_bytes().to_vec();
-        bytes.extend(body);
-        Ok(spanmq_segment::replace_file(&self.file(), &bytes)?)
+        Ok(crate::log::marks::replace(&self.file(), identity)?)
     }
 
     /// The identity as it is stored.

@@ -18,12 +18,13 @@ use spanmq_state::{
     Batch, Command, Reply,
     command::{ClusterCommand, ClusterReply, Member},
 };
+use spanmq_text::with_causes;
 
 use crate::core::{Core, Phase};
 use crate::handlers::{Joins, Queries, RaftRequests, Wires};
 use crate::leader::{self, LeaderRequest};
 use crate::options::PortSecurity;
-use crate::stage::{CERTIFICATES, JoinError, fail, has_log, with_causes};
+use crate::stage::{CERTIFICATES, JoinError, fail, has_log};
 use crate::{address, codec, kinds};
 
 /// Pause between two rounds of asking all seeds.

@@ -67,7 +67,7 @@ pub use machine::{AppliedEvents, StateRef};
 pub use node::{MembershipError, RaftNode};
 pub use options::{Announcement, PortSecurity, RaftOptions, StartMode};
 pub use peers::Peers;
-pub use propose::{ProposeError, Proposed};
+pub use propose::ProposeError;
 pub use recover::{RecoverError, Stopped};
 pub use stage::JoinError;
 pub use start::StartError;

@@ -7,6 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use spanmq_port::{CaError, JoinToken, Security};
+use spanmq_state::Applied;
 use spanmq_state::{
     Command, Reply,
     view::{ViewReader, ViewReaderFactory},
@@ -23,7 +24,7 @@ use crate::lease::{HeldLease, LeaseTime};
 use crate::machine::{AppliedEvents, StateRef};
 use crate::options::Announcement;
 use crate::peers::Peers;
-use crate::propose::{self, HANDED_OVER_MAX, Proposal, ProposeError, Proposed};
+use crate::propose::{self, HANDED_OVER_MAX, Proposal, ProposeError};
 use crate::stage::JoinError;
 use crate::start::{self, StartError};
 use crate::status::{self, Status};
@@ -219,7 +220,7 @@ impl RaftNode {
     ///
     /// # Errors
     /// [`ProposeError`].
-    pub async fn propose_at(&self, commands: Vec<Command>) -> Result<Proposed, ProposeError> {
+    pub async fn propose_at(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
         if self.0.core.identity.lock().cluster.is_none() {
             return Err(ProposeError::NotAMember);
         }

@@ -48,7 +48,8 @@ impl Peers {
         A: Future<Output = Result<Bytes, RequestError>> + Send + 'static,
     {
         assert!(kind >= APPLICATION_KINDS, "kinds below {APPLICATION_KINDS} are Raft's own");
-        self.core.handlers.on_query(kind, handler);
+        let mut queries = self.core.handlers.queries.write();
+        queries.insert(kind, Arc::new(move |from, body| Box::pin(handler(from, body))));
     }
 
     /// Lane `lane` of the wires to `node`, `None` when it is not a member. One owner per lane;
@@ -59,7 +60,7 @@ impl Peers {
 
     /// From now on `handler` takes the wires that other nodes open.
     pub fn on_wire(&self, handler: impl WireHandler) {
-        self.core.handlers.on_wire(Arc::new(handler));
+        *self.core.handlers.wires.write() = Some(Arc::new(handler));
     }
 
     /// Whether `node` can be reached, now and with every change; `None` when it is not a member.

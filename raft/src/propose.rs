@@ -66,19 +66,10 @@ impl From<LeaderError> for ProposeError {
     }
 }
 
-/// What a proposal led to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proposed {
-    /// The entry's index: the revision of what it changed.
-    pub index: u64,
-    /// One reply per command.
-    pub replies: Vec<Reply>,
-}
-
 /// One caller's commands.
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Command>,
-    pub(crate) reply: oneshot::Sender<Result<Proposed, ProposeError>>,
+    pub(crate) reply: oneshot::Sender<Result<Applied, ProposeError>>,
 }
 
 impl Proposal {
@@ -92,7 +83,7 @@ struct Sent {
     /// None while a member does not know numbers: such a batch is never proposed twice.
     number: Option<u64>,
     batch: Batch,
-    shares: Vec<(usize, oneshot::Sender<Result<Proposed, ProposeError>>)>,
+    shares: Vec<(usize, oneshot::Sender<Result<Applied, ProposeError>>)>,
     deadline: tokio::time::Instant,
     /// It may be in a log already.
     open: bool,
@@ -275,19 +266,15 @@ async fn applied_here(core: &Core, applied: Applied) -> Result<Applied, ProposeE
 }
 
 fn resolve(
-    shares: Vec<(usize, oneshot::Sender<Result<Proposed, ProposeError>>)>,
+    shares: Vec<(usize, oneshot::Sender<Result<Applied, ProposeError>>)>,
     result: Result<Applied, ProposeError>,
 ) {
-    let mut replies = match &result {
-        Ok(applied) => applied.replies.clone().into_iter(),
-        Err(_) => Vec::new().into_iter(),
-    };
+    let mut result = result.map(|applied| (applied.index, applied.replies.into_iter()));
     for (count, reply) in shares {
-        let mine = match &result {
-            Ok(applied) => Ok(Proposed {
-                index: applied.index,
-                replies: replies.by_ref().take(count).collect(),
-            }),
+        let mine = match &mut result {
+            Ok((index, replies)) => {
+                Ok(Applied { index: *index, replies: replies.take(count).collect() })
+            }
             Err(error) => Err(error.clone()),
         };
         // The caller may have gone.

@@ -2,6 +2,7 @@
 
 use spanmq_membership::{NotJoined, Stage};
 use spanmq_port::{CaError, DialError, ListenError};
+use spanmq_text::with_causes;
 
 use crate::IdentityError;
 use crate::core::{Core, Phase};
@@ -98,14 +99,4 @@ fn change_stage(core: &Core, change: impl FnOnce(Stage) -> Stage) -> Result<(), 
             cluster.stage = change(cluster.stage);
         }
     })
-}
-
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }

@@ -175,12 +175,7 @@ fn absent(shared: &Shared, client_id: &str, unreachable: &[String]) -> ApiError 
 }
 
 fn owner(shared: &Shared, client_id: &str) -> Option<String> {
-    let mut owner = None;
-    shared.node.read(&mut |state| {
-        let node = state.sessions().get(client_id).map(|session| session.owner.node);
-        owner = node.map(|node| node_name(state, node));
-    });
-    owner
+    shared.node.get(|state| Some(node_name(state, state.sessions().get(client_id)?.owner.node)))
 }
 
 async fn client(
@@ -251,9 +246,7 @@ async fn routes(
 ) -> ApiResult<HttpResponse> {
     let limit = limit_of(query.limit)?;
     let after = paging::decode::<1>(query.cursor.as_deref())?.map(|[after]| after);
-    let mut state = None;
-    shared.node.read(&mut |now| state = Some(now.clone()));
-    let state = state.ok_or_else(|| ApiError::internal("The state cannot be read"))?;
+    let state = shared.node.get(State::clone);
     // All filters are looked at: beside the HTTP workers, on a copy that shares the tables.
     let found = web::block(move || first_routes(&state, &query, after.as_deref(), limit + 1)).await;
     let found = found.map_err(|_| ApiError::internal("The routes cannot be read"))?;

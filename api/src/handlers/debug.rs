@@ -51,8 +51,7 @@ async fn routes(shared: web::Data<Shared>) -> impl Responder {
 
 /// How many sessions the directory of this node holds.
 async fn sessions(shared: web::Data<Shared>) -> impl Responder {
-    let mut count = 0;
-    shared.node.read(&mut |state| count = state.sessions().count());
+    let count = shared.node.get(|state| state.sessions().count());
     HttpResponse::Ok().json(json!({ "sessions": count }))
 }
 

@@ -110,8 +110,7 @@ fn sum(rows: Vec<NodeNumbers>) -> NodeNumbers {
 
 /// Sizes of the replicated state, as this node has it.
 pub(crate) fn replicated(node: &dyn Node) -> Numbers {
-    let mut numbers = Numbers::new();
-    node.read(&mut |state| {
+    node.get(|state| {
         let remote = state.remotes().peers().map(|(_, peer)| peer.routes()).sum::<u64>();
         let counts = [
             ("routes", state.routes().filters()),
@@ -123,7 +122,6 @@ pub(crate) fn replicated(node: &dyn Node) -> Numbers {
             ("alarms", state.alarms().standing().len() as u64),
         ];
         let signed = |count| i64::try_from(count).unwrap_or(i64::MAX);
-        numbers = counts.map(|(name, count)| (name.to_owned(), signed(count))).into();
-    });
-    numbers
+        counts.map(|(name, count)| (name.to_owned(), signed(count))).into()
+    })
 }

@@ -131,12 +131,10 @@ async fn cluster(shared: web::Data<Shared>) -> HttpResponse {
 
 /// What PUT `/cluster` set.
 pub(crate) fn description(shared: &Shared) -> String {
-    let mut description = None;
-    shared.node.read(&mut |state| {
-        let setting = state.cluster().setting(DESCRIPTION);
-        description = setting.and_then(|setting| serde_json::from_str(&setting.value).ok());
-    });
-    description.unwrap_or_default()
+    let read = |state: &spanmq_state::State| {
+        serde_json::from_str(&state.cluster().setting(DESCRIPTION)?.value).ok()
+    };
+    shared.node.get(read).unwrap_or_default()
 }
 
 fn info(shared: &Shared) -> ClusterInfo {

@@ -48,10 +48,8 @@ async fn alarms(shared: web::Data<Shared>, query: web::Query<AlarmsQuery>) -> Ht
     if query.activated.unwrap_or(true) {
         return HttpResponse::Ok().json(standing_alarms(&*shared.node).await);
     }
-    let mut rows: Vec<AlarmView> = Vec::new();
-    shared.node.read(&mut |state| {
-        rows = state.alarms().history().map(|alarm| view(state, alarm)).collect();
-    });
+    let mut rows: Vec<AlarmView> =
+        shared.node.get(|state| state.alarms().history().map(|alarm| view(state, alarm)).collect());
     // They are kept oldest first.
     rows.reverse();
     HttpResponse::Ok().json(rows)
@@ -60,10 +58,8 @@ async fn alarms(shared: web::Data<Shared>, query: web::Query<AlarmsQuery>) -> Ht
 /// The alarms that stand now: those of the cluster, and what each node keeps to itself, as far as it
 /// answers.
 pub(crate) async fn standing_alarms(node: &dyn Node) -> Vec<AlarmView> {
-    let mut rows = Vec::new();
-    node.read(&mut |state| {
-        rows = state.alarms().standing().map(|alarm| view(state, alarm)).collect();
-    });
+    let mut rows: Vec<_> =
+        node.get(|state| state.alarms().standing().map(|alarm| view(state, alarm)).collect());
     let (own, _) = gather::<Vec<AlarmView>>(node, &Question::OwnAlarms, None).await;
     rows.extend(own.into_iter().flat_map(|(_, rows)| rows));
     rows

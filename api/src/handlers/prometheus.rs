@@ -105,8 +105,7 @@ fn cluster(text: &mut Text, shared: &Shared) {
         let help = "Members by what this node sees of them.";
         text.add(Kind::Gauge, "cluster_members", help, &[("state", state)], count as f64);
     }
-    let mut sites = 0;
-    shared.node.read(&mut |state| sites = spanmq_sites::Site::names(state).count());
+    let sites = shared.node.get(|state| spanmq_sites::Site::names(state).count());
     gauge(text, "sites", "Sites that this hub has invited and not revoked.", sites as f64);
     let leads = f64::from(u8::from(view.leader == Some(shared.node.id())));
     gauge(text, "raft_leader", "1 on the leader.", leads);

@@ -85,10 +85,7 @@ fn read(
     limit: usize,
     wanted: impl Fn(&RetainedMessage) -> bool,
 ) -> Found {
-    let (mut found, mut next) = (Vec::new(), None);
-    shared.node.read(&mut |state| {
-        (found, next) = state.retained().page(filter, cursor, limit);
-    });
+    let (mut found, next) = shared.node.get(|state| state.retained().page(filter, cursor, limit));
     found.sort_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
     let views = found.iter().filter_map(|(_, message)| view(message, false));
     (views.filter(wanted).collect(), next)
@@ -136,8 +133,7 @@ async fn retained_one(
     shared: web::Data<Shared>,
     topic: web::Path<String>,
 ) -> ApiResult<HttpResponse> {
-    let mut found = None;
-    shared.node.read(&mut |state| found = state.retained().get(&topic).cloned());
+    let found = shared.node.get(|state| state.retained().get(&topic).cloned());
     let found = found.and_then(|message| view(&message, true));
     Ok(HttpResponse::Ok().json(found.ok_or_else(|| no_message(&topic))?))
 }

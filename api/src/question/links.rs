@@ -10,7 +10,7 @@ use spanmq_link_protocol::status::{
     NodeLinkState, NodeMetrics, NodeReport, PoolState, ReasonReport, ReplicationMetrics,
     RouterMetrics, roll_up,
 };
-use spanmq_linking::{BufferView, LatencyView, LinkEntry, Linking, Speaker, StatusView};
+use spanmq_linking::{BufferStats, LatencyView, LinkEntry, Linking, Speaker, StatusView};
 
 use super::{Question, Reply, ask_all, ask_some};
 use crate::ports::Node;
@@ -39,8 +39,8 @@ pub(crate) async fn link_states(node: &dyn Node, links: &[String]) -> Vec<Vec<No
 #[must_use]
 pub fn link_values(node: &dyn Node, with_metrics: bool) -> Vec<LinkValues> {
     let linking = node.linking();
-    let mut links: Vec<String> = Vec::new();
-    node.read(&mut |state| links = state.links().list().map(|l| l.name.to_string()).collect());
+    let links: Vec<String> =
+        node.get(|state| state.links().list().map(|l| l.name.to_string()).collect());
     let values = links.into_iter().filter_map(|link| {
         let report = Some(report(node, &linking, &link)?);
         let state = NodeLinkState { node: node.name().to_string(), report };
@@ -244,8 +244,7 @@ fn explain(
 
 pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<LinkMetrics> {
     let (_, status, buffer) = linking.status(link)?;
-    let mut routes = 0;
-    node.read(&mut |state| routes = state.remotes().peer(link).map_or(0, |peer| peer.routes()));
+    let routes = node.get(|state| state.remotes().peer(link).map_or(0, |peer| peer.routes()));
     let view = status.view();
     let count =
         |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
@@ -274,7 +273,7 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
     })
 }
 
-fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferView) -> ForwardingMetrics {
+fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferStats) -> ForwardingMetrics {
     // Of all pools since start or reset, not only of the present connections.
     let total = view.forwarded;
     let inflight: u64 = view.connections.values().map(|(_, _, inflight)| *inflight as u64).sum();

@@ -29,8 +29,8 @@ pub(crate) async fn record(node: Weak<dyn Node>) {
 
 fn read(node: &dyn Node, began: Instant, link_connections: usize) -> Reading {
     let (metrics, linking) = (node.broker().metrics(), node.linking());
-    let mut names: Vec<Arc<str>> = Vec::new();
-    node.read(&mut |state| names = state.links().list().map(|link| link.name.clone()).collect());
+    let names: Vec<Arc<str>> =
+        node.get(|state| state.links().list().map(|link| link.name.clone()).collect());
     let link = |name: Arc<str>| {
         let (_, status, buffer) = linking.status(&name)?;
         let counts =

@@ -20,7 +20,9 @@ pub use spanmq_queue::{EXPIRED, Outcome, TOO_LARGE};
 use crate::message::Qos;
 use crate::reason::Reason;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
+use strum::IntoStaticStr;
 
 /// Pause between two attempts before jitter: with +10 % still below 1 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(900);
@@ -114,17 +116,7 @@ pub enum Command {
 }
 
 /// State of one connection of the pool.
-#[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Hash,
-    serde::Serialize,
-    serde::Deserialize,
-    strum::IntoStaticStr,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum ConnectionState {

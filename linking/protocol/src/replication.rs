@@ -20,7 +20,9 @@ pub use syncer::Syncer;
 use crate::message::{RouteKey, RouteOp};
 use crate::reason::Reason;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use strum::IntoStaticStr;
 
 /// Heartbeat period, also the age of the last acknowledged traffic that forces a bootstrap.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
@@ -128,17 +130,7 @@ pub struct Packet {
 }
 
 /// Where the actor stands.
-#[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Hash,
-    serde::Serialize,
-    serde::Deserialize,
-    strum::IntoStaticStr,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Phase {

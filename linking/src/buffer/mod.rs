@@ -17,6 +17,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::{BufferConfig, BufferMode, Overflow};
 use spanmq_link_protocol::forward::{Item, LATE, Pace};
 use spanmq_link_protocol::message::Qos;
@@ -27,7 +28,7 @@ pub use copied::{BufferProgress, CopiedBatch};
 
 use record::Buffered;
 pub(crate) use record::{Append, Appends, Head};
-pub(crate) use stats::BufferStats;
+pub use stats::BufferStats;
 
 /// Settled messages on disk between two marks: at most so many are sent twice after a kill -9, which
 /// the remote's window of message ids covers (W-44).
@@ -310,7 +311,7 @@ impl LinkBuffer {
         if generation != self.generation {
             return Some(items);
         }
-        let (now_ms, mut bytes) = (now_ms(), 0);
+        let (now_ms, mut bytes) = (wall_ms(), 0);
         let has_waited = |entry: &Buffered| {
             Duration::from_millis(now_ms.saturating_sub(entry.head.at_ms)) >= LATE
         };
@@ -427,8 +428,4 @@ impl LinkBuffer {
             ..self.stats
         }
     }
-}
-
-pub(crate) fn now_ms() -> u64 {
-    spanmq_clock::wall_ms()
 }

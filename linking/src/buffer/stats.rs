@@ -2,16 +2,16 @@
 
 /// Counters by reason and gauges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct BufferStats {
-    pub(crate) dropped_expired: u64,
-    pub(crate) dropped_queue_full: u64,
-    pub(crate) dropped_other: u64,
-    pub(crate) rejected: u64,
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
-    pub(crate) disk_bytes: u64,
+pub struct BufferStats {
+    pub dropped_expired: u64,
+    pub dropped_queue_full: u64,
+    pub dropped_other: u64,
+    pub rejected: u64,
+    pub messages: u64,
+    pub bytes: u64,
+    pub disk_bytes: u64,
     /// Unix milliseconds of the oldest message, if any.
-    pub(crate) oldest_at_ms: Option<u64>,
+    pub oldest_at_ms: Option<u64>,
 }
 
 impl BufferStats {

@@ -1,4 +1,5 @@
 use super::*;
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::config::{ByteSize, ReplayRate};
 
 /// What a message takes beside its payload.
@@ -9,7 +10,7 @@ fn append(lane: u64, text: &str) -> Append {
 }
 
 fn with_qos(qos: Qos, lane: u64, text: &str) -> Append {
-    until(Head { lane, qos, at_ms: now_ms(), ends_ms: None }, text)
+    until(Head { lane, qos, at_ms: wall_ms(), ends_ms: None }, text)
 }
 
 fn until(head: Head, text: &str) -> Append {
@@ -171,7 +172,7 @@ fn what_is_missing_of_a_buffer_behind_a_clean_stop_is_named_and_not_cut() {
 fn a_message_ends_when_its_publisher_says_so_also_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
-    let (config, now) = (BufferConfig::default(), now_ms());
+    let (config, now) = (BufferConfig::default(), wall_ms());
     let head = |ends_ms| Head { lane: 1, qos: Qos::AtLeastOnce, at_ms: now, ends_ms };
     let mut buffer = open(&dir, config.clone());
     let hour = now + 3_600_000;
@@ -189,7 +190,7 @@ fn a_message_ends_when_its_publisher_says_so_also_after_a_restart() {
 fn what_has_waited_goes_at_a_pace_and_what_is_new_follows_it() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
-    let head = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms: now_ms() - 5_000, ends_ms: None };
+    let head = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms: wall_ms() - 5_000, ends_ms: None };
     open(&dir, BufferConfig::default()).append(vec![until(head, "late"); 2_000], None);
     let mut buffer = open(&dir, BufferConfig::default());
     buffer.append(vec![append(0, "new"), append(1, "other lane")], None);
@@ -211,7 +212,7 @@ fn what_has_waited_goes_at_a_pace_and_what_is_new_follows_it() {
 fn what_has_expired_holds_up_nobody() {
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
-    let at_ms = now_ms() - 5_000;
+    let at_ms = wall_ms() - 5_000;
     let old = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms, ends_ms: Some(at_ms + 1_000) };
     buffer.append(vec![until(old, "old"); 5_000], None);
     buffer.append(vec![append(0, "new")], None);

@@ -1,7 +1,7 @@
 //! Reading secrets where they are used, so that a changed file counts from the next connection on
 //! (C-9).
 
-use spanmq_link_protocol::config::{Secret, SecretSource};
+use spanmq_link_protocol::config::Secret;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
 /// The secret itself, from the configuration or the file that it names.
@@ -9,10 +9,7 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 /// # Errors
 /// When the file cannot be read; the reason names it.
 pub(super) fn read(secret: &Secret) -> Result<String, Reason> {
-    let path = match secret.source() {
-        SecretSource::Literal(text) => return Ok(text.reveal().to_owned()),
-        SecretSource::File(path) => expand(path),
-    };
+    let Some(path) = secret.file().map(expand) else { return Ok(secret.reveal().to_owned()) };
     match spanmq_text::read(path.as_ref()) {
         Ok(text) => Ok(text.trim_end().to_owned()),
         Err(error) => {

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_segment::SegmentError;
+use spanmq_text::with_causes;
 
 use super::{Folder, Reconciler};
 use crate::buffer::LinkBuffer;
@@ -121,10 +122,4 @@ impl Reconciler {
     pub(super) fn buffer_dir(&self, name: &str) -> PathBuf {
         self.common.data_dir.join("links").join(name).join("buffer")
     }
-}
-
-/// An error with what led to it.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

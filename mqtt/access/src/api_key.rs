@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use strum::{Display, EnumString, IntoStaticStr};
 
 use crate::secret::{Secret, hex, same_bytes};
 use crate::users::BadRecord;
@@ -16,9 +17,9 @@ use crate::users::BadRecord;
     Default,
     Serialize,
     Deserialize,
-    strum::IntoStaticStr,
-    strum::Display,
-    strum::EnumString,
+    IntoStaticStr,
+    Display,
+    EnumString,
 )]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "snake_case")]

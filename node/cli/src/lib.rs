@@ -94,15 +94,14 @@ pub struct Program {
 /// Runs the command line of this process. Help and usage errors end the process.
 pub fn run(program: &Program) -> Exit {
     let matches = examples::complete(Cli::command()).get_matches();
-    match Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
-        Command::Start(args) => (program.start)(*args),
+    let done = match Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
+        Command::Start(args) => Ok((program.start)(*args)),
         Command::Demo(args) => match (program.demo)(&args) {
-            Ok(true) => Exit::Ok,
-            Ok(false) => Exit::Failed,
-            Err(error) => fail(format!("{error:#}")),
+            Ok(passed) => Ok(if passed { Exit::Ok } else { Exit::Failed }),
+            Err(error) => Ok(fail(format!("{error:#}"))),
         },
         Command::Cluster(args) => run_cluster(&args),
-        Command::Config(args) => run_config(&args, program.check),
+        Command::Config(args) => Ok(run_config(&args, program.check)),
         Command::Link(args) => run_link(&args),
         Command::Clients(args) => run_clients(&args),
         Command::Subs(args) => run_subs(&args),
@@ -116,12 +115,13 @@ pub fn run(program: &Program) -> Exit {
         Command::Context(args) => run_context(&args),
         Command::Backup(args) => run_backup(&args),
         Command::Restore(args) => run_restore(&args),
-        Command::Doctor(args) => run_doctor(&args, program.check),
-        Command::Repair(args) => run_repair(&args),
-        Command::Completions(args) => run_completions(&args),
-        Command::Man(args) => run_man(&args),
-        Command::Version(args) => run_version(&args),
-    }
+        Command::Doctor(args) => Ok(run_doctor(&args, program.check)),
+        Command::Repair(args) => Ok(run_repair(&args)),
+        Command::Completions(args) => Ok(run_completions(&args)),
+        Command::Man(args) => Ok(run_man(&args)),
+        Command::Version(args) => Ok(run_version(&args)),
+    };
+    done.unwrap_or_else(Failure::end)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::findings::{Findings, Origins};
 use crate::model::{Config, Durability, ServerTls, TlsVerify};
 use crate::origin::{KeyPath, Origin};
 use crate::types::BindAddr;
-use spanmq_link_protocol::config::{Secret, SecretSource};
+use spanmq_link_protocol::config::Secret;
 
 /// The rules that need no file.
 pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
@@ -238,7 +238,7 @@ pub(crate) fn files(
     }
     check_access::rebase_keys(config, base);
     for (key, secret) in check_access::secrets(config) {
-        let SecretSource::File(path) = secret.source() else { continue };
+        let Some(path) = secret.file() else { continue };
         let path = base.join(path);
         match read(&path) {
             Ok(text) => *secret = Secret::new(text.trim_end()),

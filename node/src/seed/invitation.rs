@@ -2,13 +2,12 @@
 //! unreachable. A refusal shows in the status of the link.
 
 use anyhow::Context as _;
+use spanmq_api::link_spec;
 use spanmq_cli::link_token::{VARIABLE, from_environment};
 use spanmq_raft::RaftNode;
 use spanmq_sites::Acceptance;
 use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
 use spanmq_state::{Command, Reply};
-
-use crate::api_port::spec;
 
 /// A conflict with the stored links is logged: it must not keep the site from serving its clients.
 pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> {
@@ -35,8 +34,8 @@ pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> 
 pub(super) async fn store(raft: &RaftNode) -> anyhow::Result<()> {
     while let Some(Acceptance { link, replaces, is_change: true, .. }) = acceptance(raft)? {
         let command = match replaces {
-            None => LinkCommand::Create(spec(&link)),
-            expected => LinkCommand::Update { spec: spec(&link), expected },
+            None => LinkCommand::Create(link_spec(&link)),
+            expected => LinkCommand::Update { spec: link_spec(&link), expected },
         };
         let replies = raft.propose(vec![Command::Link(command)]).await;
         match replies.context("the link of the invitation cannot be stored")?.first() {

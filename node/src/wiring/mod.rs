@@ -19,28 +19,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// A part that another part needs before it exists: set once, before clients are let in.
-pub(crate) struct Later<T>(OnceLock<T>);
-
-impl<T> Default for Later<T> {
-    fn default() -> Self {
-        Self(OnceLock::new())
-    }
-}
-
-impl<T> Later<T> {
-    /// Sets it; a second value is ignored.
-    pub(crate) fn set(&self, value: T) {
-        let _ = self.0.set(value);
-    }
-
-    /// The part, once it is there.
-    pub(crate) fn get(&self) -> Option<&T> {
-        self.0.get()
-    }
-}
-
-/// Shared by adapters that run before and after it is set.
-pub(crate) type Slot<T> = Arc<Later<T>>;
+pub(crate) type Slot<T> = Arc<OnceLock<T>>;
 
 /// Raised when an instance of the broker no longer speaks for its home. Cheap to clone.
 #[derive(Clone, Default)]

@@ -130,6 +130,12 @@ fn line(before: impl Iterator<Item = char>) -> usize {
     line
 }
 
+/// An error with what led to it.
+pub fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,6 @@
 //! Who a node is: the ids that the handshake compares, and what is known of the other side.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The number of a member, as Raft knows it. `0` means "not assigned yet" (while joining).
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
     Default,
     Serialize,
     Deserialize,
-    derive_more::Display,
+    Display,
 )]
 pub struct NodeId(pub u64);
 

@@ -3,10 +3,11 @@
 use std::{
     collections::{HashMap, VecDeque},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
@@ -108,10 +109,6 @@ struct Latest {
     streams: HashMap<(NodeId, Purpose), (u64, oneshot::Sender<()>)>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     let mut next_id: u64 = 0;
@@ -121,7 +118,7 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
                 Ok((tcp, address)) => {
                     next_id += 1;
                     // Held over the spawn, so that the task cannot be done before it is listed.
-                    let mut pending = lock(&shared.pending);
+                    let mut pending = shared.pending.lock();
                     let one = connection(Arc::clone(&shared), next_id, tcp, address);
                     pending.push_back((next_id, connections.spawn(one)));
                     evict(&mut pending, &shared);
@@ -154,7 +151,7 @@ fn evict(pending: &mut VecDeque<(u64, AbortHandle)>, shared: &Shared) {
 async fn connection(shared: Arc<Shared>, id: u64, tcp: TcpStream, address: SocketAddr) {
     let limit = shared.context.tuning().handshake_timeout;
     let greeted = tokio::time::timeout(limit, greet(&shared, tcp, address)).await;
-    lock(&shared.pending).retain(|&(pending, _)| pending != id);
+    shared.pending.lock().retain(|&(pending, _)| pending != id);
     match greeted {
         Ok(Ok(Some(member))) => shared.serve(id, member).await,
         Ok(Ok(None)) => {}
@@ -281,7 +278,7 @@ impl Shared {
         if !self.acceptor.serves(hello.purpose) {
             return Err(Refusal::NotServed { purpose: hello.purpose });
         }
-        lock(&self.latest).runs.check(hello)
+        self.latest.lock().runs.check(hello)
     }
 
     fn establish(&self) -> Result<OwnedSemaphorePermit, Refusal> {
@@ -293,7 +290,7 @@ impl Shared {
     /// Takes the place of an earlier connection of the same stream, which ends.
     fn supersede(&self, id: u64, peer: &PeerId) -> oneshot::Receiver<()> {
         let (tx, rx) = oneshot::channel();
-        let mut latest = lock(&self.latest);
+        let mut latest = self.latest.lock();
         latest.runs.connected(peer);
         if let Some((_, earlier)) = latest.streams.insert(stream_key(id, peer), (id, tx)) {
             let _gone_already = earlier.send(());
@@ -358,7 +355,7 @@ impl Shared {
 
     /// One warning a second: strangers must not fill the log, the counters tell the rest.
     fn may_warn(&self) -> bool {
-        let mut last = lock(&self.last_warning);
+        let mut last = self.last_warning.lock();
         let may = last.is_none_or(|last| last.elapsed() >= WARN_EVERY);
         if may {
             *last = Some(Instant::now());
@@ -385,7 +382,7 @@ struct StreamSlot<'a> {
 impl Drop for StreamSlot<'_> {
     fn drop(&mut self) {
         let key = stream_key(self.id, &self.peer);
-        let mut latest = lock(&self.shared.latest);
+        let mut latest = self.shared.latest.lock();
         latest.runs.ended(&self.peer);
         if latest.streams.get(&key).is_some_and(|(id, _)| *id == self.id) {
             latest.streams.remove(&key);

@@ -8,13 +8,14 @@ use std::{
     collections::{HashMap, VecDeque},
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker},
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::{io::ReadBuf, sync::mpsc};
 
 use crate::frame::FrameError;
@@ -83,10 +84,6 @@ impl End {
 
 type SharedEnd = Arc<Mutex<End>>;
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 struct Shared {
     /// `None` once the wire has ended.
     ends: Mutex<Option<HashMap<u32, SharedEnd>>>,
@@ -104,7 +101,7 @@ impl Shared {
 
     fn add(self: &Arc<Self>, pipe: u32) -> Option<Pipe> {
         let end = Arc::new(Mutex::new(End { room: WINDOW, ..End::default() }));
-        lock(&self.ends).as_mut()?.insert(pipe, Arc::clone(&end));
+        self.ends.lock().as_mut()?.insert(pipe, Arc::clone(&end));
         Some(Pipe { pipe, end, shared: Arc::clone(self) })
     }
 
@@ -127,11 +124,11 @@ impl Shared {
                 }
                 continue;
             }
-            let mut ends = lock(&self.ends);
+            let mut ends = self.ends.lock();
             let Some(ends) = ends.as_mut() else { return Ok(()) };
             let end = if kind == END { ends.remove(&pipe) } else { ends.get(&pipe).cloned() };
             let Some(end) = end else { continue };
-            let mut end = lock(&end);
+            let mut end = end.lock();
             match kind {
                 BYTES => {
                     end.came.push_back(body);
@@ -155,8 +152,8 @@ struct Closing(Arc<Shared>);
 
 impl Drop for Closing {
     fn drop(&mut self) {
-        let ends = lock(&self.0.ends).take();
-        ends.into_iter().flatten().for_each(|(_, end)| lock(&end).over());
+        let ends = self.0.ends.lock().take();
+        ends.into_iter().flatten().for_each(|(_, end)| end.lock().over());
     }
 }
 
@@ -173,7 +170,7 @@ pub struct Pipe {
 impl Pipe {
     /// Reads what has come; nothing at the end.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()> {
-        let mut end = lock(&self.end);
+        let mut end = self.end.lock();
         let before = into.filled().len();
         while let Some(first) = end.came.front_mut()
             && into.remaining() > 0
@@ -202,7 +199,7 @@ impl Pipe {
     /// # Errors
     /// The stream has ended.
     pub fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut end = lock(&self.end);
+        let mut end = self.end.lock();
         if end.is_over {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
@@ -218,7 +215,7 @@ impl Pipe {
     /// # Errors
     /// The stream has ended.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let mut end = lock(&self.end);
+        let mut end = self.end.lock();
         if end.is_over {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
@@ -234,7 +231,7 @@ impl Pipe {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        let known = lock(&self.shared.ends).as_mut().and_then(|ends| ends.remove(&self.pipe));
+        let known = self.shared.ends.lock().as_mut().and_then(|ends| ends.remove(&self.pipe));
         // Otherwise the other side has ended it.
         if known.is_some() {
             self.shared.say(END, self.pipe, Bytes::new());

@@ -1,13 +1,9 @@
 //! All peers of this node, and single requests to nodes outside of the pool.
 
-use std::{
-    collections::BTreeMap,
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::connection;
@@ -52,7 +48,7 @@ impl PeerPool {
     pub fn add(&self, node: NodeId, name: &str, address: &str) -> Peer {
         let target =
             Target { node: Some(node), name: Some(name.to_owned()), address: address.to_owned() };
-        let mut peers = self.peers();
+        let mut peers = self.inner.peers.lock();
         if let Some(peer) = peers.get(&node) {
             peer.set_target(Some(target));
             return peer.clone();
@@ -64,14 +60,14 @@ impl PeerPool {
 
     /// Removes a peer: its connections end, its waiting requests fail.
     pub fn remove(&self, node: NodeId) {
-        if let Some(peer) = self.peers().remove(&node) {
+        if let Some(peer) = self.inner.peers.lock().remove(&node) {
             peer.set_target(None);
         }
     }
 
     /// Makes the pool hold exactly `members` (id, name, address): adds, moves and removes.
     pub fn set<'a>(&self, members: impl IntoIterator<Item = (NodeId, &'a str, &'a str)>) {
-        let mut gone: Vec<NodeId> = self.peers().keys().copied().collect();
+        let mut gone: Vec<NodeId> = self.inner.peers.lock().keys().copied().collect();
         for (node, name, address) in members {
             self.add(node, name, address);
             gone.retain(|&known| known != node);
@@ -83,12 +79,12 @@ impl PeerPool {
 
     /// The peer with this id.
     pub fn get(&self, node: NodeId) -> Option<Peer> {
-        self.peers().get(&node).cloned()
+        self.inner.peers.lock().get(&node).cloned()
     }
 
     /// All peers, by id.
     pub fn all(&self) -> Vec<Peer> {
-        self.peers().values().cloned().collect()
+        self.inner.peers.lock().values().cloned().collect()
     }
 
     /// One request to whoever listens at `address`, over a connection of its own: the way to
@@ -121,10 +117,6 @@ impl PeerPool {
     pub async fn greet(&self, address: &str) -> Result<PeerId, DialError> {
         let target = Target { node: None, name: None, address: address.to_owned() };
         dial::dial(&self.inner.context, &target, Purpose::Join).await.map(|(_, peer)| peer)
-    }
-
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
-        self.inner.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,13 +7,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::connection::{self, CloseReason, FrameSink, OutFrame, Outbox};
@@ -142,7 +143,7 @@ impl RequestClient {
         }
         let id = self.next_id.fetch_add(1, Relaxed);
         let (tx, rx) = oneshot::channel();
-        self.waiting().as_mut().ok_or(RequestError::Disconnected)?.insert(id, tx);
+        self.waiting.lock().as_mut().ok_or(RequestError::Disconnected)?.insert(id, tx);
         let _forget = Forget { client: self, id };
         let left = deadline.saturating_duration_since(Instant::now());
         let frame = RequestFrame { id, deadline: left, kind, body }.into_frame();
@@ -157,11 +158,7 @@ impl RequestClient {
 
     /// Ends all waiting requests: the connection is gone.
     pub(crate) fn close(&self) {
-        drop(self.waiting().take());
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, Option<PendingRequests>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        drop(self.waiting.lock().take());
     }
 }
 
@@ -173,7 +170,7 @@ struct Forget<'a> {
 
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
-        if let Some(waiting) = self.client.waiting().as_mut() {
+        if let Some(waiting) = self.client.waiting.lock().as_mut() {
             waiting.remove(&self.id);
         }
     }
@@ -188,7 +185,7 @@ impl FrameSink for AnswerSink {
             return Err(FrameError::Unexpected { found: frame.kind.name() }.into());
         }
         let (id, answer) = parse_answer(frame)?;
-        let waiter = self.0.waiting().as_mut().and_then(|waiting| waiting.remove(&id));
+        let waiter = self.0.waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
         if let Some(waiter) = waiter {
             drop(waiter.send(answer));
         }

@@ -8,15 +8,10 @@
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
 )]
 
-use data_encoding::BASE64URL_NOPAD;
-use ring::digest::{SHA256, digest};
-
-use crate::token::{TokenError, pasted};
+use crate::token::{CHECKSUM_BYTES, TokenError, VERSION, pasted, seal, unseal};
 
 const PREFIX: &str = "spanmq-secret-";
-const VERSION: u8 = 1;
 const SEED_BYTES: usize = 32;
-const CHECKSUM_BYTES: usize = 4;
 const SECRET_BYTES: usize = 1 + SEED_BYTES + CHECKSUM_BYTES;
 
 /// What `spanmq cluster secret` prints. Never shown but by [`ClusterSecret::reveal`].
@@ -37,10 +32,7 @@ impl ClusterSecret {
 
     /// The secret as its one line.
     pub fn reveal(&self) -> String {
-        let mut bytes = vec![VERSION];
-        bytes.extend(self.0);
-        bytes.extend(checksum(&bytes));
-        format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+        seal(PREFIX, [&[VERSION][..], &self.0].concat())
     }
 
     /// Reads the line that [`ClusterSecret::reveal`] made.
@@ -48,27 +40,7 @@ impl ClusterSecret {
     /// # Errors
     /// [`TokenError`] says what is wrong, without repeating the secret.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let text = pasted(text);
-        let encoded = text.strip_prefix(PREFIX).ok_or(TokenError::Prefix)?;
-        let expected = PREFIX.len() + BASE64URL_NOPAD.encode_len(SECRET_BYTES);
-        let wrong_length = || TokenError::Length { found: PREFIX.len() + encoded.len(), expected };
-        let bytes =
-            BASE64URL_NOPAD.decode(encoded.as_bytes()).map_err(|error| match error.kind {
-                data_encoding::DecodeKind::Length => wrong_length(),
-                _ => TokenError::Character { position: PREFIX.len() + error.position + 1 },
-            })?;
-        let (&version, _) = bytes.split_first().ok_or_else(wrong_length)?;
-        if version != VERSION {
-            return Err(TokenError::Version { found: version });
-        }
-        let (content, sum) = bytes
-            .split_last_chunk::<CHECKSUM_BYTES>()
-            .filter(|_| bytes.len() == SECRET_BYTES)
-            .ok_or_else(wrong_length)?;
-        if *sum != checksum(content) {
-            return Err(TokenError::Checksum);
-        }
-        content.last_chunk().map(|seed| Self(*seed)).ok_or_else(wrong_length)
+        unseal(text, PREFIX, SECRET_BYTES, |content| content.last_chunk().copied().map(Self))
     }
 
     /// The CA's private key: the seed in the frame of RFC 8410 (PKCS #8, Ed25519).
@@ -77,15 +49,6 @@ impl ClusterSecret {
             [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
         [&FRAME[..], &self.0].concat()
     }
-}
-
-fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    let digest = digest(&SHA256, content);
-    let mut sum = [0; CHECKSUM_BYTES];
-    for (to, from) in sum.iter_mut().zip(digest.as_ref()) {
-        *to = *from;
-    }
-    sum
 }
 
 #[cfg(test)]

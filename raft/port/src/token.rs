@@ -13,9 +13,9 @@ use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 
 const PREFIX: &str = "spanmq-join-";
-const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 const SECRET_BYTES: usize = 16;
-const CHECKSUM_BYTES: usize = 4;
+pub(crate) const CHECKSUM_BYTES: usize = 4;
 const TOKEN_BYTES: usize = 1 + 32 + 8 + 4 + SECRET_BYTES + CHECKSUM_BYTES;
 
 /// The secret half of a token. Never printed but by [`JoinToken::reveal`].
@@ -60,14 +60,12 @@ pub enum TokenError {
 impl JoinToken {
     /// The token as its one line. It is a secret.
     pub fn reveal(&self) -> String {
-        let mut bytes = Vec::with_capacity(TOKEN_BYTES);
-        bytes.push(VERSION);
+        let mut bytes = vec![VERSION];
         bytes.extend(self.fingerprint.0);
         bytes.extend(self.expires_unix_s.to_be_bytes());
         bytes.extend(self.serial.to_be_bytes());
         bytes.extend(self.secret.0);
-        bytes.extend(checksum(&bytes));
-        format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+        seal(PREFIX, bytes)
     }
 
     /// Reads the line that [`JoinToken::reveal`] made.
@@ -75,25 +73,7 @@ impl JoinToken {
     /// # Errors
     /// [`TokenError`] says what is wrong, without repeating the token.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let text = pasted(text);
-        let encoded = text.strip_prefix(PREFIX).ok_or(TokenError::Prefix)?;
-        let bytes =
-            BASE64URL_NOPAD.decode(encoded.as_bytes()).map_err(|error| match error.kind {
-                data_encoding::DecodeKind::Length => wrong_length(encoded),
-                _ => TokenError::Character { position: PREFIX.len() + error.position + 1 },
-            })?;
-        let (&version, _) = bytes.split_first().ok_or_else(|| wrong_length(encoded))?;
-        if version != VERSION {
-            return Err(TokenError::Version { found: version });
-        }
-        let (content, sum) = bytes
-            .split_last_chunk::<CHECKSUM_BYTES>()
-            .filter(|_| bytes.len() == TOKEN_BYTES)
-            .ok_or_else(|| wrong_length(encoded))?;
-        if *sum != checksum(content) {
-            return Err(TokenError::Checksum);
-        }
-        Self::read(content).ok_or_else(|| wrong_length(encoded))
+        unseal(text, PREFIX, TOKEN_BYTES, Self::read)
     }
 
     fn read(content: &[u8]) -> Option<Self> {
@@ -118,9 +98,39 @@ pub(crate) fn pasted(text: &str) -> String {
     text.trim_matches(['"', '\'']).to_owned()
 }
 
-fn wrong_length(encoded: &str) -> TokenError {
-    let expected = PREFIX.len() + BASE64URL_NOPAD.encode_len(TOKEN_BYTES);
-    TokenError::Length { found: PREFIX.len() + encoded.len(), expected }
+/// The text of a token or a cluster secret: `bytes`, which begin with [`VERSION`], and a checksum.
+pub(crate) fn seal(prefix: &str, mut bytes: Vec<u8>) -> String {
+    bytes.extend(checksum(&bytes));
+    format!("{prefix}{}", BASE64URL_NOPAD.encode(&bytes))
+}
+
+/// Checks what [`seal`] wrote, `length` bytes in all, and lets `read` take it without the checksum.
+pub(crate) fn unseal<T>(
+    text: &str,
+    prefix: &str,
+    length: usize,
+    read: fn(&[u8]) -> Option<T>,
+) -> Result<T, TokenError> {
+    let text = pasted(text);
+    let encoded = text.strip_prefix(prefix).ok_or(TokenError::Prefix)?;
+    let expected = prefix.len() + BASE64URL_NOPAD.encode_len(length);
+    let wrong_length = || TokenError::Length { found: text.len(), expected };
+    let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).map_err(|error| match error.kind {
+        data_encoding::DecodeKind::Length => wrong_length(),
+        _ => TokenError::Character { position: prefix.len() + error.position + 1 },
+    })?;
+    let (&version, _) = bytes.split_first().ok_or_else(wrong_length)?;
+    if version != VERSION {
+        return Err(TokenError::Version { found: version });
+    }
+    let (content, sum) = bytes
+        .split_last_chunk::<CHECKSUM_BYTES>()
+        .filter(|_| bytes.len() == length)
+        .ok_or_else(wrong_length)?;
+    if *sum != checksum(content) {
+        return Err(TokenError::Checksum);
+    }
+    read(content).ok_or_else(wrong_length)
 }
 
 fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {

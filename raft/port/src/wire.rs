@@ -183,10 +183,6 @@ pub struct Wire {
 }
 
 impl Wire {
-    pub(crate) fn new(shared: Arc<PeerShared>, lane: u16) -> Self {
-        Self { shared, lane }
-    }
-
     /// Dials until a session is there, with back-off between the attempts. Safe to cancel.
     ///
     /// # Errors
@@ -358,6 +354,6 @@ impl FrameSink for WireSink {
 impl Peer {
     /// The wire of lane `lane`; nothing is dialled before [`Wire::connect`]. One owner per lane.
     pub fn wire(&self, lane: u16) -> Wire {
-        Wire::new(Arc::clone(self.shared()), lane)
+        Wire { shared: Arc::clone(self.shared()), lane }
     }
 }

@@ -12,7 +12,7 @@
 //! raft/synced      the last entry known to be synced; a hint, synced before entries are cut off
 //! ```
 
-mod marks;
+pub(crate) mod marks;
 mod open;
 mod reader;
 mod store;

@@ -222,7 +222,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         self.marks.lock().committed = committed;
-        self.send(Job::Committed { committed })
+        self.send(Job::Committed(committed))
             .map_err(|error| StorageIOError::write(AnyError::new(&error)).into())
     }
 
@@ -262,7 +262,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let last = last.expect("there was a first one");
         let append = Append { first, before, last, records, flushed: callback };
-        self.send(Job::Append { append })
+        self.send(Job::Append(append))
             .map_err(|error| StorageIOError::write_logs(AnyError::new(&error)).into())
     }
 

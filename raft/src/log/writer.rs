@@ -17,6 +17,7 @@ use openraft::storage::LogFlushed;
 use parking_lot::Mutex;
 use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_supervisor::Critical;
+use spanmq_text::with_causes;
 use tokio::sync::oneshot;
 
 use super::marks;
@@ -39,17 +40,13 @@ pub(super) type Done = oneshot::Sender<Result<(), io::Error>>;
 
 /// One change of the log.
 pub(super) enum Job {
-    Append {
-        append: Append,
-    },
+    Append(Append),
     Vote {
         vote: Vote,
         done: Done,
     },
     /// A hint; nobody waits for it.
-    Committed {
-        committed: Option<LogId>,
-    },
+    Committed(Option<LogId>),
     /// Removes `from` and everything after it; `last` is then the last entry.
     Truncate {
         from: u64,
@@ -152,7 +149,7 @@ impl Running {
             && let Err(error) = self.writer.segments.close()
         {
             tracing::warn!(
-                error = with_cause(&error),
+                error = with_causes(&error),
                 "the end of the raft log could not be noted"
             );
         }
@@ -161,13 +158,13 @@ impl Running {
     /// Does one job, or several appends at once; returns a job that was taken but not done.
     fn perform(&mut self, job: Job, jobs: &Receiver<Job>) -> Option<Job> {
         match job {
-            Job::Append { append } => return self.append_group(append, jobs),
+            Job::Append(append) => return self.append_group(append, jobs),
             Job::Vote { vote, done } => {
                 let result =
                     self.persistently("vote", |writer| marks::replace(&writer.files.vote, &vote));
                 let _ = done.send(result);
             }
-            Job::Committed { committed } => self.writer.files.committed.write(&committed),
+            Job::Committed(committed) => self.writer.files.committed.write(&committed),
             Job::Truncate { from, last, done } => {
                 let result = self.persistently("truncate", |writer| writer.truncate(from, last));
                 let _ = done.send(result);
@@ -186,7 +183,7 @@ impl Running {
         let mut held = None;
         while group.len() < GROUP_MAX && held.is_none() {
             match jobs.try_recv() {
-                Ok(Job::Append { append }) => group.push(append),
+                Ok(Job::Append(append)) => group.push(append),
                 Ok(other) => held = Some(other),
                 Err(_) => break,
             }
@@ -231,7 +228,7 @@ impl Running {
     }
 
     fn fail(&mut self, what: &'static str, error: &SegmentError) -> io::Error {
-        let text = format!("raft log: {what}: {}", with_cause(error));
+        let text = format!("raft log: {what}: {}", with_causes(error));
         if !self.impatient() {
             self.writer.fatal.stop(&FatalCause::Disk(text.clone()));
         }
@@ -286,17 +283,6 @@ impl Writer {
             self.segments.purge_before(upto.index + 1)
         }
     }
-}
-
-/// The error with what caused it, for one log line.
-fn with_cause(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }
 
 /// The files of the log.

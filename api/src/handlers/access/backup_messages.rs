@@ -55,10 +55,7 @@ pub(super) async fn export(
 ) -> ApiResult<HttpResponse> {
     let cursor = paging::decode::<1>(body.0.cursor.as_deref())?;
     let cursor = cursor.and_then(|[shard]| shard.parse().ok()).unwrap_or(0);
-    let (mut found, mut next) = (Vec::new(), None);
-    shared.node.read(&mut |state| {
-        (found, next) = state.retained().page("#", cursor, PAGE_MESSAGES);
-    });
+    let (found, next) = shared.node.get(|state| state.retained().page("#", cursor, PAGE_MESSAGES));
     let row =
         |(topic, kept): &(spanmq_topic::TopicName, spanmq_state::RetainedMessage)| BackupMessage {
             topic: topic.as_str().to_owned(),

@@ -97,18 +97,14 @@ async fn until_current(node: &dyn Node) {
 }
 
 fn is_stored(node: &dyn Node, name: &str, record: &str) -> bool {
-    let mut same = false;
-    node.read(&mut |state| {
+    node.get(|state| {
         let stored = state.access().get(AccessKind::User, name);
-        same = stored.is_some_and(|stored| stored.record.reveal() == record);
-    });
-    same
+        stored.is_some_and(|stored| stored.record.reveal() == record)
+    })
 }
 
 fn has_users(node: &dyn Node) -> bool {
-    let mut any = false;
-    node.read(&mut |state| any = !DashboardUser::all(state).is_empty());
-    any
+    node.get(|state| !DashboardUser::all(state).is_empty())
 }
 
 async fn hash(password: Secret) -> Result<PasswordHash, BootstrapError> {

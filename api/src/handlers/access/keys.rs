@@ -1,6 +1,6 @@
 //! `/api_key`: keys of programs.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use actix_web::{HttpResponse, web};
 use spanmq_access::{ApiKey, ApiSecretHash, Secret};
@@ -13,7 +13,7 @@ use crate::error::{ApiError, ApiResult};
 use crate::records::StoredKey;
 use crate::shared::Shared;
 use crate::table::{Table, op};
-use crate::time::{now_ms, rfc3339};
+use crate::time::{now_ms, rfc3339_ms};
 
 ///
 const KEYS_MAX: usize = 100;
@@ -49,9 +49,7 @@ pub(super) fn endpoints(table: &mut Table) {
 }
 
 fn all(shared: &Shared) -> Vec<(StoredKey, Revision)> {
-    let mut keys = Vec::new();
-    shared.node.read(&mut |state| keys = StoredKey::all(state));
-    keys
+    shared.node.get(StoredKey::all)
 }
 
 fn get(shared: &Shared, name: &str) -> ApiResult<(StoredKey, Revision)> {
@@ -67,15 +65,11 @@ fn view(key: &StoredKey, secret: Option<&Secret>) -> ApiKeyView {
         desc: key.desc.clone(),
         enable: key.enable,
         expired: key.expires_ms.is_some_and(|end| end <= now_ms()),
-        expired_at: key.expires_ms.map_or_else(|| "infinity".to_owned(), time),
-        created_at: key.created_ms.map(time),
+        expired_at: key.expires_ms.map_or_else(|| "infinity".to_owned(), rfc3339_ms),
+        created_at: key.created_ms.map(rfc3339_ms),
         role: role_name(key.key.role),
         scopes: key.key.scopes.clone(),
     }
-}
-
-fn time(ms: Millis) -> String {
-    rfc3339(SystemTime::UNIX_EPOCH + Duration::from_millis(ms))
 }
 
 async fn list(shared: web::Data<Shared>) -> HttpResponse {

@@ -117,11 +117,11 @@ fn signed(id: &str, login: &Login) -> String {
 
 async fn store(shared: &Shared, id: String, login: Login) -> ApiResult<()> {
     let now = now_ms();
-    let (mut own, mut expired) = (Vec::new(), Vec::new());
-    shared.node.read(&mut |state| {
-        own = Login::matching(state, |old| old.username == login.username && old.expires_ms > now);
+    let (own, expired) = shared.node.get(|state| {
+        let own =
+            Login::matching(state, |old| old.username == login.username && old.expires_ms > now);
         // Anybody's: a user of single sign-on may never come back, and nobody deletes such a user.
-        expired = Login::matching(state, |old| old.expires_ms <= now);
+        (own, Login::matching(state, |old| old.expires_ms <= now))
     });
     let surplus = (own.len() + 1).saturating_sub(PER_USER_MAX);
     let ended = own.iter().take(surplus).chain(expired.iter().take(SWEPT_MAX));
@@ -166,8 +166,7 @@ async fn logout(
 /// Ends all logins of a user: the password is another one, or the user is gone.
 pub(super) async fn end_all(shared: &Shared, username: &str) -> ApiResult<()> {
     shared.local_logins.0.lock().retain(|_, login| login.username != username);
-    let mut ids = Vec::new();
-    shared.node.read(&mut |state| ids = Login::matching(state, |login| login.username == username));
+    let ids = shared.node.get(|state| Login::matching(state, |login| login.username == username));
     if !ids.is_empty() {
         shared.node.propose(ids.iter().map(|(id, _)| delete_command(id)).collect()).await?;
     }

@@ -3,11 +3,12 @@
 
 use actix_web::{HttpResponse, web};
 use spanmq_access::User;
-use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, Page, PageMeta};
+use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser};
 use spanmq_state::{AccessKind, Revision};
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
+use crate::handlers::clients::page;
 use crate::paging::limit_of;
 use crate::records::{mqtt_name, mqtt_users};
 use crate::shared::Shared;
@@ -67,12 +68,9 @@ fn view(user: &User) -> MqttUser {
 }
 
 fn get(shared: &Shared, user_id: &str) -> ApiResult<(User, Revision)> {
-    let mut found = None;
-    shared.node.read(&mut |state| {
-        let record = state.access().get(AccessKind::User, &mqtt_name(user_id));
-        found = record.and_then(|record| {
-            Some((User::from_record(record.record.reveal()).ok()?, record.revision))
-        });
+    let found = shared.node.get(|state| {
+        let record = state.access().get(AccessKind::User, &mqtt_name(user_id))?;
+        Some((User::from_record(record.record.reveal()).ok()?, record.revision))
     });
     found.ok_or_else(|| ApiError::not_found(format!("User not found: {user_id}")))
 }
@@ -84,20 +82,16 @@ async fn list(
 ) -> ApiResult<HttpResponse> {
     check_id(&id)?;
     let limit = limit_of(query.limit)?;
-    let mut data = Vec::new();
-    shared.node.read(&mut |state| {
+    let data = shared.node.get(|state| {
         let wanted = |user: &User| {
             query.like_user_id.as_ref().is_none_or(|part| user.user_id.contains(part.as_str()))
                 && query.is_superuser.is_none_or(|is| is == user.is_superuser)
         };
         let users = mqtt_users(state, query.cursor.as_deref()).filter(wanted);
-        data = users.take(limit + 1).map(|user| view(&user)).collect();
+        users.take(limit + 1).map(|user| view(&user)).collect()
     });
-    let hasnext = data.len() > limit;
-    data.truncate(limit);
-    let cursor = data.last().filter(|_| hasnext).map(|user| user.user_id.clone());
-    let meta = PageMeta { limit, hasnext, cursor, unreachable: Vec::new() };
-    Ok(HttpResponse::Ok().json(Page { data, meta }))
+    let page = page(data, limit, Vec::new(), |last: &MqttUser| last.user_id.clone());
+    Ok(HttpResponse::Ok().json(page))
 }
 
 async fn add(

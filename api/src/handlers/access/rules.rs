@@ -66,8 +66,7 @@ fn answer(shared: &Shared, rows: Vec<(String, AccessRules)>, silent: &[String]) 
 }
 
 fn revision(shared: &Shared) -> Option<Revision> {
-    let mut found = None;
-    shared.node.read(&mut |state| found = ClusterRules::find(state));
+    let found = shared.node.get(ClusterRules::find);
     found.map(|rules| rules.revision)
 }
 

@@ -56,9 +56,7 @@ async fn list(shared: web::Data<Shared>) -> HttpResponse {
 }
 
 fn all(shared: &Shared) -> Vec<DashboardUser> {
-    let mut users = Vec::new();
-    shared.node.read(&mut |state| users = DashboardUser::all(state));
-    users
+    shared.node.get(DashboardUser::all)
 }
 
 fn view(user: &DashboardUser) -> UserView {
@@ -70,8 +68,7 @@ fn view(user: &DashboardUser) -> UserView {
 }
 
 fn get(shared: &Shared, username: &str) -> ApiResult<(DashboardUser, Revision)> {
-    let mut found = None;
-    shared.node.read(&mut |state| found = DashboardUser::find(state, username));
+    let found = shared.node.get(|state| DashboardUser::find(state, username));
     found.ok_or_else(|| ApiError::not_found(format!("User not found: {username}")))
 }
 

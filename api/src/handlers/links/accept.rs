@@ -7,6 +7,7 @@ use spanmq_api_model::AcceptInvitation;
 use spanmq_link_protocol::config::PathBase;
 use spanmq_link_protocol::status::Dialect;
 use spanmq_sites::{Acceptance, Invitation};
+use spanmq_state::State;
 use spanmq_state::command::LinkCommand;
 
 use super::{test, write};
@@ -28,7 +29,7 @@ pub(super) async fn accept(
         return Err(conflict("`cluster.links_source` is `file`; set SPANMQ_LINK_TOKEN instead"));
     }
     let Acceptance { link, replaces, is_change, is_superseded } = invitation
-        .accept(&crate::handlers::sites::state(&shared), body.0.name.as_deref())
+        .accept(&shared.node.get(State::clone), body.0.name.as_deref())
         .map_err(|error| conflict(&error.to_string()))?;
     if is_superseded {
         return Err(conflict(&format!("link {} has a later invitation", link.name)));

@@ -21,14 +21,11 @@ pub(super) async fn explain(
     let topic = query.into_inner().topic;
     spanmq_topic::check_name(&topic)
         .map_err(|error| ApiError::bad_request(format!("topic: {topic:?}: {error}")))?;
-    let links = read::all(&shared);
     let mut parsed = Vec::new();
-    for link in &links {
+    for link in &read::all(&shared) {
         parsed.push((link.clone(), read::parsed(&shared, link)?));
     }
-    let mut state = None;
-    shared.node.read(&mut |now| state = Some(now.clone()));
-    let state = state.ok_or_else(|| ApiError::internal("The state cannot be read"))?;
+    let state = shared.node.get(State::clone);
     // All filters are looked at: beside the HTTP workers, on a copy that shares the tables.
     let answer = web::block(move || Explanation {
         local: local(&state, &topic),

@@ -9,6 +9,8 @@ mod routes;
 mod test;
 mod write;
 
+pub use write::spec;
+
 use spanmq_api_model::{
     AcceptInvitation, ExplainQuery, Explanation, LinkBody, LinkEvent, LinkListOptions,
     LinkMetricsView, LinkOptions, LinkRoutes, LinkRoutesQuery, LinkView, ProbeView,

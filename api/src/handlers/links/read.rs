@@ -131,10 +131,8 @@ fn object(
 ) -> ApiResult<Value> {
     let parsed = parsed(shared, link)?;
     let mut object = parsed.to_json(Reveal::Redacted);
-    let mut learnt = 0;
-    shared.node.read(&mut |state| {
-        learnt = state.remotes().peer(&link.name).map_or(0, |peer| peer.routes());
-    });
+    let learnt =
+        shared.node.get(|state| state.remotes().peer(&link.name).map_or(0, |peer| peer.routes()));
     let LinkStatus { status, node_status, replication_status, reason, since, warnings, session } =
         roll_up(nodes, dialect);
     let extra = json!({
@@ -176,15 +174,11 @@ pub(super) fn parsed(shared: &Shared, link: &Link) -> ApiResult<LinkConfig> {
 }
 
 pub(super) fn get(shared: &Shared, name: &str) -> Option<Arc<Link>> {
-    let mut found = None;
-    shared.node.read(&mut |state| found = state.links().get(name).cloned());
-    found
+    shared.node.get(|state| state.links().get(name).cloned())
 }
 
 pub(super) fn all(shared: &Shared) -> Vec<Arc<Link>> {
-    let mut links = Vec::new();
-    shared.node.read(&mut |state| links = state.links().list().cloned().collect());
-    links
+    shared.node.get(|state| state.links().list().cloned().collect())
 }
 
 pub(super) async fn metrics_emqx(

@@ -31,9 +31,7 @@ pub(super) async fn routes(
     let skip = skip.ok_or_else(|| ApiError::bad_request("page: use 1 and up"))?;
     let link = read::get(&shared, &name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
     let config = read::parsed(&shared, &link)?;
-    let mut state = None;
-    shared.node.read(&mut |now| state = Some(now.clone()));
-    let state = state.ok_or_else(|| ApiError::internal("The state cannot be read"))?;
+    let state = shared.node.get(State::clone);
     let (part, window) = (query.filter.clone(), Window { skip, limit });
     let answer = web::block(move || {
         let peer = state.remotes().peer(&link.name).cloned();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use spanmq_api_model::{LinkWarning, ProbeStep, ProbeView};
 use spanmq_link_protocol::config::{self, LinkConfig};
 use spanmq_link_protocol::reason::AdviceContext;
-use spanmq_linking::{PeerLimits, ProbeReport};
+use spanmq_linking::ProbeReport;
 use tokio::sync::Semaphore;
 
 use super::write;
@@ -58,7 +58,7 @@ fn view(shared: &Shared, link: &LinkConfig, report: ProbeReport) -> ProbeView {
         ok: reason.is_none(),
         reached: steps.last().map(|last| last.step.clone()).unwrap_or_default(),
         steps,
-        connack: report.limits.as_ref().map(limits),
+        connack: report.limits.as_ref().map(|limits| json!(limits)),
         message: reason.as_ref().zip(advice.as_ref()).map(text),
         advice: advice.filter(|advice| !advice.is_empty()),
         reason: reason.map(|reason| reason.word.as_str().to_owned()),
@@ -76,14 +76,4 @@ fn view(shared: &Shared, link: &LinkConfig, report: ProbeReport) -> ProbeView {
             }))
             .collect(),
     }
-}
-
-fn limits(limits: &PeerLimits) -> Value {
-    json!({
-        "receive_maximum": limits.receive_maximum,
-        "maximum_packet_size": limits.maximum_packet_size,
-        "server_keep_alive": limits.server_keep_alive,
-        "maximum_qos": limits.maximum_qos,
-        "retain_available": limits.retain_available,
-    })
 }

@@ -58,11 +58,7 @@ pub(super) async fn upsert_or_replace(
     if read::get(&shared, &name).is_some() {
         return update(&shared, &caller, &name, &request, &body.0, dialect).await;
     }
-    let link = parse_new(&shared, &body.0)?;
-    check_nodes(&shared, &link, PathBase::Create).await?;
-    let created = propose(&shared, &caller, "Create", LinkCommand::Create(spec(&link))).await?;
-    settled(&shared, &link, created).await;
-    Ok(HttpResponse::Created().json(show(&shared, &name, dialect).await?))
+    create(shared, caller, options, body).await
 }
 
 async fn replace(
@@ -79,7 +75,8 @@ async fn replace(
         let item = with_stored_secrets(shared, name, item)?;
         let parsed = parse_create(&item, context);
         let base = PathBase::Saving { position };
-        let link = parsed.map_err(|errors| refuse(&all_errors_text(&errors, base)))?;
+        let link =
+            parsed.map_err(|errors| ApiError::bad_request(all_errors_text(&errors, base)))?;
         check_nodes(shared, &link, base).await?;
         links.push(link);
     }
@@ -233,14 +230,10 @@ pub(super) async fn show(shared: &Shared, name: &str, dialect: Dialect) -> ApiRe
     read::shown(shared, &link, dialect).await
 }
 
-fn refuse(text: &str) -> ApiError {
-    ApiError::bad_request(text)
-}
-
 pub(super) fn parse_new(shared: &Shared, body: &Value) -> ApiResult<LinkConfig> {
     let local_cluster = shared.node.cluster_name();
     parse_create(body, ParseContext { local_cluster: &local_cluster })
-        .map_err(|errors| refuse(&all_errors_text(&errors, PathBase::Create)))
+        .map_err(|errors| ApiError::bad_request(all_errors_text(&errors, PathBase::Create)))
 }
 
 /// Every node must know the link's settings.
@@ -250,8 +243,7 @@ pub(super) async fn check_nodes(
     link: &LinkConfig,
     base: PathBase,
 ) -> ApiResult<()> {
-    let mut old = None;
-    shared.node.read(&mut |state| old = state.cluster().member_below(CROSSING_LEVEL));
+    let old = shared.node.get(|state| state.cluster().member_below(CROSSING_LEVEL));
     if let Some(node) = old.filter(|_| link.is_extended()) {
         return Err(ApiError::new(409, "CONFLICT", link.too_new_for(&node)));
     }
@@ -268,7 +260,7 @@ pub(super) async fn check_nodes(
     body["reason"] = json!("bad_ssl_config");
     let body = body.as_object().cloned().unwrap_or_default();
     let error = ValidationError { path: Some(vec!["ssl".to_owned()]), body };
-    Err(refuse(&all_errors_text(&[error], base)))
+    Err(ApiError::bad_request(all_errors_text(&[error], base)))
 }
 
 /// PUT replaces the entry; the path's name wins (C-4), `******` keeps the stored secret.
@@ -279,7 +271,7 @@ fn parse_change(shared: &Shared, name: &str, body: &Value) -> ApiResult<(LinkCon
     let local_cluster = shared.node.cluster_name();
     let base = PathBase::Update { position };
     let link = parse_update(body, &stored, ParseContext { local_cluster: &local_cluster })
-        .map_err(|errors| refuse(&first_error_text(&errors, base)))?;
+        .map_err(|errors| ApiError::bad_request(first_error_text(&errors, base)))?;
     Ok((link, base))
 }
 
@@ -296,11 +288,13 @@ fn check(links: &[LinkConfig]) -> ApiResult<()> {
     let errors: Vec<ValidationError> = check_list(links);
     match errors.is_empty() {
         true => Ok(()),
-        false => Err(refuse(&all_errors_text(&errors, PathBase::Saving { position: 0 }))),
+        false => {
+            Err(ApiError::bad_request(all_errors_text(&errors, PathBase::Saving { position: 0 })))
+        }
     }
 }
 
-pub(super) fn spec(link: &LinkConfig) -> LinkSpec {
+pub fn spec(link: &LinkConfig) -> LinkSpec {
     LinkSpec {
         name: link.name.as_str().into(),
         server: link.server.as_text().into(),
@@ -349,18 +343,18 @@ pub(super) async fn propose(
             "PRECONDITION_FAILED",
             format!("The link was changed meanwhile; its revision is {revision}. Read it again."),
         )),
-        LinkReply::SameConnection { other } => Err(refuse(&format!(
+        LinkReply::SameConnection { other } => Err(ApiError::bad_request(format!(
             "{what} link failed: link {other} has the same server and clientid; give this one another clientid"
         ))),
-        LinkReply::Duplicate { name } => {
-            Err(refuse(&format!("{what} link failed: the name {name} is twice in the list")))
-        }
-        LinkReply::LinkToSelf => Err(refuse(&format!(
+        LinkReply::Duplicate { name } => Err(ApiError::bad_request(format!(
+            "{what} link failed: the name {name} is twice in the list"
+        ))),
+        LinkReply::LinkToSelf => Err(ApiError::bad_request(format!(
             "{what} link failed: cluster_link_to_self: the name is this cluster's own; use the remote cluster's name"
         ))),
-        LinkReply::TooMany { limit } => {
-            Err(refuse(&format!("{what} link failed: there are {limit} links already")))
-        }
+        LinkReply::TooMany { limit } => Err(ApiError::bad_request(format!(
+            "{what} link failed: there are {limit} links already"
+        ))),
     }
 }
 

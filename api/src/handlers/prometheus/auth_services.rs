@@ -17,25 +17,10 @@ pub(super) fn write(text: &mut Text, views: &[AuthServiceView]) {
             let labels = [("kind", view.kind), ("result", result)];
             text.add(Kind::Counter, "auth_requests_total", help, &labels, count as f64);
         }
-    }
-    for view in views {
+        let kind = [("kind", view.kind)];
         let help = "Requests queued for an HTTP authentication, authorization or JWKS service.";
-        text.add(
-            Kind::Gauge,
-            "auth_requests_waiting",
-            help,
-            &[("kind", view.kind)],
-            view.waiting as f64,
-        );
-    }
-    for view in views {
+        text.add(Kind::Gauge, "auth_requests_waiting", help, &kind, view.waiting as f64);
         let help = "Responses evicted from a full node cache before they expired.";
-        text.add(
-            Kind::Counter,
-            "auth_cache_evictions_total",
-            help,
-            &[("kind", view.kind)],
-            view.evicted as f64,
-        );
+        text.add(Kind::Counter, "auth_cache_evictions_total", help, &kind, view.evicted as f64);
     }
 }

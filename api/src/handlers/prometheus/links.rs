@@ -27,8 +27,8 @@ const PHASES: [Phase; 7] = [
 
 pub(super) fn write(text: &mut Text, node: &dyn Node) {
     let linking = node.linking();
-    let mut links: Vec<Arc<str>> = Vec::new();
-    node.read(&mut |state| links = state.links().list().map(|link| link.name.clone()).collect());
+    let links: Vec<Arc<str>> =
+        node.get(|state| state.links().list().map(|link| link.name.clone()).collect());
     let ttl = linking.actor_ttl().as_secs_f64();
     let help = "Silence after which an actor of a remote expires while others of it speak.";
     text.add(Kind::Gauge, "cluster_link_actor_expiry_seconds", help, &[], ttl);

@@ -24,7 +24,7 @@ pub(super) async fn invite(
     shared: web::Data<Shared>,
     body: Body<NewInvitation>,
 ) -> ApiResult<HttpResponse> {
-    let (new, state) = (body.0, super::state(&shared));
+    let (new, state) = (body.0, shared.node.get(State::clone));
     let valid_s = new.valid_s.unwrap_or(DAY_S);
     if !(1..=VALID_MAX_S).contains(&valid_s) {
         return Err(ApiError::bad_request("valid_s: use between one second and ten years"));

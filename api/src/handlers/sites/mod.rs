@@ -40,13 +40,6 @@ pub(crate) fn endpoints(table: &mut Table) {
     );
 }
 
-/// A copy that shares its tables with the replicated state.
-pub(crate) fn state(shared: &Shared) -> State {
-    let mut state = None;
-    shared.node.read(&mut |now| state = Some(now.clone()));
-    state.unwrap_or_default()
-}
-
 async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiResult<HttpResponse> {
     let limit = limit_of(query.limit)?;
     let question = Question::Clients(ClientFilter {
@@ -59,7 +52,7 @@ async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiRe
     // During a takeover two nodes report a session; the later owner wins.
     clients.sort_by_key(|client| client.epoch);
     let clients: HashMap<_, _> = clients.into_iter().map(|one| (&one.clientid, one)).collect();
-    let state = state(&shared);
+    let state = shared.node.get(State::clone);
     let sites = Site::names(&state)
         .filter(|name| query.cursor.as_deref().is_none_or(|after| *name > after))
         .filter(|name| query.like_name.as_deref().is_none_or(|part| name.contains(part)))
@@ -105,7 +98,7 @@ fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
 }
 
 async fn revoke(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<HttpResponse> {
-    let site = Site::find(&state(&shared), &name)
+    let site = Site::find(&shared.node.get(State::clone), &name)
         .ok_or_else(|| ApiError::not_found(format!("Site not found: {name}")))?;
     super::access::propose(&*shared.node, site.delete()).await?;
     disconnect(&shared, &name, true).await;

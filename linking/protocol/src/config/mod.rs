@@ -39,7 +39,7 @@ pub use parse::{ParseContext, parse_create, parse_file, parse_stored, parse_upda
 pub use prefixes::Prefixes;
 pub use redact::{REDACTED, keep_stored_secrets, redact};
 pub use render::Reveal;
-pub use secret::{Secret, SecretSource};
+pub use secret::Secret;
 pub use server::{Scheme, ServerAddress, Servers};
 pub use ssl::{ServerName, SslConfig, TlsVersion, Verify, pem_path};
 pub use topics::TopicList;

@@ -67,7 +67,7 @@ fn put<T: serde::Serialize>(out: &mut Map<String, Value>, name: &str, value: Opt
 fn password(secret: &Secret, reveal: Reveal) -> &str {
     match reveal {
         Reveal::Stored => secret.reveal(),
-        Reveal::Redacted if secret.is_file_reference() => secret.reveal(),
+        Reveal::Redacted if secret.file().is_some() => secret.reveal(),
         Reveal::Redacted => REDACTED,
     }
 }

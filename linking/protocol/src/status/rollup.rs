@@ -5,6 +5,7 @@ use crate::mqtt::SessionReport;
 use crate::reason::{AdviceContext, Reason, ReasonWord};
 use crate::replication::Phase;
 use serde::{Deserialize, Serialize};
+use strum::{IntoStaticStr, VariantArray};
 
 /// Which words a caller wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,15 +18,7 @@ pub enum Dialect {
 
 /// The forwarding pool of one node.
 #[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Serialize,
-    Deserialize,
-    strum::IntoStaticStr,
-    strum::VariantArray,
+    Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr, VariantArray,
 )]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]

@@ -261,7 +261,6 @@ impl Session {
 
     /// The options of one filter.
     #[must_use]
-    #[cfg(test)]
     pub fn subscription(&self, filter: &Subscription) -> Option<&SubscriptionOptions> {
         self.subscriptions.get(filter)
     }

@@ -104,11 +104,6 @@ impl Client {
         self.answer(request.header("authorization", &self.authorization).call())
     }
 
-    /// With one query parameter, escaped.
-    pub(crate) fn get_with(&self, path: &str, name: &'static str, value: &str) -> Answer {
-        self.get_query(path, &[(name, Some(value))])
-    }
-
     /// With query parameters, escaped; those without a value are left out.
     pub(crate) fn get_query(&self, path: &str, query: &Query<'_>) -> Answer {
         let given = query.iter().filter_map(|(name, value)| Some((*name, (*value)?)));

@@ -33,7 +33,7 @@ struct Stored {
 }
 
 /// No `Debug`: it holds secrets as texts.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 struct StoredContext {
     api: String,
@@ -182,14 +182,8 @@ impl StoredContext {
 
 impl From<&Target> for StoredContext {
     fn from(target: &Target) -> Self {
-        let mut stored = Self {
-            api: target.api.clone(),
-            cacert: target.cacert.clone(),
-            api_key: None,
-            api_secret: None,
-            user: None,
-            password: None,
-        };
+        let mut stored =
+            Self { api: target.api.clone(), cacert: target.cacert.clone(), ..Self::default() };
         match &target.credentials {
             Some(Credentials::Key { key, secret }) => {
                 stored.api_key = Some(key.clone());

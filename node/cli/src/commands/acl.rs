@@ -9,7 +9,7 @@ use crate::api::client::Client;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items};
 
 /// Shows the access rules and changes those of the cluster.
@@ -108,15 +108,14 @@ pub(crate) struct CheckArgs {
     pub retain: bool,
 }
 
-pub(crate) fn run_acl(args: &AclArgs) -> Exit {
+pub(crate) fn run_acl(args: &AclArgs) -> Result<Exit, Failure> {
     let remote = &args.remote;
-    let done = match &args.command {
+    match &args.command {
         AclCommand::Ls(_) => run_ls(remote),
         AclCommand::Set(set) => run_set(set, remote),
         AclCommand::Rm(rm) => run_rm(rm, remote),
         AclCommand::Check(check) => run_check(check, remote),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 fn run_ls(remote: &RemoteArgs) -> Result<Exit, Failure> {
@@ -133,9 +132,7 @@ fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    if !args.yes && !confirmed("Remove the cluster's access rules?")? {
-        return Err(Failure::new(Exit::Failed, "nothing was changed"));
-    }
+    confirm(args.yes, "Remove the cluster's access rules?", "nothing was changed")?;
     Client::new(remote)?.delete("/authorization/rules")?;
     out::notice("only the rules of the nodes' files count now");
     Ok(Exit::Ok)

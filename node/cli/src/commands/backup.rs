@@ -12,7 +12,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::progress::Progress;
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items, table};
 use file::{Backup, VERSION, Writer};
 
@@ -69,11 +69,7 @@ pub(crate) struct RestoreArgs {
     pub remote: RemoteArgs,
 }
 
-pub(crate) fn run_backup(args: &BackupArgs) -> Exit {
-    backup(args).unwrap_or_else(Failure::end)
-}
-
-fn backup(args: &BackupArgs) -> Result<Exit, Failure> {
+pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
     let client = Client::new(&args.remote)?;
     let document = client.post("/backup/export", &json!({}))?;
     let mut file = Writer::create(&args.file, args.force)?;
@@ -121,11 +117,7 @@ fn backup(args: &BackupArgs) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-pub(crate) fn run_restore(args: &RestoreArgs) -> Exit {
-    restore(args).unwrap_or_else(Failure::end)
-}
-
-fn restore(args: &RestoreArgs) -> Result<Exit, Failure> {
+pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let backup = Backup::open(&args.file)?;
     let document = &backup.first;
     let client = Client::new(&args.remote)?;
@@ -150,9 +142,7 @@ fn restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let replaced = steps.iter().filter(|(action, _)| *action == "replace").count();
     let question =
         format!("Replace what this cluster has of the same names ({replaced} of {})?", steps.len());
-    if replaced > 0 && !args.yes && !confirmed(&question)? {
-        return Err(Failure::new(Exit::Failed, "nothing was changed"));
-    }
+    confirm(replaced == 0 || args.yes, &question, "nothing was changed")?;
     let mut progress = Progress::new();
     restore_links(&client, document, &present, &mut progress)?;
     restore_description(&client, document, &present)?;

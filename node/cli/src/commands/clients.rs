@@ -9,7 +9,7 @@ use crate::api::paging::{PagingArgs, list};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, cells, fields, items};
 
 /// Looks at clients and disconnects them.
@@ -91,13 +91,12 @@ pub(crate) struct KickArgs {
     pub yes: bool,
 }
 
-pub(crate) fn run_clients(args: &ClientsArgs) -> Exit {
-    let done = match &args.command {
+pub(crate) fn run_clients(args: &ClientsArgs) -> Result<Exit, Failure> {
+    match &args.command {
         ClientsCommand::Ls(ls) => run_ls(ls, &args.remote),
         ClientsCommand::Show(show) => run_show(show, &args.remote),
         ClientsCommand::Kick(kick) => run_kick(kick, &args.remote),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
@@ -182,9 +181,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 fn run_kick(args: &KickArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question =
         format!("Disconnect {:?} and delete its session with what waits for it?", args.client);
-    if !args.keep_session && !args.yes && !confirmed(&question)? {
-        return Err(Failure::new(Exit::Failed, "not disconnected"));
-    }
+    confirm(args.keep_session || args.yes, &question, "not disconnected")?;
     let purge = if args.keep_session { "false" } else { "true" };
     let path = format!("/clients/{}?purge={purge}", segment(&args.client));
     Client::new(remote)?.delete(&path)?;

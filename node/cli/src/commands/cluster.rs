@@ -14,7 +14,7 @@ use crate::api::client::{Client, wait_for};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use bootstrap::{
     InitArgs, JoinArgs, RecoverArgs, SecretArgs, run_init, run_join, run_recover, run_secret,
 };
@@ -107,8 +107,8 @@ pub(crate) struct TransferLeaderArgs {
     pub node: Option<String>,
 }
 
-pub(crate) fn run_cluster(args: &ClusterArgs) -> Exit {
-    let done = match &args.command {
+pub(crate) fn run_cluster(args: &ClusterArgs) -> Result<Exit, Failure> {
+    match &args.command {
         ClusterCommand::Init(init) => run_init(init, &args.remote),
         ClusterCommand::Join(join) => run_join(join, &args.remote),
         ClusterCommand::Secret(_) => Ok(run_secret()),
@@ -119,8 +119,7 @@ pub(crate) fn run_cluster(args: &ClusterArgs) -> Exit {
         ClusterCommand::Token(token) => run_token(token, &args.remote),
         ClusterCommand::Remove(remove) => run_remove(remove, &args.remote),
         ClusterCommand::TransferLeader(transfer) => run_transfer(transfer, &args.remote),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 /// The cluster with its members, as one document.
@@ -192,9 +191,7 @@ fn run_token(args: &TokenArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_remove(args: &RemoveArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    if !args.yes && !confirmed(&format!("Remove {} from the cluster?", args.node))? {
-        return Err(Failure::new(Exit::Failed, "not removed"));
-    }
+    confirm(args.yes, &format!("Remove {} from the cluster?", args.node), "not removed")?;
     Client::new(remote)?.delete(&format!("/cluster/{}/force_leave", args.node))?;
     out::notice(format!("{} is no member any more", args.node));
     Ok(Exit::Ok)

@@ -72,14 +72,13 @@ pub(crate) struct RmArgs {
     pub name: String,
 }
 
-pub(crate) fn run_context(args: &ContextArgs) -> Exit {
-    let done = match &args.command {
+pub(crate) fn run_context(args: &ContextArgs) -> Result<Exit, Failure> {
+    match &args.command {
         ContextCommand::Ls(_) => run_ls(&args.remote),
         ContextCommand::Add(add) => run_add(add, &args.remote),
         ContextCommand::Use(name) => run_use(&name.name),
         ContextCommand::Rm(name) => run_rm(&name.name),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 fn run_ls(remote: &RemoteArgs) -> Result<Exit, Failure> {

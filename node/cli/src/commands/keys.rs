@@ -9,7 +9,7 @@ use crate::api::client::{Client, segment};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, cells, items, table};
 
 /// Manages API keys.
@@ -42,7 +42,8 @@ Examples:
 pub(crate) struct LsArgs {}
 
 /// What a key may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Role {
     /// Everything
     Administrator,
@@ -88,13 +89,12 @@ pub(crate) struct RmArgs {
     pub yes: bool,
 }
 
-pub(crate) fn run_keys(args: &KeysArgs) -> Exit {
-    let done = match &args.command {
+pub(crate) fn run_keys(args: &KeysArgs) -> Result<Exit, Failure> {
+    match &args.command {
         KeysCommand::Ls(_) => run_ls(&args.remote),
         KeysCommand::Add(add) => run_add(add, &args.remote),
         KeysCommand::Rm(rm) => run_rm(rm, &args.remote),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 fn run_ls(remote: &RemoteArgs) -> Result<Exit, Failure> {
@@ -117,11 +117,7 @@ fn run_ls(remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let role = match args.role {
-        Role::Administrator => "administrator",
-        Role::Viewer => "viewer",
-        Role::Publisher => "publisher",
-    };
+    let role = args.role.to_string();
     let mut body = json!({ "name": args.name, "role": role, "desc": args.description });
     if let Some(valid_for) = args.valid_for {
         let end = SystemTime::now().checked_add(valid_for).ok_or_else(|| {
@@ -148,9 +144,7 @@ fn run_add(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    if !args.yes && !confirmed(&format!("Remove API key {:?}?", args.name))? {
-        return Err(Failure::new(Exit::Failed, "not removed"));
-    }
+    confirm(args.yes, &format!("Remove API key {:?}?", args.name), "not removed")?;
     Client::new(remote)?.delete(&format!("/api_key/{}", segment(&args.name)))?;
     out::notice(format!("API key {:?} is removed", args.name));
     Ok(Exit::Ok)

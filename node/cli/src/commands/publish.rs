@@ -70,11 +70,7 @@ pub(crate) struct PubArgs {
     pub broker: BrokerArgs,
 }
 
-pub(crate) fn run_pub(args: &PubArgs) -> Exit {
-    run(args).unwrap_or_else(Failure::end)
-}
-
-fn run(args: &PubArgs) -> Result<Exit, Failure> {
+pub(crate) fn run_pub(args: &PubArgs) -> Result<Exit, Failure> {
     let topic = TopicName::new(args.topic.as_str())
         .map_err(|error| Failure::new(Exit::Usage, format!("{:?}: {error}", args.topic)))?;
     let single = single(args)?;

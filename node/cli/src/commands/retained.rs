@@ -11,7 +11,7 @@ use crate::api::paging::{PagingArgs, list};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, cells, fields};
 
 /// Payload bytes that `show` puts between the other lines.
@@ -85,13 +85,12 @@ pub(crate) struct RmArgs {
     pub yes: bool,
 }
 
-pub(crate) fn run_retained(args: &RetainedArgs) -> Exit {
-    let done = match &args.command {
+pub(crate) fn run_retained(args: &RetainedArgs) -> Result<Exit, Failure> {
+    match &args.command {
         RetainedCommand::Ls(ls) => run_ls(ls, &args.remote),
         RetainedCommand::Show(show) => run_show(show, &args.remote),
         RetainedCommand::Rm(rm) => run_rm(rm, &args.remote),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
@@ -137,10 +136,7 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let ask = |question: String| match args.yes || confirmed(&question)? {
-        true => Ok(()),
-        false => Err(Failure::new(Exit::Failed, "not deleted")),
-    };
+    let ask = |question: String| confirm(args.yes, &question, "not deleted");
     if let Some(link) = &args.link {
         ask(format!("Delete all retained messages that came over link {link}?"))?;
         let path = format!("/retainer/messages?link={}", segment(link));

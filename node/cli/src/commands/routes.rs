@@ -41,9 +41,9 @@ pub(crate) struct LsArgs {
     pub paging: PagingArgs,
 }
 
-pub(crate) fn run_routes(args: &RoutesArgs) -> Exit {
+pub(crate) fn run_routes(args: &RoutesArgs) -> Result<Exit, Failure> {
     let RoutesCommand::Ls(ls) = &args.command;
-    run_ls(ls, &args.remote).unwrap_or_else(Failure::end)
+    run_ls(ls, &args.remote)
 }
 
 fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {

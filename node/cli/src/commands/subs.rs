@@ -50,9 +50,9 @@ pub(crate) struct LsArgs {
     pub paging: PagingArgs,
 }
 
-pub(crate) fn run_subs(args: &SubsArgs) -> Exit {
+pub(crate) fn run_subs(args: &SubsArgs) -> Result<Exit, Failure> {
     let SubsCommand::Ls(ls) = &args.command;
-    run_ls(ls, &args.remote).unwrap_or_else(Failure::end)
+    run_ls(ls, &args.remote)
 }
 
 fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {

@@ -60,11 +60,7 @@ pub(crate) struct SubArgs {
     pub broker: BrokerArgs,
 }
 
-pub(crate) fn run_sub(args: &SubArgs) -> Exit {
-    run(args).unwrap_or_else(Failure::end)
-}
-
-fn run(args: &SubArgs) -> Result<Exit, Failure> {
+pub(crate) fn run_sub(args: &SubArgs) -> Result<Exit, Failure> {
     for filter in &args.topics {
         Subscription::parse(filter)
             .map_err(|error| Failure::new(Exit::Usage, format!("{filter:?}: {error}")))?;

@@ -10,7 +10,7 @@ use crate::api::paging::{PagingArgs, list};
 use crate::api::remote::{RemoteArgs, Target};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
-use crate::terminal::prompt::{confirmed, new_secret};
+use crate::terminal::prompt::{confirm, new_secret};
 use crate::terminal::table::{cells, items, table};
 
 /// MQTT users that REST and command line manage.
@@ -125,14 +125,13 @@ pub(crate) struct RmArgs {
     pub yes: bool,
 }
 
-pub(crate) fn run_users(args: &UsersArgs) -> Exit {
-    let done = match &args.command {
+pub(crate) fn run_users(args: &UsersArgs) -> Result<Exit, Failure> {
+    match &args.command {
         UsersCommand::Ls(ls) => run_ls(ls, &args.remote),
         UsersCommand::Add(add) => run_add(add, &args.remote),
         UsersCommand::Passwd(passwd) => run_passwd(passwd, &args.remote),
         UsersCommand::Rm(rm) => run_rm(rm, &args.remote),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 fn one(name: &str, web: bool) -> String {
@@ -209,9 +208,7 @@ fn run_passwd(args: &PasswdArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    if !args.yes && !confirmed(&format!("Remove user {:?}?", args.name))? {
-        return Err(Failure::new(Exit::Failed, "not removed"));
-    }
+    confirm(args.yes, &format!("Remove user {:?}?", args.name), "not removed")?;
     Client::new(remote)?.delete(&one(&args.name, args.web))?;
     out::notice(format!("user {:?} is removed", args.name));
     Ok(Exit::Ok)

@@ -16,7 +16,10 @@ const SECRET_BYTES_MAX: u64 = 64 * 1_024;
 ///
 /// # Errors
 /// When nobody is there.
-pub(crate) fn confirmed(question: &str) -> Result<bool, Failure> {
+pub(crate) fn confirm(yes: bool, question: &str, otherwise: &str) -> Result<(), Failure> {
+    if yes {
+        return Ok(());
+    }
     if !io::stdin().is_terminal() {
         return Err(Failure::new(
             Exit::Usage,
@@ -27,7 +30,8 @@ pub(crate) fn confirmed(question: &str) -> Result<bool, Failure> {
     write!(io::stderr(), "{question} [y/N] ").map_err(failed)?;
     let mut line = String::new();
     io::stdin().read_line(&mut line).map_err(failed)?;
-    Ok(matches!(line.trim(), "y" | "Y" | "yes"))
+    let agreed = matches!(line.trim(), "y" | "Y" | "yes");
+    if agreed { Ok(()) } else { Err(Failure::new(Exit::Failed, otherwise)) }
 }
 
 /// A new secret: from a file (`-`: standard input), else typed twice without being shown.

@@ -84,7 +84,7 @@ fn references_to_files_are_shown_and_numbers_are_taken_as_text() {
     let link = created(json!({ "password": "file:///run/secrets/clink" }));
     assert_eq!(link.to_json(Reveal::Redacted)["password"], "file:///run/secrets/clink");
     let password = link.password.unwrap();
-    assert_eq!(password.source(), SecretSource::File("/run/secrets/clink"));
+    assert_eq!(password.file(), Some("/run/secrets/clink"));
     assert_eq!(created(json!({ "password": 12345 })).password, Some(Secret::new("12345")));
 }
 

@@ -15,7 +15,7 @@ use crate::api::remote::RemoteArgs;
 use crate::bootstrap_key::BootstrapKey;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
-use crate::terminal::prompt::{SecretArg, confirmed, secret_file};
+use crate::terminal::prompt::{SecretArg, secret_file};
 
 /// Pause between two looks whether the node serves.
 const LOOK: Duration = Duration::from_millis(250);
@@ -194,12 +194,4 @@ fn show(stopped: &Stopped, format: Format) -> Exit {
         "{node}, member of {cluster} with {}\nlast entry: term {term}, entry {entry}\n",
         if others.is_empty() { "nobody else".to_owned() } else { others.join(", ") }
     ))
-}
-
-/// Only used where a person decides.
-pub(crate) fn sure(yes: bool, question: &str) -> Result<(), Failure> {
-    match yes || confirmed(question)? {
-        true => Ok(()),
-        false => Err(Failure::new(Exit::Failed, "nothing was changed")),
-    }
 }

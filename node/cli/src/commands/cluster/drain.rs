@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::bootstrap::sure;
 use crate::Exit;
 use crate::api::client::{Client, segment, wait_for};
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
+use crate::terminal::prompt::confirm;
 
 /// Pause between two looks at the sessions of a node that leaves.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
@@ -140,7 +140,8 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
 pub(crate) fn run_leave(args: &LeaveArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let client = Client::new(remote)?;
     let node = own_name(&client)?;
-    sure(args.yes, &format!("Take {node} out of its cluster for good?"))?;
+    let question = format!("Take {node} out of its cluster for good?");
+    confirm(args.yes, &question, "nothing was changed")?;
     let (state, _) = drain(&client, &node, &json!({}), remote)?;
     let state = without_followers(&client, &node, state)?;
     let left = copies_are_elsewhere(&node, &state)

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use comfy_table::{Table, presets::NOTHING};
 use serde_json::{Value, json};
 use spanmq_link_protocol::config::{
     LinkConfig, ParseContext, PathBase, all_errors_text, check_list, parse_create,
@@ -17,8 +16,9 @@ use crate::api::remote::RemoteArgs;
 use crate::commands::start::environment;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::items;
+use crate::terminal::table::table;
 
 pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let list = read_list(&args.file)?;
@@ -33,9 +33,7 @@ pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, F
     }
     let gone = steps.iter().filter(|step| matches!(step, Step::Delete { .. })).count();
     let question = format!("Delete {gone} links with what their buffers hold?");
-    if gone > 0 && !args.yes && !confirmed(&question)? {
-        return Err(Failure::new(Exit::Failed, "nothing was changed"));
-    }
+    confirm(gone == 0 || args.yes, &question, "nothing was changed")?;
     let mut done = 0;
     for step in steps.iter().filter(|step| step.changes()) {
         take(&client, step, &wanted).map_err(|failure| {
@@ -78,12 +76,9 @@ fn show(steps: &[Step], format: Format) -> Exit {
     if steps.is_empty() {
         return out::print("no links, neither here nor there\n");
     }
-    let mut table = Table::new();
-    table.load_preset(NOTHING).set_header(["ACTION", "LINK", "FIELDS"]);
-    for step in steps {
-        table.add_row([step.word().to_owned(), printable(step.name()), fields(step).join(" ")]);
-    }
-    out::print(format!("{}\n", table.trim_fmt()))
+    let row =
+        |step: &Step| vec![step.word().to_owned(), printable(step.name()), fields(step).join(" ")];
+    table(&["ACTION", "LINK", "FIELDS"], steps.iter().map(row))
 }
 
 /// The list of links in a file: a JSON array, or HOCON with `links` or `cluster.links`.

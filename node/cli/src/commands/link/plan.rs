@@ -28,7 +28,8 @@ pub(crate) struct Wanted {
 }
 
 /// What happens to one link.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Step {
     Delete {
         name: String,
@@ -46,6 +47,7 @@ pub(crate) enum Step {
         name: String,
     },
     /// It is not in the file, and stays.
+    #[strum(serialize = "not in the file")]
     Extra {
         name: String,
     },
@@ -63,13 +65,7 @@ impl Step {
     }
 
     pub(crate) fn word(&self) -> &'static str {
-        match self {
-            Self::Delete { .. } => "delete",
-            Self::Update { .. } => "update",
-            Self::Create { .. } => "create",
-            Self::Unchanged { .. } => "unchanged",
-            Self::Extra { .. } => "not in the file",
-        }
+        self.into()
     }
 
     pub(crate) fn changes(&self) -> bool {

@@ -19,17 +19,13 @@ use crate::api::client::{Client, segment, wait_for};
 use crate::api::remote::{RemoteArgs, Target};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items};
 
 /// The node gives a remote ten seconds to answer all steps of a test.
 const TEST_LIMIT: Duration = Duration::from_secs(20);
 
-pub(crate) fn run_link(args: &LinkArgs) -> Exit {
-    run(args).unwrap_or_else(Failure::end)
-}
-
-fn run(args: &LinkArgs) -> Result<Exit, Failure> {
+pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
     let remote = &args.remote;
     let client = || Client::new(remote);
     let format = remote.output;
@@ -62,20 +58,15 @@ fn run(args: &LinkArgs) -> Result<Exit, Failure> {
         }
         LinkCommand::Test(test) => run_test(remote, &test.name),
         LinkCommand::Explain(explain) => {
-            let client = client()?;
-            Ok(explained(
-                &client.get_with("/cluster/links/explain", "topic", &explain.topic)?,
-                format,
-            ))
+            let query = [("topic", Some(explain.topic.as_str()))];
+            Ok(explained(&client()?.get_query("/cluster/links/explain", &query)?, format))
         }
     }
 }
 
 fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question = format!("Delete link {} with what its buffers hold?", rm.name);
-    if !rm.yes && !confirmed(&question)? {
-        return Err(Failure::new(Exit::Failed, "not deleted"));
-    }
+    confirm(rm.yes, &question, "not deleted")?;
     let client = Client::new(remote)?;
     let is_mqtt = client.get(&one(&rm.name)).is_ok_and(|link| link["protocol"] == "mqtt");
     client.delete(&one(&rm.name))?;

@@ -1,7 +1,5 @@
 //! Prints links.
 
-use comfy_table::Table;
-use comfy_table::presets::NOTHING;
 use serde_json::Value;
 
 use crate::Exit;
@@ -9,6 +7,7 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::advice::for_link;
 use crate::terminal::out;
 use crate::terminal::out::{Format, printable};
+use crate::terminal::table::table;
 use crate::terminal::table::{cell, items};
 
 /// What is doubtful, and what to do about it.
@@ -35,19 +34,11 @@ pub(crate) fn list(links: &Value, format: Format) -> Exit {
     if format != Format::Table {
         return out::document(links, format);
     }
-    let mut table = Table::new();
-    table.load_preset(NOTHING).set_header(["NAME", "STATUS", "SERVER", "TOPICS", "REASON"]);
-    for link in items(links) {
+    let row = |link: &Value| {
         let reason = link["reason"]["code"].as_str().unwrap_or_default().to_owned();
-        table.add_row([
-            cell(&link["name"]),
-            status(link),
-            cell(&link["server"]),
-            topics(link),
-            reason,
-        ]);
-    }
-    out::print(format!("{}\n", table.trim_fmt()))
+        vec![cell(&link["name"]), status(link), cell(&link["server"]), topics(link), reason]
+    };
+    table(&["NAME", "STATUS", "SERVER", "TOPICS", "REASON"], items(links).iter().map(row))
 }
 
 pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {

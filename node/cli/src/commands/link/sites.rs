@@ -16,7 +16,7 @@ use crate::api::remote::{RemoteArgs, Target};
 use crate::link_token::{VARIABLE, from_environment};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{self, cell, cells};
 
 /// The node tries the hub for ten seconds, and then waits for the link to start.
@@ -205,9 +205,7 @@ pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, F
 
 pub(crate) fn run_revoke(args: &RevokeArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question = format!("Revoke site {} and discard the messages that wait for it?", args.name);
-    if !args.yes && !confirmed(&question)? {
-        return Err(Failure::new(Exit::Failed, "not revoked"));
-    }
+    confirm(args.yes, &question, "not revoked")?;
     Client::new(remote)?.delete(&format!("/sites/{}", segment(&args.name)))?;
     out::notice(format!("site {} is revoked", args.name));
     Ok(Exit::Ok)
