@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::route_entry::RouteEntry;
-use crate::types::{AccessKind, Epoch, Holder, NodeId, Revision};
+use crate::types::{Holder, NodeId};
 
 /// Gathered by [`State::apply`](crate::State::apply); the caller empties it after each apply.
 #[derive(Debug, Default)]
@@ -18,15 +18,6 @@ pub struct Changes {
 /// Something a node may have to act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The member list changed.
-    Members,
-    /// A setting changed.
-    Setting {
-        /// Its path.
-        key: Arc<str>,
-    },
-    /// The replicated caps or the feature level changed.
-    Limits,
     /// A node's routes were collected; that node, if it lives, replaces its set.
     RoutesCollected {
         /// Whose.
@@ -72,13 +63,6 @@ pub enum Event {
         /// The last owner.
         owner: Holder,
     },
-    /// A will has to be published when due, by its node or by the leader's choice of survivor.
-    WillPending {
-        /// Client id.
-        client_id: Arc<str>,
-        /// The connection's epoch.
-        epoch: Epoch,
-    },
     /// A persistent session's subscriptions changed (`ps-routes-v1`, W-12). The present
     /// set is in the state.
     PersistentSubscribed {
@@ -89,34 +73,10 @@ pub enum Event {
         /// Whether it is there now.
         present: bool,
     },
-    /// A link was created, changed, paused or deleted.
-    Link {
-        /// Its name.
-        name: Arc<str>,
-    },
     /// The actors or the hold of a remote changed.
     Remote {
         /// The remote.
         peer: Arc<str>,
-    },
-    /// A topic's retained message changed; none = cleared or expired.
-    Retained {
-        /// Topic.
-        topic: Arc<str>,
-        /// The present message's revision.
-        revision: Option<Revision>,
-    },
-    /// A user, key or rule changed (A7: revoked rights end existing subscriptions).
-    Access {
-        /// Table.
-        kind: AccessKind,
-        /// Key.
-        name: Arc<str>,
-    },
-    /// An alarm changed.
-    Alarm {
-        /// Its name.
-        name: Arc<str>,
     },
 }
 

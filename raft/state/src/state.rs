@@ -256,7 +256,7 @@ impl State {
                 if let ClusterCommand::RemoveMember { id } = command {
                     self.proposals.forget(*id);
                 }
-                Reply::Cluster(self.cluster.apply(index, command, changes))
+                Reply::Cluster(self.cluster.apply(index, command))
             }
             Command::Route(command) => Reply::Route(self.routes.apply(command, changes)),
             Command::Session(command) => Reply::Session(self.sessions.apply(command, changes)),
@@ -275,14 +275,14 @@ impl State {
             }
             Command::Retained(command) => {
                 let limits = *self.cluster.limits();
-                Reply::Retained(self.retained.apply(index, &limits, command, changes))
+                Reply::Retained(self.retained.apply(index, &limits, command))
             }
-            Command::Access(command) => Reply::Access(self.access.apply(index, command, changes)),
+            Command::Access(command) => Reply::Access(self.access.apply(index, command)),
             Command::Numbered(_) => Reply::Numbered { index },
             Command::Alarm(command) => {
                 touched[2] = true;
                 let history_max = self.cluster.limits().alarm_history_max;
-                Reply::Alarm(self.alarms.apply(command, history_max, changes))
+                Reply::Alarm(self.alarms.apply(command, history_max))
             }
         }
     }
@@ -297,7 +297,7 @@ impl State {
         let own_name = self.cluster.identity().map(|identity| &*identity.name);
         let links_max = self.cluster.limits().links_max;
         let context = LinkContext { index, own_name, links_max };
-        let (reply, effects) = self.links.apply(&context, command, changes);
+        let (reply, effects) = self.links.apply(&context, command);
         let LinkEffects { deleted, changed } = effects;
         for name in &deleted {
             self.remotes.forget(name, changes);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::types::{AccessKind, Revision, SecretText};
 use command::{AccessCommand, AccessReply};
@@ -65,12 +64,7 @@ impl Access {
         }
     }
 
-    pub(crate) fn apply(
-        &mut self,
-        index: u64,
-        command: &AccessCommand,
-        changes: &mut Changes,
-    ) -> AccessReply {
+    pub(crate) fn apply(&mut self, index: u64, command: &AccessCommand) -> AccessReply {
         let (AccessCommand::Put { kind, name, expected, .. }
         | AccessCommand::Delete { kind, name, expected }) = command;
         let key = (*kind, name.clone());
@@ -94,7 +88,6 @@ impl Access {
                 None => return AccessReply::NotFound,
             },
         }
-        changes.events.push(Event::Access { kind: *kind, name: name.clone() });
         AccessReply::Done { revision: index }
     }
 }
@@ -120,7 +113,7 @@ mod tests {
     #[test]
     fn a_record_is_changed_only_at_the_expected_revision() {
         let mut access = Access::default();
-        let mut apply = |index, command| access.apply(index, &command, &mut Changes::default());
+        let mut apply = |index, command| access.apply(index, &command);
         assert_eq!(apply(1, put("u", "a", true, None)), AccessReply::Done { revision: 1 });
         assert_eq!(apply(2, put("u", "b", true, None)), AccessReply::AlreadyExists);
         assert_eq!(apply(3, put("u", "b", false, Some(2))), AccessReply::Conflict { revision: 1 });
@@ -133,12 +126,12 @@ mod tests {
         let mut access = Access::default();
         let delete =
             AccessCommand::Delete { kind: AccessKind::User, name: "u".into(), expected: None };
-        access.apply(1, &put("u", "a", false, None), &mut Changes::default());
-        access.apply(2, &put("u", "b", false, None), &mut Changes::default());
+        access.apply(1, &put("u", "a", false, None));
+        access.apply(2, &put("u", "b", false, None));
         assert_ne!(access.digest(), 0);
-        access.apply(3, &delete, &mut Changes::default());
+        access.apply(3, &delete);
         assert_eq!(access.digest(), 0);
-        assert_eq!(access.apply(4, &delete, &mut Changes::default()), AccessReply::NotFound);
+        assert_eq!(access.apply(4, &delete), AccessReply::NotFound);
     }
 
     #[test]

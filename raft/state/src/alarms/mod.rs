@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::types::{Millis, NodeId};
 use command::{AlarmCommand, AlarmReply};
@@ -56,16 +55,10 @@ impl Alarms {
         self.standing.values().chain(&self.history).fold(hash, |h, alarm| h.value(alarm)).finish()
     }
 
-    pub(crate) fn apply(
-        &mut self,
-        command: &AlarmCommand,
-        history_max: u32,
-        changes: &mut Changes,
-    ) -> AlarmReply {
-        let name = match command {
+    pub(crate) fn apply(&mut self, command: &AlarmCommand, history_max: u32) -> AlarmReply {
+        match command {
             AlarmCommand::ClearHistory => {
                 self.history.clear();
-                return AlarmReply::Done;
             }
             AlarmCommand::Activate { name, node, message, details, at_ms } => {
                 let key = (name.clone(), *node);
@@ -86,7 +79,6 @@ impl Alarms {
                     deactivated_ms: None,
                 };
                 self.standing.insert(key, alarm);
-                name
             }
             AlarmCommand::Deactivate { name, node, at_ms } => {
                 let Some(mut alarm) = self.standing.remove(&(name.clone(), *node)) else {
@@ -97,10 +89,8 @@ impl Alarms {
                 while self.history.len() > history_max as usize {
                     self.history.pop_front();
                 }
-                name
             }
-        };
-        changes.events.push(Event::Alarm { name: name.clone() });
+        }
         AlarmReply::Done
     }
 }
@@ -122,24 +112,22 @@ mod tests {
     #[test]
     fn an_alarm_that_stands_keeps_its_first_time() {
         let mut alarms = Alarms::default();
-        let changes = &mut Changes::default();
-        assert_eq!(alarms.apply(&activate("a", 1), 10, changes), AlarmReply::Done);
-        assert_eq!(alarms.apply(&activate("a", 2), 10, changes), AlarmReply::Unchanged);
+        assert_eq!(alarms.apply(&activate("a", 1), 10), AlarmReply::Done);
+        assert_eq!(alarms.apply(&activate("a", 2), 10), AlarmReply::Unchanged);
         assert_eq!(alarms.standing().next().unwrap().activated_ms, 1);
     }
 
     #[test]
     fn the_history_is_bounded_and_drops_the_oldest() {
         let mut alarms = Alarms::default();
-        let changes = &mut Changes::default();
         for n in 0..5 {
-            alarms.apply(&activate("a", n), 3, changes);
+            alarms.apply(&activate("a", n), 3);
             let end = AlarmCommand::Deactivate { name: "a".into(), node: 1, at_ms: n };
-            assert_eq!(alarms.apply(&end, 3, changes), AlarmReply::Done);
+            assert_eq!(alarms.apply(&end, 3), AlarmReply::Done);
         }
         assert_eq!(alarms.history().map(|a| a.activated_ms).collect::<Vec<_>>(), [2, 3, 4]);
         assert_eq!(alarms.standing().len(), 0);
-        alarms.apply(&AlarmCommand::ClearHistory, 3, changes);
+        alarms.apply(&AlarmCommand::ClearHistory, 3);
         assert_eq!(alarms.history().len(), 0);
     }
 }

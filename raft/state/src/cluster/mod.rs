@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::types::{NodeId, Revision};
 use command::{ClusterCommand, ClusterReply, Limits, Member};
@@ -106,38 +105,25 @@ impl Cluster {
         self.homes().fold(hash, |hash, home| hash.value(home)).finish()
     }
 
-    pub(crate) fn apply(
-        &mut self,
-        index: u64,
-        command: &ClusterCommand,
-        changes: &mut Changes,
-    ) -> ClusterReply {
+    pub(crate) fn apply(&mut self, index: u64, command: &ClusterCommand) -> ClusterReply {
         match command {
             ClusterCommand::Found { cluster_id, name } => self.found(index, *cluster_id, name),
-            ClusterCommand::PutMember(member) => self.put_member(index, member, changes),
+            ClusterCommand::PutMember(member) => self.put_member(index, member),
             ClusterCommand::RemoveMember { id } => match self.members.remove(id) {
-                Some(_) => {
-                    changes.events.push(Event::Members);
-                    ClusterReply::Done { revision: index }
-                }
+                Some(_) => ClusterReply::Done { revision: index },
                 None => ClusterReply::NotFound,
             },
             ClusterCommand::PutSetting { key, value } => {
-                let reply = self.put_setting(index, key, value.as_ref());
-                if matches!(reply, ClusterReply::Done { .. }) {
-                    changes.events.push(Event::Setting { key: key.clone() });
-                }
-                reply
+                self.put_setting(index, key, value.as_ref())
             }
             ClusterCommand::PutLimits(limits) if *limits == self.limits => ClusterReply::Unchanged,
             ClusterCommand::PutLimits(limits) => {
                 self.limits = *limits;
-                changes.events.push(Event::Limits);
                 ClusterReply::Done { revision: index }
             }
             ClusterCommand::PutHome(home) => self.put_home(index, home),
             ClusterCommand::RemoveHome { id } => self.remove_home(index, *id),
-            ClusterCommand::RaiseFeatures { level } => self.raise(index, *level, changes),
+            ClusterCommand::RaiseFeatures { level } => self.raise(index, *level),
             ClusterCommand::Refound { cluster_id } => match &mut self.identity {
                 None => ClusterReply::NotFound,
                 Some(known) if known.cluster_id == *cluster_id => ClusterReply::Unchanged,
@@ -157,7 +143,7 @@ impl Cluster {
         ClusterReply::Done { revision: index }
     }
 
-    fn put_member(&mut self, index: u64, new: &Member, changes: &mut Changes) -> ClusterReply {
+    fn put_member(&mut self, index: u64, new: &Member) -> ClusterReply {
         if let Some(old) = self.members.get(&new.id) {
             if old.disk_id != new.disk_id {
                 return ClusterReply::IdTaken;
@@ -176,7 +162,6 @@ impl Cluster {
             return ClusterReply::MemberTooOld { id: new.id, features: new.features };
         }
         self.members.insert(new.id, Arc::new(new.clone()));
-        changes.events.push(Event::Members);
         ClusterReply::Done { revision: index }
     }
 
@@ -199,7 +184,7 @@ impl Cluster {
         ClusterReply::Done { revision: index }
     }
 
-    fn raise(&mut self, index: u64, level: u32, changes: &mut Changes) -> ClusterReply {
+    fn raise(&mut self, index: u64, level: u32) -> ClusterReply {
         if level <= self.features {
             return ClusterReply::Unchanged;
         }
@@ -207,7 +192,6 @@ impl Cluster {
             return ClusterReply::MemberTooOld { id: old.id, features: old.features };
         }
         self.features = level;
-        changes.events.push(Event::Limits);
         ClusterReply::Done { revision: index }
     }
 }

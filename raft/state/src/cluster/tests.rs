@@ -16,7 +16,7 @@ fn member(id: NodeId, name: &str, disk_id: u128, incarnation: Incarnation) -> Me
 }
 
 fn apply(cluster: &mut Cluster, index: u64, command: ClusterCommand) -> ClusterReply {
-    cluster.apply(index, &command, &mut Changes::default())
+    cluster.apply(index, &command)
 }
 
 #[test]

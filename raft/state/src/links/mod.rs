@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::types::{Revision, SecretText};
 use command::{LinkCommand, LinkReply, LinkSpec};
@@ -82,7 +81,6 @@ impl Links {
         &mut self,
         context: &LinkContext<'_>,
         command: &LinkCommand,
-        changes: &mut Changes,
     ) -> (LinkReply, LinkEffects) {
         let mut effects = LinkEffects::default();
         let result = match command {
@@ -103,9 +101,7 @@ impl Links {
                 self.set_paused(context, name, *paused, &mut effects)
             }
         };
-        for name in effects.deleted.iter().chain(&effects.changed) {
-            changes.events.push(Event::Link { name: name.clone() });
-        }
+
         (result.unwrap_or_else(|refusal| refusal), effects)
     }
 

@@ -13,7 +13,7 @@ fn spec(name: &str, server: &str) -> LinkSpec {
 
 fn apply(links: &mut Links, index: u64, command: LinkCommand) -> LinkReply {
     let context = LinkContext { index, own_name: Some("us-east"), links_max: 3 };
-    links.apply(&context, &command, &mut Changes::default()).0
+    links.apply(&context, &command).0
 }
 
 fn create(links: &mut Links, index: u64, name: &str) -> LinkReply {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use spanmq_topic::{NameTable, TopicName, check_name};
 
-use crate::changes::{Changes, Event};
 use crate::cluster::command::Limits;
 use crate::digest::EntryHash;
 use crate::shards::{SHARDS, Shards, shard_of};
@@ -188,7 +187,6 @@ impl Retained {
         index: u64,
         limits: &Limits,
         command: &RetainedCommand,
-        changes: &mut Changes,
     ) -> RetainedReply {
         match command {
             RetainedCommand::Set { topic, message, expiry_at_ms } => {
@@ -198,9 +196,9 @@ impl Retained {
                     revision: index,
                     stamp: Stamp::default(),
                 };
-                self.set(limits, topic, message, changes)
+                self.set(limits, topic, message)
             }
-            RetainedCommand::Clear { topic } => self.clear(index, topic, changes),
+            RetainedCommand::Clear { topic } => self.clear(index, topic),
             RetainedCommand::Write { topic, stamp, yields: true, .. }
                 if self.stamp(topic).is_some_and(|old| !stamp.supersedes(&old)) =>
             {
@@ -211,10 +209,10 @@ impl Retained {
             } => {
                 let (message, expiry_at_ms, stamp) = (message.clone(), *expiry_at_ms, *stamp);
                 let message = RetainedMessage { message, expiry_at_ms, revision: index, stamp };
-                self.set(limits, topic, message, changes)
+                self.set(limits, topic, message)
             }
             RetainedCommand::Write { topic, message: None, stamp, .. } => {
-                let reply = self.clear(index, topic, changes);
+                let reply = self.clear(index, topic);
                 if reply != RetainedReply::InvalidTopic {
                     self.put_stamp(topic, *stamp);
                 }
@@ -227,8 +225,6 @@ impl Retained {
                     if self.get(&expired.topic).is_some_and(same) {
                         self.remove(&expired.topic);
                         replaced += 1;
-                        let topic = expired.topic.clone();
-                        changes.events.push(Event::Retained { topic, revision: None });
                     }
                 }
                 RetainedReply::Done { revision: index, replaced }
@@ -236,7 +232,7 @@ impl Retained {
         }
     }
 
-    fn clear(&mut self, index: u64, topic: &Arc<str>, changes: &mut Changes) -> RetainedReply {
+    fn clear(&mut self, index: u64, topic: &Arc<str>) -> RetainedReply {
         #[cfg(feature = "mutants")]
         fail::fail_point!("mutant::retained-clear-skipped", |_| {
             RetainedReply::Done { revision: index, replaced: 0 }
@@ -245,9 +241,7 @@ impl Retained {
             return RetainedReply::InvalidTopic;
         }
         let replaced = u32::from(self.remove(topic).is_some());
-        if replaced > 0 {
-            changes.events.push(Event::Retained { topic: topic.clone(), revision: None });
-        }
+
         RetainedReply::Done { revision: index, replaced }
     }
 
@@ -257,7 +251,6 @@ impl Retained {
         limits: &Limits,
         topic: &Arc<str>,
         message: RetainedMessage,
-        changes: &mut Changes,
     ) -> RetainedReply {
         if check_name(topic).is_err() {
             return RetainedReply::InvalidTopic;
@@ -276,7 +269,6 @@ impl Retained {
         }
         let revision = message.revision;
         let replaced = u32::from(self.put(topic, message).is_some());
-        changes.events.push(Event::Retained { topic: topic.clone(), revision: Some(revision) });
         RetainedReply::Done { revision, replaced }
     }
 }

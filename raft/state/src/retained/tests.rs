@@ -11,7 +11,7 @@ const LIMITS: Limits = Limits {
 };
 
 fn apply(retained: &mut Retained, index: u64, command: RetainedCommand) -> RetainedReply {
-    retained.apply(index, &LIMITS, &command, &mut Changes::default())
+    retained.apply(index, &LIMITS, &command)
 }
 
 fn set(topic: &str, bytes: usize, expiry_at_ms: Option<Millis>) -> RetainedCommand {
@@ -68,9 +68,9 @@ fn pages_by_filter_meet_every_match_once() {
     let limits = Limits::default();
     let mut r = Retained::default();
     for n in 0..300 {
-        r.apply(1, &limits, &set(&format!("a/{n}"), 1, None), &mut Changes::default());
+        r.apply(1, &limits, &set(&format!("a/{n}"), 1, None));
     }
-    r.apply(1, &limits, &set("$SYS/x", 1, None), &mut Changes::default());
+    r.apply(1, &limits, &set("$SYS/x", 1, None));
     let (mut cursor, mut topics) = (Some(0), BTreeSet::new());
     while let Some(at) = cursor {
         let (page, next) = r.page("#", at, 20);

@@ -197,7 +197,7 @@ impl Sessions {
             return SessionReply::Done;
         }
         let expiry_s = end.expiry_s;
-        self.retire_will(client_id, end, changes);
+        self.retire_will(client_id, end);
         self.shards.of_mut(client_id).update(client_id, |session| {
             session.detached_at_ms = Some(end.at_ms);
             session.expiry_s = expiry_s;
@@ -240,13 +240,12 @@ impl Sessions {
     /// end or after the delay, whichever is first).
     fn end(&mut self, client_id: &Arc<str>, fate: WillFate, at_ms: Millis, changes: &mut Changes) {
         let end = Ending { at_ms, expiry_s: 0, will: fate };
-        self.retire_will(client_id, &end, changes);
+        self.retire_will(client_id, &end);
         let shard = self.shards.of_mut(client_id);
         for epoch in shard.epochs_of_wills(client_id) {
             if let Some(mut will) = shard.take_will(client_id, epoch) {
                 will.due_at_ms = DUE_NOW;
                 shard.put_will(client_id, epoch, will);
-                changes.events.push(Event::WillPending { client_id: client_id.clone(), epoch });
             }
         }
         let Some(session) = shard.remove(client_id) else { return };
@@ -264,7 +263,7 @@ impl Sessions {
     }
 
     /// Takes the will off the connection; it waits for its time or is gone.
-    fn retire_will(&mut self, client_id: &Arc<str>, end: &Ending, changes: &mut Changes) {
+    fn retire_will(&mut self, client_id: &Arc<str>, end: &Ending) {
         let shard = self.shards.of_mut(client_id);
         let mut taken = None;
         shard.update(client_id, |session| {
@@ -281,8 +280,6 @@ impl Sessions {
         };
         let pending = PendingWill { node: owner.node, due_at_ms, will, principal };
         shard.put_will(client_id, owner.epoch, pending);
-        let epoch = owner.epoch;
-        changes.events.push(Event::WillPending { client_id: client_id.clone(), epoch });
     }
 }
 
