@@ -210,8 +210,8 @@ impl ForwardActor {
         if self.bundle.count() == 0 {
             return;
         }
-        let id =
-            (!self.bundled.is_empty()).then(|| client::free_id(&mut self.next_id, &self.waiting));
+        let id = (!self.bundled.is_empty())
+            .then(|| client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id)));
         self.waiting.extend(id.map(|id| (id, std::mem::take(&mut self.bundled))));
         let (link, payload) = (self.wire.link.as_ref(), self.bundle.payload());
         let result = link.map_or(Ok(()), |link| link.forward(&self.topic, id, payload));

@@ -16,17 +16,17 @@ pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A change of what this node's clients want.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum InterestEvent {
+pub enum InterestEvent<T = Subscription> {
     /// Everything wanted now; always the first event.
-    Snapshot(Vec<Subscription>),
+    Snapshot(Vec<T>),
     /// First subscriber came (true) or last one went (false).
-    Changes(Vec<(Subscription, bool)>),
+    Changes(Vec<(T, bool)>),
 }
 
 /// Follows the local subscriptions of this node.
-pub trait InterestStream: Send {
+pub trait InterestStream<T = Subscription>: Send {
     /// Waits for the next event.
-    fn next(&mut self) -> Pin<Box<dyn Future<Output = InterestEvent> + Send + '_>>;
+    fn next(&mut self) -> Pin<Box<dyn Future<Output = InterestEvent<T>> + Send + '_>>;
 }
 
 /// A subscription of a persistent session of the cluster, wherever it lives.
@@ -38,20 +38,9 @@ pub struct DurableSubscription {
     pub filter: Subscription,
 }
 
-/// A change of what the persistent sessions of the cluster want.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DurableEvent {
-    /// All of it; always the first event, and again when changes were missed.
-    Snapshot(Vec<DurableSubscription>),
-    /// Subscriptions that came (true) or went. What was said before may be said again.
-    Changes(Vec<(DurableSubscription, bool)>),
-}
-
-/// Follows the persistent sessions of the whole cluster.
-pub trait DurableStream: Send {
-    /// Waits for the next event.
-    fn next(&mut self) -> Pin<Box<dyn Future<Output = DurableEvent> + Send + '_>>;
-}
+/// As [`InterestEvent`], of the persistent sessions of the cluster. A snapshot comes first, and again
+/// when changes were missed. What was said before may be said again.
+pub type DurableEvent = InterestEvent<DurableSubscription>;
 
 /// What is wanted here.
 pub trait LocalInterest: Send + Sync + 'static {
@@ -60,7 +49,7 @@ pub trait LocalInterest: Send + Sync + 'static {
     fn follow(&self) -> Box<dyn InterestStream>;
 
     /// A new follower of the cluster's persistent sessions (W-12); it gets a snapshot first.
-    fn follow_durable(&self) -> Box<dyn DurableStream>;
+    fn follow_durable(&self) -> Box<dyn InterestStream<DurableSubscription>>;
 }
 
 /// Takes the outcomes of a batch, one each.

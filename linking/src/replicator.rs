@@ -25,26 +25,8 @@ use spanmq_topic::Subscription;
 use crate::client::{self, ConnectSpec, Connected, Incoming, Outgoing, Wire};
 use crate::context::LinkContext;
 use crate::demand;
-use crate::incarnation::Incarnations;
-use crate::log_limit::LogLimit;
-use crate::ports::{DurableEvent, DurableSubscription, InterestEvent, LocalInterest};
-use crate::status::Status;
+use crate::ports::{DurableSubscription, InterestEvent, InterestStream};
 use crate::timer::{self, Timed, Timers};
-
-/// What an actor is started with; it builds all its state from this, also after a panic.
-#[derive(Clone)]
-pub(crate) struct ReplicatorParts {
-    pub(crate) context: Arc<LinkContext>,
-    pub(crate) link: Arc<LinkConfig>,
-    pub(crate) local_cluster: Arc<str>,
-    pub(crate) node: Arc<str>,
-    pub(crate) resync_interval: Option<Duration>,
-    pub(crate) heartbeat_interval: Duration,
-    pub(crate) status: Arc<Status>,
-    pub(crate) interest: Arc<dyn LocalInterest>,
-    pub(crate) incarnations: Arc<Incarnations>,
-    pub(crate) log_limit: Arc<LogLimit>,
-}
 
 /// Who wants something here.
 #[derive(Clone, Copy)]
@@ -58,14 +40,11 @@ enum Feed {
     Unsubscribed,
 }
 
-/// What is wanted, as either feed says it.
-enum Wanted {
-    All(Vec<LocalSubscription>),
-    Changes(Vec<(LocalSubscription, bool)>),
-}
+/// What a feed says, in the terms of the link protocol.
+type Wanted = InterestEvent<LocalSubscription>;
 
 pub(crate) struct Replicator {
-    parts: ReplicatorParts,
+    context: Arc<LinkContext>,
     machine: Replication,
     /// By feed; none before its first snapshot, without which no bootstrap may start.
     interest: [Option<Interest>; 3],
@@ -79,16 +58,18 @@ pub(crate) struct Replicator {
 }
 
 impl Replicator {
-    pub(crate) fn new(parts: ReplicatorParts) -> Self {
+    /// Builds all its state from `context`, also after a panic.
+    pub(crate) fn new(context: Arc<LinkContext>) -> Self {
+        let LinkContext { common, link, .. } = &*context;
         let settings = ReplicationSettings {
-            local_cluster: parts.local_cluster.to_string(),
-            remote_cluster: parts.link.name.clone(),
-            actor: parts.node.to_string(),
-            resync_interval: parts.resync_interval,
-            heartbeat_interval: parts.heartbeat_interval,
+            local_cluster: common.local_cluster.to_string(),
+            remote_cluster: link.name.clone(),
+            actor: common.node.to_string(),
+            resync_interval: common.resync_interval,
+            heartbeat_interval: common.heartbeat_interval,
             pending_keys_max: spanmq_link_protocol::replication::PENDING_KEYS_MAX,
         };
-        let incarnation = parts.incarnations.next(&parts.link.name);
+        let incarnation = common.incarnations.next(&link.name);
         let entropy = Box::new(rand::random::<u64>);
         Self {
             machine: Replication::new(settings, incarnation, entropy, Instant::now()),
@@ -99,13 +80,13 @@ impl Replicator {
             next_id: 0,
             timers: Timers::default(),
             shown: ReplicationCounters::default(),
-            parts,
+            context,
         }
     }
 
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         for command in self.machine.handle(Instant::now(), event) {
-            tracing::trace!(link = %self.parts.link.name, ?command, "replication command");
+            tracing::trace!(link = %self.context.link.name, ?command, "replication command");
             self.perform(command, ctx);
         }
         let deadline = self.machine.next_deadline();
@@ -116,16 +97,16 @@ impl Replicator {
         match command {
             Command::Connect { attempt } => {
                 self.waiting.clear();
-                let link = self.parts.link.clone();
-                let node = NodeHash::of(&self.parts.node);
+                let link = self.context.link.clone();
+                let node = NodeHash::of(&self.context.common.node);
                 let client_id = routesync(&link.clientid, &node);
-                let breaker = self.parts.status.breaker();
+                let breaker = self.context.state.status.breaker();
                 let mut spec = ConnectSpec::new(link, client_id, breaker);
-                spec.incarnations = Some(self.parts.incarnations.clone());
+                spec.incarnations = Some(self.context.common.incarnations.clone());
                 client::connect(self, ctx, spec, attempt, CONNECT_LIMIT);
             }
             Command::Subscribe { topic } => {
-                let id = client::free_id(&mut self.next_id, &self.waiting);
+                let id = client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id));
                 self.send(ctx, |link| link.subscribe(id, &topic));
             }
             Command::Publish(packet) => self.publish(packet, ctx),
@@ -134,7 +115,7 @@ impl Replicator {
                 self.give_snapshot(ctx);
             }
             Command::RenewIncarnation => {
-                let next = self.parts.incarnations.next(&self.parts.link.name);
+                let next = self.context.common.incarnations.next(&self.context.link.name);
                 self.step(Event::Incarnation(next), ctx);
             }
             Command::Close => self.wire.close(),
@@ -152,7 +133,7 @@ impl Replicator {
 
     fn publish(&mut self, packet: Packet, ctx: &mut Context<Self>) {
         let id = packet.token.map(|token| {
-            let id = client::free_id(&mut self.next_id, &self.waiting);
+            let id = client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id));
             self.waiting.insert(id, token);
             id
         });
@@ -177,11 +158,11 @@ impl Replicator {
     }
 
     fn report(&mut self, phase: Phase, reason: Option<Reason>, loud: bool) {
-        let link = self.parts.link.name.as_str();
-        let actor = &*self.parts.node;
+        let link = self.context.link.name.as_str();
+        let actor = &*self.context.common.node;
         let why = reason.as_ref().map(ToString::to_string);
         let word = reason.as_ref().map_or("", |reason| reason.word.as_str());
-        let admit = |event| self.parts.log_limit.admit(event, link, word).is_some();
+        let admit = |event| self.context.common.log_limit.admit(event, link, word).is_some();
         match (phase, loud) {
             (Phase::Online, _) => tracing::info!(link, actor, "cluster_link_routerepl_online"),
             (Phase::Rejected, true) if admit("cluster_link_routerepl_handshake_rejected") => {
@@ -208,17 +189,17 @@ impl Replicator {
 
     fn show(&mut self, phase: Phase, reason: Option<Reason>) {
         let counters = self.machine.counters();
-        let parts = &self.parts;
-        parts.status.replication(&parts.node, phase, reason, counters, &mut self.shown);
+        let LinkContext { common, state, .. } = &*self.context;
+        state.status.replication(&common.node, phase, reason, counters, &mut self.shown);
     }
 
     fn wanted(&mut self, feed: Feed, wanted: Wanted, ctx: &mut Context<Self>) {
-        let LinkConfig { topics, prefixes, .. } = &*self.parts.link;
+        let LinkConfig { topics, prefixes, .. } = &*self.context.link;
         let Some(interest) = self.interest.get_mut(feed as usize) else { return };
         let interest = interest
             .get_or_insert_with(|| Interest::with_prefixes(topics.clone(), prefixes.clone()));
         let ops: Vec<RouteOp> = match wanted {
-            Wanted::All(all) => interest.replace_all(&all),
+            Wanted::Snapshot(all) => interest.replace_all(&all),
             Wanted::Changes(changes) => {
                 changes.iter().flat_map(|(one, wanted)| interest.set(one, *wanted)).collect()
             }
@@ -230,29 +211,15 @@ impl Replicator {
     }
 
     fn follow(&self, ctx: &mut Context<Self>) {
-        let node = stream::unfold(self.parts.interest.follow(), |mut follow| async {
-            let wanted = match follow.next().await {
-                InterestEvent::Snapshot(all) => Wanted::All(all.iter().map(local).collect()),
-                InterestEvent::Changes(changes) => {
-                    Wanted::Changes(changes.iter().map(|(one, is)| (local(one), *is)).collect())
-                }
-            };
-            Some(((Feed::Node, wanted), follow))
-        });
-        let persistent = stream::unfold(self.parts.interest.follow_durable(), |mut follow| async {
-            let wanted = match follow.next().await {
-                DurableEvent::Snapshot(all) => Wanted::All(all.iter().map(durable).collect()),
-                DurableEvent::Changes(changes) => {
-                    Wanted::Changes(changes.iter().map(|(one, is)| (durable(one), *is)).collect())
-                }
-            };
-            Some(((Feed::Persistent, wanted), follow))
-        });
-        let unsubscribed = match self.parts.link.syncs_retained || self.parts.link.transit {
-            true => demand::follow(self.parts.context.clone(), demand::unsubscribed).boxed(),
+        let interest = &self.context.common.ports.interest;
+        let node = events(interest.follow(), local).map(|wanted| (Feed::Node, wanted));
+        let persistent =
+            events(interest.follow_durable(), durable).map(|wanted| (Feed::Persistent, wanted));
+        let unsubscribed = match self.context.link.syncs_retained || self.context.link.transit {
+            true => demand::follow(self.context.clone(), demand::unsubscribed).boxed(),
             false => stream::iter([Vec::new()]).boxed(),
         };
-        let unsubscribed = unsubscribed.map(|all| (Feed::Unsubscribed, Wanted::All(all)));
+        let unsubscribed = unsubscribed.map(|all| (Feed::Unsubscribed, Wanted::Snapshot(all)));
         for feed in [node.boxed(), persistent.boxed(), unsubscribed.boxed()] {
             let feed = wrap_stream::<_, Self>(feed);
             ctx.spawn(
@@ -260,6 +227,21 @@ impl Replicator {
             );
         }
     }
+}
+
+fn events<T: 'static>(
+    feed: Box<dyn InterestStream<T>>,
+    convert: fn(&T) -> LocalSubscription,
+) -> impl stream::Stream<Item = Wanted> {
+    stream::unfold(feed, move |mut feed| async move {
+        let wanted = match feed.next().await {
+            InterestEvent::Snapshot(all) => Wanted::Snapshot(all.iter().map(convert).collect()),
+            InterestEvent::Changes(changes) => {
+                Wanted::Changes(changes.iter().map(|(one, is)| (convert(one), *is)).collect())
+            }
+        };
+        Some((wanted, feed))
+    })
 }
 
 fn durable(subscription: &DurableSubscription) -> LocalSubscription {

@@ -89,10 +89,9 @@ async fn gather(node: &dyn Node) -> Topics {
         "failures_tolerated": view.failures_tolerated,
         "nodes": members.collect::<Vec<_>>(),
     });
-    let mut links: Vec<(String, u64, bool)> = Vec::new();
-    node.read(&mut |state| {
+    let links: Vec<(String, u64, bool)> = node.get(|state| {
         let list = state.links().list();
-        links = list.map(|link| (link.name.to_string(), link.revision, link.paused)).collect();
+        list.map(|link| (link.name.to_string(), link.revision, link.paused)).collect()
     });
     // Not how long each lasts: that changes all the time.
     let row = |alarm: AlarmView| {

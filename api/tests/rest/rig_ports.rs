@@ -212,7 +212,7 @@ impl linking::InterestStream for Once<linking::InterestEvent> {
     }
 }
 
-impl linking::DurableStream for Once<linking::DurableEvent> {
+impl linking::InterestStream<linking::DurableSubscription> for Once<linking::DurableEvent> {
     fn next(&mut self) -> Pin<Box<dyn Future<Output = linking::DurableEvent> + Send + '_>> {
         match self.0.take() {
             Some(event) => Box::pin(std::future::ready(event)),
@@ -226,7 +226,7 @@ impl linking::LocalInterest for LinkingPort {
         Box::new(Once(Some(linking::InterestEvent::Snapshot(Vec::new()))))
     }
 
-    fn follow_durable(&self) -> Box<dyn linking::DurableStream> {
+    fn follow_durable(&self) -> Box<dyn linking::InterestStream<linking::DurableSubscription>> {
         Box::new(Once(Some(linking::DurableEvent::Snapshot(Vec::new()))))
     }
 }

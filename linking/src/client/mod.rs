@@ -25,7 +25,6 @@ use ntex_io::IoRef;
 use ntex_mqtt::v5::codec::{self, Codec, Decoded, Encoded, Packet};
 use spanmq_link_protocol::message::CODES;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use std::collections::HashMap;
 use std::num::NonZeroU16;
 use std::rc::Rc;
 
@@ -223,11 +222,11 @@ pub(crate) fn incoming(item: Decoded) -> Incoming {
 }
 
 /// The next packet id after `last` that no unanswered packet has.
-pub(crate) fn free_id<T>(last: &mut u16, waiting: &HashMap<NonZeroU16, T>) -> NonZeroU16 {
+pub(crate) fn free_id(last: &mut u16, is_used: impl Fn(&NonZeroU16) -> bool) -> NonZeroU16 {
     loop {
         *last = last.wrapping_add(1);
         match NonZeroU16::new(*last) {
-            Some(id) if !waiting.contains_key(&id) => return id,
+            Some(id) if !is_used(&id) => return id,
             _ => {}
         }
     }

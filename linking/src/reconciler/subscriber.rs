@@ -11,7 +11,7 @@ use super::Common;
 use crate::context::LinkContext;
 use crate::mqtt_link::{self, MqttLink};
 use crate::registry::LinkState;
-use crate::replicator::{self, Replicator, ReplicatorParts};
+use crate::replicator::{self, Replicator};
 
 pub(super) struct Subscriber {
     context: Arc<LinkContext>,
@@ -38,19 +38,7 @@ impl Subscriber {
             state.status.forget_connections_above(0);
             Speaker::Mqtt(state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone())
         } else {
-            let parts = ReplicatorParts {
-                context: context.clone(),
-                link: link.clone(),
-                local_cluster: common.local_cluster.clone(),
-                node: common.node.clone(),
-                resync_interval: common.resync_interval,
-                heartbeat_interval: common.heartbeat_interval,
-                status: state.status.clone(),
-                interest: common.ports.interest.clone(),
-                incarnations: common.incarnations.clone(),
-                log_limit: common.log_limit.clone(),
-            };
-            Speaker::Link(Replicator::new(parts).start())
+            Speaker::Link(Replicator::new(context.clone()).start())
         };
         let comparing =
             link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone())));

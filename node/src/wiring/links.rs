@@ -21,9 +21,10 @@ use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageRecord, RECEIVE_MAXIMUM,
 };
 use spanmq_link_protocol::upstream::ActorKey;
+use spanmq_linking::ports::DurableSubscription;
 use spanmq_linking::ports::{
-    self, BoxFuture, DurableStream, InterestEvent, InterestStream, Leader, Learnt, LocalInterest,
-    LocalPublish, NoQuorum, OnOutcomes,
+    self, BoxFuture, InterestEvent, InterestStream, Leader, Learnt, LocalInterest, LocalPublish,
+    NoQuorum, OnOutcomes,
 };
 use spanmq_linking::{ControlPublish, ControlReply, InboundClient, Linking, Outbound};
 use spanmq_mqtt::BrokerHandle;
@@ -261,7 +262,7 @@ impl LocalInterest for LinkingPorts {
         Box::new(Interest(self.broker.local_interest()))
     }
 
-    fn follow_durable(&self) -> Box<dyn DurableStream> {
+    fn follow_durable(&self) -> Box<dyn InterestStream<DurableSubscription>> {
         self.durable.follow()
     }
 }

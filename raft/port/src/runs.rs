@@ -80,7 +80,6 @@ mod tests {
 
     use super::*;
     use crate::dial::peer_id;
-    use crate::handshake::Greeting;
     use crate::identity::Identity;
     use crate::peer_info::PeerId;
 
@@ -98,8 +97,7 @@ mod tests {
     }
 
     fn peer(run: u64, address: &str) -> PeerId {
-        let greeting = Greeting { hello: hello(run, address, Purpose::Raft), protocol: 1 };
-        peer_id(greeting, ([127, 0, 0, 1], 1).into())
+        peer_id(hello(run, address, Purpose::Raft))
     }
 
     #[test]

@@ -74,7 +74,7 @@ pub(crate) fn settings(
     };
     let mut client = client()?
         .dangerous()
-        .with_custom_certificate_verifier(members)
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::Member(members)))
         .with_client_cert_resolver(own);
     client.alpn_protocols = vec![ALPN_MEMBER.to_vec()];
     client.resumption = Resumption::disabled();
@@ -90,7 +90,7 @@ pub(crate) fn settings(
 pub(crate) fn enrol_client(fingerprint: CaFingerprint) -> Result<ClientConfig, CaError> {
     let mut client = client()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinVerifier { fingerprint }))
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::Pinned(fingerprint)))
         .with_no_client_auth();
     client.alpn_protocols = vec![ALPN_ENROL.to_vec()];
     client.resumption = Resumption::disabled();
@@ -144,51 +144,6 @@ impl MemberVerifier {
     }
 }
 
-impl ServerCertVerifier for MemberVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        let all = algorithms().all;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &self.roots,
-            intermediates,
-            now,
-            all,
-        )?;
-        self.check_name(end_entity)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(only_tls13())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &algorithms())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms().supported_schemes()
-    }
-}
-
 impl ClientCertVerifier for MemberVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.clients.root_hint_subjects()
@@ -232,13 +187,15 @@ fn only_tls13() -> rustls::Error {
     rustls::Error::General("the cluster port speaks TLS 1.3 only".to_owned())
 }
 
-/// Accepts who shows a chain to the one CA certificate that the join token pins.
+/// Whom a dialling node accepts.
 #[derive(Debug)]
-struct PinVerifier {
-    fingerprint: CaFingerprint,
+enum ServerVerifier {
+    Member(Arc<MemberVerifier>),
+    /// Accepts who shows a chain to the one CA certificate that the join token pins.
+    Pinned(CaFingerprint),
 }
 
-impl ServerCertVerifier for PinVerifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -247,19 +204,24 @@ impl ServerCertVerifier for PinVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let pinned = intermediates.iter().find(|ca| CaFingerprint::of(ca) == self.fingerprint);
-        let pinned = pinned.ok_or(rustls::CertificateError::UnknownIssuer)?;
-        let mut roots = RootCertStore::empty();
-        roots.add(pinned.clone().into_owned())?;
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &roots,
-            &[],
-            now,
-            algorithms().all,
-        )?;
-        verify_server_name(&certificate, &member_dns_name())?;
+        let is_signed = |roots: &RootCertStore, between| {
+            let (certificate, all) = (ParsedCertificate::try_from(end_entity)?, algorithms().all);
+            verify_server_cert_signed_by_trust_anchor(&certificate, roots, between, now, all)
+        };
+        match self {
+            Self::Member(members) => {
+                is_signed(&members.roots, intermediates)?;
+                members.check_name(end_entity)?;
+            }
+            Self::Pinned(fingerprint) => {
+                let pinned = intermediates.iter().find(|ca| CaFingerprint::of(ca) == *fingerprint);
+                let pinned = pinned.ok_or(rustls::CertificateError::UnknownIssuer)?;
+                let mut roots = RootCertStore::empty();
+                roots.add(pinned.clone().into_owned())?;
+                is_signed(&roots, &[])?;
+                verify_server_name(&ParsedCertificate::try_from(end_entity)?, &member_dns_name())?;
+            }
+        }
         Ok(ServerCertVerified::assertion())
     }
 

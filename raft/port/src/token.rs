@@ -201,6 +201,7 @@ mod tests {
         assert_eq!(JoinToken::parse(&newer), Err(TokenError::Version { found: 2 }));
         let typo = line.replacen("BwcH", "BwcI", 1);
         assert_eq!(JoinToken::parse(&typo), Err(TokenError::Checksum));
-        assert_eq!(JoinToken::parse("spanmq-join-"), Err(wrong_length("")));
+        let cut = TokenError::Length { found: PREFIX.len(), expected: line.len() };
+        assert_eq!(JoinToken::parse(PREFIX), Err(cut));
     }
 }

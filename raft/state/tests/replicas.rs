@@ -107,7 +107,7 @@ proptest! {
         let mut replica = Replica::new(State::default());
         replica.apply(1, &before);
         let snapshot = replica.state.snapshot();
-        let digest = snapshot.digest();
+        let digest = replica.state.digest();
         replica.apply(2, &after);
         let state = restored(&snapshot, 4096);
         prop_assert_eq!((state.digest(), state.applied()), (digest, 1));

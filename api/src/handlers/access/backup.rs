@@ -125,10 +125,9 @@ pub(super) fn endpoints(table: &mut Table) {
 
 async fn export(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
     shared.node.barrier().await?;
-    let (mut links, mut records) = (Ok(Vec::new()), Vec::new());
-    shared.node.read(&mut |state| {
-        links = state.links().list().map(|link| stored_link(link)).collect();
-        records = stored_records(state);
+    let (links, records) = shared.node.get(|state| {
+        let links = state.links().list().map(|link| stored_link(link));
+        (links.collect::<ApiResult<Vec<_>>>(), stored_records(state))
     });
     let links = links?;
     let named: Vec<_> = links.iter().flat_map(named_files).collect();

@@ -7,7 +7,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use spanmq_linking::ports::{DurableEvent, DurableStream, DurableSubscription};
+use spanmq_linking::ports::InterestStream;
+use spanmq_linking::ports::{DurableEvent, DurableSubscription};
 use spanmq_raft::RaftNode;
 use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
@@ -86,7 +87,7 @@ impl DurableHub {
         });
     }
 
-    pub(crate) fn follow(self: &Arc<Self>) -> Box<dyn DurableStream> {
+    pub(crate) fn follow(self: &Arc<Self>) -> Box<dyn InterestStream<DurableSubscription>> {
         let stream = Arc::new(Stream::default());
         stream.pending.lock().anew = true;
         self.streams.lock().push(Arc::downgrade(&stream));
@@ -131,7 +132,7 @@ impl Follower {
     }
 }
 
-impl DurableStream for Follower {
+impl InterestStream<DurableSubscription> for Follower {
     fn next(&mut self) -> Pin<Box<dyn Future<Output = DurableEvent> + Send + '_>> {
         Box::pin(async {
             loop {

@@ -52,7 +52,7 @@ impl Sessions {
             subscriptions = self.get(client_id).map_or_else(Vec::new, |s| s.subscriptions.clone());
             self.shards.of_mut(client_id).update(client_id, |s| s.claim = Some(Box::new(claim)));
             if installed {
-                self.install(client_id, changes);
+                self.install(client_id);
             }
         } else {
             if previous.is_some() {
@@ -86,7 +86,7 @@ impl Sessions {
             None if previous.epoch == epoch => return SessionReply::Done,
             _ => return SessionReply::Stale { current: session.newest_epoch() },
         }
-        self.install(client_id, changes);
+        self.install(client_id);
         if handover == Handover::WithoutOwner {
             self.shards.of_mut(client_id).update(client_id, |session| {
                 if session.orphans.len() == ORPHANS_MAX {
@@ -125,12 +125,12 @@ impl Sessions {
     /// Makes the claimant the owner. The will of the old connection is published now, unless it has
     /// a delay: the session goes on, so it is cancelled (MQTT 5.0 §3.1.2.5). So are delayed wills
     /// of connections before.
-    fn install(&mut self, client_id: &Arc<str>, changes: &mut Changes) {
+    fn install(&mut self, client_id: &Arc<str>) {
         let Some(session) = self.get(client_id) else { return };
         let Some(claim) = session.claim.clone() else { return };
         let delayed = session.will.as_ref().is_some_and(|will| will.delay_s > 0);
         let will = if delayed { WillFate::Discard } else { WillFate::Publish };
-        self.retire_will(client_id, &Ending { at_ms: claim.at_ms, expiry_s: 0, will }, changes);
+        self.retire_will(client_id, &Ending { at_ms: claim.at_ms, expiry_s: 0, will });
         let shard = self.shards.of_mut(client_id);
         for epoch in shard.epochs_of_wills(client_id) {
             // The clocks of two nodes meet here: only a will that has a delay can be cancelled.
