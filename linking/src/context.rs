@@ -1,7 +1,9 @@
 //! One running link and its surroundings, as its tasks share them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::message::MessageRecord;
@@ -9,8 +11,29 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_queue::{BUSY, Outcome};
 
 use crate::client::ordinary::Login;
-use crate::reconciler::Common;
-use crate::registry::LinkState;
+use crate::incarnation::Incarnations;
+use crate::log_limit::LogLimit;
+use crate::ports::Ports;
+use crate::registry::{LinkState, Registry};
+use crate::store::Store;
+
+/// What the actors of all links share.
+#[derive(Clone)]
+pub(crate) struct Common {
+    pub(crate) local_cluster: Arc<str>,
+    pub(crate) node: Arc<str>,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) resync_interval: Option<Duration>,
+    pub(crate) heartbeat_interval: Duration,
+    pub(crate) fsync: bool,
+    pub(crate) log_limit: Arc<LogLimit>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) ports: Ports,
+    pub(crate) store: Arc<Store>,
+    pub(crate) node_id: u64,
+    pub(crate) packet_bytes_max: usize,
+    pub(crate) incarnations: Arc<Incarnations>,
+}
 
 pub(crate) struct LinkContext {
     pub(crate) common: Common,

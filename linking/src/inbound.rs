@@ -9,6 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_clock::wall_ms;
+use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::binding::Principal;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing;
@@ -16,11 +17,73 @@ use spanmq_link_protocol::inbound::{self, DropCause, Dropped, InboundLink, deliv
 use spanmq_link_protocol::message::{
     LastTexts, MessageRecord, Qos, Received, is_compact, unbundle, write_codes,
 };
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::upstream::code;
 use spanmq_queue::{Gather, Outcome};
 
-use crate::registry::{LinkState, Speaker};
-use crate::upstream::{Answer, ControlPublish, ControlReply, InboundClient, Shared, stranger};
+use crate::heartbeats::Heartbeats;
+use crate::log_limit::LogLimit;
+use crate::ports::Ports;
+use crate::registry::{LinkState, Registry, Speaker};
+
+/// The client behind inbound packets.
+#[derive(Debug, Clone)]
+pub struct InboundClient {
+    /// Number of the connection.
+    pub connection: u64,
+    /// Where its messages are delivered, so that they keep their order.
+    pub lane: u64,
+    /// As authenticated.
+    pub identity: ClientIdentity,
+}
+
+/// An intercepted PUBLISH.
+#[derive(Debug)]
+pub struct ControlPublish {
+    /// `msg` rather than `route`.
+    pub is_message: bool,
+    /// The name in the topic.
+    pub cluster: Arc<str>,
+    /// Its payload.
+    pub payload: Bytes,
+    /// Response-Topic.
+    pub response_topic: Option<String>,
+    /// Correlation-Data.
+    pub correlation_data: Option<Bytes>,
+}
+
+/// How one PUBLISH is answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ControlReply {
+    /// PUBACK or PUBREC with this code.
+    Ack(u8),
+    /// PUBACK for several messages that do not fare alike, with the user property [`CODES`].
+    ///
+    /// [`CODES`]: spanmq_link_protocol::message::CODES
+    AckEach(String),
+    /// DISCONNECT with this code and no acknowledgement.
+    Disconnect(u8),
+}
+
+/// Takes the verdicts of a batch, one each.
+pub type Answer = Box<dyn FnOnce(Vec<ControlReply>) + Send>;
+
+/// What all inbound connections share.
+pub(crate) struct Shared {
+    pub(crate) local_cluster: Arc<str>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) ports: Ports,
+    pub(crate) heartbeats: Arc<Heartbeats>,
+    pub(crate) limits: DecodeLimits,
+    pub(crate) log_limit: LogLimit,
+}
+
+/// Why a client may not speak for a remote.
+pub(crate) fn stranger(client: &ClientIdentity) -> Reason {
+    let who = format!("client {}, {}", client.client_id, Principal::of(client));
+    Reason::with_detail(ReasonWord::IdentityMismatch, &who)
+}
 
 /// An inbound connection: for whom it speaks, and what becomes of its messages.
 pub(crate) struct Caller {

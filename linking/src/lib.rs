@@ -42,13 +42,13 @@ pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
 pub use heartbeats::Heartbeat;
+pub use inbound::{Answer, ControlPublish, ControlReply, InboundClient};
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
 pub use status::{LatencyView, Standing, Status, StatusView};
 pub use store::{Batch, Outbound};
-pub use upstream::{Answer, ControlPublish, ControlReply, InboundClient};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,12 +63,13 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_supervisor::{Critical, Supervisor};
 
+use context::Common;
 use expiry::ExpiryWatch;
 use heartbeats::Heartbeats;
 use incarnation::Incarnations;
 use log_limit::LogLimit;
 use ports::Ports;
-use reconciler::{Common, Configure, Heard, Reconciler, StopAll};
+use reconciler::{Configure, Heard, Reconciler, StopAll};
 use registry::Registry;
 use store::Store;
 use upstream::Upstream;
@@ -380,7 +381,7 @@ impl Linking {
     /// Tries a configuration step by step, at most for ten seconds, and leaves nothing behind but an
     /// actor without routes that the remote forgets after its TTL.
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
-        let asked = self.reconciler.send(probe::Probe(config)).await;
+        let asked = self.reconciler.send(reconciler::Probe(config)).await;
         asked.unwrap_or_else(|_| ProbeReport::stopped())
     }
 

@@ -6,7 +6,6 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use actix::{Handler, Message, ResponseFuture};
 use futures_util::{StreamExt, pin_mut};
 use ntex_mqtt::v5::codec::ConnectAck;
 use spanmq_link_protocol::config::LinkConfig;
@@ -17,7 +16,6 @@ use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
 use crate::client::{ConnectSpec, Failed, Incoming, Link, Outgoing, Stage, millis, open, packets};
-use crate::reconciler::Reconciler;
 
 /// Never more.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
@@ -57,24 +55,7 @@ impl ProbeReport {
     }
 }
 
-/// Try this configuration.
-#[derive(Message)]
-#[rtype(result = "ProbeReport")]
-pub(crate) struct Probe(pub(crate) Arc<LinkConfig>);
-
-impl Handler<Probe> for Reconciler {
-    type Result = ResponseFuture<ProbeReport>;
-
-    fn handle(&mut self, Probe(link): Probe, _: &mut Self::Context) -> Self::Result {
-        if link.mqtt.is_some() {
-            return Box::pin(crate::mqtt_link::probe::probe(link));
-        }
-        let (cluster, node) = (self.common.local_cluster.clone(), self.common.node.clone());
-        Box::pin(async move { probe(link, &cluster, &node).await })
-    }
-}
-
-async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> ProbeReport {
+pub(crate) async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> ProbeReport {
     let begun = Instant::now();
     // The prefix stays, because rules of the remote look at it; the rest is nobody else's.
     let (hash, random) = (NodeHash::of(node), rand::random::<u32>());

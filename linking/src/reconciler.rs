@@ -5,11 +5,11 @@ mod folders;
 mod subscriber;
 
 use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use actix::ResponseFuture;
 use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
 use spanmq_link_protocol::config::{LinkConfig, POOL_UNSET, Restarts};
 use spanmq_link_protocol::forward::ConnectionState;
@@ -18,13 +18,11 @@ use spanmq_segment::SegmentError;
 
 use crate::buffer::LinkBuffer;
 use crate::certs;
+use crate::context::Common;
 use crate::forwarder::{ForwardActor, ForwarderParts, SetPaused, StopForwarding};
-use crate::incarnation::Incarnations;
-use crate::log_limit::LogLimit;
-use crate::ports::Ports;
-use crate::registry::{LinkEntry, LinkState, Registry, Waker};
+use crate::probe::{ProbeReport, probe};
+use crate::registry::{LinkEntry, LinkState, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
-use crate::store::Store;
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 use subscriber::Subscriber;
 
@@ -34,24 +32,6 @@ const WATCH: Duration = Duration::from_secs(1);
 const CONNECTIONS_MOST: u32 = 64;
 /// Rates are sampled so often.
 const SAMPLE: Duration = Duration::from_secs(10);
-
-/// What the actors of all links share.
-#[derive(Clone)]
-pub(crate) struct Common {
-    pub(crate) local_cluster: Arc<str>,
-    pub(crate) node: Arc<str>,
-    pub(crate) data_dir: PathBuf,
-    pub(crate) resync_interval: Option<Duration>,
-    pub(crate) heartbeat_interval: Duration,
-    pub(crate) fsync: bool,
-    pub(crate) log_limit: Arc<LogLimit>,
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) ports: Ports,
-    pub(crate) store: Arc<Store>,
-    pub(crate) node_id: u64,
-    pub(crate) packet_bytes_max: usize,
-    pub(crate) incarnations: Arc<Incarnations>,
-}
 
 /// The actors of one enabled link.
 struct Running {
@@ -353,6 +333,23 @@ impl Handler<Folder> for Reconciler {
 
     fn handle(&mut self, Folder { name, result }: Folder, _: &mut Context<Self>) {
         self.folder_done(&name, result);
+    }
+}
+
+/// Try this configuration.
+#[derive(Message)]
+#[rtype(result = "ProbeReport")]
+pub(crate) struct Probe(pub(crate) Arc<LinkConfig>);
+
+impl Handler<Probe> for Reconciler {
+    type Result = ResponseFuture<ProbeReport>;
+
+    fn handle(&mut self, Probe(link): Probe, _: &mut Self::Context) -> Self::Result {
+        if link.mqtt.is_some() {
+            return Box::pin(crate::mqtt_link::probe::probe(link));
+        }
+        let (cluster, node) = (self.common.local_cluster.clone(), self.common.node.clone());
+        Box::pin(async move { probe(link, &cluster, &node).await })
     }
 }
 

@@ -5,10 +5,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_clock::wall_ms;
-use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::message::{RouteAction, RouteOp};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
@@ -22,7 +20,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::heartbeats::{Heartbeats, Sign};
-use crate::inbound::Caller;
+use crate::inbound::{
+    Answer, Caller, ControlPublish, ControlReply, InboundClient, Shared, stranger,
+};
 use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry};
@@ -30,48 +30,6 @@ use crate::registry::{LinkState, Registry};
 /// Batches of one connection that may wait; a batch is what one tick of its worker read, so the
 /// remote's own window bounds it further.
 const BATCHES_WAITING_MAX: usize = 64;
-
-/// The client behind inbound packets.
-#[derive(Debug, Clone)]
-pub struct InboundClient {
-    /// Number of the connection.
-    pub connection: u64,
-    /// Where its messages are delivered, so that they keep their order.
-    pub lane: u64,
-    /// As authenticated.
-    pub identity: ClientIdentity,
-}
-
-/// An intercepted PUBLISH.
-#[derive(Debug)]
-pub struct ControlPublish {
-    /// `msg` rather than `route`.
-    pub is_message: bool,
-    /// The name in the topic.
-    pub cluster: Arc<str>,
-    /// Its payload.
-    pub payload: Bytes,
-    /// Response-Topic.
-    pub response_topic: Option<String>,
-    /// Correlation-Data.
-    pub correlation_data: Option<Bytes>,
-}
-
-/// How one PUBLISH is answered.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ControlReply {
-    /// PUBACK or PUBREC with this code.
-    Ack(u8),
-    /// PUBACK for several messages that do not fare alike, with the user property [`CODES`].
-    ///
-    /// [`CODES`]: spanmq_link_protocol::message::CODES
-    AckEach(String),
-    /// DISCONNECT with this code and no acknowledgement.
-    Disconnect(u8),
-}
-
-/// Takes the verdicts of a batch, one each.
-pub type Answer = Box<dyn FnOnce(Vec<ControlReply>) + Send>;
 
 struct Batch {
     publishes: Vec<ControlPublish>,
@@ -89,16 +47,6 @@ struct Inbound {
     caller: Arc<Mutex<Caller>>,
     /// Into its task, if it has one.
     task: Option<mpsc::Sender<Batch>>,
-}
-
-/// What all inbound connections share.
-pub(crate) struct Shared {
-    local_cluster: Arc<str>,
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) ports: Ports,
-    heartbeats: Arc<Heartbeats>,
-    pub(crate) limits: DecodeLimits,
-    pub(crate) log_limit: LogLimit,
 }
 
 impl Upstream {
@@ -392,12 +340,6 @@ impl Connection {
             None => RoutesOutcome::NoQuorum,
         }
     }
-}
-
-/// Why a client may not speak for a remote.
-pub(crate) fn stranger(client: &ClientIdentity) -> Reason {
-    let who = format!("client {}, {}", client.client_id, Principal::of(client));
-    Reason::with_detail(ReasonWord::IdentityMismatch, &who)
 }
 
 fn remote_op(op: RouteOp) -> RemoteOp {

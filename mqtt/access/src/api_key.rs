@@ -2,24 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use strum::{Display, EnumString, IntoStaticStr};
+use strum::{Display, EnumString};
 
 use crate::secret::{Secret, hex, same_bytes};
 use crate::users::BadRecord;
 
 /// What a caller of the management API may do.
 #[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Default,
-    Serialize,
-    Deserialize,
-    IntoStaticStr,
-    Display,
-    EnumString,
+    Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Display, EnumString,
 )]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "snake_case")]
@@ -32,12 +22,6 @@ pub enum Role {
     Viewer,
     /// The publish endpoints only; for keys, not for users.
     Publisher,
-}
-
-impl Role {
-    pub fn as_str(self) -> &'static str {
-        self.into()
-    }
 }
 
 /// A text that names no role.
