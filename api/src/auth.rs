@@ -1,4 +1,4 @@
-//! Who asks, may they, and what is written down about it (A-1, A-3, A-4, O-5).
+//! Authentication, authorization and the audit log (A-1, A-3, A-4, O-5).
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -183,8 +183,7 @@ fn no_header() -> ApiError {
 }
 
 fn find_key(shared: &Shared, name: &str, secret: &str) -> Option<StoredKey> {
-    let mut found = None;
-    shared.node.read(&mut |state| found = StoredKey::find(state, name));
+    let found = shared.node.get(|state| StoredKey::find(state, name));
     let now = now_ms();
     found.filter(|stored| {
         stored.key.secret.verify(secret)

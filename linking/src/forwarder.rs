@@ -26,8 +26,8 @@ use spanmq_link_protocol::topics;
 
 use crate::buffer::LinkBuffer;
 use crate::client::{self, ConnectSpec, Connected, Incoming, Wire};
-use crate::status::{Status, state_word};
-use crate::throttle::Throttle;
+use crate::log_limit::LogLimit;
+use crate::status::Status;
 use crate::timer::{self, Timed, Timers};
 
 /// When to look again whether a full connection has room, or what has waited may go on.
@@ -45,7 +45,7 @@ pub(crate) struct ForwarderParts {
     pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
     /// Of the buffer's lanes, for which this connection was made.
     pub(crate) generation: u64,
-    pub(crate) throttle: Arc<Throttle>,
+    pub(crate) log_limit: Arc<LogLimit>,
     /// Set while a wake-up is on its way, so that at most one is.
     pub(crate) woken: Arc<AtomicBool>,
     pub(crate) paused: bool,
@@ -210,7 +210,8 @@ impl ForwardActor {
         if self.bundle.count() == 0 {
             return;
         }
-        let id = (!self.bundled.is_empty()).then(|| self.packet_id());
+        let id = (!self.bundled.is_empty())
+            .then(|| client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id)));
         self.waiting.extend(id.map(|id| (id, std::mem::take(&mut self.bundled))));
         let (link, payload) = (self.wire.link.as_ref(), self.bundle.payload());
         let result = link.map_or(Ok(()), |link| link.forward(&self.topic, id, payload));
@@ -224,16 +225,6 @@ impl ForwardActor {
     fn forget_answers(&mut self) {
         let unanswered = self.waiting.drain().flat_map(|(_, sent)| sent);
         self.sent_before.extend(unanswered);
-    }
-
-    fn packet_id(&mut self) -> NonZeroU16 {
-        loop {
-            self.next_id = self.next_id.wrapping_add(1);
-            match NonZeroU16::new(self.next_id) {
-                Some(id) if !self.waiting.contains_key(&id) => return id,
-                _ => {}
-            }
-        }
     }
 
     /// All that is done leaves the buffer at once.
@@ -256,7 +247,7 @@ impl ForwardActor {
 
     fn log_too_large(&self, item: &Item, payload_max: usize) {
         let (event, link) = ("cluster_link_message_too_large", self.parts.link.name.as_str());
-        let Some(omitted) = self.parts.throttle.admit(event, link, "") else { return };
+        let Some(omitted) = self.parts.log_limit.admit(event, link, "") else { return };
         let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
         let record = MessageRecord::decode(item.payload.clone(), limits);
         let topic = record.map(|record| record.message.topic).unwrap_or_default();
@@ -282,7 +273,7 @@ impl ForwardActor {
         let word = reason.as_ref().map_or("", |reason| reason.word.as_str());
         if state == ConnectionState::Disconnected
             && loud
-            && self.parts.throttle.admit(event, link, word).is_some()
+            && self.parts.log_limit.admit(event, link, word).is_some()
         {
             tracing::info!(
                 link,
@@ -291,7 +282,7 @@ impl ForwardActor {
                 "cluster_link_forwarding_client_disconnected"
             );
         } else {
-            let state = state_word(state);
+            let state: &str = state.into();
             tracing::debug!(link, connection, state, reason = why, "forwarding connection");
         }
         self.show(state, reason);

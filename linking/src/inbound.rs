@@ -8,6 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use spanmq_clock::wall_ms;
+use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::binding::Principal;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::crossing;
@@ -15,11 +17,73 @@ use spanmq_link_protocol::inbound::{self, DropCause, Dropped, InboundLink, deliv
 use spanmq_link_protocol::message::{
     LastTexts, MessageRecord, Qos, Received, is_compact, unbundle, write_codes,
 };
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::upstream::code;
 use spanmq_queue::{Gather, Outcome};
 
-use crate::registry::{LinkState, Speaker};
-use crate::upstream::{Answer, ControlPublish, InboundClient, Shared, Verdict, now_ms, stranger};
+use crate::heartbeats::Heartbeats;
+use crate::log_limit::LogLimit;
+use crate::ports::Ports;
+use crate::registry::{LinkState, Registry, Speaker};
+
+/// The client behind inbound packets.
+#[derive(Debug, Clone)]
+pub struct InboundClient {
+    /// Number of the connection.
+    pub connection: u64,
+    /// Where its messages are delivered, so that they keep their order.
+    pub lane: u64,
+    /// As authenticated.
+    pub identity: ClientIdentity,
+}
+
+/// An intercepted PUBLISH.
+#[derive(Debug)]
+pub struct ControlPublish {
+    /// `msg` rather than `route`.
+    pub is_message: bool,
+    /// The name in the topic.
+    pub cluster: Arc<str>,
+    /// Its payload.
+    pub payload: Bytes,
+    /// Response-Topic.
+    pub response_topic: Option<String>,
+    /// Correlation-Data.
+    pub correlation_data: Option<Bytes>,
+}
+
+/// How one PUBLISH is answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ControlReply {
+    /// PUBACK or PUBREC with this code.
+    Ack(u8),
+    /// PUBACK for several messages that do not fare alike, with the user property [`CODES`].
+    ///
+    /// [`CODES`]: spanmq_link_protocol::message::CODES
+    AckEach(String),
+    /// DISCONNECT with this code and no acknowledgement.
+    Disconnect(u8),
+}
+
+/// Takes the verdicts of a batch, one each.
+pub type Answer = Box<dyn FnOnce(Vec<ControlReply>) + Send>;
+
+/// What all inbound connections share.
+pub(crate) struct Shared {
+    pub(crate) local_cluster: Arc<str>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) ports: Ports,
+    pub(crate) heartbeats: Arc<Heartbeats>,
+    pub(crate) limits: DecodeLimits,
+    pub(crate) log_limit: LogLimit,
+}
+
+/// Why a client may not speak for a remote.
+pub(crate) fn stranger(client: &ClientIdentity) -> Reason {
+    let who = format!("client {}, {}", client.client_id, Principal::of(client));
+    Reason::with_detail(ReasonWord::IdentityMismatch, &who)
+}
 
 /// An inbound connection: for whom it speaks, and what becomes of its messages.
 pub(crate) struct Caller {
@@ -134,7 +198,7 @@ impl Caller {
         cluster: &Arc<str>,
         payload: Bytes,
         deliveries: &mut Vec<Deliveries>,
-    ) -> Verdict {
+    ) -> ControlReply {
         let index = match deliveries.iter().position(|d| d.name == *cluster) {
             Some(index) => index,
             None => match self.shared.registry.get(cluster) {
@@ -144,16 +208,16 @@ impl Caller {
                 }
                 // This node is behind: a refusal would be final.
                 None if self.shared.ports.leader.has_link(cluster) => {
-                    return Verdict::Disconnect(code::SERVER_BUSY);
+                    return ControlReply::Disconnect(code::SERVER_BUSY);
                 }
                 None => {
                     self.log_drop(cluster, &DropCause::UnknownLink);
-                    return Verdict::Ack(code::NOT_AUTHORIZED);
+                    return ControlReply::Ack(code::NOT_AUTHORIZED);
                 }
             },
         };
         let Some(delivery) = deliveries.get_mut(index) else {
-            return Verdict::Ack(code::NOT_AUTHORIZED);
+            return ControlReply::Ack(code::NOT_AUTHORIZED);
         };
         let counters = &delivery.link.status.inbound;
         delivery.received.0 += 1;
@@ -177,12 +241,12 @@ impl Caller {
                 delivery.places.push(place);
                 delivery.ids.push(may_repeat.then_some(record.id));
                 delivery.records.push(record);
-                Verdict::Ack(code::SUCCESS)
+                ControlReply::Ack(code::SUCCESS)
             }
             Err(Dropped { code, why }) => {
                 counters.dropped(&why);
                 self.log_drop(&delivery.name, &why);
-                Verdict::Ack(code)
+                ControlReply::Ack(code)
             }
         }
     }
@@ -236,7 +300,7 @@ impl Caller {
 
     /// O-6.
     fn note_skew(&self, link: &LinkState, cluster: &str, records: &[MessageRecord]) {
-        let (now, now_ms) = (Instant::now(), now_ms());
+        let (now, now_ms) = (Instant::now(), wall_ms());
         let mut estimate = link.skew.lock();
         for record in records {
             estimate.note(now, now_ms, record.timestamp_ms);
@@ -268,7 +332,7 @@ impl Caller {
         }
         let event = "unexpected_cluster_link_forwarded_msg_payload";
         let cause = format!("{why:?}");
-        if let Some(omitted) = self.shared.throttle.admit(event, cluster, drop_word(why)) {
+        if let Some(omitted) = self.shared.log_limit.admit(event, cluster, why.into()) {
             let cause = spanmq_link_protocol::reason::bounded(&cause);
             let link = spanmq_link_protocol::reason::bounded(cluster);
             tracing::warn!(
@@ -301,23 +365,23 @@ impl Drop for Caller {
 }
 
 /// One verdict for each PUBLISH, of those for its messages.
-fn of_bundles(bundles: &[usize], verdicts: Vec<Verdict>) -> Vec<Verdict> {
+fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlReply> {
     let mut verdicts = verdicts.into_iter();
     let one = |count: &usize| {
-        let each: Vec<Verdict> = verdicts.by_ref().take(*count).collect();
-        let first = each.first().cloned().unwrap_or(Verdict::Ack(code::SUCCESS));
+        let each: Vec<ControlReply> = verdicts.by_ref().take(*count).collect();
+        let first = each.first().cloned().unwrap_or(ControlReply::Ack(code::SUCCESS));
         if each.iter().all(|verdict| *verdict == first) {
             return first;
         }
         let mut codes = Vec::with_capacity(each.len());
         for verdict in each {
             match verdict {
-                Verdict::Ack(code) => codes.push(code),
+                ControlReply::Ack(code) => codes.push(code),
                 // All come again; those that are held are known by their ids.
                 other => return other,
             }
         }
-        Verdict::AckEach(write_codes(&codes))
+        ControlReply::AckEach(write_codes(&codes))
     };
     bundles.iter().map(one).collect()
 }
@@ -334,29 +398,16 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
     link.status.inbound.delivered.fetch_add(held as u64, Ordering::Relaxed);
 }
 
-fn verdict_of(delivered: Outcome) -> Verdict {
+fn verdict_of(delivered: Outcome) -> ControlReply {
     if !delivered.is_final() {
         // An acknowledgement would be final, whatever its code.
-        return Verdict::Disconnect(code::SERVER_BUSY);
+        return ControlReply::Disconnect(code::SERVER_BUSY);
     }
-    Verdict::Ack(match delivered.for_publisher() {
+    ControlReply::Ack(match delivered.for_publisher() {
         Outcome::Held => delivered_code(true),
         Outcome::NoSubscribers => delivered_code(false),
         Outcome::Refused(code) => code,
     })
-}
-
-fn drop_word(why: &DropCause) -> &'static str {
-    match why {
-        DropCause::UnknownLink => "unknown_link",
-        DropCause::IdentityMismatch => "identity_mismatch",
-        DropCause::LinkDisabled => "link_disabled",
-        DropCause::BadPayload(_) => "bad_payload",
-        DropCause::BadTopic => "bad_topic",
-        DropCause::Filtered => "filtered",
-        DropCause::Duplicate => "duplicate",
-        DropCause::Looped => "looped",
-    }
 }
 
 #[cfg(test)]
@@ -365,7 +416,7 @@ mod tests {
 
     #[test]
     fn a_bundle_has_one_answer_which_tells_more_where_its_messages_differ() {
-        use Verdict::{Ack, AckEach, Disconnect};
+        use ControlReply::{Ack, AckEach, Disconnect};
         let verdicts = |codes: &[u8]| codes.iter().map(|code| Ack(*code)).collect::<Vec<_>>();
         let all = verdicts(&[0, 0x10, 0x10, 0, 0, 0x97, 0]);
         let answers = of_bundles(&[1, 2, 3, 1], all);

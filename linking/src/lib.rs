@@ -22,6 +22,7 @@ mod inbound;
 mod inbound_counters;
 mod incarnation;
 mod latency;
+mod log_limit;
 mod mqtt_link;
 pub mod ports;
 mod probe;
@@ -32,23 +33,22 @@ mod replicator;
 mod retained;
 mod status;
 mod store;
-mod throttle;
 mod timer;
 mod upstream;
 mod warnings;
 
-pub use buffer::{BufferProgress, CopiedBatch};
+pub use buffer::{BufferProgress, BufferStats, CopiedBatch};
 pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
 pub use heartbeats::Heartbeat;
+pub use inbound::{Answer, ControlPublish, ControlReply, InboundClient};
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
 pub use status::{LatencyView, Standing, Status, StatusView};
 pub use store::{Batch, Outbound};
-pub use upstream::{Answer, ControlPublish, InboundClient, Verdict};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,14 +63,15 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_supervisor::{Critical, Supervisor};
 
+use context::Common;
 use expiry::ExpiryWatch;
 use heartbeats::Heartbeats;
 use incarnation::Incarnations;
+use log_limit::LogLimit;
 use ports::Ports;
-use reconciler::{Common, Configure, Heard, Reconciler, StopAll};
+use reconciler::{Configure, Heard, Reconciler, StopAll};
 use registry::Registry;
 use store::Store;
-use throttle::Throttle;
 use upstream::Upstream;
 
 /// How often a caller that waits for a pool looks again.
@@ -122,27 +123,6 @@ pub struct Warning {
     pub speaker: Option<Speaker>,
 }
 
-/// Buffer gauges and counters of a link.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct BufferView {
-    /// Messages that wait or are under way.
-    pub messages: u64,
-    /// Their bytes.
-    pub bytes: u64,
-    /// Of these on disk.
-    pub disk_bytes: u64,
-    /// Unix milliseconds of the oldest.
-    pub oldest_at_ms: Option<u64>,
-    /// Dropped for their age.
-    pub dropped_expired: u64,
-    /// Dropped for lack of room.
-    pub dropped_queue_full: u64,
-    /// Dropped for other reasons.
-    pub dropped_other: u64,
-    /// Refused to the publisher.
-    pub rejected: u64,
-}
-
 impl Linking {
     /// Starts the threads of linking. `runtime` runs the tasks of inbound connections and the
     /// leader's watch.
@@ -165,7 +145,7 @@ impl Linking {
             resync_interval: config.resync_interval,
             heartbeat_interval: HEARTBEAT_INTERVAL.min(config.expiry.ttl / 3),
             fsync: config.fsync,
-            throttle: Arc::new(Throttle::default()),
+            log_limit: Arc::new(LogLimit::default()),
             registry: registry.clone(),
             ports: ports.clone(),
             store: store.clone(),
@@ -377,22 +357,13 @@ impl Linking {
 
     /// What a link does on this node.
     #[must_use]
-    pub fn status(&self, link: &str) -> Option<(LinkEntry, Arc<Status>, BufferView)> {
+    pub fn status(&self, link: &str) -> Option<(LinkEntry, Arc<Status>, BufferStats)> {
         let state = self.registry.get(link)?;
         let mut buffer = state.buffer_stats().unwrap_or_default();
         buffer.add(&state.status.dropped());
-        let view = BufferView {
-            messages: buffer.messages,
-            bytes: buffer.bytes,
-            disk_bytes: buffer.disk_bytes,
-            oldest_at_ms: buffer.oldest_at_ms,
-            dropped_expired: buffer.dropped_expired,
-            dropped_queue_full: buffer.dropped_queue_full,
-            dropped_other: buffer.dropped_other,
-            rejected: buffer.rejected,
-        };
+
         let entry = state.entry.read().clone();
-        Some((entry, state.status.clone(), view))
+        Some((entry, state.status.clone(), buffer))
     }
 
     /// Messages handed to all links, and those that came over them, since start or reset.
@@ -410,7 +381,7 @@ impl Linking {
     /// Tries a configuration step by step, at most for ten seconds, and leaves nothing behind but an
     /// actor without routes that the remote forgets after its TTL.
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
-        let asked = self.reconciler.send(probe::Probe(config)).await;
+        let asked = self.reconciler.send(reconciler::Probe(config)).await;
         asked.unwrap_or_else(|_| ProbeReport::stopped())
     }
 

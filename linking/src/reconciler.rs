@@ -5,26 +5,24 @@ mod folders;
 mod subscriber;
 
 use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use actix::ResponseFuture;
 use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
-use spanmq_link_protocol::config::{ChangeEffect, LinkConfig, POOL_UNSET, PartEffect};
+use spanmq_link_protocol::config::{LinkConfig, POOL_UNSET, Restarts};
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_segment::SegmentError;
 
 use crate::buffer::LinkBuffer;
 use crate::certs;
+use crate::context::Common;
 use crate::forwarder::{ForwardActor, ForwarderParts, SetPaused, StopForwarding};
-use crate::incarnation::Incarnations;
-use crate::ports::Ports;
-use crate::registry::{LinkEntry, LinkState, Registry, Waker};
+use crate::probe::{ProbeReport, probe};
+use crate::registry::{LinkEntry, LinkState, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
-use crate::store::Store;
-use crate::throttle::Throttle;
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 use subscriber::Subscriber;
 
@@ -34,24 +32,6 @@ const WATCH: Duration = Duration::from_secs(1);
 const CONNECTIONS_MOST: u32 = 64;
 /// Rates are sampled so often.
 const SAMPLE: Duration = Duration::from_secs(10);
-
-/// What the actors of all links share.
-#[derive(Clone)]
-pub(crate) struct Common {
-    pub(crate) local_cluster: Arc<str>,
-    pub(crate) node: Arc<str>,
-    pub(crate) data_dir: PathBuf,
-    pub(crate) resync_interval: Option<Duration>,
-    pub(crate) heartbeat_interval: Duration,
-    pub(crate) fsync: bool,
-    pub(crate) throttle: Arc<Throttle>,
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) ports: Ports,
-    pub(crate) store: Arc<Store>,
-    pub(crate) node_id: u64,
-    pub(crate) packet_bytes_max: usize,
-    pub(crate) incarnations: Arc<Incarnations>,
-}
 
 /// The actors of one enabled link.
 struct Running {
@@ -143,22 +123,22 @@ impl Reconciler {
     /// What a change of a running link means for its parts (C-15).
     fn change(&mut self, state: &Arc<LinkState>, old: &LinkEntry, new: &LinkEntry) {
         let name = &new.config.name;
-        let effect = ChangeEffect::of_update(&old.config, &new.config);
-        if effect.pool == PartEffect::Restart || effect.replication == PartEffect::Restart {
+        let restarts = Restarts::between(&old.config, &new.config);
+        if restarts.pool || restarts.replication {
             state.status.forget_server();
         }
         if let Some(buffer) = state.buffer.read().as_ref() {
             buffer.lock().configure(new.config.buffer.clone());
         }
-        if effect.pool == PartEffect::Restart {
+        if restarts.pool {
             self.restart_pool(state, name);
         } else if old.paused != new.paused
             && let Some(running) = self.running.get(name)
         {
             running.pool.iter().for_each(|actor| actor.do_send(SetPaused(new.paused)));
         }
-        let sends_differently = new.config.mqtt.is_some() && effect.pool == PartEffect::Restart;
-        if effect.replication == PartEffect::Restart || sends_differently {
+        let sends_differently = new.config.mqtt.is_some() && restarts.pool;
+        if restarts.replication || sends_differently {
             self.restart_replication(state, name);
         }
     }
@@ -204,7 +184,7 @@ impl Reconciler {
                 status: state.status.clone(),
                 buffer: buffer.clone(),
                 generation,
-                throttle: self.common.throttle.clone(),
+                log_limit: self.common.log_limit.clone(),
                 woken: woken.clone(),
                 paused,
             };
@@ -353,6 +333,23 @@ impl Handler<Folder> for Reconciler {
 
     fn handle(&mut self, Folder { name, result }: Folder, _: &mut Context<Self>) {
         self.folder_done(&name, result);
+    }
+}
+
+/// Try this configuration.
+#[derive(Message)]
+#[rtype(result = "ProbeReport")]
+pub(crate) struct Probe(pub(crate) Arc<LinkConfig>);
+
+impl Handler<Probe> for Reconciler {
+    type Result = ResponseFuture<ProbeReport>;
+
+    fn handle(&mut self, Probe(link): Probe, _: &mut Self::Context) -> Self::Result {
+        if link.mqtt.is_some() {
+            return Box::pin(crate::mqtt_link::probe::probe(link));
+        }
+        let (cluster, node) = (self.common.local_cluster.clone(), self.common.node.clone());
+        Box::pin(async move { probe(link, &cluster, &node).await })
     }
 }
 

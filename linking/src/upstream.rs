@@ -5,9 +5,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use spanmq_link_protocol::binding::{ClientIdentity, Principal};
+use spanmq_clock::wall_ms;
 use spanmq_link_protocol::message::{RouteAction, RouteOp};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
@@ -21,56 +20,16 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::heartbeats::{Heartbeats, Sign};
-use crate::inbound::Caller;
+use crate::inbound::{
+    Answer, Caller, ControlPublish, ControlReply, InboundClient, Shared, stranger,
+};
+use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry};
-use crate::throttle::Throttle;
 
 /// Batches of one connection that may wait; a batch is what one tick of its worker read, so the
 /// remote's own window bounds it further.
 const BATCHES_WAITING_MAX: usize = 64;
-
-/// The client behind inbound packets.
-#[derive(Debug, Clone)]
-pub struct InboundClient {
-    /// Number of the connection.
-    pub connection: u64,
-    /// Where its messages are delivered, so that they keep their order.
-    pub lane: u64,
-    /// As authenticated.
-    pub identity: ClientIdentity,
-}
-
-/// An intercepted PUBLISH.
-#[derive(Debug)]
-pub struct ControlPublish {
-    /// `msg` rather than `route`.
-    pub is_message: bool,
-    /// The name in the topic.
-    pub cluster: Arc<str>,
-    /// Its payload.
-    pub payload: Bytes,
-    /// Response-Topic.
-    pub response_topic: Option<String>,
-    /// Correlation-Data.
-    pub correlation_data: Option<Bytes>,
-}
-
-/// How one PUBLISH is answered.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
-    /// PUBACK or PUBREC with this code.
-    Ack(u8),
-    /// PUBACK for several messages that do not fare alike, with the user property [`CODES`].
-    ///
-    /// [`CODES`]: spanmq_link_protocol::message::CODES
-    AckEach(String),
-    /// DISCONNECT with this code and no acknowledgement.
-    Disconnect(u8),
-}
-
-/// Takes the verdicts of a batch, one each.
-pub type Answer = Box<dyn FnOnce(Vec<Verdict>) + Send>;
 
 struct Batch {
     publishes: Vec<ControlPublish>,
@@ -90,16 +49,6 @@ struct Inbound {
     task: Option<mpsc::Sender<Batch>>,
 }
 
-/// What all inbound connections share.
-pub(crate) struct Shared {
-    local_cluster: Arc<str>,
-    pub(crate) registry: Arc<Registry>,
-    pub(crate) ports: Ports,
-    heartbeats: Arc<Heartbeats>,
-    pub(crate) limits: DecodeLimits,
-    pub(crate) throttle: Throttle,
-}
-
 impl Upstream {
     pub(crate) fn new(
         local_cluster: Arc<str>,
@@ -111,8 +60,8 @@ impl Upstream {
     ) -> Self {
         // A low limit for clients does not lower that of compressed messages.
         let limits = DecodeLimits::for_message_limit(packet_bytes_max.max(1 << 20));
-        let throttle = Throttle::default();
-        let shared = Shared { local_cluster, registry, ports, heartbeats, limits, throttle };
+        let log_limit = LogLimit::default();
+        let shared = Shared { local_cluster, registry, ports, heartbeats, limits, log_limit };
         let shared = Arc::new(shared);
         Self { connections: Mutex::default(), shared, runtime }
     }
@@ -147,7 +96,7 @@ impl Upstream {
         });
         if let Err(refused) = sender.try_send(Batch { publishes, answer }) {
             let batch = refused.into_inner();
-            let busy = Verdict::Disconnect(code::SERVER_BUSY);
+            let busy = ControlReply::Disconnect(code::SERVER_BUSY);
             (batch.answer)(vec![busy; batch.publishes.len()]);
         }
     }
@@ -182,7 +131,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn batch(&mut self, publishes: Vec<ControlPublish>) -> Vec<Verdict> {
+    async fn batch(&mut self, publishes: Vec<ControlPublish>) -> Vec<ControlReply> {
         self.caller.lock().begin();
         let mut verdicts = Vec::with_capacity(publishes.len());
         let mut messages = Vec::new();
@@ -199,11 +148,11 @@ impl Connection {
     }
 
     /// Messages among route publishes: the next one waits until they are held.
-    async fn messages(&self, publishes: Vec<ControlPublish>) -> Vec<Verdict> {
+    async fn messages(&self, publishes: Vec<ControlPublish>) -> Vec<ControlReply> {
         if publishes.is_empty() {
             return Vec::new();
         }
-        let refused = vec![Verdict::Disconnect(code::SERVER_BUSY); publishes.len()];
+        let refused = vec![ControlReply::Disconnect(code::SERVER_BUSY); publishes.len()];
         let (sender, receiver) = oneshot::channel();
         // Whoever waits here ends only with the node.
         let answer = Box::new(move |verdicts| drop(sender.send(verdicts)));
@@ -211,11 +160,11 @@ impl Connection {
         receiver.await.unwrap_or(refused)
     }
 
-    async fn route(&mut self, publish: ControlPublish) -> Verdict {
+    async fn route(&mut self, publish: ControlPublish) -> ControlReply {
         self.next_token += 1;
         let link = self.shared.registry.get(&publish.cluster);
         if link.is_none() && self.shared.ports.leader.has_link(&publish.cluster) {
-            return Verdict::Disconnect(code::SERVER_BUSY);
+            return ControlReply::Disconnect(code::SERVER_BUSY);
         }
         let holder =
             link.as_ref().and_then(|link| self.caller.lock().holder(link, &publish.cluster));
@@ -234,25 +183,25 @@ impl Connection {
             response_topic: publish.response_topic,
             correlation_data: publish.correlation_data,
         });
-        let mut verdict = Verdict::Ack(code::SUCCESS);
+        let mut verdict = ControlReply::Ack(code::SUCCESS);
         let mut events = vec![event];
         while let Some(event) = events.pop() {
             for command in self.machine.handle(event) {
                 match command {
-                    Command::Ack { code, .. } => verdict = Verdict::Ack(code),
+                    Command::Ack { code, .. } => verdict = ControlReply::Ack(code),
                     Command::Disconnect { code, cause } => {
                         if let Some(link) = link.as_ref().filter(|_| code != code::SERVER_BUSY) {
                             link.refuses(Reason::with_detail(ReasonWord::ProtocolError, &cause));
                         }
                         self.log_disconnect(&cause);
-                        return Verdict::Disconnect(code);
+                        return ControlReply::Disconnect(code);
                     }
                     // It was silent for too long, and its routes are gone: it has to tell them anew.
                     Command::Heartbeat { actor, incarnation }
                         if !self.shared.ports.leader.is_stored(&actor, incarnation) =>
                     {
                         self.log_disconnect("a heartbeat of an actor that has expired");
-                        return Verdict::Disconnect(code::IMPLEMENTATION_SPECIFIC_ERROR);
+                        return ControlReply::Disconnect(code::IMPLEMENTATION_SPECIFIC_ERROR);
                     }
                     other => events.extend(self.perform(other, link.as_ref()).await),
                 }
@@ -298,7 +247,7 @@ impl Connection {
     fn log_disconnect(&self, cause: &str) {
         let client_id = self.client.identity.client_id.as_str();
         let event = "cluster_link_protocol_error";
-        if let Some(omitted) = self.shared.throttle.admit(event, client_id, cause) {
+        if let Some(omitted) = self.shared.log_limit.admit(event, client_id, cause) {
             tracing::warn!(client_id, cause, omitted, "cluster_link_protocol_error");
         }
     }
@@ -320,7 +269,9 @@ impl Connection {
             }
             Note::OverCap { cluster, what } => ("cluster_link_over_cap", cluster, *what, ""),
         };
-        let Some(omitted) = self.shared.throttle.admit(event, from_cluster, reason) else { return };
+        let Some(omitted) = self.shared.log_limit.admit(event, from_cluster, reason) else {
+            return;
+        };
         let client_id = self.client.identity.client_id.as_str();
         tracing::warn!(
             event,
@@ -350,7 +301,7 @@ impl Connection {
         by: Option<String>,
     ) -> InitOutcome {
         let (peer, actor) = (key.cluster.as_str().into(), key.actor.as_str().into());
-        let at_ms = now_ms();
+        let at_ms = wall_ms();
         let init = match by.map(Arc::from) {
             None => RemoteCommand::ActorInit { peer, actor, incarnation, at_ms },
             Some(principal) => {
@@ -391,20 +342,10 @@ impl Connection {
     }
 }
 
-/// Why a client may not speak for a remote.
-pub(crate) fn stranger(client: &ClientIdentity) -> Reason {
-    let who = format!("client {}, {}", client.client_id, Principal::of(client));
-    Reason::with_detail(ReasonWord::IdentityMismatch, &who)
-}
-
 fn remote_op(op: RouteOp) -> RemoteOp {
     let (filter, id) = (op.key.filter, op.key.id);
     match op.action {
         RouteAction::Add => RemoteOp::Add { filter, id },
         RouteAction::Delete => RemoteOp::Delete { filter, id },
     }
-}
-
-pub(crate) fn now_ms() -> u64 {
-    spanmq_clock::wall_ms()
 }

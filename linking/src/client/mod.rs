@@ -220,3 +220,14 @@ pub(crate) fn incoming(item: Decoded) -> Incoming {
         Decoded::Packet(..) | Decoded::PayloadChunk(..) => Incoming::Other,
     }
 }
+
+/// The next packet id after `last` that no unanswered packet has.
+pub(crate) fn free_id(last: &mut u16, is_used: impl Fn(&NonZeroU16) -> bool) -> NonZeroU16 {
+    loop {
+        *last = last.wrapping_add(1);
+        match NonZeroU16::new(*last) {
+            Some(id) if !is_used(&id) => return id,
+            _ => {}
+        }
+    }
+}

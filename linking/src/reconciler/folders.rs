@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_segment::SegmentError;
+use spanmq_text::with_causes;
 
 use super::{Folder, Reconciler};
 use crate::buffer::LinkBuffer;
@@ -72,7 +73,7 @@ impl Reconciler {
         let word = ReasonWord::BufferUnusable;
         state.status.buffer_trouble(Some(Reason::with_detail(word, &detail)));
         let event = "cluster_link_buffer_unusable";
-        if let Some(omitted) = self.common.throttle.admit(event, name, word.as_str()) {
+        if let Some(omitted) = self.common.log_limit.admit(event, name, word.as_str()) {
             tracing::error!(link = name, detail, omitted, "{event}");
         }
     }
@@ -121,10 +122,4 @@ impl Reconciler {
     pub(super) fn buffer_dir(&self, name: &str) -> PathBuf {
         self.common.data_dir.join("links").join(name).join("buffer")
     }
-}
-
-/// An error with what led to it.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }

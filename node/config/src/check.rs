@@ -10,12 +10,12 @@ use crate::findings::{Findings, Origins};
 use crate::model::{Config, Durability, ServerTls, TlsVerify};
 use crate::origin::{KeyPath, Origin};
 use crate::types::BindAddr;
-use spanmq_link_protocol::config::{Secret, SecretSource};
+use spanmq_link_protocol::config::Secret;
 
 /// The rules that need no file.
 pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
     binds(config, origin, findings);
-    forming(config, origin, findings);
+    bootstrap_and_join(config, origin, findings);
     access(config, origin, findings);
     for (at, tls) in tls_servers(config) {
         server_tls(&at, tls, origin, findings);
@@ -100,7 +100,7 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() != 0 && one.port() == other.port() && same
 }
 
-fn forming(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
+fn bootstrap_and_join(config: &Config, origin: &Origins<'_>, findings: &mut Findings) {
     let cluster = &config.cluster;
     let seeds = KeyPath::of("cluster.join.seeds");
     let joins = !cluster.join.seeds.is_empty();
@@ -238,7 +238,7 @@ pub(crate) fn files(
     }
     check_access::rebase_keys(config, base);
     for (key, secret) in check_access::secrets(config) {
-        let SecretSource::File(path) = secret.source() else { continue };
+        let Some(path) = secret.file() else { continue };
         let path = base.join(path);
         match read(&path) {
             Ok(text) => *secret = Secret::new(text.trim_end()),

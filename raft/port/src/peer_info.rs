@@ -1,7 +1,5 @@
 //! What a node knows about the other end of a connection.
 
-use std::net::SocketAddr;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::hello::{Hello, Purpose};
@@ -42,21 +40,11 @@ pub struct PeerInfo {
     pub incarnation: u64,
     /// What the connection is for.
     pub purpose: Purpose,
-    /// The protocol version that both sides speak.
-    pub protocol: u16,
-    /// The address at the other end of the socket (a proxy's, perhaps).
-    pub address: SocketAddr,
     /// Where members reach it; older versions do not say so.
     pub advertised: Option<String>,
 }
 
 /// A cheap handle to [`PeerInfo`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Deref)]
+#[deref(forward)]
 pub struct PeerId(pub(crate) Arc<PeerInfo>);
-
-impl Deref for PeerId {
-    type Target = PeerInfo;
-    fn deref(&self) -> &PeerInfo {
-        &self.0
-    }
-}

@@ -93,10 +93,6 @@ impl Replication {
         ReplicationCounters { pending: self.syncer.len() as u64, ..self.counters }
     }
 
-    pub fn incarnation(&self) -> Option<u64> {
-        self.incarnation
-    }
-
     /// Takes an event, returns what to do, in order. Late or unexpected events change nothing.
     pub fn handle(&mut self, now: Instant, event: Event) -> Vec<Command> {
         let mut out = Vec::new();
@@ -368,11 +364,11 @@ impl Replication {
             return;
         };
         self.heartbeat_at = now + self.settings.heartbeat_interval;
-        let beat = Heartbeat { actor: self.settings.actor.clone(), incarnation };
+        let heartbeat = Heartbeat { actor: self.settings.actor.clone(), incarnation };
         // A remote that is slow to acknowledge one gets the next at QoS 0: at most one waits.
         let token = self.heartbeat.is_none().then(|| self.token());
         self.heartbeat = self.heartbeat.or(token);
-        out.push(self.packet(token, beat.encode(), None));
+        out.push(self.packet(token, heartbeat.encode(), None));
     }
 
     fn lost(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {

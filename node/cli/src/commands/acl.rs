@@ -9,7 +9,7 @@ use crate::api::client::Client;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
-use crate::terminal::prompt::confirmed;
+use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items};
 
 /// Shows the access rules and changes those of the cluster.
@@ -67,7 +67,8 @@ pub(crate) struct RmArgs {
 }
 
 /// What the client would do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Action {
     Publish,
     Subscribe,
@@ -107,15 +108,14 @@ pub(crate) struct CheckArgs {
     pub retain: bool,
 }
 
-pub(crate) fn run_acl(args: &AclArgs) -> Exit {
+pub(crate) fn run_acl(args: &AclArgs) -> Result<Exit, Failure> {
     let remote = &args.remote;
-    let done = match &args.command {
+    match &args.command {
         AclCommand::Ls(_) => run_ls(remote),
         AclCommand::Set(set) => run_set(set, remote),
         AclCommand::Rm(rm) => run_rm(rm, remote),
         AclCommand::Check(check) => run_check(check, remote),
-    };
-    done.unwrap_or_else(Failure::end)
+    }
 }
 
 fn run_ls(remote: &RemoteArgs) -> Result<Exit, Failure> {
@@ -132,9 +132,7 @@ fn run_set(args: &SetArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
 }
 
 fn run_rm(args: &RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    if !args.yes && !confirmed("Remove the cluster's access rules?")? {
-        return Err(Failure::new(Exit::Failed, "nothing was changed"));
-    }
+    confirm(args.yes, "Remove the cluster's access rules?", "nothing was changed")?;
     Client::new(remote)?.delete("/authorization/rules")?;
     out::notice("only the rules of the nodes' files count now");
     Ok(Exit::Ok)
@@ -176,13 +174,10 @@ fn show(nodes: &Value, format: Format) -> Exit {
 
 fn run_check(args: &CheckArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let (qos, ip) = (args.qos.to_string(), args.ip.map(|ip| ip.to_string()));
-    let action = match args.action {
-        Action::Publish => "publish",
-        Action::Subscribe => "subscribe",
-    };
+
     let query = [
         ("clientid", Some(args.client.as_str())),
-        ("action", Some(action)),
+        ("action", Some(args.action.into())),
         ("topic", Some(args.topic.as_str())),
         ("username", args.username.as_deref()),
         ("ip_address", ip.as_deref()),

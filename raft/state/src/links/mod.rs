@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::changes::{Changes, Event};
 use crate::digest::EntryHash;
 use crate::types::{Revision, SecretText};
 use command::{LinkCommand, LinkReply, LinkSpec};
@@ -69,12 +68,6 @@ impl Links {
         self.revision
     }
 
-    /// The last hidden counter of a name, also of one that is deleted.
-    #[must_use]
-    pub fn counter(&self, name: &str) -> Option<u64> {
-        self.counters.get(name).copied()
-    }
-
     /// Costs a pass over all links, so [`State`](crate::State) asks only after a change.
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = EntryHash::new(4).u64(self.revision).value(&self.counters);
@@ -88,7 +81,6 @@ impl Links {
         &mut self,
         context: &LinkContext<'_>,
         command: &LinkCommand,
-        changes: &mut Changes,
     ) -> (LinkReply, LinkEffects) {
         let mut effects = LinkEffects::default();
         let result = match command {
@@ -109,9 +101,7 @@ impl Links {
                 self.set_paused(context, name, *paused, &mut effects)
             }
         };
-        for name in effects.deleted.iter().chain(&effects.changed) {
-            changes.events.push(Event::Link { name: name.clone() });
-        }
+
         (result.unwrap_or_else(|refusal| refusal), effects)
     }
 
