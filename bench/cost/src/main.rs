@@ -17,14 +17,16 @@ use spanmq_link_protocol::message::{
     MessageProperties, MessageRecord, Publisher as LinkPublisher, Qos, Sender,
 };
 use spanmq_link_protocol::term::DecodeLimits;
+use spanmq_session::codec::{decode_message, encode_message};
 use spanmq_session::{
     ConnectTerms, Limits, MatchedOptions, Message, MessageId, Origin, Outgoing, Properties,
-    ProtocolVersion, Publisher, QoS, Session, SessionExpiry, SessionMeta,
+    ProtocolVersion, Publisher, QoS, Session, SessionExpiry, SessionMeta, SharedBalancer,
+    SharedStrategy, SubscriptionOptions,
 };
 use spanmq_state::command::{RouteChange, RouteCommand};
 use spanmq_state::view::ViewWriter;
 use spanmq_state::{Batch, Changes, Command as StateCommand, State};
-use spanmq_topic::{FilterTable, TopicFilter};
+use spanmq_topic::{FilterTable, Subscription, TopicFilter};
 
 use codec::{PublishOut, Version, parse};
 
@@ -39,6 +41,9 @@ const STEPS: &[Step] = &[
     ("publish-parse", publish_parse),
     ("publish-encode", publish_encode),
     ("session-deliver", session_deliver),
+    ("session-subscribe", session_subscribe),
+    ("group-balance", group_balance),
+    ("peer-forward", peer_forward),
     ("route-apply", route_apply),
     ("link-encode", link_encode),
     ("link-decode", link_decode),
@@ -131,13 +136,18 @@ fn message() -> Message {
     }
 }
 
-/// A QoS 1 message into a persistent session, out of it, and acknowledged.
-fn session_deliver(rounds: usize) {
+/// A persistent session whose client is connected.
+fn session() -> Session {
     let expiry = SessionExpiry::After(3_600);
     let meta = SessionMeta { epoch: 1, owner: None, expiry, offline_since_ms: None };
     let mut session = Session::new("client".into(), meta, Arc::new(Limits::default()));
-    let (mut ops, mut out) = (Vec::new(), Vec::new());
-    session.connect(&ConnectTerms::plain(ProtocolVersion::V5, expiry), &mut ops);
+    session.connect(&ConnectTerms::plain(ProtocolVersion::V5, expiry), &mut Vec::new());
+    session
+}
+
+/// A QoS 1 message into a persistent session, out of it, and acknowledged.
+fn session_deliver(rounds: usize) {
+    let (mut session, mut ops, mut out) = (session(), Vec::new(), Vec::new());
     let (message, now) = (Arc::new(message()), NOW);
     let options = MatchedOptions { qos: QoS::AtLeastOnce, ..MatchedOptions::default() };
     for _ in 0..rounds {
@@ -151,6 +161,62 @@ fn session_deliver(rounds: usize) {
             }
         }
         black_box(&mut ops).clear();
+    }
+}
+
+/// 100 filters that are parsed, subscribed to and given up again.
+fn session_subscribe(rounds: usize) {
+    let (mut session, mut ops) = (session(), Vec::new());
+    let texts: Vec<String> = (0..100).map(|i| format!("site/7/line/{i}/speed")).collect();
+    for _ in 0..rounds {
+        let parse = |text: &String| Subscription::parse(black_box(text)).expect("a filter");
+        let filters: Vec<_> = texts.iter().map(parse).collect();
+        for filter in &filters {
+            let options = SubscriptionOptions::default();
+            black_box(session.subscribe(filter.clone(), options, &mut ops).is_ok());
+        }
+        for filter in &filters {
+            black_box(session.unsubscribe(filter, &mut ops));
+        }
+        ops.clear();
+    }
+}
+
+/// The node and the worker for a message of a shared group, among three nodes with four workers.
+fn group_balance(rounds: usize) {
+    let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
+    let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
+    for _ in 0..rounds {
+        let place = balancer.node(black_box(&nodes), 1, &message).map(|(_, place)| place);
+        black_box(balancer.worker(black_box(&workers), place, &message));
+    }
+}
+
+/// 100 QoS 1 messages to another node, and their answers back.
+fn peer_forward(rounds: usize) {
+    use spanmq_forward::{Command, Event, Frame, Item, Limits, Outcome, Receiver, Sender};
+    let (message, now) = (message(), std::time::Instant::now());
+    let (mut sender, mut receiver) = (Sender::new(Limits::default(), 1), Receiver::default());
+    sender.handle(now, Event::Up);
+    for _ in 0..rounds {
+        for token in 0..100 {
+            let mut bytes = Vec::new();
+            encode_message(black_box(&message), NOW, &mut bytes).expect("it is short");
+            let (groups, message) = (Vec::new(), bytes.into());
+            let item =
+                Item { sequence: 0, lane: 0, plain: true, groups, acknowledged: true, message };
+            let token = Some(token);
+            sender.handle(now, Event::Append { item, token, elsewhere: false, from_link: false });
+        }
+        let Some(Command::Send(items)) = sender.flush(now).pop() else { unreachable!("it is up") };
+        let frame = Frame::decode(&Frame::Items { stream: 1, items }.encode());
+        let Ok(Frame::Items { stream, items }) = frame else { unreachable!("it was encoded") };
+        let answer = |item: Item| {
+            black_box(decode_message(&item.message, NOW, Duration::ZERO).is_ok());
+            (item.sequence, Outcome::Held)
+        };
+        let answers = receiver.items(stream, items).deliver.into_iter().map(answer).collect();
+        black_box(sender.handle(now, Event::Answers(answers)));
     }
 }
 

@@ -39,7 +39,7 @@ const BAD_AUTH_METHOD: u8 = 0x8C;
 const TOPIC_INVALID: u8 = 0x90;
 
 /// Where a client that may connect is served.
-pub(crate) enum Admission {
+pub(crate) enum Destination {
     Here(Box<Admitted>),
     /// By the node that has its session.
     Elsewhere(Box<dyn Pipe>),
@@ -160,7 +160,7 @@ pub(crate) async fn admit(
     opened: &Opened,
     connect: Connect,
     known: Option<Arc<Client>>,
-) -> Result<Admission, Refusal> {
+) -> Result<Destination, Refusal> {
     takes_clients(shared, opened)?;
     if connect.has_auth_method {
         return Err(BAD_AUTH_METHOD.into());
@@ -188,7 +188,7 @@ async fn admit_inner(
     opened: &Opened,
     connect: Connect,
     known: Option<Arc<Client>>,
-) -> Result<Admission, Refusal> {
+) -> Result<Destination, Refusal> {
     let rules = &shared.config.rules;
     rules.check_client_id(&connect.client_id)?;
     let assigned = connect.client_id.is_empty().then(|| assign_client_id(known.as_deref()));
@@ -200,7 +200,7 @@ async fn admit_inner(
     if opened.via.is_none()
         && let Some(pipe) = relay::elsewhere(shared, opened, &client, &connect).await?
     {
-        return Ok(Admission::Elsewhere(pipe));
+        return Ok(Destination::Elsewhere(pipe));
     }
     let will = admit_will(shared, &client, connect.will.as_ref()).await?;
     let terms = terms(&connect, shared);
@@ -212,7 +212,7 @@ async fn admit_inner(
             // The directory keeps the session in a home that this node had not heard of yet.
             Err(SERVER_UNAVAILABLE) if opened.via.is_none() => {
                 let pipe = relay::elsewhere(shared, opened, &client, &connect).await?;
-                return Ok(Admission::Elsewhere(pipe.ok_or(SERVER_UNAVAILABLE)?));
+                return Ok(Destination::Elsewhere(pipe.ok_or(SERVER_UNAVAILABLE)?));
             }
             claimed => claimed?,
         };
@@ -239,7 +239,7 @@ async fn admit_inner(
             opened.listener.config.idle_timeout,
         ),
     };
-    Ok(Admission::Here(Box::new(Admitted { attach, _claim: claim })))
+    Ok(Destination::Here(Box::new(Admitted { attach, _claim: claim })))
 }
 
 /// Finds who connects.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use ntex_io::{Io, IoStatusUpdate, Sealed};
 use tokio::time::timeout;
 
-use self::connect::Admission;
+use self::connect::Destination;
 use self::refusal::Refusal;
 use self::relay::{Relay, RelayedConnection};
 use crate::codec::{self, BadPacket, ConnAck, Connect, Encoder, Packet, Version, kind};
@@ -236,10 +236,10 @@ async fn admit(
         opened.permit.iter_mut().for_each(Permit::authenticated);
     }
     match crate::connection::connect::admit(&worker, &shared, &opened, *connect, known).await {
-        Ok(Admission::Elsewhere(pipe)) => {
+        Ok(Destination::Elsewhere(pipe)) => {
             Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder))))
         }
-        Ok(Admission::Here(admitted)) => {
+        Ok(Destination::Here(admitted)) => {
             let (io, key, number) = admitted.attach(&worker, &shared, opened);
             Some(Served::Here { io, key, number })
         }

@@ -37,11 +37,6 @@ impl<V> FilterTable<V> {
         self.len() == 0
     }
 
-    /// How many of the filters hold a wildcard.
-    pub fn wildcard_len(&self) -> usize {
-        self.wild.len()
-    }
-
     /// The value of exactly this filter.
     pub fn get(&self, filter: &str) -> Option<&V> {
         match has_wildcard(filter) {

@@ -18,11 +18,6 @@ pub struct Changes {
 /// Something a node may have to act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A node's routes were collected; that node, if it lives, replaces its set.
-    RoutesCollected {
-        /// Whose.
-        node: NodeId,
-    },
     /// A client id was claimed. The previous owner closes the connection (0x8E) and, unless
     /// `installed`, keeps the state frozen for the claimant.
     SessionClaimed {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use spanmq_topic::SteadyMap;
 
-use crate::changes::{Changes, Event, ViewOp};
+use crate::changes::{Changes, ViewOp};
 use crate::digest::EntryHash;
 use crate::route_entry::{EntryPool, RouteEntry};
 use crate::shards::{SHARDS, Shards, page, shard_of};
@@ -222,7 +222,6 @@ impl Routes {
         (run.incarnation, run.live, run.replacing) = (incarnation, false, None);
         let mut tally = Tally::default();
         self.remove_all(node, |_| true, &mut tally, changes);
-        changes.events.push(Event::RoutesCollected { node });
         tally.reply()
     }
 
