@@ -326,6 +326,10 @@ fn explain_says_where_a_topic_goes_and_why() {
     assert_eq!(no["because"], "no filter that the remote asked for matches");
     let because = |topic: &str| explain(topic)["because"].as_str().unwrap().to_owned();
     assert!(because("$LINK/x").contains("only $SYS/"), "{}", because("$LINK/x"));
+    assert_eq!(
+        because("$SYS/brokers/n/uptime"),
+        "topics under $SYS/brokers/ stay in their cluster"
+    );
     assert_eq!(because("$SYS/x"), "no filter that the remote asked for matches");
     http.post("/cluster/links/link/eu/pause", &json!({})).expect(200);
     assert!(explain("a/1")["because"].as_str().unwrap().contains("paused"));

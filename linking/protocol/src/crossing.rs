@@ -17,8 +17,9 @@ pub use transit::TransitDemand;
 use std::borrow::Cow;
 
 use crate::config::LinkConfig;
-use crate::inbound::{DropCause, may_cross};
+use crate::inbound::DropCause;
 use crate::message::MessageRecord;
+use crate::topics::may_cross;
 
 /// A message as it goes out over `link`. `came_over` names the transit link that brought it, and `own`
 /// is this cluster's [`signature`].
@@ -91,7 +92,7 @@ pub fn enter(link: &LinkConfig, record: &mut MessageRecord, own: &str) -> Result
 
 /// Whether an MQTT link both sends and syncs the retained message of a local topic.
 pub fn is_synced_both_ways(link: &LinkConfig, topic: &str) -> bool {
-    let is_in_both =
-        |rest| link.topics.matches(rest) && link.send().is_some_and(|send| send.matches(rest));
+    let is_sent = |rest| link.mqtt.as_ref().is_some_and(|it| it.retain && it.send.matches(rest));
+    let is_in_both = |rest| link.topics.matches(rest) && is_sent(rest);
     link.syncs_retained && topic.strip_prefix(&link.prefixes.local).is_some_and(is_in_both)
 }

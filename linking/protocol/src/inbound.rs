@@ -10,6 +10,7 @@ use crate::binding::{ClientIdentity, InboundRule, Principal, may_speak};
 use crate::config::TopicList;
 use crate::dedup::DedupWindow;
 use crate::message::{MessageError, MessageRecord, Received};
+use crate::topics::may_cross;
 use crate::upstream::code;
 
 /// The link named in the topic of the carrier.
@@ -99,10 +100,4 @@ pub fn decide(
         return Err(Dropped { code: code::SUCCESS, why: DropCause::Duplicate });
     }
     Ok(record)
-}
-
-/// Of the `$` topics only `$SYS/` crosses a link, and only under a filter that names it (C-8, K5,
-/// W-30).
-pub fn may_cross(topic: &str) -> bool {
-    !topic.starts_with('$') || topic.starts_with("$SYS/")
 }

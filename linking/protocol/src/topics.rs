@@ -45,6 +45,17 @@ pub fn response(local: &str, actor: &str) -> String {
     format!("{PREFIX}resp/{local}/{actor}")
 }
 
+/// Of the `$` topics only `$SYS/` crosses a link, and only under a filter that names it (C-8, K5,
+/// W-30).
+pub fn may_cross(topic: &str) -> bool {
+    !topic.starts_with('$') || topic.starts_with("$SYS/")
+}
+
+/// A node's numbers and client events stay in their cluster, too.
+pub fn may_leave(topic: &str) -> bool {
+    may_cross(topic) && !topic.starts_with("$SYS/brokers/")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

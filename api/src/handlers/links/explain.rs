@@ -3,7 +3,7 @@
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{ExplainQuery, Explanation, LinkExplanation};
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_link_protocol::inbound::may_cross;
+use spanmq_link_protocol::topics::{may_cross, may_leave};
 use spanmq_state::{Link, State};
 use spanmq_topic::{TopicFilter, matches};
 
@@ -65,10 +65,11 @@ fn one(state: &State, link: &Link, config: &LinkConfig, topic: &str) -> LinkExpl
     };
     let wanted = config.topics.iter().filter(covers);
     let is_mqtt = config.mqtt.is_some();
-    let reserved = !may_cross(topic);
+    let (reserved, stays) = (!may_cross(topic), !may_leave(topic));
     let held = peer.is_some_and(|peer| peer.held_since_ms().is_some());
     let because = match () {
         () if reserved => "of the topics that begin with $ only $SYS/ can leave the cluster",
+        () if stays => "topics under $SYS/brokers/ stay in their cluster",
         () if !link.enable => "the link is disabled here",
         () if there.is_none() => "it is not under the link's local_prefix",
         () if is_mqtt && matching.is_empty() => "no filter of send matches",
@@ -80,11 +81,11 @@ fn one(state: &State, link: &Link, config: &LinkConfig, topic: &str) -> LinkExpl
         () if held => "the remote asked for it and is silent now, so it is kept",
         () => "the remote asked for it",
     };
-    let renamed = there.filter(|there| there != topic && !matching.is_empty());
+    let renamed = there.filter(|there| there != topic && !stays && !matching.is_empty());
     let renamed = renamed.map(|there| format!("; at the remote it is {there}"));
     LinkExplanation {
         name: link.name.to_string(),
-        forwarded: link.enable && !reserved && !matching.is_empty(),
+        forwarded: link.enable && !stays && !matching.is_empty(),
         matching,
         wanted: wanted.map(|filter| filter.as_str().to_owned()).collect(),
         because: because.to_owned() + &renamed.unwrap_or_default(),

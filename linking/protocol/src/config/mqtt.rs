@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 use spanmq_topic::intersect;
 
 use super::fields::Fields;
-use super::{Span, TopicList, ValidationError};
+use super::{Prefixes, Span, TopicList, ValidationError};
 use crate::mqtt::Variant;
+use crate::topics::{may_cross, may_leave};
 
 /// `send` and the section `mqtt`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +114,35 @@ impl MqttOptions {
             fields.fail("send", ValidationError::advised("loop_risk", &advice));
         }
         Some(options)
+    }
+
+    /// Refuses filters whose local topics never cross a link.
+    pub(super) fn refuse_reserved(
+        &self,
+        fields: &mut Fields<'_, '_>,
+        topics: Option<&TopicList>,
+        prefixes: &Prefixes,
+    ) {
+        let Some(topics) = topics else { return };
+        let lists: [(_, _, fn(&str) -> bool); 2] =
+            [("topics", topics, may_cross), ("send", &self.send, may_leave)];
+        for (name, filters, may) in lists {
+            let Some(filter) = prefixes.here(filters).into_iter().find(|it| !may(it)) else {
+                continue;
+            };
+            let advice = match filter.strip_prefix('$').and_then(|rest| rest.split_once('/')) {
+                Some(("SYS", _)) => {
+                    format!("Remove {filter}: topics under $SYS/brokers/ stay in their cluster.")
+                }
+                Some((level, rest)) => format!(
+                    "Topics that begin with $ do not cross a link under that name. Write {filter} as {rest}, with remote_prefix = \"${level}/\" and local_prefix = \"{level}/\"."
+                ),
+                None => format!(
+                    "Set local_prefix, so that {filter} does not begin with $ in this cluster."
+                ),
+            };
+            fields.fail(name, ValidationError::advised("reserved_topic", &advice));
+        }
     }
 }
 

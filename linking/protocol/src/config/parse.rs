@@ -181,6 +181,7 @@ fn read_link(
         .unwrap_or(0);
     if strictness != Strictness::Stored {
         fields.report_unknown(&READ_ONLY);
+        mqtt.iter().for_each(|mqtt| mqtt.refuse_reserved(fields, topics.as_ref(), &prefixes));
     }
     if matches!(strictness, Strictness::Create | Strictness::Update) && !ssl.enable {
         refuse_tls_scheme(fields, server.as_ref());

@@ -8,6 +8,7 @@ use spanmq_topic::{FilterTable, TopicFilter, intersect, intersections, union};
 
 /// Filters below this are never carried by a link (C-7).
 const FORBIDDEN: &str = "$LINK/#";
+const UNSHARE: &str = "Give the filter without $share/GROUP/ or $queue/. Shared subscribers here still get what the link brings.";
 
 /// A valid list: every filter well formed, none below `$LINK/`, none covered by another. Clones share
 /// it: some links have thousands.
@@ -48,7 +49,10 @@ impl TopicList {
             }
         }
         if !causes.is_empty() {
-            return Err(refusal("invalid_topics", causes.into(), texts));
+            let is_shared = causes.values().any(|cause| cause == "share_not_allowed");
+            let mut error = refusal("invalid_topics", causes.into(), texts);
+            error.body.extend(is_shared.then(|| ("advice".to_owned(), UNSHARE.into())));
+            return Err(error);
         }
         let redundant = union(&filters).redundant;
         if !redundant.is_empty() {

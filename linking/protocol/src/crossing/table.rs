@@ -6,7 +6,7 @@ use hashbrown::HashMap;
 use spanmq_topic::{FilterTable, TopicFilter};
 
 use crate::config::LinkConfig;
-use crate::inbound::may_cross;
+use crate::topics::may_cross;
 
 /// The enabled links with `send`, prefixes, transit or retained sync, arranged for publishers.
 #[derive(Debug, Default)]

@@ -68,6 +68,8 @@ fn bad_settings_are_refused_at_their_field() {
         (json!({ "protocol": "link", "send": ["a"] }), "send"),
         (json!({ "send": ["a/#/b"] }), "send"),
         (json!({ "send": ["+/x"], "mqtt": { "version": "3.1.1", "bridge": false } }), "send"),
+        (json!({ "send": ["$SYS/brokers/+/clients/#"] }), "send"),
+        (json!({ "topics": ["a", "$aws"] }), "topics"),
         (json!({ "local_prefix": "+/" }), "local_prefix"),
         (json!({ "local_prefix": "$SYS/" }), "local_prefix"),
         (json!({ "remote_prefix": "$LINK/" }), "remote_prefix"),
@@ -81,4 +83,20 @@ fn bad_settings_are_refused_at_their_field() {
         let errors = parse_create(&body, ParseContext { local_cluster: "us" }).unwrap_err();
         assert_eq!(errors[0].path.as_ref().unwrap().join("."), path, "{more}");
     }
+}
+
+#[test]
+fn a_filter_that_can_never_cross_is_refused_with_the_prefixes_that_would_carry_it() {
+    for name in ["topics", "send"] {
+        let mut body = link(json!({})).to_json(Reveal::Stored);
+        body[name] = json!(["$aws/things/#"]);
+        let errors = parse_create(&body, ParseContext { local_cluster: "us" }).unwrap_err();
+        let hint = r#"as things/#, with remote_prefix = "$aws/" and local_prefix = "aws/""#;
+        assert!(errors[0].body["advice"].as_str().unwrap().contains(hint), "{errors:?}");
+        link(json!({ name: ["things/#"], "remote_prefix": "$aws/", "local_prefix": "aws/" }));
+        link(json!({ name: ["$aws/things/#"], "local_prefix": "cloud/" }));
+        link(json!({ name: ["$SYS/#"] }));
+    }
+    // 0.1.0 accepted this.
+    link(json!({ "protocol": "link", "topics": ["$aws/things/#"] }));
 }

@@ -48,7 +48,7 @@ fn topics_are_refused_with_all_their_causes() {
             "$LINK/#": "topic_not_allowed",
             "$share/g/t": "share_not_allowed",
             "": "empty_topic",
-        } } }),
+        } }, "advice": "Give the filter without $share/GROUP/ or $queue/. Shared subscribers here still get what the link brings." }),
     );
     only(
         json!({ "topics": ["t", "t"] }),
