@@ -52,6 +52,10 @@ impl Foreign {
         Ok(Some(broker))
     }
 
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+    }
+
     pub(crate) fn rabbitmq() -> Result<Option<Self>> {
         if !fs::exists(RABBITMQ)? {
             missing("RabbitMQ", "apt-get install rabbitmq-server");
@@ -112,8 +116,9 @@ impl Remote for Foreign {
         self.command.current_dir(self.dir.path()).process_group(0);
         self.child =
             Some(self.command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
-        let ready =
-            eventually(START_LIMIT, || Client::connect(self.port, &Connect::new("ready").v311()));
+        // With use_username_as_clientid, mosquitto wants a username. RabbitMQ knows this one.
+        let ready = Connect::new("ready").v311().login("guest", "guest");
+        let ready = eventually(START_LIMIT, || Client::connect(self.port, &ready));
         ready.map(drop).with_context(|| fs::read_to_string(path).unwrap_or_default())
     }
 }

@@ -3,6 +3,7 @@
 
 mod brokers;
 mod limits;
+mod one_id;
 mod operating;
 mod outages;
 mod retained;

@@ -187,3 +187,43 @@ fn without_sync_nothing_is_stored_and_a_reconnect_replays_nothing() -> Result<()
     }
     retains(port(&site), &["up/x=2"])
 }
+
+#[test]
+fn a_value_that_the_remote_would_not_retain_is_sent_only_once() -> Result<()> {
+    for (config, flag) in [("retain_available false", true), ("", false)] {
+        let Some(broker) = Foreign::mosquitto(config, &[])? else { return Ok(()) };
+        let site = Setup::default().config("links.resync_interval = 1s").start("site", 1)?;
+        let mut there = listener(broker.port, "s/#")?;
+        let mqtt = json!({ "retain": flag });
+        link(
+            &site,
+            broker.port,
+            json!({ "retained": "sync", "topics": ["s/#"], "send": ["s/#"], "mqtt": mqtt }),
+        )?;
+        retain(port(&site), &["s/1=once"])?;
+        hears(&mut there, &["s/1=once"])?;
+        let readers = || broker.log().matches("site:retained disconnected").count();
+        let before = readers();
+        eventually(SETTLE, || {
+            ensure!(readers() >= before + 4, "{}", broker.log());
+            Ok(())
+        })?;
+        publish(port(&site), "s/2", "last")?;
+        hears(&mut there, &["s/2=last"])?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_remote_that_forbids_the_comparison_is_named_and_live_values_still_arrive() -> Result<()> {
+    let rules = r#"{deny, {clientid, "site:retained"}, subscribe, ["down/#"]}. {allow, all}."#;
+    let hub = Setup::default().file("acl.conf", rules).start(HUB, 1)?;
+    let site = site(port(&hub), json!({ "retained": "sync" }))?;
+    let warnings = warns(&site, "retained_sync_failed")?["warnings"].to_string();
+    assert!(
+        warnings.contains("refuses a subscription") && warnings.contains("site:retained"),
+        "{warnings}"
+    );
+    retain(port(&hub), &["down/a=1"])?;
+    counts(&site, 1)
+}

@@ -245,6 +245,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The remote did not keep the session. What was published there while the link was down is lost.", "Turn on persistence at the remote, and make its sessions outlast an outage (mqtt.session_expiry)."],
     zh: ["远程未保存会话，连接中断期间在远程发布的消息已丢失。", "请在远程启用持久化，并使会话过期时间长于可能的中断。"],
   },
+  clientid_shared: {
+    en: ["The remote has one session for this login, whatever the client id, so a second connection displaces the link.", "For retained = sync and a full link test, let the remote use the client id that it is sent (mosquitto: use_username_as_clientid false)."],
+    zh: ["无论客户端 ID 是什么，远程只为该登录保留一个会话，第二个连接会挤掉本连接。", "若要同步保留消息或完整测试连接，请让远程使用客户端发送的 ID（mosquitto：use_username_as_clientid false）。"],
+  },
   retained_sync_failed: {
     en: ["The retained messages could not be compared with the remote's.", "The remote must let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."],
     zh: ["无法与远程比对保留消息。", "远程须允许该用户以客户端 ID {clientid}:retained 连接并订阅这些主题。"],
@@ -321,6 +325,7 @@ export function sayAlarm(alarm: Alarm): string {
 /** What the topic tester's answer says about each link, word by word. */
 export const BECAUSE: Record<string, string> = {
   "of the topics that begin with $ only $SYS/ can leave the cluster": "以 $ 开头的主题中，只有 $SYS/ 可以离开本集群。",
+  "topics under $SYS/brokers/ stay in their cluster": "$SYS/brokers/ 下的主题不会离开本集群。",
   "the link is disabled here": "该连接在本集群已停用。",
   "it is not under the link's local_prefix": "该主题不在连接的本地前缀之下。",
   "no filter of send matches": "发送主题均不匹配。",

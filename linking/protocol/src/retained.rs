@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use crate::config::LinkConfig;
 
@@ -15,6 +16,41 @@ pub const READER_SUFFIX: &str = ":retained";
 const DOUBTS_MAX: usize = 100;
 /// Topics whose last direction is remembered; beyond that, all are compared and forgotten.
 const DIRECTIONS_MAX: usize = 100_000;
+/// Trials in a row that must end the link's connection: once, it may have been the line.
+const DISPLACED_MAX: u32 = 2;
+
+/// Whether the reader may log in beside the connection of an MQTT link.
+///
+/// Some remotes derive the client id from the login. There the reader's clean session would wipe the
+/// link's, with all that waits in it. So each connection, known by when it came up, must first outlive
+/// a trial: a login of the reader that resumes what it finds.
+#[derive(Debug, Default)]
+pub struct Trials {
+    verdict: Option<(SystemTime, Reading)>,
+    displaced: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reading {
+    Untried,
+    Safe,
+    Displaces,
+}
+
+impl Trials {
+    pub fn reading(&mut self, connection: SystemTime) -> Reading {
+        if self.displaced >= DISPLACED_MAX {
+            // The connection that follows the trials is left alone. A later one may find the remote changed.
+            self.verdict.get_or_insert((connection, Reading::Displaces));
+        }
+        self.verdict.filter(|(of, _)| *of == connection).map_or(Reading::Untried, |(_, it)| it)
+    }
+
+    pub fn tried(&mut self, connection: SystemTime, has_survived: bool) {
+        self.verdict = has_survived.then_some((connection, Reading::Safe));
+        self.displaced = if has_survived { 0 } else { self.displaced.saturating_add(1) };
+    }
+}
 
 /// One side's value of a topic. An empty payload is a deletion.
 #[derive(Debug, Clone, Copy)]
@@ -42,9 +78,11 @@ pub enum Repair {
     Give,
 }
 
-/// Compares the two values of a local topic.
+/// Compares the two values of a local topic. Nothing is given to a remote that cannot retain it: each
+/// comparison would find it missing, and send it again.
 pub fn repair(
     link: &LinkConfig,
+    remote_retains: bool,
     topic: &str,
     ours: Option<(Value<'_>, Provenance)>,
     theirs: Option<Value<'_>>,
@@ -57,7 +95,7 @@ pub fn repair(
     let Some((ours, provenance)) = ours.filter(|(_, from)| *from != Provenance::ThisLink) else {
         return Some(Repair::Take);
     };
-    let is_sent = crate::crossing::is_synced_both_ways(link, topic);
+    let is_sent = remote_retains && crate::crossing::is_synced_both_ways(link, topic);
     let is_mirror = link.mqtt.is_some() && !is_sent && provenance == Provenance::Here;
     let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
     // A remote that has lost its data must not take what was written here with it.
@@ -125,5 +163,45 @@ impl Doubts {
 
     pub fn take(&mut self) -> Option<Scope> {
         self.due.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::mqtt::tests::link;
+
+    #[test]
+    fn a_value_is_given_only_where_it_would_be_retained() {
+        for (retain, remote_retains, expected) in
+            [(true, true, Some(Repair::Give)), (true, false, None), (false, true, None)]
+        {
+            let link =
+                link(json!({ "retained": "sync", "send": ["t/#"], "mqtt": { "retain": retain } }));
+            let ours = (Value { payload: b"1", written_ms: Some(1) }, Provenance::Here);
+            assert_eq!(repair(&link, remote_retains, "t/1", Some(ours), None), expected);
+        }
+    }
+
+    #[test]
+    fn trials_stop_after_two_lost_connections_and_resume_with_a_later_one() {
+        use Reading::{Displaces, Safe, Untried};
+        let (mut trials, mut connection) = (Trials::default(), UNIX_EPOCH);
+        let lines = [false, true, false, true];
+        let shared = [false; 5];
+        let mut seen = Vec::new();
+        for has_survived in lines.into_iter().chain(shared).chain([true]) {
+            connection += Duration::from_secs(1);
+            if trials.reading(connection) == Untried {
+                trials.tried(connection, has_survived);
+            }
+            seen.push(trials.verdict.map(|(_, reading)| reading));
+        }
+        let (safe, stops) = (Some(Safe), Some(Displaces));
+        assert_eq!(seen, [None, safe, None, safe, None, None, stops, None, stops, safe]);
     }
 }

@@ -9,7 +9,7 @@ mod reader;
 mod record;
 pub(crate) mod relay;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,6 +32,7 @@ use crate::client::ordinary::{self, Connection, Opened, Purpose};
 use crate::context::LinkContext;
 use crate::demand;
 use crate::forwarder::Wake;
+use crate::retained::Ping;
 use feeder::Feed;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -56,6 +57,8 @@ struct Run {
     _demand: Task,
     offers: HashMap<u64, oneshot::Sender<Vec<Fate>>>,
     last_offer: u64,
+    /// For each ping that is not answered yet, whom to tell.
+    pings: VecDeque<Option<oneshot::Sender<()>>>,
 }
 
 /// Ends when it is dropped, so that no event of an earlier connection or run arrives late.
@@ -80,8 +83,16 @@ impl Task {
 }
 
 impl Run {
+    fn ping(&mut self, tell: Option<oneshot::Sender<()>>) {
+        if let Some(connection) = &self.connection {
+            connection.ping();
+            self.pings.push_back(tell);
+        }
+    }
+
     fn close(&mut self) {
         self.reading = None;
+        self.pings.clear();
         if let Some(connection) = self.connection.take() {
             actix::spawn(async move { connection.disconnect().await });
         }
@@ -112,6 +123,7 @@ impl MqttLink {
             _demand: Task::of(demand::follow(context.clone(), demand::all).map(Event::Wanted), ctx),
             offers: HashMap::new(),
             last_offer: 0,
+            pings: VecDeque::new(),
         });
         self.step(Event::Tick, ctx);
         if let Some(run) = &self.run {
@@ -128,6 +140,11 @@ impl MqttLink {
 
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         let Some(run) = &mut self.run else { return };
+        if matches!(event, Event::Pong)
+            && let Some(Some(tell)) = run.pings.pop_front()
+        {
+            let _ = tell.send(());
+        }
         let commands = run.machine.handle(Instant::now(), event);
         let phase = run.machine.phase();
         commands.into_iter().for_each(|command| self.perform(command, ctx));
@@ -160,7 +177,7 @@ impl MqttLink {
             }
             (Command::Warn(reason), _) => self.context.warn(reason),
             (_, None) => {}
-            (Command::Ping, Some(connection)) => connection.ping(),
+            (Command::Ping, _) => run.ping(None),
             (Command::Publish { id, record }, Some(connection)) => {
                 crate::retained::sent(&self.context, &record);
                 connection.publish(id, &record);
@@ -282,6 +299,16 @@ impl Handler<Offer> for MqttLink {
         let batch = run.last_offer;
         run.offers.insert(batch, tell);
         self.step(Event::Offered { batch, records }, ctx);
+    }
+}
+
+impl Handler<Ping> for MqttLink {
+    type Result = ();
+
+    fn handle(&mut self, Ping(tell): Ping, _: &mut Context<Self>) {
+        if let Some(run) = &mut self.run {
+            run.ping(Some(tell));
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests an MQTT link in a clean session of its own. It publishes nothing.
+//! Tests an MQTT link in a session of its own. It publishes nothing.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -16,13 +16,25 @@ use crate::probe::{LIMIT, PeerLimits, ProbeReport};
 pub(crate) async fn probe(link: Arc<LinkConfig>) -> ProbeReport {
     // A moment longer than one attempt, which can then name the step that timed out.
     let (began, end) = (Instant::now(), tokio::time::Instant::now() + LIMIT + super::TICK);
-    let opened = timeout_at(end, ordinary::open(&Login::of(&link, 0).clean(":probe"))).await;
+    let opened = timeout_at(end, open(&link)).await;
     let (done, failed) = match opened {
         Ok(Ok(opened)) => return examine(&link, opened, end).await,
         Ok(Err(Failed { done, stage, took_ms, reason })) => (done, (stage, took_ms, reason)),
         Err(_) => (Vec::new(), (Stage::Tcp, millis(began), ReasonWord::ConnectTimeout.into())),
     };
     ProbeReport { done, failed: Some(failed), ..ProbeReport::default() }
+}
+
+/// The first login resumes, in case the remote hands over the link's own session. A new session is
+/// replaced by a clean one, so that the test leaves nothing behind.
+async fn open(link: &Arc<LinkConfig>) -> Result<Opened, Failed> {
+    let login = Login::of(link, 0).with_suffix(":probe");
+    let first = ordinary::open(&login).await?;
+    if first.remote.session_present {
+        return Ok(first);
+    }
+    first.connection.disconnect().await;
+    ordinary::open(&login.clean()).await
 }
 
 async fn examine(
@@ -50,6 +62,13 @@ async fn examine(
     let filters: Vec<_> = filters.map(|filter| filter.to_string()).collect();
     let result = match remote.objection(&options, &link.topics) {
         Some(objection) => Err(objection),
+        None if remote.session_present => {
+            let detail =
+                "or an interrupted test left a session there; subscriptions were not tested";
+            report.warnings.push(Reason::with_detail(ReasonWord::ClientIdShared, detail));
+            connection.disconnect().await;
+            return report;
+        }
         None => timeout_at(end, subscribe(&connection, &filters))
             .await
             .unwrap_or_else(|_| Err(Reason::with_detail(ReasonWord::BatchTimeout, "no SUBACK"))),

@@ -53,7 +53,7 @@ pub(super) async fn end_session(context: Arc<LinkContext>) {
             tokio::time::sleep(super::TICK / 2).await;
         }
     };
-    let login = context.login().clean("");
+    let login = context.login().clean();
     tokio::select! {
         biased;
         () = back => {}

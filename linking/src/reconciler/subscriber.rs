@@ -52,8 +52,12 @@ impl Subscriber {
             };
             Speaker::Link(Replicator::new(parts).start())
         };
+        let mqtt = match &actor {
+            Speaker::Mqtt(actor) => Some(actor.clone().recipient()),
+            Speaker::Link(_) => None,
+        };
         let comparing =
-            link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone())));
+            link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone(), mqtt)));
         Self { context, actor, comparing }
     }
 

@@ -40,8 +40,10 @@ pub(super) async fn compare(
             let filters: Vec<_> =
                 link.prefixes.there(&link.topics).iter().map(ToString::to_string).collect();
             fetch.read(&filters).await?;
-            let (context, before) = (context.clone(), before.clone());
-            tokio::task::spawn_blocking(move || listed(&context, &before)).await.unwrap_or_default()
+            let (context, before, retains) = (context.clone(), before.clone(), fetch.retains);
+            tokio::task::spawn_blocking(move || listed(&context, &before, retains))
+                .await
+                .unwrap_or_default()
         }
     };
     // Brokers cut long answers short, and some answer no wildcard at all. A value counts as missing
@@ -77,7 +79,7 @@ async fn mend(
                 payload: &record.payload,
                 written_ms: *written_ms,
             });
-            match repair(link, topic, ours.as_ref().map(Ours::value), there) {
+            match repair(link, fetch.retains, topic, ours.as_ref().map(Ours::value), there) {
                 Some(Repair::Take) => {
                     taken.push(adopted(context, topic, theirs, before.stamp(topic)))
                 }
@@ -101,16 +103,16 @@ async fn mend(
 }
 
 /// The local topics where it matters if the remote has no value.
-fn listed(context: &LinkContext, retained: &Retained) -> BTreeSet<Arc<str>> {
+fn listed(context: &LinkContext, retained: &Retained, remote_retains: bool) -> BTreeSet<Arc<str>> {
     let link = &context.link;
     let filters = link.prefixes.here(&link.topics).into_iter();
     let topics = filters
         .flat_map(|filter| retained.page(&filter, 0, usize::MAX).0)
         .map(|(topic, _)| topic.into());
     let matters = |topic: &Arc<str>| {
+        let ours = || ours(context, retained, topic);
         link.prefixes.outward(topic, Some(&link.topics)).is_some()
-            && repair(link, topic, ours(context, retained, topic).as_ref().map(Ours::value), None)
-                .is_some()
+            && repair(link, remote_retains, topic, ours().as_ref().map(Ours::value), None).is_some()
     };
     topics.filter(matters).collect()
 }

@@ -12,7 +12,7 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::retained::READER_SUFFIX;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::ordinary::{self, Connection, Packet, Purpose};
+use crate::client::ordinary::{self, Connection, Login, Opened, Packet, Purpose};
 use crate::context::LinkContext;
 
 /// MQTT does not mark the last retained message. They count as complete when none has come for this
@@ -22,9 +22,22 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 /// Counted for each message besides its topic and payload.
 const RECORD_BYTES: u64 = 64;
 
+fn login(context: &LinkContext) -> Login {
+    context.login().with_suffix(READER_SUFFIX).without_bridge_bit()
+}
+
+/// Logs in and out without touching the session. The next [`Fetch`] ends one that this has made.
+pub(super) async fn trial(context: &LinkContext) -> Result<(), Reason> {
+    let opened = ordinary::open(&login(context)).await.map_err(|failed| failed.reason)?;
+    opened.connection.disconnect().await;
+    Ok(())
+}
+
 pub(super) struct Fetch<'p> {
     context: &'p LinkContext,
     pub(super) connection: Connection,
+    /// Whether the remote keeps retained messages at all.
+    pub(super) retains: bool,
     /// By local topic: the message, and when it was written.
     pub(super) found: HashMap<Arc<str>, (MessageRecord, Option<u64>)>,
     /// What this cluster could store at most; more fails the comparison.
@@ -33,11 +46,12 @@ pub(super) struct Fetch<'p> {
 
 impl<'p> Fetch<'p> {
     pub(super) async fn open(context: &'p LinkContext) -> Result<Self, Reason> {
-        let login = context.login().clean(READER_SUFFIX).without_bridge_bit();
-        let connection = ordinary::open(&login).await.map_err(|failed| failed.reason)?.connection;
+        let opened = ordinary::open(&login(context).clean()).await;
+        let Opened { connection, remote, .. } = opened.map_err(|failed| failed.reason)?;
         let bytes_left =
             context.common.ports.cluster.get(|state| state.cluster().limits().retained_bytes_max);
-        Ok(Self { context, connection, found: HashMap::new(), bytes_left })
+        let retains = remote.retain_available;
+        Ok(Self { context, connection, retains, found: HashMap::new(), bytes_left })
     }
 
     /// Adds what these filters of the remote match to `found`.

@@ -7,12 +7,14 @@ mod fetch;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use actix::{Message, Recipient};
 use spanmq_link_protocol::crossing::{Trail, is_synced_both_ways};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
-use spanmq_link_protocol::retained::{Direction, Scope};
+use spanmq_link_protocol::retained::{Direction, Reading, Scope, Trials};
 use spanmq_state::command::CROSSING_LEVEL;
+use tokio::sync::oneshot;
 
 use crate::context::LinkContext;
 
@@ -21,15 +23,25 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// A message that has been under way for longer is part of a backlog.
 const LATE_MS: u64 = 1_000;
 
+/// Tells when the remote has answered a ping on the connection of an MQTT link; dropped if that ends first.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Ping(pub(crate) oneshot::Sender<()>);
+
 /// Runs until it is aborted.
-pub(crate) async fn run(context: Arc<LinkContext>) {
+pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>) {
     let (mut compared_since, mut compared_at) = (None, Instant::now());
+    let mut trials = Trials::default();
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(since) = up_since(&context) else {
             compared_since = None;
             continue;
         };
+        if trials.reading(since) == Reading::Displaces {
+            refrain(&context, since).await;
+            continue;
+        }
         let is_due =
             context.common.resync_interval.is_some_and(|every| compared_at.elapsed() >= every);
         if compared_since.replace(since) != Some(since) || is_due {
@@ -40,7 +52,12 @@ pub(crate) async fn run(context: Arc<LinkContext>) {
             continue;
         }
         let Some(scope) = context.state.doubts.lock().take() else { continue };
-        match compare_and_check(&context, scope).await {
+        let compared = match may_read(&context, mqtt.as_ref(), &mut trials, since).await {
+            Ok(true) => compare_and_check(&context, scope).await,
+            Ok(false) => continue,
+            Err(reason) => Err(reason),
+        };
+        match compared {
             Ok(()) => context.state.warnings.lock().clear(ReasonWord::RetainedSyncFailed),
             Err(reason) => {
                 context
@@ -53,6 +70,36 @@ pub(crate) async fn run(context: Arc<LinkContext>) {
             }
         }
     }
+}
+
+/// False when the link's connection has ended in the trial.
+async fn may_read(
+    context: &LinkContext,
+    mqtt: Option<&Recipient<Ping>>,
+    trials: &mut Trials,
+    since: SystemTime,
+) -> Result<bool, Reason> {
+    let Some(mqtt) = mqtt.filter(|_| trials.reading(since) != Reading::Safe) else {
+        return Ok(true);
+    };
+    fetch::trial(context).await?;
+    let (tell, told) = oneshot::channel();
+    mqtt.do_send(Ping(tell));
+    let has_survived = told.await.is_ok() && up_since(context) == Some(since);
+    trials.tried(since, has_survived);
+    Ok(has_survived)
+}
+
+/// Says why nothing is compared, for as long as this connection lasts.
+async fn refrain(context: &LinkContext, since: SystemTime) {
+    let reason =
+        Reason::with_detail(ReasonWord::ClientIdShared, "retained messages are not compared");
+    context.warn(reason.clone());
+    while up_since(context) == Some(since) {
+        context.state.warnings.lock().add(reason.clone());
+        tokio::time::sleep(PERIOD).await;
+    }
+    context.state.warnings.lock().clear(reason.word);
 }
 
 /// A repair can overtake a live message, so what was repaired is compared once more.

@@ -60,26 +60,35 @@ impl Reason {
             W::VerifyNone => "Set ssl.verify = verify_peer and ssl.cacertfile.".to_owned(),
             W::NoQuorum => "Bring back enough nodes of this cluster.".to_owned(),
             W::NodeUnreachable => "Check this node and the cluster port.".to_owned(),
-            W::NotMqtt => "Check the port, mqtt.version, and whether the listener expects TLS (ssl.enable) or WebSocket (mqtt.websocket_path).".to_owned(),
-            W::WebsocketRefused => "Check mqtt.websocket_path, ssl.enable, and that server names a WebSocket listener.".to_owned(),
-            W::LoopRisk => "Change topics or send so that no topic matches both.".to_owned(),
-            W::PublishRefused => "Check the remote's access rules for the topics of send, its quotas and its size limit. If it cannot retain messages, set mqtt.retain = false.".to_owned(),
-            W::InboundUnusable => "Raise mqtt.max_packet_size of this cluster, or correct the publisher at the remote.".to_owned(),
-            W::SubscriptionDenied => "Allow it in the remote's access rules, or narrow topics. If the remote limits subscriptions, lower mqtt.max_subscriptions.".to_owned(),
-            W::SubscriptionsWidened => "If that traffic matters, raise mqtt.max_subscriptions and the remote's limit, or narrow topics.".to_owned(),
-            W::QosDowngraded => "Allow QoS 1 at the remote.".to_owned(),
-            W::RetainUnavailable => "Enable retained messages at the remote, or accept this with mqtt.retain = false.".to_owned(),
-            W::SessionShortened => "Raise the remote's session expiry limit, or lower mqtt.session_expiry to match.".to_owned(),
-            W::SessionLost => "Turn on persistence at the remote, and make its sessions outlast an outage (mqtt.session_expiry).".to_owned(),
-            W::RetainedSyncFailed => format!("The remote must let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."),
-            W::RetainedSyncLimited => "Use a remote with MQTT 5, or lower links.resync_interval.".to_owned(),
             W::InvitationExpired | W::InvitationUsed | W::InvitationRevoked => "Run `spanmq link invite NAME --replace` at the hub and accept the new token.".to_owned(),
             W::InvitationOfOtherCluster => "Check the address. If the hub was rebuilt, restore its backup or invite this site again.".to_owned(),
             W::Disabled => "Enable the link.".to_owned(),
             W::Paused => "Resume the link.".to_owned(),
             W::ConnectionLost if self.detail.as_deref() == Some(CLOSED_EARLY) => format!("Often one side speaks TLS and the other does not: see whether the listener at {server} does, and set ssl.enable of the link like that. Else see the log of the remote."),
             W::ConnectionLost | W::KeepAliveTimeout | W::ServerBusy | W::HandshakeTimeout | W::BatchTimeout | W::UnackedTooLong | W::SessionEnded | W::SyncOverflow | W::Starting => String::new(),
+            word => about_any_broker(word, clientid),
         }
+    }
+}
+
+/// For links with `protocol = mqtt`, and for retained sync.
+fn about_any_broker(word: W, clientid: &str) -> String {
+    match word {
+        W::NotMqtt => "Check the port, mqtt.version, and whether the listener expects TLS (ssl.enable) or WebSocket (mqtt.websocket_path).".to_owned(),
+        W::WebsocketRefused => "Check mqtt.websocket_path, ssl.enable, and that server names a WebSocket listener.".to_owned(),
+        W::LoopRisk => "Change topics or send so that no topic matches both.".to_owned(),
+        W::PublishRefused => "Check the remote's access rules for the topics of send, its quotas and its size limit. If it cannot retain messages, set mqtt.retain = false.".to_owned(),
+        W::InboundUnusable => "Raise mqtt.max_packet_size of this cluster, or correct the publisher at the remote.".to_owned(),
+        W::SubscriptionDenied => "Allow it in the remote's access rules, or narrow topics. If the remote limits subscriptions, lower mqtt.max_subscriptions.".to_owned(),
+        W::SubscriptionsWidened => "If that traffic matters, raise mqtt.max_subscriptions and the remote's limit, or narrow topics.".to_owned(),
+        W::QosDowngraded => "Allow QoS 1 at the remote.".to_owned(),
+        W::RetainUnavailable => "Enable retained messages at the remote, or accept this with mqtt.retain = false.".to_owned(),
+        W::SessionShortened => "Raise the remote's session expiry limit, or lower mqtt.session_expiry to match.".to_owned(),
+        W::SessionLost => "Turn on persistence at the remote, and make its sessions outlast an outage (mqtt.session_expiry).".to_owned(),
+        W::ClientIdShared => "For retained = sync and a full link test, let the remote use the client id that it is sent (mosquitto: use_username_as_clientid false).".to_owned(),
+        W::RetainedSyncFailed => format!("The remote must let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."),
+        W::RetainedSyncLimited => "Use a remote with MQTT 5, or lower links.resync_interval.".to_owned(),
+        _ => String::new(),
     }
 }
 

@@ -82,6 +82,7 @@ words! {
     RetainUnavailable = "retain_unavailable", "The remote keeps no retained messages, so messages go there without the retain flag.";
     SessionShortened = "session_shortened", "The remote keeps the session for less time than mqtt.session_expiry. A longer outage loses what is published there meanwhile.";
     SessionLost = "session_lost", "The remote did not keep the session. What was published there while the link was down is lost.";
+    ClientIdShared = "clientid_shared", "The remote has one session for this login, whatever the client id, so a second connection displaces the link.";
     RetainedSyncFailed = "retained_sync_failed", "The retained messages could not be compared with the remote's.";
     RetainedSyncLimited = "retained_sync_limited", "The remote does not mark live messages as retained, so retained messages follow only at each comparison.";
     InvitationExpired = "invitation_expired", "The invitation expired before this site accepted it.";

@@ -44,9 +44,15 @@ impl Login {
         }
     }
 
-    /// A clean session under the client id with this suffix.
-    pub(crate) fn clean(self, suffix: &str) -> Self {
-        Self { client_id: self.client_id + suffix, session_expiry_s: 0, ..self }
+    /// A remote that derives the client id from the login ignores the suffix, and hands over the link's
+    /// own session.
+    pub(crate) fn with_suffix(self, suffix: &str) -> Self {
+        Self { client_id: self.client_id + suffix, ..self }
+    }
+
+    /// Ends the session that it finds.
+    pub(crate) fn clean(self) -> Self {
+        Self { session_expiry_s: 0, ..self }
     }
 
     pub(crate) fn without_bridge_bit(mut self) -> Self {
