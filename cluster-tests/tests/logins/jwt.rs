@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Result, ensure};
 use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64};
 use cluster_tests::client::{Connect, Packet};
 use cluster_tests::harness::{PATIENCE, eventually};
 use ring::hmac;
@@ -137,5 +137,33 @@ fn acl_and_expiry_follow_a_client_to_its_session_and_a_restart_keeps_its_subscri
     ));
     assert_eq!(root.payload()?, b"gone");
     assert!(!(home.log() + &other.log()).contains("eyJ"));
+    Ok(())
+}
+
+#[test]
+fn a_public_key_file_admits_its_tokens_and_a_reload_replaces_it() -> Result<()> {
+    // The start of an Ed25519 SubjectPublicKeyInfo (RFC 8410) is a whole number of base64 groups.
+    let pem = |id| {
+        let key = BASE64_STANDARD.encode(key(id).public_key());
+        format!("-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA{key}\n-----END PUBLIC KEY-----\n")
+    };
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("issuer.pem");
+    std::fs::write(&file, pem(1))?;
+    let cluster = start(
+        1,
+        &format!(
+            "authentication {{ mechanism = jwt, algorithm = public-key, public_key = {file:?} }}"
+        ),
+    )?;
+    let (node, claims) = (&cluster.nodes[0], json!({}));
+    connect(node, &signed_by(1, &claims))?;
+    assert_eq!(connack(node, &signed_by(2, &claims))?, 0x86);
+    let in_milliseconds = json!({ "exp": 1_700_000_000_000_u64 });
+    refused(node, &signed_by(1, &in_milliseconds), 0x86, "the token expired")?;
+    std::fs::write(&file, pem(2))?;
+    reload(node)?;
+    connect(node, &signed_by(2, &claims))?;
+    assert_eq!(connack(node, &signed_by(1, &claims))?, 0x86);
     Ok(())
 }

@@ -15,6 +15,9 @@ use crate::template::{Stage, Template, UnknownPlaceholder, Values};
 
 pub use key::{BadKey, KeySet};
 
+/// Beyond the year 33,000: the issuer wrote `exp` in milliseconds, and the token would never expire.
+const MILLISECONDS_FROM_MS: u64 = 1_000_000_000_000_000;
+
 /// Why a token is refused. Nothing of the token is quoted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
@@ -121,7 +124,9 @@ impl ClaimRules {
             let read = |value| timestamp_ms(value).ok_or_else(|| BadToken::Claim(name.to_owned()));
             claims.get(name).map(read).transpose()
         };
-        let expires_at_ms = time("exp")?.map(|at| at.saturating_add(self.leeway_ms));
+        let expires_at_ms = time("exp")?
+            .map(|at| if at >= MILLISECONDS_FROM_MS { at / 1_000 } else { at })
+            .map(|at| at.saturating_add(self.leeway_ms));
         if let Some(at) = expires_at_ms.filter(|at| *at <= now_ms) {
             return Err(BadToken::Expired((now_ms - at + self.leeway_ms) / 1_000));
         }

@@ -48,14 +48,21 @@ impl Stage {
     fn names(self) -> Vec<&'static str> {
         let own: &[&str] = match self {
             Self::Authentication => &["password"],
-            Self::Authorization => &["action", "access", "topic", "qos", "retain"],
+            Self::Authorization => {
+                &["action", "access", "topic", "qos", "retain", "client_attrs.NAME"]
+            }
         };
         [own, &COMMON].concat()
+    }
+
+    /// A client gets its attributes from its login.
+    fn knows(self, name: &str) -> bool {
+        self.names().contains(&name) || (self == Self::Authorization && name.starts_with(ATTRIBUTE))
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("${{{name}}} is not available here; use {} or client_attrs.NAME", stage.names().join(", "))]
+#[error("${{{name}}} is not available here; use one of {}", stage.names().join(", "))]
 pub struct UnknownPlaceholder {
     name: String,
     stage: Stage,
@@ -112,9 +119,7 @@ impl Template {
             pieces.push(Piece::Text(before.to_owned()));
             pieces.push(match name {
                 "$" => Piece::Text(name.to_owned()),
-                _ if name.starts_with(ATTRIBUTE) || stage.names().contains(&name) => {
-                    Piece::Placeholder(name.to_owned())
-                }
+                _ if stage.knows(name) => Piece::Placeholder(name.to_owned()),
                 _ if is_name => return Err(UnknownPlaceholder { name: name.to_owned(), stage }),
                 _ => Piece::Text(format!("${{{name}}}")),
             });

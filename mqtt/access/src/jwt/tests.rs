@@ -71,3 +71,25 @@ fn times_count_also_when_quoted_or_fractional() {
     assert_eq!(check(json!({ "aud": 7, "nbf": 102 }), 0), Err(BadToken::NotYetValid(2)));
     assert!(check(json!({ "aud": 7, "nbf": 102, "iat": 500, "exp": 99 }), 2_000).is_ok());
 }
+
+#[test]
+fn an_expiry_in_milliseconds_ends_the_token_at_that_time() {
+    let (rules, now_ms) = (ClaimRules::new(&[], "acl", 0, true).unwrap(), 1_800_000_000_000);
+    let expiry = |at: u64| {
+        let accepted = rules.check(&Claims(json!({ "exp": at })), &Values::default(), now_ms);
+        accepted.map(|ok| ok.grant.expires_at_ms())
+    };
+    assert_eq!(expiry(now_ms - 60_000), Err(BadToken::Expired(60)));
+    assert_eq!(expiry(now_ms + 60_000), Ok(Some(now_ms + 60_000)));
+    // The end of the year 9999, in seconds.
+    assert_eq!(expiry(253_402_300_799), Ok(Some(253_402_300_799_000)));
+}
+
+#[test]
+fn client_attributes_are_neither_taken_nor_offered_before_the_login() {
+    let error = |text, stage| Template::parse(text, stage).err().map(|it| it.to_string());
+    let offers = |stage| error("${cert_pem}", stage).unwrap().contains("client_attrs.NAME");
+    assert!(offers(Stage::Authorization) && !offers(Stage::Authentication));
+    assert!(error("${client_attrs.site}", Stage::Authentication).is_some());
+    assert_eq!(error("${client_attrs.site}", Stage::Authorization), None);
+}
