@@ -154,3 +154,16 @@ fn a_restriction_that_cannot_be_imported_closes_what_it_protected() -> Result<()
         "session_expiry = 60d",
     ])
 }
+
+#[test]
+fn what_would_stop_a_node_is_among_the_actions_of_the_report() -> Result<()> {
+    let config = r#"authentication = [{ mechanism = password_based, backend = http
+        url = "http://127.0.0.1/auth", body { pem = "${cert_pem}", key = planted } }]
+        authorization.sources = []"#;
+    let etc = Etc::with(&[("emqx.conf", config)])?;
+    etc.import("emqx.conf", None, 1)?;
+    let report = fs::read_to_string(etc.path("spanmq-import/report.md"))?;
+    let actions = report.split("## ").find(|part| part.starts_with("Needs your action")).unwrap();
+    assert!(actions.contains("${cert_pem}") && !report.contains("planted"), "{report}");
+    Ok(())
+}

@@ -18,12 +18,12 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use spanmq_config::Inputs;
+use spanmq_config::{ConfigErrors, Inputs};
 
 use super::start::report;
 use crate::terminal::out;
 use crate::{CheckConfig, Exit};
-use draft::{CONFIG, Draft};
+use draft::{CONFIG, Draft, Level, REPORT};
 
 /// Converts the configuration, users and access rules of mosquitto or EMQX.
 ///
@@ -57,17 +57,14 @@ enum Broker {
 }
 
 pub(crate) fn import(args: &ImportArgs, check: CheckConfig) -> Exit {
-    match convert(args).and_then(|draft| write(draft, &args.into)) {
-        Ok(summary) => out::print(summary),
-        Err(error) => return out::fail(format!("{error:#}")),
-    };
     let file = args.into.join(CONFIG);
-    match check(&Inputs { file: Some(file.clone()), ..Inputs::default() }) {
-        Ok(_) => out::print(format!("{}: ok\n", file.display())),
-        Err(errors) => {
+    match convert(args).and_then(|draft| write(draft, &args.into, check)) {
+        Ok(None) => out::print(format!("{}: ok\n", file.display())),
+        Ok(Some(errors)) => {
             report(&errors);
             out::fail(format!("fix this, then run `spanmq config check {}`", file.display()))
         }
+        Err(error) => out::fail(format!("{error:#}")),
     }
 }
 
@@ -131,8 +128,12 @@ fn convert(args: &ImportArgs) -> anyhow::Result<Draft> {
     }
 }
 
-/// Returns what to print. The files hold secrets, so only their owner may read them.
-fn write(draft: Draft, into: &Path) -> anyhow::Result<String> {
+/// Writes the files and prints the report. Returns why a node would not start with them.
+fn write(
+    mut draft: Draft,
+    into: &Path,
+    check: CheckConfig,
+) -> anyhow::Result<Option<ConfigErrors>> {
     let name = into.display();
     DirBuilder::new()
         .recursive(true)
@@ -143,13 +144,24 @@ fn write(draft: Draft, into: &Path) -> anyhow::Result<String> {
         into.read_dir()?.next().is_none(),
         "{name} is not empty; choose another directory with --into"
     );
-    let mut summary = draft.report();
-    for (name, content) in draft.into_files() {
-        let path = into.join(name);
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        file.and_then(|mut file| file.write_all(&content))
-            .with_context(|| format!("cannot write {}", path.display()))?;
-        summary += &format!("wrote {}\n", path.display());
+    let mut written = String::new();
+    for (name, content) in draft.take_files() {
+        written += &write_file(&into.join(name), &content)?;
     }
-    Ok(summary)
+    let errors = check(&Inputs { file: Some(into.join(CONFIG)), ..Inputs::default() }).err();
+    for error in errors.iter().flat_map(|found| &found.errors) {
+        draft.note(Level::Action, &error.origin, &error.problem.to_string());
+    }
+    let report = draft.report();
+    written += &write_file(&into.join(REPORT), format!("# Import report\n\n{report}").as_bytes())?;
+    out::print(report + &written);
+    Ok(errors)
+}
+
+/// Returns the line to print. The files hold secrets, so only their owner may read them.
+fn write_file(path: &Path, content: &[u8]) -> anyhow::Result<String> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(content))
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    Ok(format!("wrote {}\n", path.display()))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 pub(super) const CONFIG: &str = "spanmq.conf";
+pub(super) const REPORT: &str = "report.md";
 const DENY_ALL: &str =
     "%% Stands in for rules that could not be imported; see report.md.\n{deny, all}.\n";
 
@@ -57,7 +58,7 @@ impl Draft {
     pub(super) fn add_file(&mut self, name: &str, content: impl Into<Vec<u8>>) -> String {
         let (content, mut unique) = (content.into(), name.to_owned());
         while self.files.get(&unique).is_some_and(|other| *other != content)
-            || [CONFIG, "report.md"].contains(&&*unique)
+            || [CONFIG, REPORT].contains(&&*unique)
         {
             unique = format!("{}-{unique}", self.files.len());
         }
@@ -109,11 +110,9 @@ impl Draft {
         )
     }
 
-    pub(super) fn into_files(mut self) -> BTreeMap<String, Vec<u8>> {
-        self.files
-            .insert("report.md".into(), format!("# Import report\n\n{}", self.report()).into());
+    pub(super) fn take_files(&mut self) -> BTreeMap<String, Vec<u8>> {
         self.files.insert(CONFIG.into(), self.config_text().into());
-        self.files
+        std::mem::take(&mut self.files)
     }
 }
 
