@@ -186,7 +186,21 @@ impl Broker {
         let address = SocketAddr::from((host, if is_tls { tls_port } else { port }));
         let mut broker = Self { process, address, tls, _dir: dir };
         broker.wait_until_it_listens(&recipe.name)?;
+        broker.wait_until_idle()?;
         Ok(broker)
+    }
+
+    /// A broker may listen before it has started; the rest of its start must not count.
+    fn wait_until_idle(&self) -> anyhow::Result<()> {
+        const LOOK: Duration = Duration::from_millis(50);
+        for _ in 0..40 {
+            let before = self.cpu()?;
+            std::thread::sleep(LOOK);
+            if self.cpu()? - before < LOOK / 10 {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn wait_until_it_listens(&mut self, name: &str) -> anyhow::Result<()> {

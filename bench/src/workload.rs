@@ -180,7 +180,7 @@ fn messages(
 
 fn connects(broker: &Broker, version: Version, measure: Measure) -> anyhow::Result<Outcome> {
     const COUNT: usize = 10_000;
-    // A broker may listen before it has started; the rest of its start must not count.
+    // What a broker sets up for its first client must not count.
     broker.net()?.connect(&[broker.address], version, &["first".to_owned()], 1, false)?;
     let measure = measure.again(broker)?;
     let before = measure.memory;

@@ -334,6 +334,7 @@ fn start_broker(id: NodeId, replicated: &Arc<Replicated>) -> BrokerHandle {
         propose: port.clone(),
         routes: port.clone(),
         peers: port.clone(),
+        handover: port.clone(),
         link_out: port.clone(),
         link_in: port.clone(),
         authenticate: port.clone(),

@@ -10,9 +10,9 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_linking::ports as linking;
 use spanmq_mqtt::ports::{
     Action, Authenticate, Authenticated, Authorize, BoxFuture, Client, ControlPublish, Credentials,
-    Directory, Done, Forward, KnownSession, LinkClient, LinkForward, LinkIn, LinkOut, OrphanedWill,
-    Outcome, Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage, RetainedSource,
-    Routes, RoutesReader, Verdict,
+    Directory, Done, Forward, HandoverPeers, KnownSession, LinkClient, LinkForward, LinkIn,
+    LinkOut, OrphanedWill, Outcome, Outcomes, Peers, Propose, ProposeError, Retained, RetainedPage,
+    RetainedSource, Routes, RoutesReader, Verdict,
 };
 use spanmq_state::command::Holder;
 use spanmq_state::view::{ViewReaderFactory, ViewWriter};
@@ -105,11 +105,7 @@ impl RetainedSource for BrokerPort {
     }
 }
 
-impl Peers for BrokerPort {
-    fn forward(&self, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
-        done.answer(Outcomes::All(Outcome::Held));
-    }
-
+impl HandoverPeers for BrokerPort {
     fn freeze(&self, _: Holder, _: Arc<str>, _: Epoch) -> BoxFuture<Option<bytes::Bytes>> {
         Box::pin(async { None })
     }
@@ -138,6 +134,12 @@ impl Peers for BrokerPort {
 
     fn is_member(&self, _: NodeId) -> bool {
         true
+    }
+}
+
+impl Peers for BrokerPort {
+    fn forward(&self, _: NodeId, _: Vec<Forward>, done: Done<Outcomes>) {
+        done.answer(Outcomes::All(Outcome::Held));
     }
 
     fn former_wills(&self, _: Arc<str>, _: Epoch) -> BoxFuture<Vec<OrphanedWill>> {

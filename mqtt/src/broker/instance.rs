@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 use spanmq_session::Limits;
 use spanmq_state::NodeId;
 use spanmq_supervisor::Critical;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{BoundListener, StartError};
@@ -84,7 +86,10 @@ impl Accepting {
         let Self { gate, state, socket, after } = self;
         let accept = async {
             tokio::time::sleep(after).await;
-            match tokio::net::TcpListener::from_std(socket) {
+            match AsyncFd::with_interest(
+                mio::net::TcpListener::from_std(socket),
+                Interest::READABLE,
+            ) {
                 Ok(socket) => {
                     crate::connection::accept::accept(shared.clone(), gate, state, socket).await
                 }

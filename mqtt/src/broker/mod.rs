@@ -27,6 +27,7 @@ use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::net::certificate::ServerCertificate;
 use crate::net::listener::{Gate, ListenerState};
+use crate::net::socket;
 use crate::net::tls::{Acceptor, TlsError};
 use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, Ports};
 use crate::routing::interest::InterestStream;
@@ -125,7 +126,7 @@ fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartErro
         }
     };
     let bind = |source| StartError::Bind { listener: listener.clone(), address, source };
-    let socket = listen(address, config.backlog).map_err(bind)?;
+    let socket = socket::listen(config).map_err(bind)?;
     let bound = BoundListener {
         name: config.name.clone(),
         transport: config.transport.label(),
@@ -134,18 +135,6 @@ fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartErro
     tracing::info!(listener = %bound.name, address = %bound.address, "listening");
     let config = ListenerConfig { bind: bound.address, ..config.clone() };
     Ok(Listening { state: Arc::new(ListenerState::new(config, tls, limits)), socket, bound })
-}
-
-/// As the standard library does it, but for the backlog: it takes 128, and a fleet that reconnects at
-/// once would wait for the repeats of its SYNs.
-fn listen(address: SocketAddr, backlog: u32) -> std::io::Result<std::net::TcpListener> {
-    let domain = socket2::Domain::for_address(address);
-    let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
-    socket.set_nonblocking(true)?;
-    Ok(socket.into())
 }
 
 /// What the rest of the node holds of the broker. Cheap to clone; works from any thread.

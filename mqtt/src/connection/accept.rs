@@ -1,10 +1,11 @@
 //! The accept loop of a listener.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use mio::net::TcpListener;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 use crate::net::listener::{Accepted, Gate, ListenerState};
 use crate::worker::mail::Mail;
@@ -13,21 +14,20 @@ use crate::worker::shared::Shared;
 /// Pause after accept failed, which mostly means that descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-/// Silence after which TCP itself asks whether the peer is still there (L5): for clients without
-/// keep-alive.
-const TCP_KEEP_ALIVE: Duration = Duration::from_secs(60);
-
 /// Accepts until the runtime stops. Connections go round the workers.
+///
+/// Not tokio's listener, which would register each socket with this thread before its worker gets it.
 pub(crate) async fn accept(
     shared: Arc<Shared>,
     gate: Arc<Gate>,
     state: Arc<ListenerState>,
-    listener: TcpListener,
+    listener: AsyncFd<TcpListener>,
 ) {
     let mut next = 0;
     loop {
         gate.wait_for_rate(&shared.metrics).await;
-        let (stream, peer) = match listener.accept().await {
+        let (stream, peer) = match listener.async_io(Interest::READABLE, TcpListener::accept).await
+        {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(listener = %state.config.name, %error, "accept failed");
@@ -43,30 +43,10 @@ pub(crate) async fn accept(
         if shared.is_stopping() {
             continue;
         }
-        dispatch(&shared, &gate, &state, stream, peer, next);
+        let limits = &shared.config.connections;
+        let Some(permit) = gate.admit(limits, &state, &shared.metrics, peer.ip()) else { continue };
+        let accepted = Accepted { stream: stream.into(), peer, listener: state.clone(), permit };
+        shared.workers[next].send(Mail::Spawn(Box::new(|cell| super::spawn(cell, accepted))));
         next = (next + 1) % shared.workers.len();
-    }
-}
-
-fn dispatch(
-    shared: &Arc<Shared>,
-    gate: &Arc<Gate>,
-    state: &Arc<ListenerState>,
-    stream: tokio::net::TcpStream,
-    peer: SocketAddr,
-    worker: usize,
-) {
-    let limits = &shared.config.connections;
-    let Some(permit) = gate.admit(limits, state, &shared.metrics, peer.ip()) else { return };
-    let keep_alive = socket2::TcpKeepalive::new().with_time(TCP_KEEP_ALIVE);
-    if let Err(error) = socket2::SockRef::from(&stream).set_tcp_keepalive(&keep_alive) {
-        tracing::debug!(%error, "TCP keep-alive is not available");
-    }
-    match stream.into_std() {
-        Ok(stream) => {
-            let accepted = Accepted { stream, peer, listener: state.clone(), permit };
-            shared.workers[worker].send(Mail::Spawn(Box::new(|cell| super::spawn(cell, accepted))));
-        }
-        Err(error) => tracing::debug!(%error, "a socket was lost before it was served"),
     }
 }

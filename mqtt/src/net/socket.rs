@@ -27,10 +27,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::config::Transport;
+use crate::config::{ListenerConfig, Transport};
 use crate::metrics::Metrics;
 use crate::ports::Pipe;
 
+/// Silence after which TCP itself asks whether the peer is still there (L5): for clients without
+/// keep-alive.
+const TCP_KEEP_ALIVE: Duration = Duration::from_secs(60);
 /// How long a closed connection may take to read what we said last.
 const LINGER_TIME: Duration = Duration::from_secs(2);
 /// How much of its input is thrown away meanwhile.
@@ -117,7 +120,24 @@ struct SocketState {
     read_much: Cell<bool>,
 }
 
-/// Puts an accepted socket under ntex-io.
+/// Binds a listener. Accepted sockets inherit its options, which saves three system calls for each.
+///
+/// # Errors
+/// The system's.
+pub(crate) fn listen(config: &ListenerConfig) -> io::Result<net::TcpListener> {
+    let domain = socket2::Domain::for_address(config.bind);
+    let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    socket.set_tcp_nodelay(config.nodelay)?;
+    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(TCP_KEEP_ALIVE))?;
+    socket.bind(&config.bind.into())?;
+    // The standard library takes 128, and a fleet that reconnects at once would wait to repeat its SYNs.
+    socket.listen(i32::try_from(config.backlog).unwrap_or(i32::MAX))?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+/// Puts an accepted, non-blocking socket under ntex-io.
 ///
 /// # Errors
 /// The system's, when the socket is dead already.
@@ -126,10 +146,7 @@ pub(crate) fn open(
     config: SharedCfg,
     lingering: Arc<Lingering>,
     metrics: Arc<Metrics>,
-    nodelay: bool,
 ) -> io::Result<Io> {
-    stream.set_nonblocking(true)?;
-    stream.set_nodelay(nodelay)?;
     let stream = Stream::Tcp(TcpStream::from_std(stream)?);
     Ok(Io::new(Socket { stream, lingering, metrics }, config))
 }
@@ -402,5 +419,25 @@ fn page_size(transport: &Transport) -> BytePageSize {
 pub(crate) fn keep_pages() {
     for size in [BytePageSize::Size4, BytePageSize::Size16] {
         ntex_bytes::set_page_cache_size(size, PAGES_KEPT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_accepted_socket_has_the_options_of_its_listener() {
+        for nodelay in [true, false] {
+            let any_port = ([127, 0, 0, 1], 0).into();
+            let config = ListenerConfig::new("test", any_port, Transport::Tcp);
+            let listener = listen(&ListenerConfig { nodelay, ..config }).unwrap();
+            listener.set_nonblocking(false).unwrap();
+            let _client = net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let accepted = socket2::Socket::from(listener.accept().unwrap().0);
+            assert_eq!(accepted.tcp_nodelay().unwrap(), nodelay);
+            assert!(accepted.keepalive().unwrap());
+            assert_eq!(accepted.tcp_keepalive_time().unwrap(), TCP_KEEP_ALIVE);
+        }
     }
 }

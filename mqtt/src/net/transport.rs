@@ -33,8 +33,7 @@ pub(crate) struct Opened {
 pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
     let Accepted { stream, mut peer, listener, mut permit } = accepted;
     let (lingering, metrics) = permit.lingering();
-    let nodelay = listener.config.nodelay;
-    let io = socket::open(stream, listener.io_config.clone(), lingering, metrics, nodelay)?;
+    let io = socket::open(stream, listener.io_config.clone(), lingering, metrics)?;
     if let Some(limit) = listener.config.proxy_timeout {
         peer = proxy::client_address(&io, limit).await?.unwrap_or(peer);
         permit.comes_from(peer.ip())?;
