@@ -62,6 +62,7 @@ impl Inbound {
         self.routing = self.flows.iter().filter(|flow| !flow.held).count();
     }
 
+    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn len(&self) -> usize {
         self.flows.len()
     }

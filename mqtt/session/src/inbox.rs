@@ -323,6 +323,7 @@ impl Inbox {
         self.qos0.len() + self.acked.len()
     }
 
+    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -331,6 +332,7 @@ impl Inbox {
         self.spilled.len()
     }
 
+    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) const fn spilled_bytes(&self) -> u64 {
         self.spilled_bytes
     }

@@ -86,10 +86,12 @@ impl Accepting {
         let Self { gate, state, socket, after } = self;
         let accept = async {
             tokio::time::sleep(after).await;
-            match AsyncFd::with_interest(
-                mio::net::TcpListener::from_std(socket),
-                Interest::READABLE,
-            ) {
+            let socket = mio::net::TcpListener::from_std(socket);
+            #[expect(
+                deprecated,
+                reason = "the listener owns its descriptor; the successor is unsafe"
+            )]
+            match AsyncFd::with_interest(socket, Interest::READABLE) {
                 Ok(socket) => {
                     crate::connection::accept::accept(shared.clone(), gate, state, socket).await
                 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::route_entry::RouteEntry;
-use crate::types::{Holder, NodeId};
+use crate::types::Holder;
 
 /// Gathered by [`State::apply`](crate::State::apply); the caller empties it after each apply.
 #[derive(Debug, Default)]

@@ -177,7 +177,7 @@ impl Worker {
         let slot = self.slots.get_mut(key)?;
         let (journaled, handed) = (slot.journaled, slot.handed.take());
         let export = self.give_up(client_id, keep);
-        let unread = export.zip(handed).and_then(|(export, handed)| self.follow(*export, handed));
+        let unread = export.zip(handed).and_then(|(export, handed)| self.follow(*export, *handed));
         if keep && journaled && unread.is_none() {
             self.forget_in_store(client_id);
         }
