@@ -33,10 +33,6 @@ macro_rules! random_id {
         #[debug("{self}")]
         #[display("{}", data_encoding::HEXLOWER.encode(_0))]
         pub struct $name(pub [u8; 16]);
-
-
-
-
     };
 }
 

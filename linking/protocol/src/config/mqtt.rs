@@ -124,8 +124,8 @@ impl MqttOptions {
         prefixes: &Prefixes,
     ) {
         let Some(topics) = topics else { return };
-        let lists: [(_, _, fn(&str) -> bool); 2] =
-            [("topics", topics, may_cross), ("send", &self.send, may_leave)];
+        let lists =
+            [("topics", topics, may_cross as fn(&str) -> bool), ("send", &self.send, may_leave)];
         for (name, filters, may) in lists {
             let Some(filter) = prefixes.here(filters).into_iter().find(|it| !may(it)) else {
                 continue;
