@@ -18,7 +18,7 @@ use crate::worker::takeover::Transfer;
 
 impl BrokerHandle {
     /// Another node has claimed a session: its connection here ends (0x8E), and from now on it is
-    /// noted what comes for it. Its subscriptions, encoded for [`crate::ports::Peers::freeze`];
+    /// noted what comes for it. Its subscriptions, encoded for [`crate::ports::HandoverPeers::freeze`];
     /// `None`: it is not here, or newer than the claim.
     pub async fn freeze(&self, client_id: Arc<str>, epoch: Epoch) -> Option<Vec<u8>> {
         let shared = &self.shared();
@@ -32,7 +32,7 @@ impl BrokerHandle {
     }
 
     /// Gives another node a copy of a frozen session, encoded for
-    /// [`crate::ports::Peers::take_over`]. It stays here until [`BrokerHandle::forget_session`];
+    /// [`crate::ports::HandoverPeers::take_over`]. It stays here until [`BrokerHandle::forget_session`];
     /// what the nodes `pending_sources` bring for it after that follows it.
     pub async fn hand_over(
         &self,

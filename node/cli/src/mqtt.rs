@@ -198,7 +198,7 @@ impl Connection {
     /// machine that lets everybody in.
     ///
     /// # Errors
-    /// As [`Connection::open`].
+    /// As `Connection::open`.
     pub fn resume(port: u16, client_id: &str, expiry: u32) -> Result<Self, Failure> {
         let place = format!("127.0.0.1:{port}");
         let unreachable = |error: io::Error| lost(&place, error);

@@ -1,8 +1,8 @@
 //! `spanmq demo`: two linked clusters of three nodes each on this machine, with trucks that publish
 //! in one and services that listen in the other.
 //!
-//! [`model`] holds what is shown and decides what a key does; [`controller`] starts, kills and cuts;
-//! [`ui`] draws. This file is the loop between them.
+//! `model` holds what is shown and decides what a key does; `controller` starts, kills and cuts;
+//! `ui` draws. This file is the loop between them.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod chaos;
