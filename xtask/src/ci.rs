@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::{cargo, command, conformance, root, suite, tidy};
+use crate::{cargo, child, command, conformance, root, suite, tidy};
 
 pub(crate) fn run() -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
@@ -35,10 +35,9 @@ fn deny() -> anyhow::Result<()> {
 
 fn docs() -> anyhow::Result<()> {
     // Set for this process's children only; a broken link in the docs is an error.
-    let status = Command::new("cargo")
+    let status = child("cargo")
         .args(["doc", "--workspace", "--lib", "--no-deps", "--quiet"])
         .env("RUSTDOCFLAGS", "--deny warnings")
-        .current_dir(root())
         .status()?;
     anyhow::ensure!(status.success(), "cargo doc failed");
     Ok(())

@@ -77,6 +77,20 @@ fn cargo(args: &[&str]) -> anyhow::Result<()> {
     command(&std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()), args)
 }
 
+/// A program in the workspace, without what `cargo run` has set for xtask. The build script of `ring`
+/// watches that, so most of the workspace would be built again after each plain `cargo` command.
+fn child(program: &str) -> Command {
+    let mut child = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            child.env_remove(name);
+        }
+    }
+    child.current_dir(root());
+    child
+}
+
 fn command(program: &str, args: &[&str]) -> anyhow::Result<()> {
     eprintln!(
         "$ {} {}",
@@ -84,11 +98,8 @@ fn command(program: &str, args: &[&str]) -> anyhow::Result<()> {
         args.join(" ")
     );
     let begun = Instant::now();
-    let status = Command::new(program)
-        .args(args)
-        .current_dir(root())
-        .status()
-        .with_context(|| format!("cannot start {program}"))?;
+    let status =
+        child(program).args(args).status().with_context(|| format!("cannot start {program}"))?;
     eprintln!("  took {} s", begun.elapsed().as_secs());
     if !status.success() {
         bail!("`{program} {}` failed: {status}", args.join(" "));

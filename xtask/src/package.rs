@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::root;
+use crate::{child, root};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const TOOLS: &str = "`bash deploy/package/tools all` installs the tools (Debian 12, as root)";
@@ -163,15 +163,10 @@ fn tool(name: &str) -> Command {
 fn build(arch: Arch) -> anyhow::Result<PathBuf> {
     let target = arch.target();
     let setting = |name| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
-    let mut cargo = Command::new("cargo");
-    // Build scripts watch what `cargo run` has set for xtask, and RUSTFLAGS would replace our flags.
-    for (name, _) in std::env::vars_os() {
-        let unwanted = ["CARGO_PKG_", "CARGO_MANIFEST_", "RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"];
-        if unwanted.iter().any(|start| name.to_string_lossy().starts_with(start)) {
-            cargo.env_remove(name);
-        }
-    }
-    cargo.current_dir(root()).env(setting("RUSTFLAGS"), "-C target-feature=+crt-static");
+    let mut cargo = child("cargo");
+    // They would replace our flags.
+    cargo.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
+    cargo.env(setting("RUSTFLAGS"), "-C target-feature=+crt-static");
     if !arch.is_native() {
         cargo.env(setting("LINKER"), format!("{}-linux-gnu-gcc", arch.machine()));
         cargo.env("RUSTC", cross_compiler(&target)?);
