@@ -416,6 +416,32 @@ fn above_the_memory_mark_publishes_and_new_connections_are_refused() -> anyhow::
     filler.expect_silence()
 }
 
+// L10: the allocator keeps freed memory, and a node that refuses everything gives it no reason to stop.
+#[test]
+fn a_node_above_the_memory_mark_serves_again_when_its_queues_are_gone() -> anyhow::Result<()> {
+    let options = NodeOptions {
+        config: Some("limits.memory_bytes = 256MB\n".to_owned()),
+        ..NodeOptions::default()
+    };
+    let cluster = Cluster::start_with("memory-back", 1, &options)?;
+    let node = &cluster.nodes[0];
+    let mut filler = Client::simple(node.mqtt_port(), "filler")?;
+    let mut deaf = Vec::new();
+    for number in 0..80 {
+        let mut client = Client::simple(node.mqtt_port(), &format!("deaf-{number}"))?;
+        client.subscribe(&format!("fill/{number}"), 1)?;
+        deaf.push(client);
+    }
+    let (payload, mut sent) = (vec![b'x'; 100 * 1024], 0);
+    while filler.publish(&format!("fill/{}", sent % 80), &payload, 1)? != 0x97 {
+        sent += 1;
+        anyhow::ensure!(sent < 20_000, "{} KiB and no refusal", rss_kib(node)?);
+    }
+    assert!(Client::try_connect(node.mqtt_port(), &Connect::new("newcomer")).is_err());
+    drop(deaf);
+    eventually(PATIENCE, || Client::simple(node.mqtt_port(), "newcomer").map(drop))
+}
+
 // L11: in a node as it is shipped but for the fail point.
 #[test]
 fn a_panic_in_a_connection_closes_that_one_only_and_is_counted() -> anyhow::Result<()> {

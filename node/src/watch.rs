@@ -75,17 +75,17 @@ pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
 /// Above the mark, new connections and publishes over quota are refused until memory is low again.
 pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
     let limits = &config.limits;
-    let Some(total) = limits.memory.finite().map(|size| size.0).or_else(machine_memory) else {
-        return;
-    };
-    let mark = total / 100 * u64::from(limits.memory_high_percent);
+    let total = limits.memory.finite().map(|size| size.0).or_else(machine_memory);
+    let mark = total.unwrap_or(u64::MAX) / 100 * u64::from(limits.memory_high_percent);
     actix_rt::spawn(restarting("memory", move || {
         let gauge = gauge.clone();
         async move {
             loop {
                 actix_rt::time::sleep(MEMORY_PERIOD).await;
-                let Some(used) = resident_memory() else { continue };
                 let was_high = gauge.is_high();
+                // The allocator returns freed memory to the system only while it is being used.
+                mimalloc::collect(was_high);
+                let Some(used) = resident_memory() else { continue };
                 let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };
                 if high != was_high {
                     tracing::warn!(used, mark, high, "memory crossed its mark");
