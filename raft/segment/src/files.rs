@@ -113,10 +113,27 @@ pub(crate) fn write_at(
         }
     }
     // What a file without a name holds is gone with the process.
-    match out.metadata()?.nlink() {
+    match names_of(out)? {
         0 => Err(io::Error::new(io::ErrorKind::NotFound, "the file was deleted")),
         _ => Ok(()),
     }
+}
+
+/// How many hard links a file has.
+///
+/// Linux is asked for that alone. Once a file's times have been read, its next write takes exact
+/// ones, which makes the sync behind it a third slower.
+fn names_of(file: &File) -> io::Result<u64> {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, StatxFlags, statx};
+        if let Ok(found) = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK)
+            && found.stx_mask & StatxFlags::NLINK.bits() != 0
+        {
+            return Ok(found.stx_nlink.into());
+        }
+    }
+    Ok(file.metadata()?.nlink())
 }
 
 /// What a sync covers.
