@@ -12,7 +12,8 @@ use spanmq_mqtt::config::StoreConfig;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
 use spanmq_session::SessionExport;
 use support::client::{Client, Connect};
-use support::{OneNode, TestBroker, block_on, eventually, forward};
+use support::forward::forward;
+use support::{OneNode, TestBroker, block_on, eventually};
 
 /// A claim of another node, newer than anything here.
 const CLAIM: u64 = 1_000;

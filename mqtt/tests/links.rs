@@ -8,7 +8,7 @@ use std::sync::Arc;
 use spanmq_mqtt::InterestEvent;
 use spanmq_mqtt::config::Minority;
 use spanmq_mqtt::ports::{
-    BUSY, ControlKind, Done, Forward, Outcome, Outcomes, UNREACHABLE, Verdict,
+    BUSY, ControlKind, Done, Outcome, Outcomes, PeerMessage, UNREACHABLE, Verdict,
 };
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 use support::client::{Client, Connect};
@@ -147,12 +147,10 @@ fn a_batch_of_a_peer_reaches_local_sessions_of_all_lanes() {
     client.subscribe("#", 0);
     client.send_subscribe(2, &[("$share/g/s", 0)], &[]);
     client.read_kind(9);
-    let forward = |lane, plain, topic: &str| Forward {
-        message: message(topic, Origin::Local),
+    let forward = |lane, plain, topic: &str| PeerMessage {
         plain,
         groups: if plain { vec![] } else { vec![("g".into(), "s".into())] },
-        lane,
-        elsewhere: false,
+        ..PeerMessage::plain(&message(topic, Origin::Local), lane).unwrap()
     };
     let batch = vec![forward(1, true, "a"), forward(2, true, "b"), forward(2, false, "s")];
     let outcomes = answer(|done| broker.handle.receive_peer(2, batch, done));
@@ -219,12 +217,10 @@ fn what_waits_for_room_in_a_group_is_not_held_when_its_last_member_leaves() {
     });
     let mut member = Client::v5(broker.address(), "member");
     member.subscribe("$share/g/s", 1);
-    let forward = |lane| Forward {
-        message: message("s", Origin::Local),
+    let forward = |lane| PeerMessage {
         plain: false,
         groups: vec![("g".into(), "s".into())],
-        lane,
-        elsewhere: true,
+        ..PeerMessage::plain(&message("s", Origin::Local), lane).unwrap()
     };
     let (tell, told) = std::sync::mpsc::channel();
     let done = Done::new(move |outcomes: Option<Outcomes>| tell.send(outcomes).unwrap());
@@ -237,6 +233,18 @@ fn what_waits_for_room_in_a_group_is_not_held_when_its_last_member_leaves() {
 }
 
 // W-10
+#[test]
+fn a_record_that_cannot_be_read_costs_no_other_message_of_its_batch() {
+    let broker = TestBroker::start();
+    let mut client = Client::v5(broker.address(), "c");
+    client.subscribe("a", 1);
+    let good = PeerMessage::plain(&message("a", Origin::Local), 0).unwrap();
+    let cut = PeerMessage { record: good.record.slice(..20), ..good.clone() };
+    let outcomes = answer(|done| broker.handle.receive_peer(2, vec![cut, good], done));
+    assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99), Outcome::Held));
+    assert_eq!(client.read_publish().topic, "a");
+}
+
 #[test]
 fn linking_sees_what_this_node_wants() {
     let broker = TestBroker::start();

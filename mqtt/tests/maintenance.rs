@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 
 use spanmq_mqtt::ports::{Done, Outcomes};
 use support::client::{Client, Connect};
-use support::{OneNode, TestBroker, block_on, eventually, forward};
+use support::forward::forward;
+use support::{OneNode, TestBroker, block_on, eventually};
 
 const ELSEWHERE: u64 = 2;
 

@@ -209,7 +209,7 @@ fn peer_forward(rounds: usize) {
             sender.handle(now, Event::Append { item, token, elsewhere: false, from_link: false });
         }
         let Some(Command::Send(items)) = sender.flush(now).pop() else { unreachable!("it is up") };
-        let frame = Frame::decode(&Frame::Items { stream: 1, items }.encode());
+        let frame = Frame::decode(&Frame::Items { stream: 1, items }.encode().into());
         let Ok(Frame::Items { stream, items }) = frame else { unreachable!("it was encoded") };
         let answer = |item: Item| {
             black_box(decode_message(&item.message, NOW, Duration::ZERO).is_ok());

@@ -1,7 +1,10 @@
 //! What travels on a wire between two nodes.
 
+use bincode::enc::Encoder;
+use bincode::error::EncodeError;
+use bincode::serde::Compat;
+use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use spanmq_queue::Outcome;
 
 /// Version of the frames below; the first byte of each.
@@ -10,7 +13,8 @@ const VERSION: u8 = 1;
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
 /// One message for another node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(test, derive(serde::Serialize))]
 pub struct Item {
     /// Grows by at least one from item to item of a stream.
     pub sequence: u64,
@@ -22,12 +26,13 @@ pub struct Item {
     pub groups: Vec<(String, String)>,
     /// Whether a publisher waits for the answer (QoS 1 and 2).
     pub acknowledged: bool,
-    /// The encoded message.
+    /// The encoded message. It may share its memory with the rest of its batch or frame.
     pub message: Bytes,
 }
 
 /// One frame.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(test, derive(serde::Serialize))]
 pub enum Frame {
     /// From the publisher's node.
     Items {
@@ -43,6 +48,23 @@ pub enum Frame {
         /// (sequence, outcome).
         outcomes: Vec<(u64, Outcome)>,
     },
+}
+
+/// A frame as it is read. bincode's own traits write the same bytes as serde's, in a third of the time.
+#[derive(BorrowDecode)]
+enum Borrowed<'a> {
+    Items(u64, Vec<BorrowedItem<'a>>),
+    Answers(u64, Compat<Vec<(u64, Outcome)>>),
+}
+
+/// The fields of an [`Item`], in their order.
+type BorrowedItem<'a> = (u64, u64, bool, Vec<(String, String)>, bool, &'a [u8]);
+
+impl Encode for Item {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let Self { sequence, lane, plain, groups, acknowledged, message } = self;
+        (sequence, lane, plain, groups, acknowledged, &message[..]).encode(encoder)
+    }
 }
 
 /// A frame that cannot be read.
@@ -71,23 +93,44 @@ impl Frame {
             Self::Answers { outcomes, .. } => outcomes.len() * 12,
         });
         out.push(VERSION);
-        bincode::serde::encode_into_std_write(self, &mut out, bincode::config::standard())
-            .expect("a Vec takes all bytes and every field has an encoding");
+        let config = bincode::config::standard();
+        let written = match self {
+            Self::Items { stream, items } => {
+                bincode::encode_into_std_write((0_u32, stream, items), &mut out, config)
+            }
+            Self::Answers { stream, outcomes } => {
+                bincode::encode_into_std_write((1_u32, stream, Compat(outcomes)), &mut out, config)
+            }
+        };
+        written.expect("a Vec takes all bytes and every field has an encoding");
         out
     }
 
-    /// Reads one frame.
+    /// Reads one frame. Its messages share the memory of `bytes`.
     ///
     /// # Errors
     /// [`BadFrame`] for anything that [`Frame::encode`] of this version does not write.
-    pub fn decode(bytes: &[u8]) -> Result<Self, BadFrame> {
+    pub fn decode(bytes: &Bytes) -> Result<Self, BadFrame> {
         let (version, body) = bytes.split_first().ok_or(BadFrame::Empty)?;
         if *version != VERSION {
             return Err(BadFrame::Version(*version));
         }
         let config = bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
-        let (frame, _) = bincode::serde::decode_from_slice(body, config)
+        let (frame, _) = bincode::borrow_decode_from_slice(body, config)
             .map_err(|error| BadFrame::Garbage(Box::new(error)))?;
-        Ok(frame)
+        let item = |(sequence, lane, plain, groups, acknowledged, message)| Item {
+            sequence,
+            lane,
+            plain,
+            groups,
+            acknowledged,
+            message: bytes.slice_ref(message),
+        };
+        Ok(match frame {
+            Borrowed::Items(stream, items) => {
+                Self::Items { stream, items: items.into_iter().map(item).collect() }
+            }
+            Borrowed::Answers(stream, Compat(outcomes)) => Self::Answers { stream, outcomes },
+        })
     }
 }

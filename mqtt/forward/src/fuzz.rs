@@ -7,8 +7,8 @@ use crate::Frame;
 /// # Panics
 /// When a frame that was accepted does not survive being written and read.
 pub fn peer_frame(data: &[u8]) {
-    if let Ok(frame) = Frame::decode(data) {
-        assert_eq!(Frame::decode(&frame.encode()).ok(), Some(frame));
+    if let Ok(frame) = Frame::decode(&bytes::Bytes::copy_from_slice(data)) {
+        assert_eq!(Frame::decode(&frame.encode().into()).ok(), Some(frame));
     }
 }
 

@@ -45,7 +45,8 @@ impl Receiver {
         if self.stream != Some(stream) {
             *self = Self { stream: Some(stream), ..Self::default() };
         }
-        let mut received = Received::default();
+        let mut received =
+            Received { deliver: Vec::with_capacity(items.len()), ..Received::default() };
         for item in items {
             if item.sequence < self.next {
                 match self.known(item.sequence) {

@@ -3,8 +3,10 @@
 mod full;
 mod spooling;
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
 
 use crate::event::{Command, Event};
@@ -94,6 +96,8 @@ pub struct Sender<T> {
     queue: Queue<Unanswered<T>>,
     /// No publisher waits for an entry before this one, which saves walking a long queue.
     first_awaited: u64,
+    /// The entries that came between the last two ticks; earlier ones have memory of their own.
+    sharing: Range<u64>,
     up: bool,
     /// Since when a wire that was there has been down.
     down_since: Option<Instant>,
@@ -150,6 +154,7 @@ impl<T> Sender<T> {
             next: first,
             queue: Queue::new(1),
             first_awaited: first,
+            sharing: first..first,
             up: false,
             down_since: None,
             busy_until: None,
@@ -233,6 +238,7 @@ impl<T> Sender<T> {
                 if self.up && self.busy_until.is_some_and(|until| now >= until) {
                     self.send_again(&mut out);
                 }
+                self.unshare();
                 self.tick(now, &mut out);
                 self.answer_spooled(now, &mut out);
                 self.choose_evictions(&mut out);
@@ -256,6 +262,16 @@ impl<T> Sender<T> {
         }
         self.choose_evictions(&mut out);
         out
+    }
+
+    /// Copies what has waited for a whole tick. Otherwise one message could keep the memory of all
+    /// others of its batch, which the limit of bytes does not count.
+    fn unshare(&mut self) {
+        let Range { start, end } = self.sharing;
+        for entry in self.queue.iter_mut_from(start).take_while(|it| it.item.sequence < end) {
+            entry.item.message = Bytes::copy_from_slice(&entry.item.message);
+        }
+        self.sharing = end..self.next;
     }
 
     /// Everything that is not answered, from the oldest on; the peer knows repeats.

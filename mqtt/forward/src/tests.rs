@@ -331,9 +331,12 @@ fn what_could_not_be_held_is_delivered_again_and_marked() {
 #[test]
 fn a_frame_of_another_version_names_it() {
     let mut bytes = Frame::Items { stream: 1, items: vec![item(1)] }.encode();
-    assert_eq!(Frame::decode(&bytes).unwrap(), Frame::Items { stream: 1, items: vec![item(1)] });
+    assert_eq!(
+        Frame::decode(&bytes.clone().into()).unwrap(),
+        Frame::Items { stream: 1, items: vec![item(1)] }
+    );
     bytes[0] = 9;
-    assert!(matches!(Frame::decode(&bytes), Err(BadFrame::Version(9))));
+    assert!(matches!(Frame::decode(&bytes.into()), Err(BadFrame::Version(9))));
 }
 
 /// The stored and sent format: a change here needs a new version.
@@ -341,4 +344,32 @@ fn a_frame_of_another_version_names_it() {
 fn the_bytes_of_a_frame_are_golden() {
     let frame = Frame::Answers { stream: 2, outcomes: vec![(3, Outcome::Refused(0x97))] };
     assert_eq!(frame.encode(), [1, 1, 2, 1, 3, 2, 0x97]);
+}
+
+/// Release 0.1.0 wrote frames and spools through serde.
+#[test]
+fn frames_have_the_bytes_that_serde_gives_them() {
+    let long = Item { sequence: u64::MAX, lane: 251, message: vec![7; 70_000].into(), ..item(0) };
+    let empty = Item { acknowledged: true, message: Vec::new().into(), ..for_group(2) };
+    let outcomes =
+        vec![(1, Outcome::Held), (300, Outcome::NoSubscribers), (9, Outcome::Refused(1))];
+    let items = Frame::Items { stream: 1 << 40, items: vec![item(1), long, empty] };
+    for frame in [items, Frame::Answers { stream: 7, outcomes }] {
+        let by_serde = bincode::serde::encode_to_vec((1_u8, &frame), bincode::config::standard());
+        assert_eq!(frame.encode(), by_serde.unwrap());
+        assert_eq!(Frame::decode(&frame.encode().into()).unwrap(), frame);
+    }
+}
+
+#[test]
+fn an_item_that_stays_lets_go_of_the_memory_of_its_batch() {
+    let (mut sender, now) = (Sender::new(Limits::default(), 1), Instant::now());
+    let batch = bytes::Bytes::from(vec![7; 1_000]);
+    let item = Item { message: batch.slice(..1), ..item(0) };
+    sender.handle(now, Event::Append { item, token: Some(0), elsewhere: false, from_link: false });
+    sender.handle(now, Event::Tick);
+    assert!(!batch.is_unique());
+    sender.handle(now, Event::Tick);
+    assert!(batch.is_unique());
+    assert_eq!(sender.stats().waiting_bytes, 1);
 }

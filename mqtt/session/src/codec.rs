@@ -8,8 +8,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bincode::serde::{BorrowCompat, Compat};
+use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_topic::TopicName;
 
@@ -26,10 +28,10 @@ pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const VERSION: u8 = 1;
 
 /// Appends a record to `out`; on an error `out` is as before.
-fn encode(value: &impl Serialize, out: &mut Vec<u8>) -> Result<(), CodecError> {
+fn encode(value: &impl Encode, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = out.len();
     out.push(VERSION);
-    let result = bincode::serde::encode_into_std_write(value, out, bincode::config::standard());
+    let result = bincode::encode_into_std_write(value, out, bincode::config::standard());
     let bytes = out.len() - start;
     let outcome = match result {
         Ok(_) if bytes <= RECORD_BYTES_MAX => return Ok(()),
@@ -87,13 +89,13 @@ fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, CodecEr
 }
 
 /// Reads a record that fills `bytes`.
-fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
+fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, CodecError> {
     let config = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
     let (version, body) = bytes.split_first().ok_or(CodecError::Empty)?;
     if *version != VERSION {
         return Err(CodecError::Version { version: *version });
     }
-    let (value, used) = bincode::serde::borrow_decode_from_slice(body, config)
+    let (value, used) = bincode::borrow_decode_from_slice(body, config)
         .map_err(|source| CodecError::Decode { source })?;
     match body.len() - used {
         0 => Ok(value),
@@ -150,20 +152,19 @@ pub enum CodecError {
 }
 
 /// A message as it is stored. The order of the fields is the format of version 1.
-#[derive(Serialize, Deserialize)]
+///
+/// It has bincode's own traits, which write the same bytes as serde's but take an ID in one piece.
+#[derive(Encode, BorrowDecode)]
 struct Record<'a> {
     id: [u8; 16],
-    #[serde(borrow)]
     topic: &'a str,
-    #[serde(borrow)]
-    payload: Raw<'a>,
+    payload: &'a [u8],
     /// Bits 0 and 1: the QoS; bit 3 (DUP in a PUBLISH): [`Message::repeated`].
     qos: u8,
     retain: bool,
+    #[bincode(with_serde)]
     properties: std::borrow::Cow<'a, Properties>,
-    #[serde(borrow)]
     from: &'a str,
-    #[serde(borrow)]
     username: Option<&'a str>,
     peer: Option<SocketAddr>,
     version: u8,
@@ -171,21 +172,10 @@ struct Record<'a> {
     /// Milliseconds since receipt, because a monotonic clock means nothing elsewhere.
     age_ms: u64,
     /// Remote cluster of the link it came over.
-    #[serde(borrow)]
     link: Option<&'a str>,
 }
 
 const REPEATED: u8 = 1 << 3;
-
-/// Bytes that are written in one piece; a plain slice would go byte by byte.
-#[derive(Deserialize)]
-struct Raw<'a>(#[serde(borrow)] &'a [u8]);
-
-impl Serialize for Raw<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(self.0)
-    }
-}
 
 /// Appends a message to `out`, with its age at `now`.
 ///
@@ -201,7 +191,7 @@ pub fn encode_message(
     let record = Record {
         id: message.id.0,
         topic: &message.topic,
-        payload: Raw(&message.payload),
+        payload: &message.payload,
         qos: message.qos.as_u8() | if message.repeated { REPEATED } else { 0 },
         retain: message.retain,
         properties: std::borrow::Cow::Borrowed(&message.properties),
@@ -230,20 +220,41 @@ pub fn decode_message(
     now: Instant,
     since_encoded: Duration,
 ) -> Result<Message, CodecError> {
+    decode_message_after(None, bytes, now, since_encoded)
+}
+
+/// [`decode_message`] for one of a series. It shares the texts that are the same in the one `before`.
+///
+/// # Errors
+/// As [`decode_message`].
+pub fn decode_message_after(
+    before: Option<&Message>,
+    bytes: &[u8],
+    now: Instant,
+    since_encoded: Duration,
+) -> Result<Message, CodecError> {
+    let text = |known: Option<&Arc<str>>, text: &str| {
+        known.filter(|known| ***known == *text).map_or_else(|| Arc::from(text), Arc::clone)
+    };
     let invalid = |field| CodecError::Invalid { field };
     let record: Record<'_> = decode(bytes)?;
     let mut properties = record.properties.into_owned();
     let age = Duration::from_millis(record.age_ms).saturating_add(since_encoded);
     Ok(Message {
         id: MessageId(record.id),
-        topic: TopicName::new(record.topic).map_err(|_| invalid("topic"))?,
-        payload: Bytes::copy_from_slice(record.payload.0),
+        topic: match before.filter(|before| before.topic == record.topic) {
+            Some(before) => before.topic.clone(),
+            None => TopicName::new(record.topic).map_err(|_| invalid("topic"))?,
+        },
+        payload: Bytes::copy_from_slice(record.payload),
         qos: QoS::from_u8(record.qos & !REPEATED).ok_or(invalid("qos"))?,
         repeated: record.qos & REPEATED != 0,
         retain: record.retain,
-        from: Arc::from(record.from),
+        from: text(before.map(|it| &it.from), record.from),
         publisher: Publisher {
-            username: record.username.map(Arc::from),
+            username: record
+                .username
+                .map(|name| text(before.and_then(|it| it.publisher.username.as_ref()), name)),
             peer: record.peer,
             version: ProtocolVersion::from_level(record.version).ok_or(invalid("version"))?,
         },
@@ -270,7 +281,7 @@ fn received(now: Instant, age: Duration, properties: &mut Properties) -> Instant
 /// # Errors
 /// [`CodecError::TooLarge`]; `out` is unchanged then.
 pub fn encode_op(op: &JournalOp, out: &mut Vec<u8>) -> Result<(), CodecError> {
-    encode(op, out)
+    encode(&Compat(op), out)
 }
 
 /// Reads an op.
@@ -278,7 +289,7 @@ pub fn encode_op(op: &JournalOp, out: &mut Vec<u8>) -> Result<(), CodecError> {
 /// # Errors
 /// [`CodecError`] for anything but one whole record.
 pub fn decode_op(bytes: &[u8]) -> Result<JournalOp, CodecError> {
-    decode(bytes)
+    decode(bytes).map(|BorrowCompat(op)| op)
 }
 
 /// Appends the first of `ops` to `out` as one record of moderate size, and yields how many they are:

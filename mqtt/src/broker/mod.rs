@@ -29,7 +29,7 @@ use crate::net::certificate::ServerCertificate;
 use crate::net::listener::{Gate, ListenerState};
 use crate::net::socket;
 use crate::net::tls::{Acceptor, TlsError};
-use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, Ports};
+use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, PeerMessage, Ports};
 use crate::routing::interest::InterestStream;
 use crate::session_store::StoreError;
 use crate::worker::full_queues::FullQueues;
@@ -271,9 +271,15 @@ impl BrokerHandle {
         fits
     }
 
-    fn send_from_peer(&self, from: NodeId, lane: u64, batch: Vec<Forward>, done: Done<Outcomes>) {
+    fn send_from_peer(
+        &self,
+        from: NodeId,
+        lane: u64,
+        batch: Vec<PeerMessage>,
+        done: Done<Outcomes>,
+    ) {
         let mailbox = self.worker(lane);
-        let bytes = batch.iter().map(|forward| forward.message.payload.len()).sum();
+        let bytes = batch.iter().map(|forward| forward.record.len()).sum();
         if self.has_room(&mailbox, batch.len(), bytes) {
             mailbox.send(Mail::FromPeer { from, batch, done });
         } else {
@@ -281,9 +287,8 @@ impl BrokerHandle {
         }
     }
 
-    /// Delivers what the node `from` forwarded to sessions of this node. Order is kept per lane, so
-    /// a batch should hold the messages of lanes that go to the same worker; it goes by the first.
-    pub fn receive_peer(&self, from: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+    /// Delivers what the node `from` forwarded to sessions of this node. Order is kept per lane.
+    pub fn receive_peer(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let Some(first) = batch.first() else {
             return done.answer(Outcomes::Each(Vec::new()));
         };
@@ -296,11 +301,11 @@ impl BrokerHandle {
     }
 
     /// A batch of several lanes: one part per worker, one answer when all parts are held.
-    fn receive_mixed(&self, from: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+    fn receive_mixed(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let workers = self.shared().workers.len();
-        let total = batch.len();
-        let mut parts: Vec<(Vec<usize>, Vec<Forward>)> =
-            (0..workers).map(|_| Default::default()).collect();
+        let (total, share) = (batch.len(), batch.len() * 3 / 2 / workers);
+        let mut parts: Vec<(Vec<usize>, Vec<PeerMessage>)> =
+            (0..workers).map(|_| (Vec::with_capacity(share), Vec::with_capacity(share))).collect();
         for (index, forward) in batch.into_iter().enumerate() {
             let part = &mut parts[(forward.lane % workers as u64) as usize];
             part.0.push(index);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use spanmq_topic::TopicName;
 
 use super::BrokerHandle;
-use crate::ports::{Done, Forward};
+use crate::ports::{Done, PeerMessage};
 use crate::worker::mail::Mail;
 use crate::worker::shared::Shared;
 use crate::worker::sys_topics::message;
@@ -48,10 +48,10 @@ fn send(shared: &Shared, values: Vec<(String, String)>) {
         let topic = TopicName::new(format!("$SYS/brokers/{node}/{name}")).ok()?;
         let message = Arc::new(message(topic, value, &mut shared.sys.ids.lock()));
         shared.sys.keep(&message);
-        Some(Forward { message, plain: true, groups: Vec::new(), lane: 0, elsewhere: false })
+        PeerMessage::plain(&message, 0)
     });
-    let batch: Vec<Forward> = messages.collect();
-    let bytes = batch.iter().map(|forward| forward.message.payload.len()).sum();
+    let batch: Vec<PeerMessage> = messages.collect();
+    let bytes = batch.iter().map(|it| it.record.len()).sum();
     // Like a batch from a peer: delivered to sessions of this node, never routed further.
     if let Some(worker) = shared.workers.first()
         && worker.reserve(batch.len(), bytes)

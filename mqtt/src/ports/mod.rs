@@ -16,6 +16,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use spanmq_session::codec::encode_message;
 use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId, Opaque, Reply};
@@ -118,6 +119,38 @@ pub struct Forward {
     /// Another node has members too: if this one is unreachable and has not been sent the message, it is
     /// refused with [`UNREACHABLE`] instead of being kept.
     pub elsewhere: bool,
+}
+
+/// A [`Forward`] as it arrives. The worker that delivers it also decodes it, so that its memory never
+/// changes threads.
+#[derive(Debug, Clone)]
+pub struct PeerMessage {
+    /// The encoded message.
+    pub record: Bytes,
+    /// It was refused before, so some sessions may have it: see [`Message::repeated`].
+    pub is_repeated: bool,
+    /// As in [`Forward`].
+    pub plain: bool,
+    /// As in [`Forward`].
+    pub groups: Vec<(String, String)>,
+    /// As in [`Forward`].
+    pub lane: u64,
+}
+
+impl PeerMessage {
+    /// For plain subscribers; `None` if it is too large for a record.
+    #[must_use]
+    pub fn plain(message: &Message, lane: u64) -> Option<Self> {
+        let mut record = Vec::new();
+        encode_message(message, spanmq_clock::Instant::now(), &mut record).ok()?;
+        Some(Self {
+            record: record.into(),
+            is_repeated: false,
+            plain: true,
+            groups: Vec::new(),
+            lane,
+        })
+    }
 }
 
 /// The bytes of a client's connection on their way between two nodes. Dropping it ends the connection;

@@ -8,7 +8,7 @@ use spanmq_topic::SharedFilter;
 use tokio::sync::oneshot;
 
 use super::{Worker, WorkerCell};
-use crate::ports::{Done, Forward, Outcome, Outcomes, Verdict};
+use crate::ports::{Done, Outcome, Outcomes, PeerMessage, Verdict};
 use crate::routing::visibility::RouteOutcome;
 use crate::session_store::Stored;
 
@@ -56,7 +56,7 @@ pub(crate) enum Mail {
     /// From another node, for local sessions only.
     FromPeer {
         from: NodeId,
-        batch: Vec<Forward>,
+        batch: Vec<PeerMessage>,
         done: Done<Outcomes>,
     },
     /// A peer or link answered for these tickets.

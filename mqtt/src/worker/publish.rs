@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use spanmq_queue::{Gather, lane_of};
+use spanmq_session::codec::decode_message_after;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
 use spanmq_state::NodeId;
 use spanmq_topic::{SharedFilter, TopicFilter};
@@ -14,7 +16,7 @@ use super::slot::{Answer, ReadyAnswer};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes};
+use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes, PeerMessage};
 
 /// A batch that came from outside of the workers and waits for its answers.
 pub(crate) type OuterBatch = Gather<Outcome, Done<Outcomes>>;
@@ -211,28 +213,43 @@ impl Worker {
     pub(super) fn on_peer_batch(
         &mut self,
         from: NodeId,
-        forwards: Vec<Forward>,
+        forwards: Vec<PeerMessage>,
         done: Done<Outcomes>,
     ) {
         #[cfg(feature = "mutants")]
         let forwards = reordered(forwards);
         self.shared.metrics.messages_from_peers.add(forwards.len() as u64);
-        let bytes = forwards.iter().map(|forward| forward.message.payload.len()).sum();
+        let bytes = forwards.iter().map(|forward| forward.record.len()).sum();
         self.mailbox().release(forwards.len(), bytes);
         let batch = self.open_batch(forwards.len(), done);
+        let mut last: Option<Arc<Message>> = None;
         for (index, forward) in forwards.into_iter().enumerate() {
             let index = u32::try_from(index).unwrap_or(u32::MAX);
             let ticket = self.tickets.open(Owner::Batch { batch, index, is_publisher: false });
-            let plain = forward.plain && self.route_local(&forward.message, Some(ticket));
-            let mut met = Matched::of(plain);
+            let read =
+                decode_message_after(last.as_deref(), &forward.record, self.now, Duration::ZERO);
+            let message = match read {
+                Ok(mut message) => {
+                    message.repeated |= forward.is_repeated;
+                    &*last.insert(Arc::new(message))
+                }
+                Err(error) => {
+                    tracing::error!(%error, "a peer forwarded a message that we cannot read");
+                    self.release(ticket, Outcome::Refused(0x99));
+                    continue;
+                }
+            };
+            // Nobody waits until other workers have QoS 0.
+            let awaited = message.qos.is_acknowledged().then_some(ticket);
+            let mut met = Matched::of(forward.plain && self.route_local(message, awaited));
             if forward.plain && self.shared.late_messages.any() {
-                met = met.max(Matched::of(self.take_late_message(from, &forward.message, ticket)));
+                met = met.max(Matched::of(self.take_late_message(from, message, ticket)));
             }
             for (group, filter) in forward.groups {
                 // Only members here: the publisher's node has picked this one.
                 let Ok(filter) = TopicFilter::new(filter) else { continue };
-                let filter = Arc::new(SharedFilter { group, filter });
-                met = met.max(self.route_group_here(&forward.message, &filter, Some(ticket)));
+                let filter = Arc::new(SharedFilter { group: group.into(), filter });
+                met = met.max(self.route_group_here(message, &filter, Some(ticket)));
             }
             self.release(ticket, met.outcome());
         }
@@ -290,7 +307,7 @@ fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
 
 /// A planted bug: what came in one frame is delivered last first.
 #[cfg(feature = "mutants")]
-fn reordered(mut forwards: Vec<Forward>) -> Vec<Forward> {
+fn reordered(mut forwards: Vec<PeerMessage>) -> Vec<PeerMessage> {
     let mut reverse = || fail::fail_point!("mutant::reordered", |_| forwards.reverse());
     reverse();
     forwards

@@ -1,13 +1,15 @@
 //! What another node sends.
 
-use std::sync::Arc;
-
-use spanmq_mqtt::ports::Forward;
+use spanmq_mqtt::ports::PeerMessage;
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 
 /// A message to `t` from another node, with its number.
-pub fn forward(number: u16, lane: u64) -> Forward {
-    let message = Message {
+pub fn forward(number: u16, lane: u64) -> PeerMessage {
+    PeerMessage::plain(&numbered(number), lane).unwrap()
+}
+
+pub fn numbered(number: u16) -> Message {
+    Message {
         id: MessageId([number as u8; 16]),
         topic: "t".parse().unwrap(),
         payload: number.to_be_bytes().to_vec().into(),
@@ -20,7 +22,5 @@ pub fn forward(number: u16, lane: u64) -> Forward {
         received: spanmq_clock::Instant::now(),
         origin: Origin::Local,
         repeated: false,
-    };
-    let (message, groups) = (Arc::new(message), Vec::new());
-    Forward { message, plain: true, groups, lane, elsewhere: false }
+    }
 }

@@ -2,10 +2,9 @@
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used, clippy::panic)]
 
 pub mod client;
-mod forward;
+pub mod forward;
 mod rules;
 
-pub use forward::forward;
 pub use rules::Rules;
 
 use std::collections::VecDeque;
@@ -156,7 +155,7 @@ impl OneNode {
             topic: topic.parse().unwrap(),
             payload: payload.to_vec().into(),
             from: client_id.into(),
-            ..(*forward(0, 0).message).clone()
+            ..forward::numbered(0)
         };
         let mut bytes = Vec::new();
         encode_message(&message, message.received, &mut bytes).unwrap();

@@ -1,15 +1,12 @@
 //! Messages from the other nodes, and the answers to them.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use spanmq_clock::Instant;
 use spanmq_forward::{Frame, Item, Receiver};
 use spanmq_mqtt::BrokerHandle;
-use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes};
+use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
 use spanmq_port::WireInbound;
-use spanmq_session::codec::decode_message;
 use spanmq_state::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -116,29 +113,13 @@ fn deliver(
     (items, again): (Vec<Item>, Vec<u64>),
     wire: Arc<Answers>,
 ) {
-    let now = Instant::now();
-    let (mut forwards, mut sequences, mut refused) = (Vec::new(), Vec::new(), Vec::new());
-    for item in items {
-        match decode_message(&item.message, now, Duration::ZERO) {
-            Ok(mut message) => {
-                // Sessions that have it already take QoS 2 no second time.
-                message.repeated |= again.contains(&item.sequence);
-                sequences.push(item.sequence);
-                let groups = item.groups.into_iter();
-                forwards.push(Forward {
-                    message: Arc::new(message),
-                    plain: item.plain,
-                    groups: groups.map(|(g, f)| (Arc::from(g), Arc::from(f))).collect(),
-                    lane: item.lane,
-                    elsewhere: false,
-                });
-            }
-            Err(error) => {
-                tracing::error!(%error, "a peer forwarded a message that we cannot read");
-                refused.push((item.sequence, Outcome::Refused(0x99)));
-            }
-        }
-    }
+    let sequences: Vec<u64> = items.iter().map(|item| item.sequence).collect();
+    let arrived = |Item { sequence, lane, plain, groups, message, .. }| {
+        // Sessions that have it already take QoS 2 no second time.
+        let is_repeated = again.contains(&sequence);
+        PeerMessage { record: message, is_repeated, plain, groups, lane }
+    };
+    let messages = items.into_iter().map(arrived).collect();
     let (inbox, stopping) = (inbox.clone(), broker.clone());
     let done = Done::new(move |outcomes: Option<Outcomes>| {
         if outcomes.is_none() && stopping.is_stopping() {
@@ -148,11 +129,11 @@ fn deliver(
         let outcome =
             |index| outcomes.as_ref().map_or(Outcome::Refused(0x80), |all| all.get(index));
         let known = sequences.iter().enumerate().map(|(index, seq)| (*seq, outcome(index)));
-        inbox.lock().done(stream, known.chain(refused).collect());
+        inbox.lock().done(stream, known.collect());
         // Held until now, so that a home that is handed over still gives its last answers.
         drop(wire);
     });
-    broker.receive_peer(from, forwards, done);
+    broker.receive_peer(from, messages, done);
 }
 
 #[cfg(test)]

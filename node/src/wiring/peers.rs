@@ -1,5 +1,6 @@
 //! Messages to the other nodes: one queue per peer, its decisions in `spanmq-forward`.
 
+mod batch;
 mod eviction;
 mod port;
 
@@ -17,18 +18,17 @@ use spanmq_forward::{
     Command, Event, Frame, Item, Limits, Overflow, Sender, Stats, first_sequence,
 };
 use spanmq_mqtt::metrics::Counter;
-use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes};
+use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
 use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_port::WireSession;
 use spanmq_queue::Gather;
 use spanmq_raft::RaftNode;
 use spanmq_segment::SegmentError;
-use spanmq_session::codec::encode_message;
-use spanmq_session::{Origin, QoS};
 use spanmq_state::NodeId;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
 
+use self::batch::{Batch, Entry};
 use super::home_router::{HomeRouter, Lane, Location};
 use super::relay::Relays;
 use super::spool::{Opened, PeerSpool};
@@ -66,11 +66,6 @@ struct Common {
     full: Mutex<BTreeMap<NodeId, FullQueues>>,
     /// Spools of an earlier run of the node, until their queues take them.
     opened: Mutex<HashMap<NodeId, Opened>>,
-}
-
-struct Batch {
-    forwards: Vec<Forward>,
-    done: Done<Outcomes>,
 }
 
 /// What the queues need of the node.
@@ -260,38 +255,22 @@ impl PeerQueue {
         }
     }
 
-    fn append(&mut self, batch: Batch) {
-        let (now, age_at) = (Instant::now(), spanmq_clock::Instant::now());
+    fn append(&mut self, Batch { entries, done }: Batch) {
+        let now = Instant::now();
         #[cfg(feature = "testing")]
         fail::fail_point!("peers::queue");
-        let count = batch.forwards.len();
-        let waits = |forward: &Forward| forward.message.qos != QoS::AtMostOnce;
         // One part for each message that a publisher waits for, and one for all the others.
-        let parts = batch.forwards.iter().filter(|forward| waits(forward)).count() + 1;
-        let gather = Gather::new(vec![Outcome::Held; count], parts, batch.done);
+        let parts = entries.iter().filter(|entry| entry.item.acknowledged).count() + 1;
+        let gather = Gather::new(vec![Outcome::Held; entries.len()], parts, done);
         let gather = Arc::new(Mutex::new(gather));
-        for (index, forward) in batch.forwards.into_iter().enumerate() {
-            let (waits, mut message) = (waits(&forward), Vec::new());
-            if let Err(error) = encode_message(&forward.message, age_at, &mut message) {
-                tracing::error!(%error, "a message cannot be forwarded");
-                if waits {
+        for (index, Entry { item, elsewhere, from_link }) in entries.into_iter().enumerate() {
+            if item.message.is_empty() {
+                if item.acknowledged {
                     add_outcomes(&gather, [(index, Outcome::Refused(0x95))]);
                 }
                 continue;
             }
-            let elsewhere = forward.elsewhere;
-            // The link's buffer at the remote keeps it until it is acknowledged.
-            let from_link = forward.message.origin != Origin::Local;
-            let text = |text: &Arc<str>| text.to_string();
-            let item = Item {
-                sequence: 0,
-                lane: forward.lane,
-                plain: forward.plain,
-                groups: forward.groups.iter().map(|(g, f)| (text(g), text(f))).collect(),
-                acknowledged: waits,
-                message: message.into(),
-            };
-            let token = waits.then(|| Token { gather: gather.clone(), index });
+            let token = item.acknowledged.then(|| Token { gather: gather.clone(), index });
             let commands =
                 self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
             // Nothing is sent here: these are refusals, and what the spool may forget later, too.

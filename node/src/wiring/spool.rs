@@ -49,7 +49,7 @@ impl PeerSpool {
         if spool.dir.exists() {
             spool.files = Some(Spool::open(&spool.dir, fsync, |replayed| match replayed {
                 Replayed::Message(record, bytes) => {
-                    if let Ok(Frame::Items { stream, items }) = Frame::decode(&bytes) {
+                    if let Ok(Frame::Items { stream, items }) = Frame::decode(&bytes.into()) {
                         found.extend(
                             items.into_iter().map(|it| (it.sequence, (record, stream, it))),
                         );

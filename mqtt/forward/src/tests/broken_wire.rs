@@ -161,6 +161,6 @@ proptest! {
 
     #[test]
     fn reading_garbage_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = Frame::decode(&bytes);
+        let _ = Frame::decode(&bytes.into());
     }
 }

@@ -106,6 +106,31 @@ fn the_bytes_of_an_export_never_change() {
     assert_eq!(decode_export(&bytes, now).unwrap(), export);
 }
 
+// Release 0.1.0 wrote messages through serde.
+#[test]
+fn addresses_have_the_bytes_that_serde_gives_them() {
+    let config = bincode::config::standard();
+    for address in ["10.0.0.1:1883", "[2001:db8::7]:250", "[::ffff:10.0.0.1]:65535"] {
+        let peer: Option<std::net::SocketAddr> = address.parse().ok();
+        let by_serde = bincode::serde::encode_to_vec(peer, config).unwrap();
+        assert_eq!(bincode::encode_to_vec(peer, config).unwrap(), by_serde, "{address}");
+    }
+}
+
+#[test]
+fn a_message_of_a_series_shares_only_the_texts_that_are_the_same() {
+    let now = Instant::now();
+    let (before, other) = (rich(now), Message { received: now, ..message(7, QOS1) });
+    for message in [&before, &other] {
+        let mut bytes = Vec::new();
+        encode_message(message, now, &mut bytes).unwrap();
+        let read = crate::codec::decode_message_after(Some(&before), &bytes, now, Duration::ZERO);
+        let read = read.unwrap();
+        assert_eq!(&read, message);
+        assert_eq!(Arc::ptr_eq(&read.from, &before.from), message.from == before.from);
+    }
+}
+
 #[test]
 fn that_a_message_may_be_a_repeat_travels_with_it() {
     let (now, mut bytes) = (Instant::now(), Vec::new());

@@ -29,10 +29,10 @@ impl Peers for InstancePeers {
     }
 
     fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
-        let refused = self.port.queue(node).try_send(Batch { forwards: batch, done });
+        let refused = self.port.queue(node).try_send(Batch::encode(batch, done));
         if let Err(refused) = refused {
-            let Batch { forwards, done } = refused.into_inner();
-            self.port.common.refused.add(forwards.len() as u64);
+            let Batch { entries, done } = refused.into_inner();
+            self.port.common.refused.add(entries.len() as u64);
             done.answer(Outcomes::All(Outcome::Refused(BUSY)));
         }
     }
