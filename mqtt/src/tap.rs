@@ -127,8 +127,15 @@ impl Opening {
             listener.io_config.clone(),
             shared.metrics.clone(),
         );
-        let opened =
-            Opened { io: io.seal(), listener, permit: None, peer, subject: None, via: None };
+        let opened = Opened {
+            io: io.seal(),
+            plain: None,
+            listener,
+            permit: None,
+            peer,
+            subject: None,
+            via: None,
+        };
         (opened, Box::new(connect), Arc::new(client))
     }
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ntex_bytes::BytePages;
 use spanmq_clock::Instant;
 use spanmq_link_protocol::forward::{Command, Event, ForwardSettings, Forwarder, Item};
 use spanmq_link_protocol::message::{
@@ -86,9 +85,9 @@ fn topic_match(rounds: usize) {
 
 /// A PUBLISH of QoS 1 as it comes from a client.
 fn publish_parse(rounds: usize) {
-    let mut bytes = BytePages::default();
-    publish().write(Version::V5, &mut bytes);
-    let bytes: Vec<u8> = bytes.iter().flat_map(|page| page.to_vec()).collect();
+    let mut bytes = Vec::new();
+    publish().write_head(Version::V5, &mut bytes);
+    bytes.extend_from_slice(publish().payload);
     for _ in 0..rounds {
         // After the first byte and a remaining length of one byte.
         black_box(parse(Version::V5, bytes[0], black_box(&bytes[2..])).is_ok());
@@ -98,12 +97,14 @@ fn publish_parse(rounds: usize) {
 /// The same PUBLISH for 100 subscribers.
 fn publish_encode(rounds: usize) {
     let publish = publish();
+    let mut out = Vec::new();
     for _ in 0..rounds {
-        let mut out = BytePages::default();
+        out.clear();
         for _ in 0..100 {
-            black_box(&publish).write(Version::V5, &mut out);
+            black_box(&publish).write_head(Version::V5, &mut out);
+            out.extend_from_slice(publish.payload);
         }
-        black_box(out);
+        black_box(&out);
     }
 }
 

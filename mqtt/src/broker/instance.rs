@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ntex_net::DefaultRuntime;
 use ntex_rt::{Arbiter, System};
 use parking_lot::Mutex;
 use spanmq_session::Limits;
@@ -14,6 +13,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
+use super::runtime::LocalRuntime;
 use super::{BoundListener, StartError};
 use crate::config::{BrokerConfig, Durability};
 use crate::mailbox::Mailbox;
@@ -260,7 +260,7 @@ fn run_system(
     mut steps: mpsc::UnboundedReceiver<(Step, Finished)>,
 ) {
     // Pings between its threads would only wake idle workers.
-    let system = System::build().name("mqtt").ping_interval(0).build(DefaultRuntime);
+    let system = System::build().name("mqtt").ping_interval(0).build(LocalRuntime);
     system.block_on(async move {
         let mut routes = Announcer::new(
             shared.routes.clone(),

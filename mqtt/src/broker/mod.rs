@@ -8,6 +8,7 @@ mod link_copies;
 mod listing;
 mod presence;
 mod relay;
+mod runtime;
 pub(crate) mod standby;
 pub(crate) mod sys;
 

@@ -3,8 +3,7 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use ntex_bytes::{BufMut, BytePages, ByteString};
-use ntex_codec::Encoder as _;
+use ntex_bytes::{BytePages, ByteString};
 use ntex_mqtt::{v3::codec as v3, v5::codec as v5};
 use spanmq_session::QoS;
 
@@ -76,31 +75,31 @@ impl Encoder {
         }
     }
 
-    pub(crate) fn connack(self, ack: &ConnAck, out: &mut BytePages) {
+    pub(crate) fn connack(self, ack: &ConnAck, out: &mut Vec<u8>) {
         if self.version.is_v5() {
             self.put_v5(v5::Packet::ConnectAck(Box::new(connack_v5(ack))), out);
         } else {
             // 3.1 reserves the place of the flag.
             let session_present =
                 ack.session_present && ack.code == 0 && self.version != Version::V31;
-            out.put_slice(&[0x20, 2, u8::from(session_present), connack_code_v3(ack.code)]);
+            out.extend_from_slice(&[0x20, 2, u8::from(session_present), connack_code_v3(ack.code)]);
         }
     }
 
     /// PUBACK, PUBREC, PUBREL or PUBCOMP; before 5.0 they have no codes.
-    pub(crate) fn ack(self, packet: u8, id: NonZeroU16, code: u8, out: &mut BytePages) {
+    pub(crate) fn ack(self, packet: u8, id: NonZeroU16, code: u8, out: &mut Vec<u8>) {
         let flags = if packet == kind::PUBREL { 2 } else { 0 };
         let [high, low] = id.get().to_be_bytes();
         let first = packet << 4 | flags;
         if code == 0 || !self.version.is_v5() {
-            out.put_slice(&[first, 2, high, low]);
+            out.extend_from_slice(&[first, 2, high, low]);
         } else {
-            out.put_slice(&[first, 3, high, low, code]);
+            out.extend_from_slice(&[first, 3, high, low, code]);
         }
     }
 
     /// PUBACK 0 with a user property, for a 5.0 client that understands it.
-    pub(crate) fn puback_with(self, id: NonZeroU16, property: &UserProperty, out: &mut BytePages) {
+    pub(crate) fn puback_with(self, id: NonZeroU16, property: &UserProperty, out: &mut Vec<u8>) {
         let (name, value) = property;
         self.put_v5(
             v5::Packet::PublishAck(v5::PublishAck {
@@ -113,7 +112,7 @@ impl Encoder {
         );
     }
 
-    pub(crate) fn suback(self, id: NonZeroU16, codes: &[u8], out: &mut BytePages) {
+    pub(crate) fn suback(self, id: NonZeroU16, codes: &[u8], out: &mut Vec<u8>) {
         if self.version.is_v5() {
             let status = codes
                 .iter()
@@ -136,7 +135,7 @@ impl Encoder {
         }
     }
 
-    pub(crate) fn unsuback(self, id: NonZeroU16, codes: &[u8], out: &mut BytePages) {
+    pub(crate) fn unsuback(self, id: NonZeroU16, codes: &[u8], out: &mut Vec<u8>) {
         if self.version.is_v5() {
             let status = codes
                 .iter()
@@ -153,13 +152,13 @@ impl Encoder {
         }
     }
 
-    pub(crate) fn pingresp(out: &mut BytePages) {
-        out.put_slice(&[0xd0, 0]);
+    pub(crate) fn pingresp(out: &mut Vec<u8>) {
+        out.extend_from_slice(&[0xd0, 0]);
     }
 
     /// DISCONNECT. What the packet has no room for in the size that the client takes is left out,
     /// the text first [MQTT-3.14.2-3]; a 3.1.1 client is just closed.
-    pub(crate) fn disconnect(self, disconnect: Disconnect<'_>, out: &mut BytePages) {
+    pub(crate) fn disconnect(self, disconnect: Disconnect<'_>, out: &mut Vec<u8>) {
         if !self.version.is_v5() {
             return;
         }
@@ -178,17 +177,21 @@ impl Encoder {
         self.put_v5(v5::Packet::Disconnect(packet), out);
     }
 
-    fn put_v5(self, packet: v5::Packet, out: &mut BytePages) {
-        // Nothing that we build is longer than a packet can be, so the library does not refuse.
-        if let Err(error) = v5::Codec::new().encodev(v5::Encoded::Packet(packet), out) {
-            tracing::error!(?error, "a packet of ours could not be encoded");
-        }
+    fn put_v5(self, packet: v5::Packet, out: &mut Vec<u8>) {
+        put(&v5::Codec::new(), v5::Encoded::Packet(packet), out);
     }
 
-    fn put_v3(self, packet: v3::Packet, out: &mut BytePages) {
-        if let Err(error) = v3::Codec::new().encodev(v3::Encoded::Packet(packet), out) {
-            tracing::error!(?error, "a packet of ours could not be encoded");
-        }
+    fn put_v3(self, packet: v3::Packet, out: &mut Vec<u8>) {
+        put(&v3::Codec::new(), v3::Encoded::Packet(packet), out);
+    }
+}
+
+fn put<C: ntex_codec::Encoder>(codec: &C, packet: C::Item, out: &mut Vec<u8>) {
+    let mut pages = BytePages::default();
+    match codec.encodev(packet, &mut pages) {
+        Ok(()) => pages.iter().for_each(|page| out.extend_from_slice(page)),
+        // Nothing that we build is longer than a packet can be, so the library does not refuse.
+        Err(error) => tracing::error!(?error, "a packet of ours could not be encoded"),
     }
 }
 
@@ -252,10 +255,10 @@ fn connack_code_v3(code: u8) -> u8 {
 mod tests {
     use super::*;
 
-    fn written(version: Version, write: impl Fn(Encoder, &mut BytePages)) -> Vec<u8> {
-        let mut pages = BytePages::default();
-        write(Encoder { version, problem_info: true, packet_max: None }, &mut pages);
-        pages.freeze().to_vec()
+    fn written(version: Version, write: impl Fn(Encoder, &mut Vec<u8>)) -> Vec<u8> {
+        let mut out = Vec::new();
+        write(Encoder { version, problem_info: true, packet_max: None }, &mut out);
+        out
     }
 
     fn disconnect(reason: Option<&'static str>) -> Disconnect<'static> {
@@ -294,7 +297,7 @@ mod tests {
     #[test]
     fn a_text_that_makes_a_disconnect_too_large_is_left_out() {
         let disconnect = |packet_max| {
-            let sized = |e: Encoder, out: &mut BytePages| {
+            let sized = |e: Encoder, out: &mut Vec<u8>| {
                 Encoder { packet_max, ..e }
                     .disconnect(disconnect(Some("twenty letters of it")), out);
             };

@@ -57,7 +57,9 @@ fn one(version: Version, frame: Frame, bytes: &[u8]) -> Option<()> {
     let again = match &packet {
         Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubRel(ack) | Packet::PubComp(ack) => {
             let encoder = Encoder { version, problem_info: true, packet_max: None };
-            pages(|out| encoder.ack(frame.kind(), ack.id, ack.code, out))
+            let mut out = Vec::new();
+            encoder.ack(frame.kind(), ack.id, ack.code, &mut out);
+            out.into()
         }
         // Without content, so that there is nothing to write again.
         Packet::PingReq | Packet::Auth => return Some(()),
@@ -112,7 +114,9 @@ fn publish_again(version: Version, read: &PublishIn<'_>) {
         properties: &list,
         payload: read.payload,
     };
-    let again = pages(|pages| out.write(version, pages));
+    let mut again = Vec::new();
+    out.write_head(version, &mut again);
+    again.extend_from_slice(out.payload);
     let frame = cut(&again, LIMIT).ok().flatten().expect("what we wrote is a frame");
     assert_eq!(frame.total, again.len());
     let body = again.get(frame.header..).unwrap_or_default();

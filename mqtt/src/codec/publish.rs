@@ -1,11 +1,9 @@
-//! PUBLISH, the hot path: parsed from raw bytes and written into the output pages by hand.
+//! PUBLISH, the hot path: parsed from raw bytes and written by hand.
 //!
 //! The library's PUBLISH decoder trusts the topic length before the remaining length and takes
 //! ownership of several small buffers per message; this one borrows and checks everything.
 
 use std::num::NonZeroU16;
-
-use ntex_bytes::{BufMut, BytePages};
 
 use super::Version;
 use super::bad::BadPacket;
@@ -138,78 +136,21 @@ impl PublishOut<'_> {
         2 + self.topic.len() + id + list + self.payload.len()
     }
 
-    /// Appends the packet to the output of a connection.
-    pub(crate) fn write(&self, version: Version, out: &mut BytePages) {
-        let first = 0x30 | u8::from(self.dup) << 3 | self.qos << 1 | u8::from(self.retain);
-        let mut head = [0u8; 5];
-        let len = put_fixed_header(&mut head, first, self.remaining(version));
-        let mut piece = Piece { bytes: [0; PIECE_BYTES], len: 0 };
-        piece.add(head.get(..len).unwrap_or(&head), out);
+    /// Appends all of the packet but its payload.
+    pub(crate) fn write_head(&self, version: Version, out: &mut Vec<u8>) {
+        out.push(0x30 | u8::from(self.dup) << 3 | self.qos << 1 | u8::from(self.retain));
+        push_varint(out, self.remaining(version));
         let topic_len = u16::try_from(self.topic.len()).expect("topics are limited to 65,535");
-        piece.add(&topic_len.to_be_bytes(), out);
-        piece.add(self.topic.as_bytes(), out);
+        out.extend_from_slice(&topic_len.to_be_bytes());
+        out.extend_from_slice(self.topic.as_bytes());
         if let Some(id) = self.packet_id {
-            piece.add(&id.get().to_be_bytes(), out);
+            out.extend_from_slice(&id.get().to_be_bytes());
         }
         if version.is_v5() {
-            let len = put_varint(&mut head, self.properties.len());
-            piece.add(head.get(..len).unwrap_or(&head), out);
-            piece.add(self.properties, out);
-        }
-        piece.add(self.payload, out);
-        piece.end(out);
-    }
-}
-
-/// What is gathered before it goes to the output: that looks for its last page at each call, which
-/// costs more than copying the short parts of a packet twice.
-const PIECE_BYTES: usize = 256;
-
-struct Piece {
-    bytes: [u8; PIECE_BYTES],
-    len: usize,
-}
-
-impl Piece {
-    fn add(&mut self, part: &[u8], out: &mut BytePages) {
-        match self.bytes.get_mut(self.len..self.len + part.len()) {
-            Some(room) => {
-                room.copy_from_slice(part);
-                self.len += part.len();
-            }
-            None => {
-                self.end(out);
-                out.put_slice(part);
-            }
+            push_varint(out, self.properties.len());
+            out.extend_from_slice(self.properties);
         }
     }
-
-    fn end(&mut self, out: &mut BytePages) {
-        out.put_slice(self.bytes.get(..self.len).unwrap_or_default());
-        self.len = 0;
-    }
-}
-
-fn put_fixed_header(into: &mut [u8; 5], first: u8, remaining: usize) -> usize {
-    let mut tail = [0u8; 5];
-    let len = put_varint(&mut tail, remaining);
-    into[0] = first;
-    for (to, from) in into.iter_mut().skip(1).zip(tail.iter().take(len)) {
-        *to = *from;
-    }
-    1 + len
-}
-
-fn put_varint(into: &mut [u8; 5], mut value: usize) -> usize {
-    for (index, byte) in into.iter_mut().enumerate() {
-        *byte = (value & 0x7f) as u8;
-        value >>= 7;
-        if value == 0 {
-            return index + 1;
-        }
-        *byte |= 0x80;
-    }
-    into.len()
 }
 
 pub(crate) fn varint_len(value: usize) -> usize {
@@ -221,11 +162,13 @@ pub(crate) fn varint_len(value: usize) -> usize {
     }
 }
 
-/// Appends a variable byte integer, for property lists built by hand.
-pub(crate) fn push_varint(out: &mut Vec<u8>, value: usize) {
-    let mut bytes = [0u8; 5];
-    let len = put_varint(&mut bytes, value);
-    out.extend(bytes.iter().take(len));
+/// Appends a variable byte integer.
+pub(crate) fn push_varint(out: &mut Vec<u8>, mut value: usize) {
+    while value > 0x7f {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.push(value as u8);
 }
 
 #[cfg(test)]
@@ -243,9 +186,9 @@ mod tests {
             properties: &[0x02, 0, 0, 0, 9],
             payload: b"hello",
         };
-        let mut pages = BytePages::default();
-        out.write(Version::V5, &mut pages);
-        let bytes = pages.freeze();
+        let mut bytes = Vec::new();
+        out.write_head(Version::V5, &mut bytes);
+        bytes.extend_from_slice(out.payload);
         assert_eq!(bytes.len(), 2 + out.remaining(Version::V5));
         let parsed = parse(Version::V5, bytes[0], &bytes[2..]).unwrap();
         assert_eq!((parsed.topic, parsed.qos, parsed.payload), ("a/b", 1, &b"hello"[..]));

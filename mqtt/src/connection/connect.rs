@@ -25,6 +25,7 @@ use crate::worker::clients::Claim;
 use crate::worker::close_reason::USE_ANOTHER_SERVER;
 use crate::worker::directory::claim_session;
 use crate::worker::mail::SlotKey;
+use crate::worker::output::Output;
 use crate::worker::shared::Shared;
 use crate::worker::slot::ConnStart;
 use crate::worker::{Attach, WorkerCell, lane_of};
@@ -75,7 +76,7 @@ impl Admitted {
         shared: &Arc<Shared>,
         opened: Opened,
     ) -> (Io<Sealed>, SlotKey, u64) {
-        let Opened { io, mut permit, listener, peer, via, .. } = opened;
+        let Opened { io, plain, mut permit, listener, peer, via, .. } = opened;
         permit.iter_mut().for_each(Permit::authenticated);
         let (parts, is_relayed) = (self.attach, via.is_some());
         let number = shared.next_connection();
@@ -83,7 +84,7 @@ impl Admitted {
         let conn = ConnStart {
             number,
             lane: lane_of(&parts.client.client_id),
-            io: io.get_ref(),
+            output: Output::new(io.get_ref(), plain),
             encoder: parts.encoder,
             is_bridge: parts.is_bridge,
             listener,

@@ -20,7 +20,9 @@ use self::connect::Destination;
 use self::refusal::Refusal;
 use self::relay::{Relay, RelayedConnection};
 use crate::codec::{self, BadPacket, ConnAck, Connect, Encoder, Packet, Version, kind};
+use crate::net::bypass::{Handled, PacketReader};
 use crate::net::listener::{Accepted, Permit};
+use crate::net::plain::{PlainSocket, Reading};
 use crate::net::transport::{self, Opened};
 use crate::net::{tls, wrong_protocol};
 use crate::ports::Client;
@@ -36,7 +38,7 @@ const LINGER: Duration = Duration::from_secs(2);
 /// A client that may connect.
 enum Served {
     /// It has its session.
-    Here { io: Io<Sealed>, key: SlotKey, number: u64 },
+    Here { io: Io<Sealed>, plain: Option<PlainSocket>, key: SlotKey, number: u64 },
     /// Another node has it.
     Elsewhere(Box<Relay>),
 }
@@ -82,8 +84,9 @@ pub(crate) fn spawn_tap(
 async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
     match served {
         None => {}
-        Some(Served::Here { io, key, number }) => {
-            read_packets(worker, &io, key, number).await;
+        Some(Served::Here { io, plain, key, number }) => {
+            let reading = plain.map(|it| it.reading(packet_reader(worker, &io, key, number)));
+            read_packets(worker, &io, reading, key, number).await;
             Box::pin(linger(&io)).await;
         }
         Some(Served::Elsewhere(relay)) => {
@@ -209,7 +212,9 @@ async fn refuse(shared: &Shared, opened: Opened, refused: Refused) {
 
 async fn send_connack(opened: &Opened, version: Version, ack: ConnAck) {
     let encoder = Encoder { version, problem_info: true, packet_max: None };
-    if opened.io.with_write_buf(|out| encoder.connack(&ack, out)).is_ok() {
+    let mut packet = Vec::new();
+    encoder.connack(&ack, &mut packet);
+    if opened.io.encode_slice(&packet).is_ok() {
         linger(&opened.io).await;
     }
 }
@@ -240,8 +245,9 @@ async fn admit(
             Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder))))
         }
         Ok(Destination::Here(admitted)) => {
+            let plain = opened.plain.clone();
             let (io, key, number) = admitted.attach(&worker, &shared, opened);
-            Some(Served::Here { io, key, number })
+            Some(Served::Here { io, plain, key, number })
         }
         Err(_) if opened.io.is_closed() => {
             shared.metrics.connects_left.inc();
@@ -274,12 +280,37 @@ async fn admit(
     }
 }
 
+/// Handles packets on the socket's own task, as long as nothing has to be waited for.
+fn packet_reader(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> PacketReader {
+    let (worker, io) = (worker.clone(), io.get_ref());
+    Box::new(move |came| {
+        let (bytes, step) = worker.borrow_mut().on_bytes(key, number, came);
+        worker.borrow_mut().end_long_tick();
+        if step != Step::Read {
+            io.notify_dispatcher();
+        }
+        Handled { bytes, wants_more: step == Step::Read }
+    })
+}
+
 /// Reads until the connection ends, from either side.
-async fn read_packets(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) {
+async fn read_packets(
+    worker: &WorkerCell,
+    io: &Io<Sealed>,
+    reading: Option<Reading>,
+    key: SlotKey,
+    number: u64,
+) {
     loop {
-        let step = poll_fn(|cx| match poll_packets(worker, io, key, number, cx) {
-            step @ (Step::End | Step::LookUp) => Poll::Ready(step),
-            Step::Read | Step::Drain | Step::Full => Poll::Pending,
+        let step = poll_fn(|cx| {
+            let step = poll_packets(worker, io, key, number, cx);
+            if let Some(reading) = &reading {
+                reading.bypass_buffer(step == Step::Read && io.with_read_buf(|buf| buf.is_empty()));
+            }
+            match step {
+                Step::End | Step::LookUp => Poll::Ready(step),
+                Step::Read | Step::Drain | Step::Full => Poll::Pending,
+            }
         });
         if step.await == Step::End || Box::pin(look_up(worker, key, number)).await.is_none() {
             return;
@@ -307,10 +338,11 @@ fn poll_packets(
             }
         }
         let step = io.with_read_buf(|buf| {
-            let mut worker = worker.borrow_mut();
-            let handled = worker.guarded(key, |worker| worker.on_bytes(key, number, buf));
-            handled.unwrap_or(Step::End)
+            let (bytes, step) = worker.borrow_mut().on_bytes(key, number, buf);
+            buf.advance_to(bytes);
+            step
         });
+        worker.borrow_mut().end_long_tick();
         match step {
             Step::End | Step::LookUp => return step,
             Step::Drain => continue,

@@ -115,7 +115,9 @@ impl Relay {
             let reference = shared.drain.reference_for(code);
             let reason = Some(text).filter(|text| !text.is_empty());
             let disconnect = Disconnect { code, reason, reference: reference.as_deref() };
-            drop(self.io.with_write_buf(|out| self.encoder.disconnect(disconnect, out)));
+            let mut packet = Vec::new();
+            self.encoder.disconnect(disconnect, &mut packet);
+            drop(self.io.encode_slice(&packet));
         }
         shared.metrics.clients_carried.add(-1);
         self.io
@@ -219,7 +221,8 @@ impl RelayedConnection {
         let config = listener.io_config.clone();
         let io = socket::open_relayed(pipe, config, shared.metrics.clone()).seal();
         let peer = greeting.client.peer?;
-        let opened = Opened { io, listener, permit: None, peer, subject: None, via: Some(via) };
+        let opened =
+            Opened { io, plain: None, listener, permit: None, peer, subject: None, via: Some(via) };
         Some((opened, Box::new(greeting.connect), Arc::new(greeting.client)))
     }
 }

@@ -1,10 +1,12 @@
 //! From a socket to a byte stream: listeners, PROXY protocol, TLS, WebSocket.
 
+pub(crate) mod bypass;
 pub(crate) mod certificate;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 pub(crate) mod greeting;
 pub(crate) mod listener;
+pub(crate) mod plain;
 mod proxy;
 pub(crate) mod socket;
 pub(crate) mod tls;

@@ -27,6 +27,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::bypass::Bypass;
 use crate::config::{ListenerConfig, Transport};
 use crate::metrics::Metrics;
 use crate::ports::Pipe;
@@ -105,19 +106,20 @@ impl Stream {
 
 /// A socket on its way into ntex-io.
 struct Socket {
-    stream: Stream,
+    state: Rc<SocketState>,
     lingering: Arc<Lingering>,
     metrics: Arc<Metrics>,
 }
 
 /// What the task of a socket and its handle share.
-struct SocketState {
+pub(super) struct SocketState {
     /// Borrowed for single calls only: reading wants it whole.
     stream: RefCell<Stream>,
     /// The peer has closed or an error came: nobody reads what we say.
     gone: Cell<bool>,
     /// The last read was long, so a large packet may be under way.
     read_much: Cell<bool>,
+    pub(super) bypass: Bypass,
 }
 
 /// Binds a listener. Accepted sockets inherit its options, which saves three system calls for each.
@@ -141,29 +143,25 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<net::TcpListener> {
 ///
 /// # Errors
 /// The system's, when the socket is dead already.
-pub(crate) fn open(
+pub(super) fn open(
     stream: net::TcpStream,
     config: SharedCfg,
     lingering: Arc<Lingering>,
     metrics: Arc<Metrics>,
-) -> io::Result<Io> {
-    let stream = Stream::Tcp(TcpStream::from_std(stream)?);
-    Ok(Io::new(Socket { stream, lingering, metrics }, config))
+) -> io::Result<(Io, Rc<SocketState>)> {
+    let state = SocketState::new(Stream::Tcp(TcpStream::from_std(stream)?));
+    Ok((Io::new(Socket { state: state.clone(), lingering, metrics }, config), state))
 }
 
 /// The same for a connection that another node relays here; that one lets the client read to the end.
 pub(crate) fn open_relayed(pipe: Box<dyn Pipe>, config: SharedCfg, metrics: Arc<Metrics>) -> Io {
-    let stream = Stream::Relayed(Some(pipe));
-    Io::new(Socket { stream, lingering: Arc::default(), metrics }, config)
+    let state = SocketState::new(Stream::Relayed(Some(pipe)));
+    Io::new(Socket { state, lingering: Arc::default(), metrics }, config)
 }
 
 impl IoStream for Socket {
     fn start(self, context: IoContext) -> Box<dyn Handle> {
-        let shared = Rc::new(SocketState {
-            stream: RefCell::new(self.stream),
-            gone: Cell::new(false),
-            read_much: Cell::new(false),
-        });
+        let shared = self.state;
         let direct = Direct(shared.clone());
         // One task for both directions: a second one would be a twentieth of an idle connection.
         tokio::task::spawn_local(async move {
@@ -194,6 +192,15 @@ impl Handle for Direct {
 }
 
 impl SocketState {
+    fn new(stream: Stream) -> Rc<Self> {
+        let (gone, read_much, bypass) = Default::default();
+        Rc::new(Self { stream: RefCell::new(stream), gone, read_much, bypass })
+    }
+
+    pub(super) fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.stream.borrow_mut().try_write(pieces)
+    }
+
     /// Reads until the connection ends.
     fn poll_reading(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<()> {
         loop {
@@ -215,6 +222,7 @@ impl SocketState {
     /// there is nothing more, and the next one waits without asking the system.
     fn receive(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<IoTaskStatus> {
         if self.read_much.get()
+            && !self.bypass.is_on.get()
             && let Some(status) = self.receive_large(context, cx)
         {
             return status;
@@ -226,7 +234,17 @@ impl SocketState {
             SCRATCH.set(scratch);
             return Poll::Pending;
         };
-        let came = into.filled();
+        let (count, came) = (into.filled().len(), self.bypass.offer(into.filled()));
+        if came.is_empty() && count > 0 {
+            SCRATCH.set(scratch);
+            if count < READ_BYTES {
+                return Poll::Ready(IoTaskStatus::Io);
+            }
+            // There may be more, but the tick ends first, and other clients have their turn.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        self.read_much.set(count >= READ_BYTES);
         let result = read.map(|()| came.len());
         let buf = if came.len() <= SHORT_READ_BYTES {
             BytesMut::copy_from_slice(came)
@@ -260,6 +278,7 @@ impl SocketState {
             _ => None,
         };
         if let Some(Poll::Ready(result)) = read {
+            self.read_much.set(result.as_ref().is_ok_and(|count| *count >= READ_BYTES));
             return Some(Poll::Ready(self.received(context, buf, result)));
         }
         // This only puts the buffer back.
@@ -278,7 +297,7 @@ impl SocketState {
                 self.gone.set(true);
                 context.stop(None);
             }
-            Ok(count) => self.read_much.set(count >= READ_BYTES),
+            Ok(_) => {}
             Err(_) => self.gone.set(true),
         }
         context.update_read_status(buf, result)
@@ -315,7 +334,7 @@ impl SocketState {
             if count == 0 {
                 return Ok(false);
             }
-            match self.stream.borrow_mut().try_write(pieces.get(..count).unwrap_or_default()) {
+            match self.try_write(pieces.get(..count).unwrap_or_default()) {
                 Ok(0) => Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     output.advance_to(written);

@@ -10,6 +10,7 @@ use spanmq_tls::TlsFilter;
 use tokio::time::timeout;
 
 use super::listener::{Accepted, ListenerState, Permit};
+use super::plain::PlainSocket;
 use super::tls::{self, Subject};
 use super::{proxy, socket, ws};
 use crate::config::{TlsConfig, Transport};
@@ -17,6 +18,8 @@ use crate::config::{TlsConfig, Transport};
 /// A byte stream that is ready for MQTT.
 pub(crate) struct Opened {
     pub(crate) io: Io<Sealed>,
+    /// The socket under it, if nothing lies between the two.
+    pub(crate) plain: Option<PlainSocket>,
     pub(crate) listener: Arc<ListenerState>,
     /// None: another node relays it here, and counts it.
     pub(crate) permit: Option<Permit>,
@@ -33,7 +36,8 @@ pub(crate) struct Opened {
 pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
     let Accepted { stream, mut peer, listener, mut permit } = accepted;
     let (lingering, metrics) = permit.lingering();
-    let io = socket::open(stream, listener.io_config.clone(), lingering, metrics)?;
+    let (io, socket) = socket::open(stream, listener.io_config.clone(), lingering, metrics)?;
+    let plain = matches!(listener.config.transport, Transport::Tcp).then_some(PlainSocket(socket));
     if let Some(limit) = listener.config.proxy_timeout {
         peer = proxy::client_address(&io, limit).await?.unwrap_or(peer);
         permit.comes_from(peer.ip())?;
@@ -52,7 +56,7 @@ pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
             (ws::accept(io, config).await?.seal(), subject)
         }
     };
-    Ok(Opened { io, listener, permit: Some(permit), peer, subject, via: None })
+    Ok(Opened { io, plain, listener, permit: Some(permit), peer, subject, via: None })
 }
 
 async fn tls_handshake<F: Filter>(

@@ -22,13 +22,16 @@ struct Subscribers {
 
 /// The members of one shared group on this worker.
 struct Group {
+    /// The table's own: workers that count references to the same one wait for each other.
+    filter: Arc<SharedFilter>,
     batch: u64,
     members: Vec<Member>,
     picker: SharedPicker,
 }
 
 impl Group {
-    fn report(&self, filter: Arc<SharedFilter>) -> RouteOp {
+    fn report(&self) -> RouteOp {
+        let filter = self.filter.clone();
         let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
         let online = self.members.iter().filter(|member| member.online).count();
         RouteOp::Shared { filter, members: count(self.members.len()), online: count(online) }
@@ -122,23 +125,20 @@ impl Table {
     ) -> Added {
         if !self.shared.contains_key(shared) {
             let picker = SharedPicker::new(self.strategy, false, u64::from(slot));
-            let group = Group { batch, members: Vec::new(), picker };
-            self.shared.insert(Arc::new(shared.clone()), group);
+            let filter = Arc::new(shared.clone());
+            self.shared
+                .insert(filter.clone(), Group { filter, batch, members: Vec::new(), picker });
         }
-        let Some((filter, _)) = self.shared.get_key_value(shared) else {
-            return Added { batch, op: None };
-        };
-        let filter = filter.clone();
         let Some(group) = self.shared.get_mut(shared) else { return Added { batch, op: None } };
         if let Some(member) = group.members.iter_mut().find(|member| member.slot == slot) {
             let changed = member.online != online;
             (member.options, member.online) = (options, online);
-            let op = changed.then(|| group.report(filter));
+            let op = changed.then(|| group.report());
             return Added { batch: group.batch, op };
         }
         group.members.push(Member { slot, options, online });
         group.batch = batch;
-        Added { batch, op: Some(group.report(filter)) }
+        Added { batch, op: Some(group.report()) }
     }
 
     /// Removes a subscription; yields what to report.
@@ -155,12 +155,10 @@ impl Table {
                 Some(RouteOp::Plain { filter: filter.clone(), wanted: false })
             }
             Subscription::Shared(shared) => {
-                let (filter, _) = self.shared.get_key_value(shared)?;
-                let filter = filter.clone();
                 let group = self.shared.get_mut(shared)?;
                 let at = group.members.iter().position(|member| member.slot == slot)?;
                 group.members.remove(at);
-                let op = group.report(filter);
+                let op = group.report();
                 if group.members.is_empty() {
                     self.shared.remove(shared);
                 }
@@ -177,11 +175,10 @@ impl Table {
         shared: &SharedFilter,
         online: bool,
     ) -> Option<RouteOp> {
-        let filter = self.shared.get_key_value(shared)?.0.clone();
         let group = self.shared.get_mut(shared)?;
         let member = group.members.iter_mut().find(|member| member.slot == slot)?;
         let changed = std::mem::replace(&mut member.online, online) != online;
-        changed.then(|| group.report(filter))
+        changed.then(|| group.report())
     }
 
     /// What a member of a group gets messages with.
@@ -192,7 +189,7 @@ impl Table {
     ) -> Option<MatchedOptions> {
         let group = self.shared.get(filter)?;
         let member = group.members.iter().find(|member| member.slot == slot)?;
-        Some(member.options.matched(false)?.for_shared(filter.clone()))
+        Some(member.options.matched(false)?.for_shared(group.filter.clone()))
     }
 
     /// Whether a group has a connected member on this worker besides one.
@@ -259,7 +256,7 @@ impl Table {
         let group = self.shared.get_mut(filter)?;
         let index = group.picker.pick(&group.members, message, tried)?;
         let member = group.members.get(index)?;
-        let matched = member.options.matched(false)?.for_shared(filter.clone());
+        let matched = member.options.matched(false)?.for_shared(group.filter.clone());
         Some((member.slot, matched))
     }
 }

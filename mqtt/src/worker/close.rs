@@ -53,16 +53,15 @@ impl Worker {
     pub(crate) fn close(&mut self, key: SlotKey, close: Close) -> Step {
         let now = self.now;
         let Some(slot) = self.slots.get_mut(key) else { return Step::End };
-        let Some(conn) = slot.conn.take() else { return Step::End };
-        if let Some(code) = close.code {
-            let (encoder, text) = (conn.encoder, close.text);
-            let text = Some(text).filter(|text| !text.is_empty());
-            let reference = self.shared.drain.reference_for(code);
-            let disconnect = Disconnect { code, reason: text, reference: reference.as_deref() };
-            // A gated output is dropped: the store may be the reason for closing.
-            drop(conn.io.with_write_buf(|out| encoder.disconnect(disconnect, out)));
-        }
-        conn.io.close();
+        let Some(mut conn) = slot.conn.take() else { return Step::End };
+        conn.output.close(|out| {
+            if let Some(code) = close.code {
+                let reason = Some(close.text).filter(|text| !text.is_empty());
+                let reference = self.shared.drain.reference_for(code);
+                let disconnect = Disconnect { code, reason, reference: reference.as_deref() };
+                conn.encoder.disconnect(disconnect, out);
+            }
+        });
         let client = slot.client.clone();
         tracing::debug!(
             client_id = %client.client_id, reason = ?close.reason, text = close.text,
@@ -227,8 +226,8 @@ impl Worker {
 
     /// Ends connection and session after a panic: their state cannot be trusted.
     pub(super) fn end_after_panic(&mut self, key: SlotKey) {
-        if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.take()) {
-            conn.io.close();
+        if let Some(mut conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.take()) {
+            conn.output.close(|_| ());
             self.shared.metrics.clients.add(-1);
         }
         self.end_session(key);

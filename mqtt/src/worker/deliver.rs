@@ -3,20 +3,21 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use ntex_bytes::BytePages;
 use spanmq_clock::Instant;
 use spanmq_session::{
     AliasUse, Delivered, DropReason, Drops, MatchedOptions, Message, Outgoing, OutgoingPublish, QoS,
 };
 
-use super::Worker;
 use super::mail::{Delivery, SlotKey};
 use super::ticket::{Matched, Owner};
+use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::ports::Outcome;
 
 /// Bytes that one pump writes at most before the socket is looked at.
 const PUMP_BYTES: usize = 64 * 1024;
+/// A payload of this size is written from where it is, at the price of a system call of its own.
+const UNCOPIED_FROM: usize = 16 * 1024;
 /// For so many sessions a worker makes its own copy of a message that others hold too: threads that
 /// count references to the same one wait for each other at each session.
 const COPIED_FROM: usize = 8;
@@ -186,11 +187,11 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(key) else { return };
         slot.dirty = false;
         let Some(conn) = slot.conn.as_mut() else { return };
-        let is_stalled = conn.io.is_wr_backpressure();
+        let is_stalled = conn.output.io.is_wr_backpressure();
         if is_stalled {
             conn.stalled_since.get_or_insert(now);
         }
-        if is_stalled || conn.is_gate_full() {
+        if is_stalled || conn.output.is_gate_full() {
             let drops = slot.session.take_drops();
             self.count_drops(key, &drops);
             return;
@@ -213,30 +214,35 @@ impl Worker {
         if outgoing.is_empty() {
             return;
         }
-        let properties = &mut self.scratch.properties;
+        let Scratch { properties, packets: out, .. } = &mut self.scratch;
         let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
             return;
         };
         let encoder = conn.encoder;
         let mut sent = 0;
-        conn.write(|out| {
-            for packet in outgoing {
-                match packet {
-                    Outgoing::Publish(publish) => {
-                        sent += 1;
-                        write_publish(encoder, publish, properties, out);
+        out.clear();
+        for packet in outgoing {
+            match packet {
+                Outgoing::Publish(publish) => {
+                    sent += 1;
+                    write_head(encoder, publish, properties, out);
+                    let payload = &publish.message.payload;
+                    if payload.len() < UNCOPIED_FROM {
+                        out.extend_from_slice(payload);
+                    } else {
+                        conn.output.send(out, payload);
+                        out.clear();
                     }
-                    Outgoing::Pubrel { packet_id } => {
-                        if let Some(id) = NonZeroU16::new(*packet_id) {
-                            encoder.ack(kind::PUBREL, id, 0, out);
-                        }
+                }
+                Outgoing::Pubrel { packet_id } => {
+                    if let Some(id) = NonZeroU16::new(*packet_id) {
+                        encoder.ack(kind::PUBREL, id, 0, out);
                     }
                 }
             }
-        });
-        // The tick is over and nothing more comes for this client: what was written leaves while it
-        // is in the processor's cache. An error means that the socket is gone; its task knows.
-        let _ = conn.io.send_buf();
+        }
+        // Nothing more comes for this client in this tick: it leaves while it is in the processor's cache.
+        conn.output.send(out, &[]);
         self.shared.metrics.messages_sent.add(sent);
     }
 
@@ -257,11 +263,12 @@ impl Worker {
     }
 }
 
-fn write_publish(
+/// A PUBLISH up to its payload.
+fn write_head(
     encoder: Encoder,
     publish: &OutgoingPublish,
     properties: &mut Vec<u8>,
-    out: &mut BytePages,
+    out: &mut Vec<u8>,
 ) {
     let message = &publish.message;
     properties.clear();
@@ -281,7 +288,7 @@ fn write_publish(
         properties,
         payload: &message.payload,
     };
-    packet.write(encoder.version, out);
+    packet.write_head(encoder.version, out);
 }
 
 /// The property list of a PUBLISH to a client (MQTT 5.0 §3.3.2.3).

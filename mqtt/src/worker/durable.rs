@@ -87,7 +87,7 @@ impl Worker {
         self.store.awaited |= !self.scratch.ops.iter().all(JournalOp::may_wait);
         self.store.records.ops(&slot.client.client_id, self.scratch.ops.drain(..));
         if gates && let Some(conn) = slot.conn.as_mut() {
-            conn.hold_until(self.store.batch);
+            conn.output.hold_until(self.store.batch);
             self.store.gated.push_back((self.store.batch, key));
         }
         if let Some(ticket) = ticket {
@@ -116,7 +116,7 @@ impl Worker {
             && let Some(slot) = self.slots.get_mut(key).filter(|slot| slot.journaled)
             && let Some(conn) = slot.conn.as_mut()
         {
-            conn.hold_until(self.store.batch);
+            conn.output.hold_until(self.store.batch);
             self.store.gated.push_back((self.store.batch, key));
         }
     }
@@ -189,9 +189,10 @@ impl Worker {
         }
         while self.store.gated.front().is_some_and(|(of, _)| *of <= batch) {
             let Some((_, key)) = self.store.gated.pop_front() else { break };
-            if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
-                let was_full = conn.is_gate_full();
-                conn.stored(batch);
+            if let Some(output) = self.slots.output(key) {
+                let was_full = output.is_gate_full();
+                output.stored(batch);
+                self.send_later(key);
                 if was_full {
                     self.mark_dirty(key);
                 }

@@ -24,8 +24,17 @@ const NO_TICKET: u32 = u32::MAX;
 /// CONNECTs in one proposal: of ids and names with 64 KiB each, no more than half of what it takes.
 const QUESTIONS_MAX: usize = 32;
 
+/// A tick ends early after so many publishes, or bytes of them. What it has made then still fits the
+/// processor's cache when it is written and freed.
+const TICK_PUBLISHES_MAX: u64 = 512;
+const TICK_BYTES_MAX: usize = 256 * 1024;
+
 /// What a tick has collected.
 pub(crate) struct Outbox {
+    /// The publishes and bytes that were read.
+    pub(super) read: (u64, usize),
+    /// A member of a shared group on another worker is to answer a publish of the present read.
+    pub(super) awaits_member: bool,
     deliveries: Vec<Vec<Delivery>>,
     answers: Vec<Vec<(u32, Outcome)>>,
     peers: Vec<PeerBatch>,
@@ -49,6 +58,8 @@ pub(crate) struct Outbox {
     questions: Vec<Question>,
     /// Sessions to pump.
     dirty: Vec<SlotKey>,
+    /// Connections with answers to write.
+    pub(super) unsent: Vec<SlotKey>,
     /// Connections with control publishes.
     control: Vec<SlotKey>,
     /// Barriers to send behind this tick's deliveries.
@@ -82,6 +93,8 @@ pub(crate) enum CommandWaiter {
 impl Outbox {
     pub(crate) fn new(workers: usize) -> Self {
         Self {
+            read: (0, 0),
+            awaits_member: false,
             deliveries: (0..workers).map(|_| Vec::new()).collect(),
             answers: (0..workers).map(|_| Vec::new()).collect(),
             peers: Vec::new(),
@@ -96,6 +109,7 @@ impl Outbox {
             waiters: Vec::new(),
             questions: Vec::new(),
             dirty: Vec::new(),
+            unsent: Vec::new(),
             control: Vec::new(),
             barriers: Vec::new(),
         }
@@ -164,9 +178,17 @@ impl Outbox {
 }
 
 impl Worker {
+    /// Called between two reads.
+    pub(crate) fn end_long_tick(&mut self) {
+        let (publishes, bytes) = self.outbox.read;
+        if publishes >= TICK_PUBLISHES_MAX || bytes >= TICK_BYTES_MAX {
+            self.catch_panic(Self::flush);
+        }
+    }
+
     /// Ends the tick.
     pub(crate) fn flush(&mut self) {
-        self.now = Instant::now();
+        (self.now, self.outbox.read) = (Instant::now(), (0, 0));
         self.close_v3_refused();
         // First: whoever publishes now on another worker finds the new subscriber.
         self.send_routes();
@@ -193,6 +215,7 @@ impl Worker {
         self.send_peers();
         self.send_links();
         self.send_answers();
+        self.send_unsent();
     }
 
     /// Writes what waits for each session; a session may become dirty again while others are

@@ -62,7 +62,7 @@ impl Worker {
         if self.balancers.len() >= GROUPS_MAX && !self.balancers.contains_key(filter) {
             self.balancers.clear();
         }
-        self.balancers.entry(filter.clone()).or_insert_with(|| self.shared.balancers.of(filter))
+        self.balancers.entry_ref(filter).or_insert_with(|| self.shared.balancers.of(filter))
     }
 
     /// One member of the group in the whole cluster. What this node knows of itself is newer than
@@ -148,6 +148,7 @@ impl Worker {
         if worker == self.id {
             return self.deliver_group(message, filter, ticket, 0);
         }
+        self.outbox.awaits_member |= ticket.is_some();
         self.deliver_to(worker, message, Some(filter.clone()), ticket);
         Matched::Asked
     }

@@ -26,6 +26,7 @@ mod lease_wait;
 mod link_control;
 pub(crate) mod lookups;
 pub(crate) mod mail;
+pub(crate) mod output;
 mod overflow;
 mod packets;
 pub(crate) mod presence;
@@ -134,6 +135,7 @@ struct Scratch {
     outgoing: Vec<Outgoing>,
     ops: Vec<JournalOp>,
     properties: Vec<u8>,
+    packets: Vec<u8>,
     workers: Vec<Share>,
     nodes: Vec<Share>,
     /// The name in the last control publish.

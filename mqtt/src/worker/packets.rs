@@ -4,7 +4,6 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ntex_bytes::BytesMut;
 use spanmq_session::{
     AckOutcome, FlowId, InboundDecision, Message, Origin, Properties, PubrecOutcome, PubrelOutcome,
     QoS, reason,
@@ -22,8 +21,14 @@ use crate::config::DenyAction;
 use crate::ports::{Action, Outcome};
 
 impl Worker {
-    /// Handles every whole packet in the read buffer.
-    pub(crate) fn on_bytes(&mut self, key: SlotKey, number: u64, buf: &mut BytesMut) -> Step {
+    /// Handles the whole packets at the start of `came`, and yields how many bytes they are.
+    pub(crate) fn on_bytes(&mut self, key: SlotKey, number: u64, came: &[u8]) -> (usize, Step) {
+        let mut rest = came;
+        let step = self.guarded(key, |worker| worker.on_packets(key, number, &mut rest));
+        (came.len() - rest.len(), step.unwrap_or(Step::End))
+    }
+
+    fn on_packets(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
         self.begin();
         let now = self.now;
         let Some(conn) = self.conn(key, number) else { return Step::End };
@@ -31,7 +36,8 @@ impl Worker {
         let (version, limit) = (conn.version(), conn.listener.config.packet_bytes_max);
         let before = buf.len();
         let rulings_max = self.shared.ports.authorize.rulings_max();
-        let mut publishes = 0;
+        let (mut packets, mut publishes) = (0, 0);
+        self.outbox.awaits_member = false;
         let step = loop {
             let frame = match codec::cut(buf, limit) {
                 Ok(Some(frame)) if frame.is_complete(buf.len()) => frame,
@@ -41,22 +47,32 @@ impl Worker {
             if is_acknowledged_publish(frame) && self.waits_for_room(key) {
                 break Step::Full;
             }
-            let bytes = buf.get(..frame.total).unwrap_or_default();
+            let (bytes, rest) = buf.split_at(frame.total);
             if rulings_max.is_some_and(|max| self.needs_lookup(key, version, frame, bytes, max)) {
                 break Step::LookUp;
             }
+            packets += 1;
             publishes += u64::from(frame.kind() == kind::PUBLISH);
             let handled = self.on_packet(key, version, frame, bytes);
-            buf.advance_to(frame.total);
+            *buf = rest;
             if let Err(close) = handled {
                 break self.close(key, close);
             }
             match self.conn(key, number) {
                 None => break Step::End,
-                Some(conn) if conn.io.is_wr_backpressure() => break Step::Drain,
+                Some(conn) if conn.output.io.is_wr_backpressure() => break Step::Drain,
                 Some(_) => {}
             }
         };
+        if self.outbox.awaits_member
+            && publishes == packets
+            && let Some(conn) = self.conn(key, number).filter(|conn| !conn.answers.is_empty())
+        {
+            // Members take turns, so the first PUBACKs would leave in a write of their own.
+            conn.output.send_with_next();
+        }
+        self.outbox.read.0 += publishes;
+        self.outbox.read.1 += before - buf.len();
         // Once per read: all workers write to these counters.
         if publishes > 0 {
             self.shared.metrics.publishes_received.add(publishes);
@@ -113,14 +129,10 @@ impl Worker {
         (conn.number == number).then_some(conn)
     }
 
-    pub(super) fn write(
-        &mut self,
-        key: SlotKey,
-        write: impl FnOnce(Encoder, &mut ntex_bytes::BytePages),
-    ) {
+    pub(super) fn write(&mut self, key: SlotKey, write: impl FnOnce(Encoder, &mut Vec<u8>)) {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
-            let encoder = conn.encoder;
-            conn.write(|out| write(encoder, out));
+            write(conn.encoder, conn.output.buffer());
+            self.send_later(key);
         }
     }
 
@@ -286,6 +298,7 @@ impl Worker {
             return Err(Close::code(reason::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
         }
         conn.answer_in_order(ReadyAnswer { packet: Some(kind::PUBREC), id, code });
+        self.send_later(key);
         Ok(())
     }
 

@@ -185,7 +185,7 @@ impl Worker {
         let Some(conn) = slot.conn.as_mut() else { return };
         if conn.waits_for_room && !is_full {
             conn.waits_for_room = false;
-            conn.io.notify_dispatcher();
+            conn.output.io.notify_dispatcher();
         }
         let packet = answer.map(|answer| match answer {
             PublishAnswer::Puback => kind::PUBACK,
@@ -193,6 +193,7 @@ impl Worker {
         });
         let Some(id) = std::num::NonZeroU16::new(flow.packet_id) else { return };
         conn.answer(flow, ReadyAnswer { packet, id, code });
+        self.send_later(key);
     }
 
     /// A batch of this node's other parts.
@@ -345,9 +346,9 @@ impl super::slot::Conn {
         let told = self.ack_properties.iter().position(|(known, _)| *known == id.get());
         if let Some(at) = told.filter(|_| packet == kind::PUBACK) {
             let (_, property) = self.ack_properties.swap_remove(at);
-            return self.write(|out| encoder.puback_with(id, &property, out));
+            return encoder.puback_with(id, &property, self.output.buffer());
         }
-        self.write(|out| encoder.ack(packet, id, code, out));
+        encoder.ack(packet, id, code, self.output.buffer());
     }
 
     /// An answer to this flow is owed, after all that are owed already.

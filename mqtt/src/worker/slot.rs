@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indexmap::IndexMap;
-use ntex_bytes::BytePages;
-use ntex_io::IoRef;
 use spanmq_clock::Instant;
 use spanmq_session::{
     FlowId, MatchedOptions, Message, MessageId, Publisher, Session, SubscriptionOptions, Will,
@@ -17,6 +15,7 @@ use spanmq_topic::{Subscription, TopicFilter, TopicName};
 
 use super::denial_log::LoggedDenials;
 use super::mail::SlotKey;
+use super::output::Output;
 use crate::codec::{Encoder, Version};
 use crate::net::listener::{ListenerState, Permit};
 use crate::ports::{Action, Client, ControlPublish, LinkClient, Retained, Ruling, UserProperty};
@@ -102,7 +101,7 @@ pub(crate) struct Conn {
     pub(crate) number: u64,
     /// Of its publishes, see [`super::lane_of`].
     pub(crate) lane: u64,
-    pub(crate) io: IoRef,
+    pub(crate) output: Output,
     pub(crate) encoder: Encoder,
     /// Another broker that passes on what its clients publish.
     pub(crate) is_bridge: bool,
@@ -139,8 +138,6 @@ pub(crate) struct Conn {
     pub(crate) v3_refused: bool,
     /// What the log knows of its refusals.
     pub(super) logged_denials: LoggedDenials,
-    /// Output that waits for the store, with the batch it waits for.
-    gate: VecDeque<(u64, BytePages)>,
     /// Counts against the connection limits while it lives; of one that is relayed here, where the
     /// client is.
     pub(crate) _permit: Option<Permit>,
@@ -164,7 +161,7 @@ pub(crate) struct ReadyAnswer {
 pub(crate) struct ConnStart {
     pub(crate) number: u64,
     pub(crate) lane: u64,
-    pub(crate) io: IoRef,
+    pub(crate) output: Output,
     pub(crate) encoder: Encoder,
     pub(crate) is_bridge: bool,
     pub(crate) listener: Arc<ListenerState>,
@@ -180,7 +177,7 @@ impl Conn {
         Self {
             number: start.number,
             lane: start.lane,
-            io: start.io,
+            output: start.output,
             encoder: start.encoder,
             is_bridge: start.is_bridge,
             listener: start.listener,
@@ -202,45 +199,12 @@ impl Conn {
             ack_properties: Vec::new(),
             v3_refused: false,
             logged_denials: LoggedDenials::default(),
-            gate: VecDeque::new(),
             _permit: start.permit,
         }
     }
 
     pub(crate) fn version(&self) -> Version {
         self.encoder.version
-    }
-
-    /// Appends to the output; it is sent once at the end of the tick. An output that waits for the
-    /// store keeps all that follows behind it.
-    pub(crate) fn write(&mut self, write: impl FnOnce(&mut BytePages)) {
-        match self.gate.back_mut() {
-            Some((_, held)) => write(held),
-            // An error means that the socket is gone; its task ends the connection.
-            None => drop(self.io.with_write_buf(write)),
-        }
-    }
-
-    /// Whether so much waits for the store that further messages stay in the session's queue.
-    pub(crate) fn is_gate_full(&self) -> bool {
-        const BYTES_MAX: usize = 256 << 10;
-        self.gate.back().is_some_and(|(_, held)| held.len() >= BYTES_MAX)
-    }
-
-    /// From now on output waits until the store has written `batch`.
-    pub(crate) fn hold_until(&mut self, batch: u64) {
-        if self.gate.back().is_none_or(|(held, _)| *held < batch) {
-            self.gate.push_back((batch, BytePages::default()));
-        }
-    }
-
-    /// The store has written everything up to `batch`.
-    pub(crate) fn stored(&mut self, batch: u64) {
-        while self.gate.front().is_some_and(|(held, _)| *held <= batch) {
-            if let Some((_, mut pages)) = self.gate.pop_front() {
-                drop(self.io.with_write_buf(|out| pages.move_to(out)));
-            }
-        }
     }
 }
 
@@ -291,6 +255,10 @@ impl Slots {
     pub(crate) fn get_mut(&mut self, key: SlotKey) -> Option<&mut Slot> {
         let entry = self.entries.get_mut(key.index as usize)?;
         entry.slot.as_deref_mut().filter(|_| entry.generation == key.generation)
+    }
+
+    pub(super) fn output(&mut self, key: SlotKey) -> Option<&mut Output> {
+        Some(&mut self.get_mut(key)?.conn.as_mut()?.output)
     }
 
     /// By place alone: for subscriptions, which leave the table before their session does.
