@@ -106,20 +106,12 @@ impl NodeRoutes {
 
     /// Applies what a worker's tick has changed.
     pub(crate) fn report(&self, RouteBatch { worker, batch, ops }: RouteBatch) {
-        let (mut changes, mut unpublished) =
-            (Vec::with_capacity(ops.len()), HashMap::with_capacity(ops.len()));
+        let mut changes = Vec::with_capacity(ops.len());
         let mut sums = self.sums.lock();
         for op in ops {
             match op {
                 RouteOp::Plain { filter, wanted } => {
-                    let before = unpublished.get(&filter).copied();
-                    let before = before.unwrap_or_else(|| sums.view.workers_of(&filter));
-                    let bit = 1 << worker;
-                    let after = if wanted { before | bit } else { before & !bit };
-                    if after != before {
-                        unpublished.insert(filter.clone(), after);
-                        sums.plain(filter, before, after, &mut changes);
-                    }
+                    sums.plain(filter, worker, wanted, &mut changes)
                 }
                 RouteOp::Shared { filter, members, online } => {
                     let members = Members { worker, members, online };
@@ -145,19 +137,21 @@ impl NodeRoutes {
 }
 
 impl Sums {
+    /// A worker reports a filter as wanted and unwanted in turn. What the others want is published.
     fn plain(
         &mut self,
         filter: TopicFilter,
-        before: WorkerSet,
-        after: WorkerSet,
+        worker: u16,
+        wanted: bool,
         changes: &mut Vec<RouteChange>,
     ) {
-        if after == 0 {
-            changes.push(RouteChange::Remove(filter.clone().into()));
-        } else if before == 0 {
-            changes.push(RouteChange::Add(filter.clone().into()));
+        let others = self.view.workers_of(&filter) & !(1 << worker);
+        if others == 0 {
+            let change = if wanted { RouteChange::Add } else { RouteChange::Remove };
+            changes.push(change(filter.clone().into()));
         }
-        self.view.append(ViewOp::Plain { filter, workers: after });
+        let workers = others | WorkerSet::from(wanted) << worker;
+        self.view.append(ViewOp::Plain { filter, workers });
     }
 
     fn shared(&mut self, filter: Arc<SharedFilter>, now: Members, changes: &mut Vec<RouteChange>) {
@@ -201,7 +195,7 @@ mod tests {
         };
         let (add, remove) =
             (|f: &str| RouteChange::Add(f.into()), |f: &str| RouteChange::Remove(f.into()));
-        let back_and_forth = vec![op("a", true), op("a", false), op("a", true), op("a", true)];
+        let back_and_forth = vec![op("a", true), op("a", false), op("a", true)];
         assert_eq!(report(0, back_and_forth), [add("a"), remove("a"), add("a")]);
         assert_eq!(report(1, vec![op("a", true)]), []);
         assert_eq!(report(0, vec![op("a", false)]), []);

@@ -99,15 +99,22 @@ impl Worker {
             .is_some_and(|slot| !slot.replays.is_empty() && slot.session.inbox_room() > 0)
     }
 
-    /// Feeds the retained messages of new subscriptions, as many as the session takes now.
+    /// Feeds the retained messages of new subscriptions, as many as the session takes now. Most filters
+    /// have none, and those do not cost a tick each.
     pub(super) fn feed_replays(&mut self, key: SlotKey) {
-        let source = &self.shared.ports.retained;
-        let Some(slot) = self.slots.get_mut(key) else { return };
-        let Some(replay) = slot.replays.front_mut() else { return };
-        let room = slot.session.inbox_room().min(PORTION);
-        if room == 0 {
-            return;
+        for _ in 0..PORTION {
+            if self.feed_replay(key) != Some(true) {
+                return;
+            }
         }
+    }
+
+    /// One portion of the first replay. True: it has ended without a message.
+    fn feed_replay(&mut self, key: SlotKey) -> Option<bool> {
+        let source = &self.shared.ports.retained;
+        let slot = self.slots.get_mut(key)?;
+        let replay = slot.replays.front_mut()?;
+        let room = Some(slot.session.inbox_room().min(PORTION)).filter(|room| *room > 0)?;
         while replay.waiting.len() < room
             && let Some(cursor) = replay.cursor
         {
@@ -123,8 +130,12 @@ impl Worker {
         let portion: Vec<Retained> =
             replay.waiting.drain(..room.min(replay.waiting.len())).collect();
         let options = replay.options.clone();
-        if replay.waiting.is_empty() && replay.cursor.is_none() {
+        let has_ended = replay.waiting.is_empty() && replay.cursor.is_none();
+        if has_ended {
             slot.replays.pop_front();
+        }
+        if portion.is_empty() {
+            return Some(has_ended);
         }
         let now_ms = expiry_clock_ms();
         for retained in &portion {
@@ -132,5 +143,6 @@ impl Worker {
                 self.deliver_one(key.index, &Arc::new(message), &options, None);
             }
         }
+        Some(false)
     }
 }

@@ -80,6 +80,9 @@ impl Retained {
         limit: usize,
     ) -> (Vec<(TopicName, RetainedMessage)>, Option<usize>) {
         let mut page = Vec::new();
+        if self.count == 0 {
+            return (page, None);
+        }
         let wild = filter.contains(['+', '#']);
         let (first, end) = if wild {
             (cursor, SHARDS)
