@@ -9,8 +9,6 @@ use parking_lot::Mutex;
 use spanmq_session::Limits;
 use spanmq_state::NodeId;
 use spanmq_supervisor::Critical;
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
 use super::runtime::LocalRuntime;
@@ -87,18 +85,7 @@ impl Accepting {
         let accept = async {
             tokio::time::sleep(after).await;
             let socket = mio::net::TcpListener::from_std(socket);
-            #[expect(
-                deprecated,
-                reason = "the listener owns its descriptor; the successor is unsafe"
-            )]
-            match AsyncFd::with_interest(socket, Interest::READABLE) {
-                Ok(socket) => {
-                    crate::connection::accept::accept(shared.clone(), gate, state, socket).await
-                }
-                Err(error) => {
-                    tracing::error!(%error, listener = %state.config.name, "not listening")
-                }
-            }
+            crate::connection::accept::accept(shared.clone(), gate, state, socket).await;
         };
         tokio::select! {
             biased;

@@ -57,6 +57,12 @@ impl BrokerHandle {
         sync_presence(shared, client_id, epoch).await;
     }
 
+    /// Whether this instance has a session of the client.
+    #[must_use]
+    pub fn has_session(&self, client_id: &str) -> bool {
+        self.shared().clients.place(client_id).is_some()
+    }
+
     /// The session is installed elsewhere (`goes_on`) or has ended: what this node has of it, if
     /// it is older than `epoch`, goes, in memory and in the store.
     pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch, goes_on: bool) {

@@ -5,6 +5,7 @@ pub(crate) mod connect;
 mod fetch;
 mod refusal;
 pub(crate) mod relay;
+mod storm;
 
 use std::future::poll_fn;
 use std::io;

@@ -65,9 +65,17 @@ const ID_CHARS_MAX: usize = 1_024;
 
 /// Wildcards are legal in client IDs but not in topic names, so they are percent-encoded.
 pub(crate) fn topic(node: &str, client_id: &str, event: &str) -> Option<TopicName> {
-    let id: String = client_id.chars().take(ID_CHARS_MAX).collect();
-    let id = id.replace('+', "%2B").replace('#', "%23");
-    TopicName::new(format!("$SYS/brokers/{node}/clients/{id}/{event}")).ok()
+    let mut topic = String::with_capacity(128);
+    topic.extend(["$SYS/brokers/", node, "/clients/"]);
+    for letter in client_id.chars().take(ID_CHARS_MAX) {
+        match letter {
+            '+' => topic.push_str("%2B"),
+            '#' => topic.push_str("%23"),
+            _ => topic.push(letter),
+        }
+    }
+    topic.extend(["/", event]);
+    TopicName::new(topic).ok()
 }
 
 /// The fields that both events have.

@@ -46,7 +46,11 @@ impl Peers for InstancePeers {
     }
 
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
-        let raft = self.port.common.raft.clone();
+        let raft = &self.port.common.raft;
+        if raft.try_state().is_some_and(|it| it.sessions().wills_of(&client_id).next().is_none()) {
+            return Box::pin(std::future::ready(Vec::new()));
+        }
+        let raft = raft.clone();
         let broker =
             self.port.common.router.served.borrow().get(&self.home).map(|it| it.broker.clone());
         // On our runtime: the state may be held for a moment.

@@ -122,6 +122,10 @@ impl DirectoryFollower {
                 if frozen && previous.is_none_or(|previous| previous.node != me) {
                     return;
                 }
+                if previous.is_none() && !broker.has_session(&client_id) {
+                    // A new client: nothing of it is here, and it has left no will.
+                    return;
+                }
                 let raft = self.raft.clone();
                 self.spawn(async move {
                     if frozen {
