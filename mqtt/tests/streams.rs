@@ -111,7 +111,6 @@ fn a_client_that_never_stops_writing_leaves_room_for_the_others_of_its_worker() 
     });
 }
 
-// The PUBACKs of one read leave together when another worker has answered for its members.
 #[test]
 fn a_burst_for_a_group_on_several_workers_is_acknowledged_whole_and_shared_evenly() {
     let broker = TestBroker::start();
@@ -126,6 +125,31 @@ fn a_burst_for_a_group_on_several_workers_is_acknowledged_whole_and_shared_evenl
         (0..18).for_each(|_| drop(member.read_publish()));
         member.assert_silent();
     }
+}
+
+// Were the first PUBACK held for the second, the group's message would be given up before it came.
+#[test]
+fn a_message_that_waits_for_a_full_group_does_not_hold_up_the_answer_before_it() {
+    let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 1);
+    let mut member = Client::dial(broker.address(), true);
+    let one_in_flight = Connect { properties: vec![0x21, 0, 1], ..Connect::new("member") };
+    assert_eq!(member.connect(&one_in_flight).body[1], 0);
+    member.subscribe("$share/g/t", 1);
+    // On the other worker.
+    let mut publisher = Client::v3(broker.address(), "publisher");
+    for id in 1..=2 {
+        publisher.send(&numbered(id, 1));
+        publisher.read_kind(4);
+    }
+    let elsewhere = packet(0x32, &[0, 1, b'u', 0, 9]);
+    publisher.send(&[elsewhere, numbered(3, 1)].concat());
+    assert_eq!(publisher.read_kind(4).id(), 9);
+    for id in 1..=3 {
+        let publish = member.read_publish();
+        assert_eq!(publish.payload, payload(id, 1));
+        member.ack(4, publish.id);
+    }
+    assert_eq!(publisher.read_kind(4).id(), 3);
 }
 
 #[test]

@@ -33,8 +33,6 @@ const TICK_BYTES_MAX: usize = 256 * 1024;
 pub(crate) struct Outbox {
     /// The publishes and bytes that were read.
     pub(super) read: (u64, usize),
-    /// A member of a shared group on another worker is to answer a publish of the present read.
-    pub(super) awaits_member: bool,
     deliveries: Vec<Vec<Delivery>>,
     answers: Vec<Vec<(u32, Outcome)>>,
     peers: Vec<PeerBatch>,
@@ -94,7 +92,6 @@ impl Outbox {
     pub(crate) fn new(workers: usize) -> Self {
         Self {
             read: (0, 0),
-            awaits_member: false,
             deliveries: (0..workers).map(|_| Vec::new()).collect(),
             answers: (0..workers).map(|_| Vec::new()).collect(),
             peers: Vec::new(),

@@ -148,7 +148,6 @@ impl Worker {
         if worker == self.id {
             return self.deliver_group(message, filter, ticket, 0);
         }
-        self.outbox.awaits_member |= ticket.is_some();
         self.deliver_to(worker, message, Some(filter.clone()), ticket);
         Matched::Asked
     }

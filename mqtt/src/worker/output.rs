@@ -46,11 +46,6 @@ impl Output {
         }
     }
 
-    /// Keeps what was appended until the next packet follows, which the caller knows to be due.
-    pub(super) fn send_with_next(&mut self) {
-        self.is_listed = false;
-    }
-
     /// Writes `packets` and the last one's `payload` now, behind all that was appended.
     pub(super) fn send(&mut self, packets: &[u8], payload: &[u8]) {
         match self.gate.back_mut() {
@@ -126,9 +121,8 @@ impl Worker {
     /// The last step of a tick: all that the answers promise is on its way.
     pub(super) fn send_unsent(&mut self) {
         for key in self.outbox.unsent.drain(..) {
-            if let Some(output) = self.slots.output(key)
-                && std::mem::take(&mut output.is_listed)
-            {
+            if let Some(output) = self.slots.output(key) {
+                output.is_listed = false;
                 output.write(&[], &[]);
             }
         }

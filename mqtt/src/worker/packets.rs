@@ -36,8 +36,7 @@ impl Worker {
         let (version, limit) = (conn.version(), conn.listener.config.packet_bytes_max);
         let before = buf.len();
         let rulings_max = self.shared.ports.authorize.rulings_max();
-        let (mut packets, mut publishes) = (0, 0);
-        self.outbox.awaits_member = false;
+        let mut publishes = 0;
         let step = loop {
             let frame = match codec::cut(buf, limit) {
                 Ok(Some(frame)) if frame.is_complete(buf.len()) => frame,
@@ -51,7 +50,6 @@ impl Worker {
             if rulings_max.is_some_and(|max| self.needs_lookup(key, version, frame, bytes, max)) {
                 break Step::LookUp;
             }
-            packets += 1;
             publishes += u64::from(frame.kind() == kind::PUBLISH);
             let handled = self.on_packet(key, version, frame, bytes);
             *buf = rest;
@@ -64,13 +62,6 @@ impl Worker {
                 Some(_) => {}
             }
         };
-        if self.outbox.awaits_member
-            && publishes == packets
-            && let Some(conn) = self.conn(key, number).filter(|conn| !conn.answers.is_empty())
-        {
-            // Members take turns, so the first PUBACKs would leave in a write of their own.
-            conn.output.send_with_next();
-        }
         self.outbox.read.0 += publishes;
         self.outbox.read.1 += before - buf.len();
         // Once per read: all workers write to these counters.
