@@ -106,12 +106,20 @@ impl NodeRoutes {
 
     /// Applies what a worker's tick has changed.
     pub(crate) fn report(&self, RouteBatch { worker, batch, ops }: RouteBatch) {
-        let mut changes = Vec::with_capacity(ops.len());
+        let (mut changes, mut unpublished) =
+            (Vec::with_capacity(ops.len()), HashMap::with_capacity(ops.len()));
         let mut sums = self.sums.lock();
         for op in ops {
             match op {
                 RouteOp::Plain { filter, wanted } => {
-                    sums.plain(filter, worker, wanted, &mut changes)
+                    let before = unpublished.get(&filter).copied();
+                    let before = before.unwrap_or_else(|| sums.view.workers_of(&filter));
+                    let bit = 1 << worker;
+                    let after = if wanted { before | bit } else { before & !bit };
+                    if after != before {
+                        unpublished.insert(filter.clone(), after);
+                        sums.plain(filter, before, after, &mut changes);
+                    }
                 }
                 RouteOp::Shared { filter, members, online } => {
                     let members = Members { worker, members, online };
@@ -137,21 +145,19 @@ impl NodeRoutes {
 }
 
 impl Sums {
-    /// A worker reports a filter as wanted and unwanted in turn. What the others want is published.
     fn plain(
         &mut self,
         filter: TopicFilter,
-        worker: u16,
-        wanted: bool,
+        before: WorkerSet,
+        after: WorkerSet,
         changes: &mut Vec<RouteChange>,
     ) {
-        let others = self.view.workers_of(&filter) & !(1 << worker);
-        if others == 0 {
-            let change = if wanted { RouteChange::Add } else { RouteChange::Remove };
-            changes.push(change(filter.clone().into()));
+        if after == 0 {
+            changes.push(RouteChange::Remove(filter.clone().into()));
+        } else if before == 0 {
+            changes.push(RouteChange::Add(filter.clone().into()));
         }
-        let workers = others | WorkerSet::from(wanted) << worker;
-        self.view.append(ViewOp::Plain { filter, workers });
+        self.view.append(ViewOp::Plain { filter, workers: after });
     }
 
     fn shared(&mut self, filter: Arc<SharedFilter>, now: Members, changes: &mut Vec<RouteChange>) {
@@ -195,7 +201,7 @@ mod tests {
         };
         let (add, remove) =
             (|f: &str| RouteChange::Add(f.into()), |f: &str| RouteChange::Remove(f.into()));
-        let back_and_forth = vec![op("a", true), op("a", false), op("a", true)];
+        let back_and_forth = vec![op("a", true), op("a", false), op("a", true), op("a", true)];
         assert_eq!(report(0, back_and_forth), [add("a"), remove("a"), add("a")]);
         assert_eq!(report(1, vec![op("a", true)]), []);
         assert_eq!(report(0, vec![op("a", false)]), []);

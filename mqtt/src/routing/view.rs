@@ -51,15 +51,6 @@ impl Absorb<ViewOp> for View {
         }
     }
 
-    fn absorb_second(&mut self, mut op: ViewOp, first: &Self) {
-        match op {
-            ViewOp::Plain { filter, workers: workers @ 1.. } => {
-                self.plain.insert(filter, workers);
-            }
-            _ => self.absorb_first(&mut op, first),
-        }
-    }
-
     fn sync_with(&mut self, _: &Self) {
         // Called once, by the first publish, which the writer makes while both are empty.
     }
