@@ -50,7 +50,7 @@ pub enum Frame {
     },
 }
 
-/// A frame as it is read. bincode's own traits write the same bytes as serde's, in a third of the time.
+/// A frame as it is read. bincode's own traits write the same bytes as serde's, and can borrow.
 #[derive(BorrowDecode)]
 enum Borrowed<'a> {
     Items(u64, Vec<BorrowedItem<'a>>),

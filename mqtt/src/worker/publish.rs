@@ -240,9 +240,7 @@ impl Worker {
                     continue;
                 }
             };
-            // Nobody waits until other workers have QoS 0.
-            let awaited = message.qos.is_acknowledged().then_some(ticket);
-            let mut met = Matched::of(forward.plain && self.route_local(message, awaited));
+            let mut met = Matched::of(forward.plain && self.route_local(message, Some(ticket)));
             if forward.plain && self.shared.late_messages.any() {
                 met = met.max(Matched::of(self.take_late_message(from, message, ticket)));
             }
