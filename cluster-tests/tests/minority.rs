@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_tests::client::Client;
+use cluster_tests::client::{Client, Connect, Packet, Version, subscribe};
 use cluster_tests::harness::{Cluster, NodeOptions, eventually};
 
 const SETTLE: Duration = Duration::from_secs(20);
@@ -42,5 +42,28 @@ fn an_available_node_without_a_majority_goes_by_its_last_known_view() -> anyhow:
     let (_cluster, mut subscriber, mut publisher) = alone("available", "available")?;
     assert_eq!(publisher.publish("t", b"x", 1)?, 0);
     assert_eq!(subscriber.payload()?, b"x");
+    Ok(())
+}
+
+/// Only the first subscriber's route is proposed. The others are on another worker, or persistent.
+#[test]
+fn all_who_subscribe_to_a_filter_while_the_majority_goes_are_refused() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("refused", 3, &NodeOptions::without_copies())?;
+    let port = cluster.nodes[0].mqtt_port();
+    let connects = [Connect::new("a"), Connect::new("b"), Connect::new("c").persistent()];
+    let connect = |connect| Client::connect(port, connect).map(|(client, _)| client);
+    let mut clients = connects.iter().map(connect).collect::<anyhow::Result<Vec<_>>>()?;
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    for client in &mut clients {
+        client.send(&subscribe(Version::V5, 1, &[], &[(b"t", 1)]))?;
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    for client in &mut clients {
+        match client.receive(SETTLE)? {
+            Some(Packet::SubAck { codes, .. }) => assert_eq!(codes, [0x80]),
+            other => anyhow::bail!("{other:?}"),
+        }
+    }
     Ok(())
 }

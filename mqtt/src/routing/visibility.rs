@@ -106,6 +106,8 @@ impl Answering {
     pub(crate) async fn run(self, mut proposals: mpsc::UnboundedReceiver<InFlight>) {
         let (mut under_way, mut questions) = (FuturesOrdered::new(), FuturesOrdered::new());
         let mut applied = Vec::new();
+        // So many of those under way were made while one that has failed was.
+        let mut behind_failed = 0;
         loop {
             if questions.len() < QUESTIONS_MAX && !applied.is_empty() {
                 questions.push_back(self.ask(std::mem::take(&mut applied)));
@@ -116,7 +118,16 @@ impl Answering {
                 Some(proposal) = proposals.recv() => {
                     under_way.push_back(ended(proposal, self.forgotten.clone()));
                 }
-                Some(ended) = under_way.next() => {
+                Some(mut ended) = under_way.next() => {
+                    if ended.outcome == RouteOutcome::Failed {
+                        behind_failed = under_way.len();
+                    } else if behind_failed > 0 {
+                        behind_failed -= 1;
+                        if !ended.changes {
+                            // Its filters were not new here, so it may count on the failed one.
+                            ended.outcome = RouteOutcome::Failed;
+                        }
+                    }
                     self.proposed.ended(&ended);
                     applied.push(ended);
                 }
