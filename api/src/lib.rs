@@ -25,6 +25,7 @@ mod paths;
 pub mod ports;
 mod question;
 mod records;
+mod route_table;
 mod server;
 mod shared;
 mod stale;

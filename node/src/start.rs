@@ -376,6 +376,10 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
                 .then(|| (read.of(state.links().list(), &cluster), version))
         };
         if let Some((entries, version)) = found {
+            if !entries.is_empty() {
+                // An MQTT link subscribes to what the state has.
+                raft.need_routes();
+            }
             port.policy.follow_links(&entries);
             if seen.is_none() {
                 #[cfg(feature = "testing")]

@@ -93,6 +93,8 @@ pub(crate) struct Core {
     /// We lead, but let another node take over: entries would renew the others' trust in us.
     pub(crate) handing_over: AtomicBool,
     pub(crate) phase: watch::Sender<Phase>,
+    /// Whether routes may no longer be withheld. Who withholds some has a receiver.
+    pub(crate) routes_needed: watch::Sender<bool>,
     /// One membership change at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// Held by who asks to join, and by who bootstraps a cluster: each speaks to the same nodes, one

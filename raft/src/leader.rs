@@ -16,7 +16,7 @@ use crate::core::{Core, Metrics};
 use crate::leader_log::{not_leader, read_index, refused, write};
 use crate::reconfigure::reconfigure;
 use crate::types::NodeId;
-use crate::{codec, kinds, lease_tasks};
+use crate::{codec, kinds, lease_tasks, withheld};
 
 /// Pause before asking again: the port dials, an election runs.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -212,6 +212,9 @@ async fn admit(core: &Core, request: JoinRequest) -> Result<LeaderAnswer, Reques
     let admission =
         spanmq_membership::admit(&members, &request).map_err(|refusal| refused(&refusal))?;
     tracing::info!(node = request.node, name = %request.info.name, ?admission, "a node asks to be a member");
+    if request.node != core.me {
+        withheld::await_routes(core).await;
+    }
     fail_point("join::asked").await;
     let goal = Goal::Member { node: request.node, info: request.info };
     reconfigure(core, &goal).await?;

@@ -55,6 +55,7 @@ mod status;
 mod tasks;
 mod transfer;
 mod types;
+mod withheld;
 mod write_queue;
 
 pub use batcher::BatchLimits;
@@ -73,6 +74,7 @@ pub use stage::JoinError;
 pub use start::StartError;
 pub use status::{MemberStatus, Role, Status};
 pub use types::NodeId;
+pub use withheld::Withholding;
 
 /// What peers' answers and wires are made of.
 pub use spanmq_port::{

@@ -476,7 +476,6 @@ impl RaftNode {
         }
     }
 
-    #[cfg(test)]
     pub(crate) fn core(&self) -> &Arc<Core> {
         &self.0.core
     }

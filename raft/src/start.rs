@@ -118,6 +118,7 @@ pub(crate) async fn open(
         level: AtomicU32::new(0),
         handing_over: AtomicBool::new(false),
         phase: watch::Sender::new(Phase::Joining),
+        routes_needed: watch::Sender::new(false),
         changing: tokio::sync::Mutex::new(()),
         asking: tokio::sync::Mutex::new(()),
         options,

@@ -14,6 +14,7 @@ use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, limit_of};
 use crate::question::clients::{ClientFilter, SubscriptionFilter};
 use crate::question::{Question, Reply, ask_all, gather};
+use crate::route_table::RouteTable;
 use crate::shared::Shared;
 use crate::table::{Table, op};
 
@@ -239,16 +240,17 @@ async fn subscriptions(
     Ok(HttpResponse::Ok().json(page(data, limit, unreachable, cursor)))
 }
 
-/// From the replicated state as this node has it.
+/// As this node has them.
 async fn routes(
     shared: web::Data<Shared>,
     query: web::Query<RoutesQuery>,
 ) -> ApiResult<HttpResponse> {
     let limit = limit_of(query.limit)?;
     let after = paging::decode::<1>(query.cursor.as_deref())?.map(|[after]| after);
-    let state = shared.node.get(State::clone);
-    // All filters are looked at: beside the HTTP workers, on a copy that shares the tables.
-    let found = web::block(move || first_routes(&state, &query, after.as_deref(), limit + 1)).await;
+    let node = shared.node.clone();
+    // All filters are looked at: beside the HTTP workers.
+    let look = move || first_routes(&RouteTable::of(&*node), &query, after.as_deref(), limit + 1);
+    let found = web::block(look).await;
     let found = found.map_err(|_| ApiError::internal("The routes cannot be read"))?;
     let page = page(found, limit, Vec::new(), |last| paging::encode(&[&last.topic]));
     Ok(HttpResponse::Ok().json(page))
@@ -256,11 +258,12 @@ async fn routes(
 
 /// At most `limit` routes after `after`, by filter.
 fn first_routes(
-    state: &State,
+    table: &RouteTable,
     query: &RoutesQuery,
     after: Option<&str>,
     limit: usize,
 ) -> Vec<Route> {
+    let state = &table.state;
     let leads_to = |entry: &RouteEntry, name: &str| {
         let members =
             entry.groups().iter().flat_map(|group| group.members.iter().map(|(id, _)| id));
@@ -272,15 +275,13 @@ fn first_routes(
             && query.like_topic.as_ref().is_none_or(|part| filter.contains(part.as_str()))
             && query.node.as_ref().is_none_or(|node| leads_to(entry, node))
     };
-    let mut found: Vec<(&str, &RouteEntry)> = match &query.topic {
-        Some(topic) => {
-            state.routes().get(topic).map(|entry| (topic.as_str(), &**entry)).into_iter().collect()
-        }
-        None => state.routes().iter().map(|(filter, entry)| (&**filter, &**entry)).collect(),
+    let mut found: Vec<_> = match &query.topic {
+        Some(topic) => table.get(topic).map(|entry| (topic.as_str(), entry)).into_iter().collect(),
+        None => table.iter().collect(),
     };
     found.retain(|(filter, entry)| wanted(filter, entry));
     first(&mut found, limit, |a, b| a.0.cmp(b.0));
-    found.into_iter().map(|(filter, entry)| route(state, filter, entry)).collect()
+    found.into_iter().map(|(filter, entry)| route(state, filter, &entry)).collect()
 }
 
 /// Nodes by name.

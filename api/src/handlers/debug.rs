@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::clients::node_name;
 use crate::error::ApiError;
+use crate::route_table::RouteTable;
 use crate::shared::Shared;
 
 pub(crate) fn install(config: &mut ServiceConfig) {
@@ -34,18 +35,17 @@ async fn state(shared: web::Data<Shared>) -> impl Responder {
 /// The whole route table of this node: filter, or `$share/group/filter`, to nodes.
 async fn routes(shared: web::Data<Shared>) -> impl Responder {
     let mut table = Map::new();
-    shared.node.read(&mut |state| {
-        let name = |node: &u64| json!(node_name(state, *node));
-        for (filter, entry) in state.routes().iter() {
-            if !entry.nodes().is_empty() {
-                table.insert(filter.to_string(), entry.nodes().iter().map(name).collect());
-            }
-            for group in entry.groups() {
-                let members: Value = group.members.iter().map(|(node, _)| name(node)).collect();
-                table.insert(format!("$share/{}/{filter}", group.group), members);
-            }
+    let routes = RouteTable::of(&*shared.node);
+    let name = |node: &u64| json!(node_name(&routes.state, *node));
+    for (filter, entry) in routes.iter() {
+        if !entry.nodes().is_empty() {
+            table.insert(filter.to_string(), entry.nodes().iter().map(name).collect());
         }
-    });
+        for group in entry.groups() {
+            let members: Value = group.members.iter().map(|(node, _)| name(node)).collect();
+            table.insert(format!("$share/{}/{filter}", group.group), members);
+        }
+    }
     HttpResponse::Ok().json(table)
 }
 

@@ -110,10 +110,11 @@ fn sum(rows: Vec<NodeNumbers>) -> NodeNumbers {
 
 /// Sizes of the replicated state, as this node has it.
 pub(crate) fn replicated(node: &dyn Node) -> Numbers {
+    let withheld = node.broker().withheld_route_count() as u64;
     node.get(|state| {
         let remote = state.remotes().peers().map(|(_, peer)| peer.routes()).sum::<u64>();
         let counts = [
-            ("routes", state.routes().filters()),
+            ("routes", state.routes().filters() + withheld),
             ("cluster_sessions", state.sessions().count()),
             ("retained_messages", state.retained().count()),
             ("retained_bytes", state.retained().bytes()),

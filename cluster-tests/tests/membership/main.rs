@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 mod catching_up;
 mod copied;
 mod forming;
+mod growing;
 mod joining;
 mod shrinking;
 mod upgrade;

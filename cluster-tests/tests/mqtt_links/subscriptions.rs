@@ -26,6 +26,18 @@ fn only_what_somebody_wants_is_subscribed_and_only_for_as_long() -> Result<()> {
 }
 
 #[test]
+fn the_first_link_of_a_single_node_asks_for_what_clients_had_subscribed_before() -> Result<()> {
+    let (hub, site) = (single(HUB)?, single("site")?);
+    let mut early = listener(port(&site), "down/early")?;
+    link(&site, port(&hub), json!({}))?;
+    has_filters(&hub, "site", &["down/early"])?;
+    publish(port(&hub), "down/early", "1")?;
+    hears(&mut early, &["down/early=1"])?;
+    drop(early);
+    has_filters(&hub, "site", &[])
+}
+
+#[test]
 fn filters_dropped_during_an_outage_leave_the_session_and_deleting_the_link_ends_it() -> Result<()>
 {
     let hub = single(HUB)?;

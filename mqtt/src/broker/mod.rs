@@ -350,7 +350,21 @@ impl BrokerHandle {
     /// The filters of this node's clients, plain and shared: a snapshot, then changes.
     #[must_use]
     pub fn local_interest(&self) -> InterestStream {
-        self.shared().interest.follow()
+        let count = || self.each().iter().for_each(|it| it.shared().routes.count_interest());
+        self.shared().interest.follow(count)
+    }
+
+    /// The filters with plain subscribers here that the replicated state may lack, as a cluster of one
+    /// withholds them. Subscribing waits while they are collected.
+    #[must_use]
+    pub fn withheld_routes(&self) -> Vec<spanmq_topic::TopicFilter> {
+        self.each().iter().flat_map(|it| it.shared().routes.withheld()).collect()
+    }
+
+    /// How many filters the replicated state lacks for that reason.
+    #[must_use]
+    pub fn withheld_route_count(&self) -> usize {
+        self.each().iter().map(|it| it.shared().routes.withheld_count()).sum()
     }
 
     /// Tells the cluster all routes of this node again: it may have collected them while the node was

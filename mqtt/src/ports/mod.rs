@@ -60,6 +60,9 @@ pub enum ProposeError {
     Stopping,
 }
 
+/// Somebody who goes on when this is dropped.
+pub type Waiter = Box<dyn Send>;
+
 /// Changes of the replicated state.
 pub trait Propose: Directory + Send + Sync + 'static {
     /// Commits the commands, in order, and gives their replies once this node has applied them.
@@ -71,6 +74,12 @@ pub trait Propose: Directory + Send + Sync + 'static {
 
     /// Whether this node is the whole cluster for certain, and has applied all that was decided.
     fn is_alone(&self) -> bool;
+
+    /// `None`: the cluster needs all routes of this node. Otherwise ready when it begins to need those
+    /// of sessions that end with their connection.
+    fn routes_needed(&self) -> Option<BoxFuture<Waiter>> {
+        None
+    }
 
     /// Whether the session directory has this client, as far as this node has applied it.
     fn has_session(&self, client_id: &str) -> bool;

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::Fuse;
 use spanmq_state::Command;
 use spanmq_state::command::{RouteChange, RouteCommand};
 use spanmq_supervisor::Critical;
 use tokio::sync::{mpsc, oneshot};
 
-use super::node_routes::{Applied, NodeRoutes};
+use super::node_routes::{Applied, NodeRoutes, Telling};
 use super::visibility::{Answering, InFlight, Replies, RouteOutcome, is_done};
 use crate::config::Visibility;
 use crate::mailbox::Recipient;
-use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError};
+use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError, Waiter};
 
 /// Changes in one log entry at most.
 const CHANGES_PER_COMMAND: usize = 4_096;
@@ -44,6 +46,8 @@ struct Deferred {
     late: Vec<Applied>,
     /// Of batches that were refused because the cluster had forgotten this node.
     asking: Vec<oneshot::Sender<()>>,
+    /// Who needs the routes that were withheld.
+    waiter: Option<Waiter>,
 }
 
 /// Tells the cluster what the node wants, and the workers when it knows.
@@ -106,11 +110,12 @@ impl Announcer {
         };
         let answering = answering.run(answers);
         tokio::task::spawn_local(Critical::of("the task that answers subscribers", answering));
+        let mut needed = self.withhold();
         let is_long = self.recovered_changes > 8 * ROUTES_PER_PART;
         let mut announcing = if is_long { announce_after(CLIENTS_FIRST) } else { self.announce() };
         let recovered =
-            Applied { changes: Vec::new(), waiting: std::mem::take(&mut self.recovered) };
-        let mut waiting = Deferred { late: vec![recovered], asking: Vec::new() };
+            Applied { waiting: std::mem::take(&mut self.recovered), ..Applied::default() };
+        let mut waiting = Deferred { late: vec![recovered], asking: Vec::new(), waiter: None };
         let mut news = Vec::new();
         loop {
             tokio::select! {
@@ -121,6 +126,10 @@ impl Announcer {
                         Announcing::InProgress(_) => waiting.late.push(applied),
                         Announcing::Done => _ = answer.send(self.propose_applied(applied)),
                     }
+                }
+                waiter = &mut needed => {
+                    self.routes.set_telling(Telling::Announcing);
+                    (waiting.waiter, announcing) = (Some(waiter), self.announce());
                 }
                 // One that is under way may have been made before the routes were forgotten.
                 () = self.routes.forgotten.notified() => announcing = self.announce(),
@@ -143,15 +152,25 @@ impl Announcer {
         }
     }
 
+    /// Withholds routes if nobody needs them. Ready once, when somebody does.
+    fn withhold(&self) -> Fuse<BoxFuture<Waiter>> {
+        let Some(needed) = self.propose.routes_needed() else { return Fuse::terminated() };
+        self.routes.set_telling(Telling::Withheld);
+        needed.fuse()
+    }
+
     /// Tells those who wait what came of an announcement; yields what is next.
     fn settle(
         &self,
         announced: Announced,
-        Deferred { late, asking }: &mut Deferred,
+        Deferred { late, asking, waiter }: &mut Deferred,
         answer: &mpsc::UnboundedSender<InFlight>,
     ) -> Announcing {
         match announced {
             Announced::Yes => {
+                if waiter.take().is_some() {
+                    self.routes.set_telling(Telling::Told);
+                }
                 for asker in asking.drain(..) {
                     let _ = asker.send(());
                 }
@@ -172,17 +191,17 @@ impl Announcer {
         }
     }
 
-    fn propose_applied(&self, Applied { changes, waiting }: Applied) -> InFlight {
-        let replies = (!changes.is_empty()).then(|| self.propose_changes(changes));
+    fn propose_applied(&self, Applied { changes, keeps_order, waiting }: Applied) -> InFlight {
+        let replies = (keeps_order || !changes.is_empty()).then(|| self.propose_changes(&changes));
         InFlight { replies, waiting }
     }
 
-    fn propose_changes(&self, changes: Vec<RouteChange>) -> Replies {
+    fn propose_changes(&self, changes: &[RouteChange]) -> Replies {
         let Identity { node, incarnation, .. } = self.identity;
-        let commands = changes.chunks(CHANGES_PER_COMMAND).map(|changes| {
-            let changes = changes.to_vec();
-            Command::Route(RouteCommand::RouteBatch { node, incarnation, changes })
-        });
+        let parts = changes.chunks(CHANGES_PER_COMMAND).map(<[_]>::to_vec);
+        let commands = parts
+            .chain(changes.is_empty().then(Vec::new))
+            .map(|changes| Command::Route(RouteCommand::RouteBatch { node, incarnation, changes }));
         self.propose.propose(commands.collect())
     }
 

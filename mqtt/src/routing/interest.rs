@@ -1,9 +1,11 @@
 //! What this node's clients want, for cluster linking: a snapshot, then changes.
 //!
-//! Counts the subscriptions of sessions that end with their connection. Those of persistent sessions
-//! are known to all nodes from the session directory, which has events of its own.
+//! It has the filters of sessions that end with their connection, summed over the homes that the node
+//! serves, and only once somebody follows. Those of persistent sessions are known to all nodes from the
+//! session directory, which has events of its own.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
@@ -11,7 +13,10 @@ use parking_lot::Mutex;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 
-/// A subscription of a session that ends with its connection came (true) or went.
+/// Filters that are counted at a time; workers wait for no more.
+const COUNTED_AT_ONCE: usize = 1_024;
+
+/// A home has begun (true) or ceased to want a filter.
 pub(crate) type Subscribed = (Subscription, bool);
 
 /// A change of the node's interest: the first subscriber of a filter came, or the last went.
@@ -36,12 +41,14 @@ pub enum InterestEvent {
 #[derive(Debug, Default)]
 pub(crate) struct InterestHub {
     state: Mutex<State>,
+    is_counting: AtomicBool,
+    first_count: OnceLock<()>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// With the number of subscriptions.
-    wanted: HashMap<Subscription, u64>,
+    /// With the number of homes. Below zero where a filter went before the first count has reached it.
+    wanted: HashMap<Subscription, i32>,
     streams: Vec<std::sync::Weak<Stream>>,
 }
 
@@ -61,18 +68,29 @@ struct Pending {
 impl State {
     /// Whether it was the first or the last of its filter.
     fn count(&mut self, filter: &Subscription, came: bool) -> bool {
-        match (self.wanted.entry(filter.clone()), came) {
-            (entry, true) => *entry.and_modify(|count| *count += 1).or_insert(1) == 1,
-            (Entry::Occupied(last), false) if *last.get() == 1 => last.remove() == 1,
-            (entry, false) => {
-                entry.and_modify(|count| *count -= 1);
-                false
-            }
-        }
+        let step = if came { 1 } else { -1 };
+        let count = match self.wanted.entry(filter.clone()) {
+            Entry::Occupied(last) if *last.get() == -step => last.remove() + step,
+            entry => *entry.and_modify(|count| *count += step).or_insert(step),
+        };
+        if came { count == 1 } else { count == 0 }
     }
 }
 
 impl InterestHub {
+    /// Whether changes are to be applied.
+    pub(crate) fn is_counting(&self) -> bool {
+        self.is_counting.load(Ordering::SeqCst)
+    }
+
+    /// Counts what was wanted before anybody followed.
+    pub(crate) fn count_earlier(&self, filters: Vec<Subscription>) {
+        let mut filters = filters.into_iter().map(|filter| (filter, true)).peekable();
+        while filters.peek().is_some() {
+            self.apply(filters.by_ref().take(COUNTED_AT_ONCE).collect());
+        }
+    }
+
     pub(crate) fn apply(&self, subscribed: Vec<Subscribed>) {
         let mut state = self.state.lock();
         let changes = subscribed.into_iter().filter_map(|(filter, came)| {
@@ -94,7 +112,12 @@ impl InterestHub {
         });
     }
 
-    pub(crate) fn follow(&self) -> InterestStream {
+    /// `count`: has every home count what it wants, if nobody has followed before.
+    pub(crate) fn follow(&self, count: impl FnOnce()) -> InterestStream {
+        self.first_count.get_or_init(|| {
+            self.is_counting.store(true, Ordering::SeqCst);
+            count();
+        });
         let stream = Arc::new(Stream::default());
         let mut state = self.state.lock();
         stream.pending.lock().snapshot = Some(state.wanted.keys().cloned().collect());
@@ -150,7 +173,7 @@ mod tests {
     fn a_follower_sees_what_is_there_and_then_the_newest_change_of_each_filter() {
         let hub = InterestHub::default();
         hub.apply(subscribed(&[("a", true), ("b", true), ("b", false)]));
-        let mut stream = hub.follow();
+        let mut stream = hub.follow(|| ());
         assert_eq!(stream.try_next(), Some(InterestEvent::Snapshot(vec!["a".parse().unwrap()])));
         assert_eq!(stream.try_next(), None);
         hub.apply(subscribed(&[("c", true)]));
@@ -162,7 +185,7 @@ mod tests {
     fn only_the_first_and_the_last_subscription_of_a_filter_are_told() {
         let hub = InterestHub::default();
         hub.apply(subscribed(&[("a", true)]));
-        let mut stream = hub.follow();
+        let mut stream = hub.follow(|| ());
         stream.try_next();
         hub.apply(subscribed(&[("a", true), ("a", false), ("b", false)]));
         assert_eq!(stream.try_next(), None);
@@ -171,9 +194,19 @@ mod tests {
     }
 
     #[test]
+    fn a_filter_that_goes_during_the_first_count_is_not_told() {
+        let hub = InterestHub::default();
+        let mut stream = hub.follow(|| {
+            hub.apply(subscribed(&[("a", false), ("b", false), ("b", true)]));
+            hub.count_earlier(vec!["a".parse().unwrap(), "b".parse().unwrap()]);
+        });
+        assert_eq!(stream.try_next(), Some(InterestEvent::Snapshot(vec!["b".parse().unwrap()])));
+    }
+
+    #[test]
     fn a_dropped_follower_is_forgotten() {
         let hub = InterestHub::default();
-        drop(hub.follow());
+        drop(hub.follow(|| ()));
         hub.apply(subscribed(&[("a", true)]));
         assert!(hub.state.lock().streams.is_empty());
     }

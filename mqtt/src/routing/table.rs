@@ -9,15 +9,31 @@ use spanmq_session::{
 };
 use spanmq_topic::{FilterTable, SharedFilter, Subscription, TopicFilter};
 
-use super::node_routes::RouteOp;
+use super::node_routes::{RouteOp, WantedBy};
+
+/// A session, as the table knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Subscriber {
+    pub(crate) slot: u32,
+    /// It ends with its connection.
+    pub(crate) is_transient: bool,
+}
 
 /// The plain subscribers of one filter.
 #[derive(Default)]
 struct Subscribers {
-    /// Batch of route changes that made the filter known; SUBACKs wait for it.
+    /// Batch of route changes that last added to what is known of the filter; SUBACKs wait for it.
     batch: u64,
     /// Most filters have one subscriber, which needs no memory of its own.
     list: SmallVec<[(u32, SubscriptionOptions); 1]>,
+    /// How many of them end with their connection.
+    transient: usize,
+}
+
+impl Subscribers {
+    fn wanted_by(&self) -> WantedBy {
+        WantedBy { transient: self.transient > 0, persistent: self.list.len() > self.transient }
+    }
 }
 
 /// The members of one shared group on this worker.
@@ -34,7 +50,9 @@ impl Group {
         let filter = self.filter.clone();
         let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
         let online = self.members.iter().filter(|member| member.online).count();
-        RouteOp::Shared { filter, members: count(self.members.len()), online: count(online) }
+        let has_transient = self.members.iter().any(|member| member.is_transient);
+        let (members, online) = (count(self.members.len()), count(online));
+        RouteOp::Shared { filter, members, online, has_transient }
     }
 }
 
@@ -42,6 +60,7 @@ struct Member {
     slot: u32,
     options: SubscriptionOptions,
     online: bool,
+    is_transient: bool,
 }
 
 impl SharedMember for Member {
@@ -83,41 +102,45 @@ impl Table {
     /// carry the reported change.
     pub(crate) fn add(
         &mut self,
-        slot: u32,
+        who: Subscriber,
         filter: &Subscription,
         options: SubscriptionOptions,
         online: bool,
         batch: u64,
     ) -> Added {
         match filter {
-            Subscription::Plain(filter) => self.add_plain(slot, filter, options, batch),
-            Subscription::Shared(shared) => self.add_shared(slot, shared, options, online, batch),
+            Subscription::Plain(filter) => self.add_plain(who, filter, options, batch),
+            Subscription::Shared(shared) => self.add_shared(who, shared, options, online, batch),
         }
     }
 
     fn add_plain(
         &mut self,
-        slot: u32,
+        who: Subscriber,
         filter: &TopicFilter,
         options: SubscriptionOptions,
         batch: u64,
     ) -> Added {
         let entry = self.plain.get_or_insert_with(filter, Subscribers::default);
-        let is_new = entry.list.is_empty();
-        match entry.list.iter_mut().rev().find(|(of, _)| *of == slot) {
+        let before = entry.wanted_by();
+        match entry.list.iter_mut().rev().find(|(of, _)| *of == who.slot) {
             Some(known) => known.1 = options,
-            None => entry.list.push((slot, options)),
+            None => {
+                entry.list.push((who.slot, options));
+                entry.transient += usize::from(who.is_transient);
+            }
         }
-        if is_new {
+        let by = entry.wanted_by();
+        if by != before {
             entry.batch = batch;
         }
-        let op = is_new.then(|| RouteOp::Plain { filter: filter.clone(), wanted: true });
+        let op = (by != before).then(|| RouteOp::Plain { filter: filter.clone(), by });
         Added { batch: entry.batch, op }
     }
 
     fn add_shared(
         &mut self,
-        slot: u32,
+        Subscriber { slot, is_transient }: Subscriber,
         shared: &SharedFilter,
         options: SubscriptionOptions,
         online: bool,
@@ -136,23 +159,26 @@ impl Table {
             let op = changed.then(|| group.report());
             return Added { batch: group.batch, op };
         }
-        group.members.push(Member { slot, options, online });
+        group.members.push(Member { slot, options, online, is_transient });
         group.batch = batch;
         Added { batch, op: Some(group.report()) }
     }
 
     /// Removes a subscription; yields what to report.
-    pub(crate) fn remove(&mut self, slot: u32, filter: &Subscription) -> Option<RouteOp> {
+    pub(crate) fn remove(&mut self, who: Subscriber, filter: &Subscription) -> Option<RouteOp> {
+        let slot = who.slot;
         match filter {
             Subscription::Plain(filter) => {
                 let entry = self.plain.get_mut(filter)?;
                 let at = entry.list.iter().rposition(|(of, _)| *of == slot)?;
+                let before = entry.wanted_by();
                 entry.list.swap_remove(at);
-                if !entry.list.is_empty() {
-                    return None;
+                entry.transient -= usize::from(who.is_transient);
+                let by = entry.wanted_by();
+                if entry.list.is_empty() {
+                    self.plain.remove(filter);
                 }
-                self.plain.remove(filter);
-                Some(RouteOp::Plain { filter: filter.clone(), wanted: false })
+                (by != before).then(|| RouteOp::Plain { filter: filter.clone(), by })
             }
             Subscription::Shared(shared) => {
                 let group = self.shared.get_mut(shared)?;
@@ -281,17 +307,38 @@ mod tests {
         filter.parse().unwrap()
     }
 
+    fn clean(slot: u32) -> Subscriber {
+        Subscriber { slot, is_transient: true }
+    }
+
     #[test]
     fn only_the_first_and_the_last_subscriber_are_reported() {
         let mut table = Table::default();
         let options = SubscriptionOptions::default();
-        assert!(table.add(1, &plain("a/+"), options, true, 7).op.is_some());
-        let second = table.add(2, &plain("a/+"), options, true, 8);
+        assert!(table.add(clean(1), &plain("a/+"), options, true, 7).op.is_some());
+        let second = table.add(clean(2), &plain("a/+"), options, true, 8);
         assert!(second.op.is_none());
         assert_eq!(second.batch, 7, "visible as soon as the first one is");
-        assert!(table.remove(1, &plain("a/+")).is_none());
-        assert!(table.remove(2, &plain("a/+")).is_some());
-        assert!(table.remove(2, &plain("a/+")).is_none());
+        assert!(table.remove(clean(1), &plain("a/+")).is_none());
+        assert!(table.remove(clean(2), &plain("a/+")).is_some());
+        assert!(table.remove(clean(2), &plain("a/+")).is_none());
+    }
+
+    #[test]
+    fn the_first_and_the_last_of_each_kind_are_reported_and_waited_for() {
+        let (mut table, filter) = (Table::default(), plain("a"));
+        let options = SubscriptionOptions::default();
+        let by = |op: Option<RouteOp>| match op {
+            Some(RouteOp::Plain { by, .. }) => (by.transient, by.persistent),
+            other => panic!("{other:?}"),
+        };
+        let persistent = Subscriber { slot: 2, is_transient: false };
+        assert_eq!(by(table.add(clean(1), &filter, options, true, 7).op), (true, false));
+        let added = table.add(persistent, &filter, options, true, 8);
+        assert_eq!((by(added.op), added.batch), ((true, true), 8));
+        assert!(table.add(clean(1), &filter, options, true, 9).op.is_none());
+        assert_eq!(by(table.remove(clean(1), &filter)), (false, true));
+        assert_eq!(by(table.remove(persistent, &filter)), (false, false));
     }
 
     #[test]
@@ -300,7 +347,7 @@ mod tests {
         let options = SubscriptionOptions::default();
         let all = [(1, "a/+"), (1, "a/b"), (2, "a/#"), (3, "$share/g/a/b"), (4, "b")];
         for (slot, filter) in all {
-            table.add(slot, &plain(filter), options, true, 1);
+            table.add(clean(slot), &plain(filter), options, true, 1);
         }
         assert_eq!(table.interested("a/b"), [1, 2, 3]);
         assert_eq!(table.subscribers(&plain("a/b")), [1]);
@@ -321,12 +368,12 @@ mod tests {
             Some(RouteOp::Shared { online, .. }) => online,
             other => panic!("{other:?}"),
         };
-        assert_eq!(members(table.add(1, &filter, options, true, 1).op), 1);
-        assert_eq!(members(table.add(2, &filter, options, true, 2).op), 2);
+        assert_eq!(members(table.add(clean(1), &filter, options, true, 1).op), 1);
+        assert_eq!(members(table.add(clean(2), &filter, options, true, 2).op), 2);
         let Subscription::Shared(shared) = &filter else { panic!("{filter:?}") };
         assert_eq!(online(table.set_online(1, shared, false)), 1);
         assert!(table.set_online(1, shared, false).is_none());
-        assert_eq!(members(table.remove(1, &filter)), 1);
-        assert_eq!(members(table.remove(2, &filter)), 0);
+        assert_eq!(members(table.remove(clean(1), &filter)), 1);
+        assert_eq!(members(table.remove(clean(2), &filter)), 0);
     }
 }

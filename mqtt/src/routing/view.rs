@@ -11,9 +11,23 @@ use spanmq_topic::{FilterTable, SharedFilter, TopicFilter, TopicName};
 /// Workers as bits; more than 64 are never started.
 pub(crate) type WorkerSet = u64;
 
+/// The workers with plain subscribers of one filter.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Workers {
+    /// With sessions that end with their connection.
+    pub(crate) transient: WorkerSet,
+    pub(crate) persistent: WorkerSet,
+}
+
+impl Workers {
+    pub(crate) fn all(self) -> WorkerSet {
+        self.transient | self.persistent
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct View {
-    plain: FilterTable<WorkerSet>,
+    plain: FilterTable<Workers>,
     shared: HashMap<Arc<SharedFilter>, Vec<Members>>,
 }
 
@@ -24,11 +38,13 @@ pub(crate) struct Members {
     pub(crate) members: u32,
     /// Of these, with a client that is connected.
     pub(crate) online: u32,
+    /// One of them ends with its connection.
+    pub(crate) has_transient: bool,
 }
 
 pub(crate) enum ViewOp {
-    /// These workers have plain subscribers now; 0 removes the filter.
-    Plain { filter: TopicFilter, workers: WorkerSet },
+    /// These workers have plain subscribers now; none removes the filter.
+    Plain { filter: TopicFilter, workers: Workers },
     /// These workers have members of the group now.
     Shared { filter: Arc<SharedFilter>, workers: Vec<Members> },
 }
@@ -36,7 +52,7 @@ pub(crate) enum ViewOp {
 impl Absorb<ViewOp> for View {
     fn absorb_first(&mut self, op: &mut ViewOp, _: &Self) {
         match op {
-            ViewOp::Plain { filter, workers: 0 } => {
+            ViewOp::Plain { filter, workers } if workers.all() == 0 => {
                 self.plain.remove(filter.as_str());
             }
             ViewOp::Plain { filter, workers } => {
@@ -48,6 +64,15 @@ impl Absorb<ViewOp> for View {
             ViewOp::Shared { filter, workers } => {
                 self.shared.insert(filter.clone(), workers.clone());
             }
+        }
+    }
+
+    fn absorb_second(&mut self, mut op: ViewOp, first: &Self) {
+        match op {
+            ViewOp::Plain { filter, workers } if workers.all() != 0 => {
+                self.plain.insert(filter, workers);
+            }
+            _ => self.absorb_first(&mut op, first),
         }
     }
 
@@ -75,15 +100,15 @@ impl ViewWriter {
     }
 
     /// The workers with plain subscribers of exactly this filter, as published.
-    pub(crate) fn workers_of(&self, filter: &TopicFilter) -> WorkerSet {
+    pub(crate) fn workers_of(&self, filter: &TopicFilter) -> Workers {
         let view = self.0.enter();
-        view.and_then(|view| view.plain.get(filter).copied()).unwrap_or(0)
+        view.and_then(|view| view.plain.get(filter).copied()).unwrap_or_default()
     }
 
     /// Calls `each` with every filter that has plain subscribers, as published.
-    pub(crate) fn for_each_plain(&self, each: impl FnMut(&TopicFilter)) {
+    pub(crate) fn for_each_plain(&self, mut each: impl FnMut(&TopicFilter, Workers)) {
         if let Some(view) = self.0.enter() {
-            view.plain.iter().map(|(filter, _)| filter).for_each(each);
+            view.plain.iter().for_each(|(filter, workers)| each(filter, *workers));
         }
     }
 
@@ -105,7 +130,7 @@ impl ViewReader {
     pub(crate) fn workers(&self, topic: &TopicName) -> WorkerSet {
         let mut workers = 0;
         if let Some(view) = self.0.enter() {
-            view.plain.for_each_match(topic, |set| workers |= set);
+            view.plain.for_each_match(topic, |set| workers |= set.all());
         }
         workers
     }
@@ -142,13 +167,14 @@ mod tests {
     fn readers_see_what_was_published_and_nothing_before() {
         let (mut writer, factory) = view();
         let reader = ViewReader::new(&factory);
+        let on = |transient, persistent| Workers { transient, persistent };
         let topic: TopicName = "a/b".parse().unwrap();
-        writer.append(ViewOp::Plain { filter: "a/+".parse().unwrap(), workers: 0b10 });
-        writer.append(ViewOp::Plain { filter: "a/b".parse().unwrap(), workers: 0b01 });
+        writer.append(ViewOp::Plain { filter: "a/+".parse().unwrap(), workers: on(0b10, 0) });
+        writer.append(ViewOp::Plain { filter: "a/b".parse().unwrap(), workers: on(0, 0b01) });
         assert_eq!(reader.workers(&topic), 0);
         writer.publish();
         assert_eq!(reader.workers(&topic), 0b11);
-        writer.append(ViewOp::Plain { filter: "a/+".parse().unwrap(), workers: 0 });
+        writer.append(ViewOp::Plain { filter: "a/+".parse().unwrap(), workers: on(0, 0) });
         writer.publish();
         assert_eq!(reader.workers(&topic), 0b01);
         writer.publish();

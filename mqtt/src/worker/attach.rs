@@ -16,6 +16,7 @@ use super::mail::SlotKey;
 use super::slot::{Conn, ConnStart, Slot};
 use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
+use crate::routing::table::Subscriber;
 
 /// Everything that is decided when a connection gets its session.
 pub(crate) struct Attach {
@@ -87,13 +88,11 @@ impl Worker {
             .subscriptions()
             .map(|(filter, options)| (filter.clone(), *options))
             .collect();
-        if slot.transient {
-            filters.iter().for_each(|(filter, _)| self.outbox.subscribed(filter.clone(), true));
-        }
+        let is_transient = slot.transient;
         let key = self.slots.insert(slot);
-        let mut batch = 0;
+        let (who, mut batch) = (Subscriber { slot: key.index, is_transient }, 0);
         for (filter, options) in &filters {
-            let added = self.table.add(key.index, filter, *options, online, self.route_batch);
+            let added = self.table.add(who, filter, *options, online, self.route_batch);
             batch = batch.max(added.batch);
             if let Some(op) = added.op {
                 self.outbox.route(op);

@@ -209,10 +209,7 @@ impl Worker {
     pub(super) fn remove(&mut self, key: SlotKey) -> Option<Box<super::slot::Slot>> {
         let slot = self.slots.remove(key)?;
         for (filter, _) in slot.session.subscriptions() {
-            if slot.transient {
-                self.outbox.subscribed(filter.clone(), false);
-            }
-            if let Some(op) = self.table.remove(key.index, filter) {
+            if let Some(op) = self.table.remove(slot.subscriber(key), filter) {
                 self.outbox.route(op);
             }
         }

@@ -8,14 +8,12 @@ use futures_util::FutureExt as _;
 use spanmq_clock::Instant;
 use spanmq_state::command::SessionCommand;
 use spanmq_state::{Command, NodeId, Reply};
-use spanmq_topic::Subscription;
 use tokio::sync::oneshot;
 
 use super::Worker;
 use super::barrier::Barrier;
 use super::mail::{Delivery, Mail, SlotKey};
 use crate::ports::{BUSY, BoxFuture, Done, Forward, LinkForward, Outcome, ProposeError};
-use crate::routing::interest::Subscribed;
 use crate::routing::node_routes::{RouteBatch, RouteOp};
 
 /// Stands for "nobody waits" in the list of a batch's tickets.
@@ -46,8 +44,6 @@ pub(crate) struct Outbox {
     links: Vec<LinkForward>,
     link_tickets: Vec<u32>,
     routes: Vec<RouteOp>,
-    /// For linking.
-    interest: Vec<Subscribed>,
     commands: Vec<Command>,
     /// Who gets the reply to the command at the same place.
     waiters: Vec<CommandWaiter>,
@@ -101,7 +97,6 @@ impl Outbox {
             links: Vec::new(),
             link_tickets: Vec::new(),
             routes: Vec::new(),
-            interest: Vec::new(),
             commands: Vec::new(),
             waiters: Vec::new(),
             questions: Vec::new(),
@@ -147,11 +142,6 @@ impl Outbox {
         self.routes.push(op);
     }
 
-    /// A session that ends with its connection has one subscription more, or less.
-    pub(crate) fn subscribed(&mut self, filter: Subscription, came: bool) {
-        self.interest.push((filter, came));
-    }
-
     pub(crate) fn has_routes(&self) -> bool {
         !self.routes.is_empty()
     }
@@ -187,10 +177,10 @@ impl Worker {
     pub(crate) fn flush(&mut self) {
         (self.now, self.outbox.read) = (Instant::now(), (0, 0));
         self.close_v3_refused();
-        // First: whoever publishes now on another worker finds the new subscriber.
-        self.send_routes();
-        // Whoever connects because of a message that is retained finds it.
+        // First: whoever subscribes or connects after a message that is retained finds it.
         self.send_commands();
+        // Whoever publishes now on another worker finds the new subscriber.
+        self.send_routes();
         self.send_control();
         if !self.has_records() {
             // Other workers begin while this one writes to its sockets.
@@ -201,8 +191,8 @@ impl Worker {
         if self.serve_waiting() {
             self.pump_dirty();
         }
-        self.send_routes();
         self.send_commands();
+        self.send_routes();
         self.send_questions();
         // Before the deliveries: the journal gets the beginning of a QoS 2 flow ahead of what the
         // other workers write of it.
@@ -230,16 +220,13 @@ impl Worker {
     }
 
     pub(crate) fn send_routes(&mut self) {
-        if !self.outbox.interest.is_empty() {
-            self.shared.interest.apply(std::mem::take(&mut self.outbox.interest));
-        }
         if !self.outbox.has_routes() {
             return;
         }
         let ops = std::mem::take(&mut self.outbox.routes);
         let batch = RouteBatch { worker: self.id, batch: self.route_batch, ops };
         self.route_batch += 1;
-        self.shared.routes.report(batch);
+        self.shared.routes.report(batch, &self.shared.retained_under_way);
     }
 
     fn send_commands(&mut self) {

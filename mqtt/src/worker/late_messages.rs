@@ -24,7 +24,7 @@ use spanmq_topic::Subscription;
 
 use self::journal::{Journal, entry};
 use super::slot::Subscriptions;
-use crate::routing::table::Table;
+use crate::routing::table::{Subscriber, Table};
 use crate::session_store::StoreHandle;
 
 pub(crate) use self::journal::sources_of;
@@ -269,6 +269,10 @@ impl<T> LateMessages<T> {
     }
 }
 
+fn subscriber(slot: usize) -> Subscriber {
+    Subscriber { slot: u32::try_from(slot).unwrap_or(u32::MAX), is_transient: false }
+}
+
 impl<T> Inner<T> {
     fn add(
         &mut self,
@@ -282,12 +286,12 @@ impl<T> Inner<T> {
         self.next += 1;
         let entry = self.left.vacant_entry();
         let slot = entry.key();
-        let place = u32::try_from(slot).unwrap_or(u32::MAX);
+        let who = subscriber(slot);
         let mut filters = Vec::new();
         for (filter, options) in subscriptions {
             // Of a shared group, another member takes what this one does not.
             if matches!(filter, Subscription::Plain(_)) {
-                self.table.add(place, &filter, options, false, 0);
+                self.table.add(who, &filter, options, false, 0);
                 filters.push(filter);
             }
         }
@@ -336,9 +340,8 @@ impl<T> Inner<T> {
     fn remove(&mut self, client_id: &str) -> Option<MovedSession<T>> {
         let slot = self.names.remove(client_id)?;
         let left = self.left.try_remove(slot)?;
-        let place = u32::try_from(slot).unwrap_or(u32::MAX);
         for filter in &left.filters {
-            self.table.remove(place, filter);
+            self.table.remove(subscriber(slot), filter);
         }
         self.waiting -= left.waiting.len();
         Some(left)

@@ -114,7 +114,7 @@ impl Shared {
             open: Arc::default(),
             metrics,
             workers,
-            routes: Arc::new(NodeRoutes::new()),
+            routes: Arc::new(NodeRoutes::new(interest.clone())),
             interest,
             clients: Arc::new(Clients::new()),
             late_messages,

@@ -19,6 +19,7 @@ use super::output::Output;
 use crate::codec::{Encoder, Version};
 use crate::net::listener::{ListenerState, Permit};
 use crate::ports::{Action, Client, ControlPublish, LinkClient, Retained, Ruling, UserProperty};
+use crate::routing::table::Subscriber;
 
 /// A session with what the shell knows about it.
 pub(crate) struct Slot {
@@ -59,6 +60,11 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
+    /// How the table of subscriptions knows it.
+    pub(crate) fn subscriber(&self, key: SlotKey) -> Subscriber {
+        Subscriber { slot: key.index, is_transient: self.transient }
+    }
+
     /// A session without a connection.
     pub(crate) fn new(session: Session, client: Arc<Client>) -> Self {
         Self {

@@ -124,9 +124,6 @@ impl Worker {
             };
         if subscribed.before.is_none() {
             self.shared.metrics.subscriptions.add(1);
-            if slot.transient {
-                self.outbox.subscribed(filter.clone(), true);
-            }
             pending.added.push((pending.codes.len(), filter.clone()));
         }
         if slot.session.is_persistent() {
@@ -138,7 +135,7 @@ impl Worker {
         {
             pending.retained.push((filter.filter().clone(), matched.for_retained()));
         }
-        let added = self.table.add(key.index, &filter, options, true, self.route_batch);
+        let added = self.table.add(slot.subscriber(key), &filter, options, true, self.route_batch);
         pending.batch = pending.batch.max(added.batch);
         if let Some(op) = added.op {
             self.outbox.route(op);
@@ -272,10 +269,7 @@ impl Worker {
             return false;
         }
         self.shared.metrics.subscriptions.add(-1);
-        if slot.transient {
-            self.outbox.subscribed(filter.clone(), false);
-        }
-        if let Some(op) = self.table.remove(key.index, filter) {
+        if let Some(op) = self.table.remove(slot.subscriber(key), filter) {
             self.outbox.route(op);
         }
         true

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use spanmq_mqtt::ports::{
     BoxFuture, Directory, KnownSession, Propose, ProposeError, Retained, RetainedPage,
-    RetainedSource, Routes, RoutesReader,
+    RetainedSource, Routes, RoutesReader, Waiter,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
 use spanmq_state::view::{Targets, ViewReader};
@@ -64,6 +64,15 @@ impl Propose for RaftPort {
 
     fn is_alone(&self) -> bool {
         self.raft.is_alone()
+    }
+
+    fn routes_needed(&self) -> Option<BoxFuture<Waiter>> {
+        let mut withholding =
+            self.raft.withhold_routes().filter(|_| self.home == self.raft.id())?;
+        Some(Box::pin(async move {
+            withholding.needed().await;
+            Box::new(withholding) as Waiter
+        }))
     }
 
     fn has_session(&self, client_id: &str) -> bool {

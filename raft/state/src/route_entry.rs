@@ -56,7 +56,9 @@ impl RouteEntry {
         Self { nodes: nodes.into(), groups: groups.into() }
     }
 
-    pub(crate) fn with_node(&self, node: NodeId, present: bool) -> Self {
+    /// The same, with or without plain subscribers on a node.
+    #[must_use]
+    pub fn with_node(&self, node: NodeId, present: bool) -> Self {
         let mut nodes: Vec<_> = self.nodes.iter().copied().filter(|n| *n != node).collect();
         if present {
             let at = nodes.partition_point(|n| *n < node);

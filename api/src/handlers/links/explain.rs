@@ -9,6 +9,7 @@ use spanmq_topic::{TopicFilter, matches};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
+use crate::route_table::RouteTable;
 use crate::shared::Shared;
 
 /// Filters shown per list.
@@ -25,19 +26,19 @@ pub(super) async fn explain(
     for link in &read::all(&shared) {
         parsed.push((link.clone(), read::parsed(&shared, link)?));
     }
-    let state = shared.node.get(State::clone);
-    // All filters are looked at: beside the HTTP workers, on a copy that shares the tables.
-    let answer = web::block(move || Explanation {
-        local: local(&state, &topic),
-        links: parsed.iter().map(|(link, config)| one(&state, link, config, &topic)).collect(),
-        topic,
+    let node = shared.node.clone();
+    // All filters are looked at: beside the HTTP workers.
+    let answer = web::block(move || {
+        let table = RouteTable::of(&*node);
+        let links = parsed.iter().map(|(link, config)| one(&table.state, link, config, &topic));
+        Explanation { local: local(&table, &topic), links: links.collect(), topic }
     });
     let answer = answer.await.map_err(|_| ApiError::internal("The routes cannot be read"))?;
     Ok(HttpResponse::Ok().json(answer))
 }
 
-fn local(state: &State, topic: &str) -> Vec<String> {
-    let all = state.routes().iter().map(|(filter, _)| filter);
+fn local(table: &RouteTable, topic: &str) -> Vec<String> {
+    let all = table.iter().map(|(filter, _)| filter);
     sorted(all.filter(|filter| matches(topic, filter)).map(ToString::to_string))
 }
 

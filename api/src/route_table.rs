@@ -1,0 +1,50 @@
+//! All routes of the cluster: those of the replicated state, and those that a cluster of one withholds.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+
+use spanmq_state::{NodeId, RouteEntry, State};
+use spanmq_topic::TopicFilter;
+
+use crate::ports::Node;
+
+/// The routes at one moment. It shares its tables with the state.
+pub(crate) struct RouteTable {
+    pub(crate) state: State,
+    withheld: Vec<TopicFilter>,
+    me: NodeId,
+    /// The entry of a filter that only this node wants.
+    only_me: RouteEntry,
+}
+
+impl RouteTable {
+    /// Takes as long as there are withheld routes: call it beside the HTTP workers.
+    pub(crate) fn of(node: &(dyn Node + 'static)) -> Self {
+        // In this order, so that routes which are being announced are in at least one.
+        let (withheld, state) = (node.broker().withheld_routes(), node.get(State::clone));
+        let me = node.id();
+        Self { state, withheld, me, only_me: RouteEntry::default().with_node(me, true) }
+    }
+
+    /// Every filter once, in no order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, Cow<'_, RouteEntry>)> {
+        let routes = self.state.routes();
+        let withheld = self.withheld.iter().map(TopicFilter::as_str);
+        let (both, only): (Vec<_>, Vec<_>) = withheld.partition(|it| routes.get(it).is_some());
+        let both: HashSet<&str> = both.into_iter().collect();
+        let replicated = routes.iter().map(move |(filter, entry)| match both.contains(&**filter) {
+            true => (&**filter, Cow::Owned(entry.with_node(self.me, true))),
+            false => (&**filter, Cow::Borrowed(&**entry)),
+        });
+        replicated.chain(only.into_iter().map(|filter| (filter, Cow::Borrowed(&self.only_me))))
+    }
+
+    /// Who wants exactly this filter.
+    pub(crate) fn get(&self, filter: &str) -> Option<Cow<'_, RouteEntry>> {
+        let replicated = self.state.routes().get(filter).map(|entry| &**entry);
+        if self.withheld.iter().any(|withheld| *withheld == filter) {
+            return Some(Cow::Owned(replicated.unwrap_or(&self.only_me).with_node(self.me, true)));
+        }
+        replicated.map(Cow::Borrowed)
+    }
+}

@@ -1,0 +1,86 @@
+use super::*;
+use crate::routing::interest::{InterestChange, InterestEvent};
+
+const NOBODY: WantedBy = WantedBy { transient: false, persistent: false };
+const TRANSIENT: WantedBy = WantedBy { transient: true, persistent: false };
+const PERSISTENT: WantedBy = WantedBy { transient: false, persistent: true };
+
+fn op(filter: &str, by: WantedBy) -> RouteOp {
+    RouteOp::Plain { filter: filter.parse().unwrap(), by }
+}
+
+fn group(filter: &str, members: u32) -> RouteOp {
+    let filter = Arc::new(SharedFilter { group: "g".into(), filter: filter.parse().unwrap() });
+    RouteOp::Shared { filter, members, online: members, has_transient: members > 0 }
+}
+
+/// What the cluster is told.
+fn report(routes: &NodeRoutes, worker: u16, ops: Vec<RouteOp>) -> Vec<RouteChange> {
+    routes.report(RouteBatch { worker, batch: 1, ops }, &AtomicU64::new(0));
+    let mut news = Vec::new();
+    routes.applied.take(&mut news);
+    Applied::sum(&mut news).changes
+}
+
+fn add(filter: &str) -> RouteChange {
+    RouteChange::Add(filter.into())
+}
+
+fn remove(filter: &str) -> RouteChange {
+    RouteChange::Remove(filter.into())
+}
+
+#[test]
+fn the_cluster_hears_of_the_first_and_the_last_worker_also_within_one_batch() {
+    let routes = NodeRoutes::new(Arc::default());
+    let back_and_forth = [TRANSIENT, NOBODY, TRANSIENT, TRANSIENT].map(|by| op("a", by));
+    assert_eq!(report(&routes, 0, back_and_forth.into()), [add("a"), remove("a"), add("a")]);
+    assert_eq!(report(&routes, 1, vec![op("a", PERSISTENT)]), []);
+    assert_eq!(report(&routes, 0, vec![op("a", NOBODY)]), []);
+    assert_eq!(routes.all(), [add("a")]);
+    let changes = report(&routes, 1, vec![op("a", NOBODY), op("b/+", TRANSIENT)]);
+    assert_eq!(changes, [remove("a"), add("b/+")]);
+    assert_eq!(routes.all(), [add("b/+")]);
+    assert_eq!((routes.withheld(), routes.withheld_count()), (vec![], 0));
+}
+
+#[test]
+fn only_what_transient_sessions_alone_want_is_withheld() {
+    let routes = NodeRoutes::new(Arc::default());
+    routes.set_telling(Telling::Withheld);
+    assert_eq!(report(&routes, 0, vec![op("a", TRANSIENT)]), []);
+    assert_eq!((routes.all(), routes.withheld_count()), (vec![], 1));
+    assert_eq!(report(&routes, 1, vec![op("a", PERSISTENT)]), [add("a")]);
+    assert_eq!((routes.all(), routes.withheld_count()), (vec![add("a")], 0));
+    assert_eq!(report(&routes, 1, vec![op("a", NOBODY)]), [remove("a")]);
+    assert_eq!(report(&routes, 1, vec![group("a", 1)]).len(), 1);
+    assert_eq!(routes.withheld_count(), 0, "the cluster counts the filter for the group");
+    report(&routes, 1, vec![group("a", 0)]);
+
+    routes.set_telling(Telling::Announcing);
+    assert_eq!(routes.all(), [add("a")]);
+    assert_eq!(routes.withheld(), ["a"], "until the cluster has it");
+    assert_eq!(report(&routes, 0, vec![op("a", NOBODY)]), [remove("a")]);
+}
+
+#[test]
+fn the_interest_is_the_sum_of_what_transient_sessions_want_in_all_homes() {
+    let hub = Arc::new(InterestHub::default());
+    let homes = [NodeRoutes::new(hub.clone()), NodeRoutes::new(hub.clone())];
+    report(&homes[0], 0, vec![op("a", TRANSIENT), op("kept", PERSISTENT)]);
+    report(&homes[1], 0, vec![op("a", TRANSIENT)]);
+    let mut stream = hub.follow(|| homes[0].count_interest());
+    assert_eq!(stream.try_next(), Some(InterestEvent::Snapshot(vec!["a".parse().unwrap()])));
+    let mut told = |filter: &str, wanted| {
+        let change = InterestChange { filter: filter.parse().unwrap(), wanted };
+        assert_eq!(stream.try_next(), Some(InterestEvent::Changes(vec![change])));
+    };
+    // The first count has missed the second home, which catches up with its next report.
+    report(&homes[1], 0, vec![group("b", 1)]);
+    told("$share/g/b", true);
+    report(&homes[0], 0, vec![op("a", NOBODY)]);
+    report(&homes[1], 0, vec![group("b", 0)]);
+    told("$share/g/b", false);
+    report(&homes[1], 0, vec![op("a", PERSISTENT)]);
+    told("a", false);
+}
