@@ -281,3 +281,29 @@ fn whoever_breaks_a_rule_gets_a_log_line_that_names_him() -> anyhow::Result<()> 
         Ok(())
     })
 }
+
+/// Workers accept most of such a storm themselves. Each growth of the table of descriptors would stop
+/// them for an RCU grace period.
+#[test]
+fn a_storm_of_connections_is_served_whole_without_growing_the_table_of_descriptors()
+-> anyhow::Result<()> {
+    let cluster = Cluster::start("storm", 1)?;
+    let node = &cluster.nodes[0];
+    let status = format!("/proc/{}/status", node.pid().context("it runs")?);
+    let size = || {
+        let status = std::fs::read_to_string(&status)?;
+        status.lines().find(|line| line.starts_with("FDSize:")).map(str::to_owned).context("FDSize")
+    };
+    let before = size()?;
+    let dial = |number| {
+        let mut client = Client::open(node.mqtt_port(), Version::V5)?;
+        client.send(&Connect::new(&format!("c{number}")).encode()).map(|()| client)
+    };
+    let mut storm = (0..800).map(dial).collect::<anyhow::Result<Vec<_>>>()?;
+    for client in &mut storm {
+        client.answer(|packet| matches!(packet, Packet::ConnAck { code: 0, .. }))?;
+    }
+    Client::simple(node.mqtt_port(), "late")?;
+    assert_eq!(size()?, before);
+    Ok(())
+}

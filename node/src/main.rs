@@ -37,6 +37,7 @@ fn main() -> ExitCode {
 }
 
 fn start(args: StartArgs) -> Exit {
+    process::reserve_descriptors();
     let checked = match checked::read(&args.inputs()) {
         Ok(checked) => checked,
         Err(errors) => {

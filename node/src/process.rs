@@ -1,10 +1,25 @@
-//! What the operating system reports about this process and its memory.
+//! What the operating system reports about this process and its memory, and what it is asked for.
 
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike as _;
 use spanmq_api::ports::ProcessView;
+
+/// Descriptors that the kernel's table has room for from the start; that takes 1 MiB.
+const DESCRIPTORS_RESERVED: u64 = 131_072;
+
+/// Grows the table of descriptors now. Call it before there is a second thread.
+///
+/// Linux doubles the table when it is full, and with several threads then waits for an RCU grace period:
+/// 10 to 20 ms in which nobody can accept a connection or open a file.
+pub(crate) fn reserve_descriptors() {
+    let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
+    if let Ok(last) = i32::try_from(limit.min(DESCRIPTORS_RESERVED).saturating_sub(1)) {
+        // The table stays when the copy is closed. Without it, the node is only slower.
+        let _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last);
+    }
+}
 
 /// Of the container, else of the machine; none where neither can be read.
 pub(crate) fn machine_memory() -> Option<u64> {

@@ -1,47 +1,48 @@
-//! When the accept loop lets connections gather in the backlog. Pure: time comes in as an argument.
+//! When a worker accepts connections itself, and how many in a row. Pure: time comes in as an argument.
 //!
-//! Taken one by one, each connection wakes the accept thread once and a worker twice. In a storm that
-//! costs more than serving it.
+//! Handed over one by one, each connection wakes the accept thread once and a worker twice. In a storm
+//! that costs more than serving it.
 
 use std::time::{Duration, Instant};
 
-/// How long connections gather.
-pub(super) const GATHER: Duration = Duration::from_millis(1);
-/// So many connections within [`WINDOW`] are a storm.
-const STORM_FROM: usize = 16;
-const WINDOW: Duration = Duration::from_millis(2);
-/// No more gathering for so long after one that brought few. These were a few clients that each wait
-/// for one connection before they make the next, and gathering only slows them down.
-const CALM: Duration = Duration::from_millis(100);
+/// A storm has at least so many connections in each [`WINDOW`]: 5,000 a second.
+const STORM_FROM: usize = 50;
+const WINDOW: Duration = Duration::from_millis(10);
+/// A run is at most this part of what each worker has got of the storm, so that all get about the same.
+const SHARE: usize = 8;
+/// Shorter runs are not worth waking another worker.
+const RUN_MIN: usize = 8;
+const RUN_MAX: usize = 256;
 
 /// How fast connections have come of late.
 pub(super) struct Storm {
+    workers: usize,
     since: Instant,
-    accepted: usize,
-    has_gathered: bool,
-    calm_until: Instant,
+    in_window: usize,
+    /// Connections of the storm before this window; 0 without a storm.
+    before: usize,
 }
 
 impl Storm {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { since: now, accepted: 0, has_gathered: false, calm_until: now }
+    pub(super) fn new(workers: usize, now: Instant) -> Self {
+        Self { workers, since: now, in_window: 0, before: 0 }
     }
 
-    pub(super) fn accepted(&mut self) {
-        self.accepted += 1;
+    pub(super) fn accepted(&mut self, count: usize, now: Instant) {
+        self.in_window += count;
+        let elapsed = now - self.since;
+        if elapsed >= WINDOW {
+            let is_storm =
+                self.in_window as f64 >= STORM_FROM as f64 * elapsed.div_duration_f64(WINDOW);
+            self.before = if is_storm { self.before + self.in_window } else { 0 };
+            (self.since, self.in_window) = (now, 0);
+        }
     }
 
-    /// The backlog is empty. Yields whether the next connections are to gather.
-    pub(super) fn gathers(&mut self, now: Instant) -> bool {
-        let is_many = self.accepted >= STORM_FROM;
-        if self.has_gathered && !is_many {
-            self.calm_until = now + CALM;
-        }
-        self.has_gathered = is_many && now >= self.calm_until;
-        if is_many || now - self.since > WINDOW {
-            (self.since, self.accepted) = (now, 0);
-        }
-        self.has_gathered
+    /// How many connections the next worker is to accept itself. `None`: they go round one by one.
+    pub(super) fn run(&self) -> Option<usize> {
+        let run = self.before / (SHARE * self.workers);
+        (run >= RUN_MIN).then_some(run.min(RUN_MAX))
     }
 }
 
@@ -49,32 +50,57 @@ impl Storm {
 mod tests {
     use super::*;
 
-    /// How often the loop gathers in a second, if it finds `waiting` connections after each pause and
-    /// otherwise one every `period`.
-    fn gatherings(period: Duration, waiting: usize) -> usize {
-        let start = Instant::now();
-        let (mut storm, mut now, mut count) = (Storm::new(start), start, 0);
-        while now - start < Duration::from_secs(1) {
-            let gathers = storm.gathers(now);
-            count += usize::from(gathers);
-            now += if gathers { GATHER } else { period };
-            (0..if gathers { waiting } else { 1 }).for_each(|_| storm.accepted());
+    /// What each of four workers gets of `count` connections, one each `period`, and the longest run.
+    fn spread(
+        storm: &mut Storm,
+        now: &mut Instant,
+        count: usize,
+        period: Duration,
+    ) -> ([usize; 4], usize) {
+        let (mut got, mut longest) = ([0; 4], 0);
+        for worker in (0..4).cycle() {
+            let left = count - got.iter().sum::<usize>();
+            let run = storm.run().unwrap_or(1).min(left);
+            if run == 0 {
+                break;
+            }
+            *now += period * run as u32;
+            storm.accepted(run, *now);
+            (got[worker], longest) = (got[worker] + run, longest.max(run));
         }
-        count
+        (got, longest)
+    }
+
+    fn fresh(count: usize, period: Duration) -> ([usize; 4], usize) {
+        let mut now = Instant::now();
+        spread(&mut Storm::new(4, now), &mut now, count, period)
+    }
+
+    const FAST: Duration = Duration::from_micros(40);
+
+    #[test]
+    fn connections_at_a_usual_rate_and_small_bursts_go_round_one_by_one() {
+        assert_eq!(fresh(10_000, Duration::from_micros(250)), ([2_500; 4], 1));
+        assert_eq!(fresh(200, FAST), ([50; 4], 1));
     }
 
     #[test]
-    fn connections_at_a_usual_rate_never_wait() {
-        assert_eq!(gatherings(Duration::from_micros(200), 5), 0);
+    fn a_storm_is_taken_in_runs_and_spread_within_a_sixth() {
+        for count in (500..30_000).step_by(131) {
+            let (got, _) = fresh(count, FAST);
+            let (least, most) = (got.iter().min().unwrap(), got.iter().max().unwrap());
+            assert!(most - least <= count / 4 / 6, "{count}: {got:?}");
+        }
+        assert_eq!(fresh(30_000, FAST).1, RUN_MAX);
     }
 
     #[test]
-    fn a_storm_is_gathered_for_as_long_as_it_lasts() {
-        assert!(gatherings(Duration::from_micros(50), 20) > 990);
-    }
-
-    #[test]
-    fn a_few_fast_clients_lose_a_hundredth_of_their_time() {
-        assert_eq!(gatherings(Duration::from_micros(50), 4), 10);
+    fn the_first_connection_after_a_pause_ends_the_storm() {
+        let mut now = Instant::now();
+        let mut storm = Storm::new(4, now);
+        spread(&mut storm, &mut now, 10_000, FAST);
+        assert!(storm.run().is_some());
+        storm.accepted(1, now + Duration::from_secs(1));
+        assert_eq!(storm.run(), None);
     }
 }
