@@ -118,7 +118,7 @@ pub(crate) fn run(
     match workload {
         "ret" => {
             let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };
-            retained::run(&Broker::start(recipe)?, version).map(one)
+            retained::run(&Broker::start(recipe)?, version, retained::DEVICES).map(one)
         }
         "login" | "loginhttp" => {
             let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };

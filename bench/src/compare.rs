@@ -21,8 +21,9 @@ const ROWS: &[(&str, &str, Best, &str)] = &[
     ("conn", "rate", High, "10,000 connects, per second"),
     ("conn", "memory", Low, "memory of each, KB"),
     ("sub", "cpu", Low, "100,000 subscriptions, µs"),
-    ("ret", "stored/s", High, "10,000 retained, stored per second"),
+    ("ret", "stored/s", High, "10,000 retained from 100 clients, stored per second"),
     ("ret", "replayed/s", High, "replayed per second"),
+    ("load", "stored/s", High, "10,000 retained from one client, 100 in flight, per second"),
     ("hs", "rate", High, "2,000 full handshakes, per second"),
     ("hs", "cpu", Low, "full handshake, µs"),
     ("hs", "resumed rate", High, "2,000 resumptions, per second"),
@@ -93,7 +94,10 @@ fn once(
     length: Duration,
 ) -> anyhow::Result<Numbers> {
     let outcome = match workload {
-        "ret" => return retained::run(&Broker::start_with(recipe, is_tls)?, version),
+        "ret" | "load" => {
+            let publishers = if workload == "ret" { retained::DEVICES } else { retained::LOADER };
+            return retained::run(&Broker::start_with(recipe, is_tls)?, version, publishers);
+        }
         "hs" => return handshakes::run(&Broker::start_with(recipe, is_tls)?, version),
         _ => workload::run(workload, recipe, is_tls, version, length)?,
     };
@@ -112,7 +116,7 @@ mod tests {
         let of = |text: &str| {
             select(&text.split_whitespace().map(String::from).collect::<Vec<_>>()).ok()
         };
-        assert_eq!(of("").map(|all| all.len()), Some(21));
+        assert_eq!(of("").map(|all| all.len()), Some(23));
         assert_eq!(of("hs q0"), Some(vec![("q0", false), ("q0", true), ("hs", true)]));
         assert_eq!(of("lat plain"), Some(vec![("lat", false)]));
         assert_eq!(of("hs plain"), None);

@@ -10,13 +10,26 @@ use crate::process::Watched as _;
 use crate::report::Numbers;
 use crate::wire::{self, Packet, Version};
 
-const PUBLISHERS: usize = 100;
-const EACH: usize = 100;
+const MESSAGES: usize = 10_000;
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Each publisher stores one message after the other; the last connection reads them all.
+/// Who stores the messages.
+#[derive(Clone, Copy)]
+pub(crate) struct Publishers {
+    count: usize,
+    /// Messages that each has in flight.
+    window: usize,
+}
+
+/// Devices that each wait for one message before they send the next.
+pub(crate) const DEVICES: Publishers = Publishers { count: 100, window: 1 };
+/// One client that stores them all.
+pub(crate) const LOADER: Publishers = Publishers { count: 1, window: 100 };
+
+/// The publishers store the messages; the last connection reads them all.
 struct Keeping {
     version: Version,
+    publishers: Publishers,
     /// By publisher: messages that it has written.
     sent: Vec<usize>,
     stored: usize,
@@ -34,7 +47,7 @@ enum Phase {
 impl Keeping {
     fn write(&mut self, net: &mut Outputs<'_>, publisher: usize) {
         let number = self.sent[publisher];
-        if number < EACH {
+        if number < MESSAGES / self.publishers.count {
             self.sent[publisher] += 1;
             let topic = format!("bench/{publisher}/{number}");
             let id = (number + 1) as u16;
@@ -64,34 +77,41 @@ impl Scenario for Keeping {
 
     fn on_tick(&mut self, net: &mut Outputs<'_>, _: Instant) {
         if self.sent[0] == 0 {
-            (0..PUBLISHERS).for_each(|publisher| self.write(net, publisher));
+            let Publishers { count, window } = self.publishers;
+            (0..count * window).for_each(|number| self.write(net, number % count));
         }
         if self.phase == Phase::Subscribing {
             self.phase = Phase::Reading;
             let all = ["#".to_owned()];
-            wire::subscribe(net.out(PUBLISHERS), self.version, 1, &all, 0);
+            wire::subscribe(net.out(self.publishers.count), self.version, 1, &all, 0);
         }
     }
 
     fn done(&self) -> bool {
         let count = if self.phase == Phase::Storing { self.stored } else { self.read };
-        count == PUBLISHERS * EACH
+        count == MESSAGES
     }
 }
 
-pub(crate) fn run(broker: &Broker, version: Version) -> anyhow::Result<Numbers> {
+pub(crate) fn run(
+    broker: &Broker,
+    version: Version,
+    publishers: Publishers,
+) -> anyhow::Result<Numbers> {
     let mut net = broker.net()?;
-    let names: Vec<String> = (0..=PUBLISHERS).map(|number| format!("bench-{number}")).collect();
+    let names: Vec<String> =
+        (0..=publishers.count).map(|number| format!("bench-{number}")).collect();
     net.connect(&[broker.address], version, &names, 90, false)?;
-    let sent = vec![0; PUBLISHERS];
-    let mut keeping = Keeping { version, sent, stored: 0, read: 0, phase: Phase::Storing };
+    let sent = vec![0; publishers.count];
+    let mut keeping =
+        Keeping { version, publishers, sent, stored: 0, read: 0, phase: Phase::Storing };
     let (start, cpu) = (Instant::now(), broker.cpu()?);
     net.run(&mut keeping, LIMIT)?;
     let (stored, stored_cpu) = (start.elapsed(), broker.cpu()?);
     keeping.phase = Phase::Subscribing;
     net.run(&mut keeping, LIMIT)?;
     let read = start.elapsed().saturating_sub(stored);
-    let all = (PUBLISHERS * EACH) as f64;
+    let all = MESSAGES as f64;
     let each = |time: Duration| time.as_secs_f64() * 1e6 / all;
     Ok(vec![
         ("replay, CPU µs each", each(broker.cpu()?.saturating_sub(stored_cpu))),
