@@ -63,6 +63,44 @@ fn in_turn_every_member_of_every_node_and_worker_gets_the_same() -> anyhow::Resu
     Ok(())
 }
 
+/// Whether the group gets busy enough for runs depends on the machine; the promise holds either way.
+#[test]
+fn a_flood_from_two_workers_reaches_each_member_about_equally_and_nobody_twice()
+-> anyhow::Result<()> {
+    const EACH: usize = 30_000;
+    let config = "mqtt.max_inflight = 1000\nmqtt.max_mqueue_len = 100000\n";
+    let options = NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() };
+    let cluster = Cluster::start_with("flood", 1, &options)?;
+    let mut group = members(&cluster, &[0, 0, 0])?;
+    let flood = |name: &str| {
+        let mut client = Client::simple(cluster.nodes[0].mqtt_port(), name)?;
+        anyhow::Ok(move |name: &str| {
+            for round in 0..EACH / 500 {
+                let send = |number| {
+                    let payload = format!("{name}/{round}/{number}");
+                    client.send_publish("job/x", payload.as_bytes(), 1, false, &[])
+                };
+                for id in (0..500).map(send).collect::<anyhow::Result<Vec<_>>>()? {
+                    anyhow::ensure!(client.finish_publish(id, 1)? == 0, "{name} was refused");
+                }
+            }
+            anyhow::Ok(())
+        })
+    };
+    let (mut one, mut two) = (flood("one")?, flood("two")?);
+    std::thread::scope(|scope| {
+        let other = scope.spawn(move || two("two"));
+        one("one").and(other.join().expect("publishing does not panic"))
+    })?;
+    let got = got(&mut group)?;
+    let counts: Vec<_> = got.iter().map(Vec::len).collect();
+    let distinct: std::collections::HashSet<_> = got.iter().flatten().collect();
+    assert_eq!((counts.iter().sum::<usize>(), distinct.len()), (2 * EACH, 2 * EACH));
+    // Kept where they were published, the member that has a worker to itself would get half.
+    assert!(counts.iter().all(|count| count.abs_diff(2 * EACH / 3) < EACH / 6), "{counts:?}");
+    Ok(())
+}
+
 #[test]
 fn a_random_choice_reaches_all_members() -> anyhow::Result<()> {
     let cluster = cluster("random")?;

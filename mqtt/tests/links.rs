@@ -111,7 +111,7 @@ fn message(topic: &str, origin: Origin) -> Arc<Message> {
         payload: "p".into(),
         qos: QoS::AtLeastOnce,
         retain: false,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "remote".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: 0,

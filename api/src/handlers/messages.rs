@@ -149,7 +149,7 @@ fn message(
         payload: payload.into(),
         qos,
         retain: body.retain,
-        properties: properties(body.properties.unwrap_or_default())?,
+        properties: properties(body.properties.unwrap_or_default())?.into(),
         from: body.clientid.unwrap_or_else(|| format!("rest@{}", shared.node.name())).into(),
         publisher: Publisher {
             username: Some(caller.name.as_str().into()),

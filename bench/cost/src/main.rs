@@ -127,7 +127,7 @@ fn message() -> Message {
         payload: Bytes::from_static(&[b'x'; 64]),
         qos: QoS::AtLeastOnce,
         retain: false,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "sensor-17".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: 1_700_000_000_000,
@@ -183,13 +183,16 @@ fn session_subscribe(rounds: usize) {
     }
 }
 
-/// The node and the worker for a message of a shared group, among three nodes with four workers.
+/// The node and the worker for a message of a busy shared group, among three nodes with four workers.
 fn group_balance(rounds: usize) {
     let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
     let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
-    for _ in 0..rounds {
+    let mut now = message.received;
+    for round in 0..rounds as u64 {
+        now += Duration::from_micros(50);
         let place = balancer.node(black_box(&nodes), 1, &message).map(|(_, place)| place);
-        black_box(balancer.worker(black_box(&workers), place, &message));
+        let chosen = balancer.worker(black_box(&workers), place, &message);
+        black_box(chosen.map(|chosen| balancer.nearer(chosen, round % 4, &workers, now)));
     }
 }
 

@@ -71,7 +71,7 @@ fn message(qos: QoS) -> Arc<Message> {
         payload: vec![0; 64].into(),
         qos,
         retain: false,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "publisher".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: 0,

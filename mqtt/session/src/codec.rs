@@ -260,7 +260,7 @@ pub fn decode_message_after(
         },
         timestamp_ms: record.timestamp_ms,
         received: received(now, age, &mut properties),
-        properties,
+        properties: properties.into(),
         origin: record.link.map_or(Origin::Local, |remote| Origin::Link(Arc::from(remote))),
     })
 }

@@ -28,6 +28,7 @@ mod shared;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod will;
 mod window;
 
@@ -39,7 +40,9 @@ pub use inbound::{Begun, FlowId, InboundDecision, PublishAnswer, PubrelOutcome};
 pub use inbox::InboxEntry;
 pub use journal::{JournalOp, SessionExport, SessionMeta};
 pub use limits::{Limits, Overflow};
-pub use message::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
+pub use message::{
+    BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
+};
 pub use session::{ImportError, ReplayError, Session, in_flight_messages};
 pub use shared::{Redispatch, Share, SharedBalancer, SharedMember, SharedPicker, SharedStrategy};
 pub use subscriptions::{

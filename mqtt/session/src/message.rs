@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub struct Message {
     /// As published.
     pub retain: bool,
     /// What travels with it.
-    pub properties: Properties,
+    pub properties: BoxedProperties,
     /// Client id of the publisher.
     pub from: Arc<str>,
     /// More about the publisher.
@@ -166,6 +167,49 @@ impl Properties {
             + text(&self.response_topic)
             + self.correlation_data.as_ref().map_or(0, |data| 3 + data.len())
             + self.user.iter().map(pair).sum::<usize>()
+    }
+}
+
+/// [`Properties`] that take one word where there are none, as in most messages. Borrowing them mutably
+/// allocates.
+#[derive(Debug, Clone, Default)]
+pub struct BoxedProperties(Option<Box<Properties>>);
+
+static NO_PROPERTIES: Properties = Properties {
+    payload_is_utf8: None,
+    message_expiry: None,
+    content_type: None,
+    response_topic: None,
+    correlation_data: None,
+    user: Vec::new(),
+};
+
+impl From<Properties> for BoxedProperties {
+    #[inline]
+    fn from(properties: Properties) -> Self {
+        // Each property takes bytes on the wire.
+        Self((properties.wire_len() > 0).then(|| Box::new(properties)))
+    }
+}
+
+impl Deref for BoxedProperties {
+    type Target = Properties;
+
+    #[inline]
+    fn deref(&self) -> &Properties {
+        self.0.as_deref().unwrap_or(&NO_PROPERTIES)
+    }
+}
+
+impl DerefMut for BoxedProperties {
+    fn deref_mut(&mut self) -> &mut Properties {
+        self.0.get_or_insert_default()
+    }
+}
+
+impl PartialEq for BoxedProperties {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
     }
 }
 

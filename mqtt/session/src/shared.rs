@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use spanmq_clock::Instant;
 use spanmq_topic::SharedFilter;
 
+use crate::turns::Turns;
 use crate::{JournalOp, Message, QoS};
 
 /// How the member of a shared group is picked for a message (MQTT 5.0 §4.8.2 leaves it open).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SharedStrategy {
-    /// One after the other. Default.
+    /// One after the other; in a busy group with several publishers, in short runs. Default.
     #[default]
     RoundRobin,
-    /// The same: a round robin belongs to a group on one node in any case.
+    /// One after the other, however busy the group is.
     RoundRobinPerGroup,
     /// Any, with equal chances.
     Random,
@@ -135,6 +137,7 @@ pub struct SharedBalancer {
     next_inside: u64,
     sticky_node: Option<u64>,
     sticky_worker: Option<u64>,
+    turns: Turns,
 }
 
 /// A node or worker, and how many members it has.
@@ -143,8 +146,9 @@ pub type Share = (u64, u32);
 impl SharedBalancer {
     /// `seed`: where the round begins and what random numbers come from; nodes should differ.
     #[must_use]
-    pub const fn new(strategy: SharedStrategy, seed: u64) -> Self {
-        Self { strategy, next: seed, next_inside: seed, sticky_node: None, sticky_worker: None }
+    pub fn new(strategy: SharedStrategy, seed: u64) -> Self {
+        let (sticky_node, sticky_worker, turns) = (None, None, Turns::default());
+        Self { strategy, next: seed, next_inside: seed, sticky_node, sticky_worker, turns }
     }
 
     /// The node of the next member and its place among that node's; `nodes` by number, `here` is
@@ -176,6 +180,15 @@ impl SharedBalancer {
         let (next, sticky) = (&mut self.next_inside, &mut self.sticky_worker);
         let workers = workers.iter().copied();
         choose(self.strategy, workers, message, 2, next, sticky).map(|(worker, _)| worker)
+    }
+
+    /// The worker that takes a message in place of `chosen`, which [`Self::worker`] gave. In a busy
+    /// round robin that is mostly `from`, where the message is.
+    pub fn nearer(&mut self, chosen: u64, from: u64, workers: &[Share], now: Instant) -> u64 {
+        match self.strategy {
+            SharedStrategy::RoundRobin => self.turns.swap(chosen, from, workers, now),
+            _ => chosen,
+        }
     }
 }
 

@@ -74,7 +74,7 @@ impl Will {
             payload: self.payload,
             qos: self.qos,
             retain: self.retain,
-            properties: self.properties,
+            properties: self.properties.into(),
             from,
             publisher,
             timestamp_ms,

@@ -18,7 +18,7 @@ pub(super) fn message(id: u8) -> Arc<Message> {
         payload: bytes::Bytes::from(vec![id; 100]),
         qos: QoS::AtLeastOnce,
         retain: false,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "p".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: expiry_clock_ms(),

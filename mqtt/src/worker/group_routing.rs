@@ -110,10 +110,12 @@ impl Worker {
         nodes.extend(replicated.iter().filter(|(node, _)| *node != me));
         let here = workers.iter().map(|(_, members)| members).sum();
         nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
+        let (from, now) = (u64::from(self.id), self.now);
         let mut balancer = self.balancer_of(filter).lock();
         let chosen = match balancer.node(&nodes, me, message) {
             Some((node, place)) if node == me => {
-                worker_of(balancer.worker(workers, Some(place), message))
+                let chosen = balancer.worker(workers, Some(place), message);
+                worker_of(chosen.map(|chosen| balancer.nearer(chosen, from, workers, now)))
             }
             Some((node, _)) => Some(Chosen::Node(node)),
             None => None,
@@ -132,7 +134,11 @@ impl Worker {
     ) -> Matched {
         let mut workers = std::mem::take(&mut self.scratch.workers);
         self.view.members(filter, &mut workers);
-        let chosen = worker_of(self.balancer_of(filter).lock().worker(&workers, None, message));
+        let (from, now) = (u64::from(self.id), self.now);
+        let mut balancer = self.balancer_of(filter).lock();
+        let chosen = balancer.worker(&workers, None, message);
+        let chosen = worker_of(chosen.map(|chosen| balancer.nearer(chosen, from, &workers, now)));
+        drop(balancer);
         self.scratch.workers = workers;
         let Some(Chosen::Worker(worker)) = chosen else { return Matched::Nobody };
         self.dispatch_to_worker(worker, message, filter, ticket)

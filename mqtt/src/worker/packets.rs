@@ -328,13 +328,15 @@ impl Worker {
     ) -> Option<(Message, u64)> {
         let slot = self.slots.get(key)?;
         let conn = slot.conn.as_ref()?;
-        let mut message = Message {
+        let mut properties = properties(packet);
+        self.shared.config.rules.limit_life(&mut properties);
+        let message = Message {
             id: self.ids.next(),
             topic,
             payload: Bytes::copy_from_slice(packet.payload),
             qos,
             retain: packet.retain,
-            properties: properties(packet),
+            properties: properties.into(),
             from: slot.session.client_id().clone(),
             publisher: conn.publisher.clone(),
             timestamp_ms: crate::clock::expiry_clock_ms_at(self.now),
@@ -342,7 +344,6 @@ impl Worker {
             origin: Origin::Local,
             repeated: false,
         };
-        self.shared.config.rules.limit_life(&mut message.properties);
         Some((message, conn.lane))
     }
 

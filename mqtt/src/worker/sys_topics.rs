@@ -66,7 +66,7 @@ pub(crate) fn message(topic: TopicName, value: String, ids: &mut MessageIds) -> 
         payload: Bytes::from(value),
         qos: QoS::AtMostOnce,
         retain: true,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "$SYS".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: expiry_clock_ms(),

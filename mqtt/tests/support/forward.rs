@@ -15,7 +15,7 @@ pub fn numbered(number: u16) -> Message {
         payload: number.to_be_bytes().to_vec().into(),
         qos: QoS::AtLeastOnce,
         retain: false,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "far".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: 0,

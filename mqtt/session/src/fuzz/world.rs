@@ -367,7 +367,7 @@ pub(super) fn message(now: Instant, number: u32, qos: QoS, detail: u8) -> Messag
         payload: payload.into(),
         qos,
         retain: false,
-        properties: Properties { message_expiry, ..Properties::default() },
+        properties: Properties { message_expiry, ..Properties::default() }.into(),
         from: "publisher".into(),
         publisher: crate::Publisher { username: None, peer: None, version },
         timestamp_ms: 0,

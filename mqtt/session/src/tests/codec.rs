@@ -27,7 +27,8 @@ fn rich(now: Instant) -> Message {
             response_topic: Some("r".into()),
             correlation_data: Some(vec![1, 2].into()),
             user: vec![("k".into(), "v".into())],
-        },
+        }
+        .into(),
         publisher: crate::Publisher {
             username: Some("u".into()),
             peer: Some(([127, 0, 0, 1], 1883).into()),

@@ -23,7 +23,7 @@ pub(super) fn message(number: u8, qos: QoS) -> Message {
         payload: vec![number].into(),
         qos,
         retain: false,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "publisher".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: 1_700_000_000_000,

@@ -13,7 +13,7 @@ fn message(topic: &str, number: u8) -> Arc<Message> {
         payload: "p".into(),
         qos: QoS::ExactlyOnce,
         retain: false,
-        properties: Properties::default(),
+        properties: Properties::default().into(),
         from: "publisher".into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: 0,

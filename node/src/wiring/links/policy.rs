@@ -141,7 +141,11 @@ pub(crate) fn dated_page(
     let deleted =
         deleted.filter(|(topic, _)| filter.matches(topic)).filter_map(|(topic, stamp)| {
             let empty = records::answer(topic, Default::default(), Default::default(), "")?;
-            dated(Message { retain: true, properties: Properties::default(), ..empty }, stamp, None)
+            dated(
+                Message { retain: true, properties: Properties::default().into(), ..empty },
+                stamp,
+                None,
+            )
         });
     (deleted.chain(written).collect(), next)
 }

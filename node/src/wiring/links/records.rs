@@ -83,7 +83,8 @@ pub(crate) fn to_message(
                 .into_iter()
                 .map(|(key, value)| (key.into_boxed_str(), value.into_boxed_str()))
                 .collect(),
-        },
+        }
+        .into(),
         from: match record.from {
             Sender::Client(text) | Sender::Internal(text) => text,
         },
@@ -119,7 +120,8 @@ pub(crate) fn answer(
         properties: Properties {
             correlation_data: Some(correlation_data),
             ..Properties::default()
-        },
+        }
+        .into(),
         from: node.into(),
         publisher: Publisher { username: None, peer: None, version: ProtocolVersion::V5 },
         timestamp_ms: spanmq_clock::wall_ms(),
