@@ -129,6 +129,12 @@ impl Core {
             && metrics.membership_config.membership().nodes().count() == 1
     }
 
+    /// Waits until no routes are withheld.
+    pub(crate) async fn await_routes(&self) {
+        self.routes_needed.send_replace(true);
+        self.routes_needed.closed().await;
+    }
+
     /// The feature level of the cluster. It never falls, so once it is ours the state need not be
     /// locked for it.
     pub(crate) fn level(&self) -> u32 {

@@ -16,7 +16,7 @@ use crate::core::{Core, Metrics};
 use crate::leader_log::{not_leader, read_index, refused, write};
 use crate::reconfigure::reconfigure;
 use crate::types::NodeId;
-use crate::{codec, kinds, lease_tasks, withheld};
+use crate::{codec, kinds, lease_tasks};
 
 /// Pause before asking again: the port dials, an election runs.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -213,7 +213,7 @@ async fn admit(core: &Core, request: JoinRequest) -> Result<LeaderAnswer, Reques
         spanmq_membership::admit(&members, &request).map_err(|refusal| refused(&refusal))?;
     tracing::info!(node = request.node, name = %request.info.name, ?admission, "a node asks to be a member");
     if request.node != core.me {
-        withheld::await_routes(core).await;
+        core.await_routes().await;
     }
     fail_point("join::asked").await;
     let goal = Goal::Member { node: request.node, info: request.info };

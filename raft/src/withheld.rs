@@ -2,7 +2,6 @@
 
 use tokio::sync::watch;
 
-use crate::core::Core;
 use crate::node::RaftNode;
 
 /// While this lives, no other node becomes a member.
@@ -32,10 +31,4 @@ impl RaftNode {
     pub fn need_routes(&self) {
         self.core().routes_needed.send_replace(true);
     }
-}
-
-/// Waits until no routes are withheld.
-pub(crate) async fn await_routes(core: &Core) {
-    core.routes_needed.send_replace(true);
-    core.routes_needed.closed().await;
 }

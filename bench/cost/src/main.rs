@@ -188,7 +188,8 @@ fn group_balance(rounds: usize) {
     let (mut balancer, message) = (SharedBalancer::new(SharedStrategy::RoundRobin, 0), message());
     let (nodes, workers) = ([(1, 8), (2, 8), (3, 8)], [(0, 2), (1, 2), (2, 2), (3, 2)]);
     let mut now = message.received;
-    for round in 0..rounds as u64 {
+    // The first ones make the group busy; they cost the same in every run.
+    for round in 0..3_000 + rounds as u64 {
         now += Duration::from_micros(50);
         let place = balancer.node(black_box(&nodes), 1, &message).map(|(_, place)| place);
         let chosen = balancer.worker(black_box(&workers), place, &message);

@@ -44,10 +44,11 @@ pub use message::{
     BoxedProperties, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
 };
 pub use session::{ImportError, ReplayError, Session, in_flight_messages};
-pub use shared::{Redispatch, Share, SharedBalancer, SharedMember, SharedPicker, SharedStrategy};
+pub use shared::{Redispatch, SharedBalancer, SharedMember, SharedPicker, SharedStrategy};
 pub use subscriptions::{
     MatchedOptions, RetainFlag, RetainHandling, SubscribeError, Subscribed, SubscriptionIds,
     SubscriptionOptions,
 };
+pub use turns::Share;
 pub use will::{CloseCause, Will, WillVerdict};
 pub use window::{AckOutcome, PubrecOutcome};

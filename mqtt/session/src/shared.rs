@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_topic::SharedFilter;
 
-use crate::turns::Turns;
+use crate::turns::{Share, Turns};
 use crate::{JournalOp, Message, QoS};
 
 /// How the member of a shared group is picked for a message (MQTT 5.0 §4.8.2 leaves it open).
@@ -139,9 +139,6 @@ pub struct SharedBalancer {
     sticky_worker: Option<u64>,
     turns: Turns,
 }
-
-/// A node or worker, and how many members it has.
-pub type Share = (u64, u32);
 
 impl SharedBalancer {
     /// `seed`: where the round begins and what random numbers come from; nodes should differ.

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use spanmq_clock::Instant;
 
-use crate::Share;
+/// A node or worker, and how many members it has.
+pub type Share = (u64, u32);
 
 /// How long the rate of a group is measured.
 const WINDOW: Duration = Duration::from_millis(100);
