@@ -95,7 +95,9 @@ fn the_queue_of_a_client_that_is_away_is_bounded_and_the_loss_is_counted() -> an
     let keeper = Connect::new("keeper").persistent();
     let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
     client.subscribe("q", 1)?;
-    client.disconnect()?;
+    // Until the node has read the DISCONNECT, a message would go in flight, where nothing evicts it.
+    client.send_packet(0xe0, &[])?;
+    client.expect_close(Duration::from_secs(20))?;
     let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
     for number in 0..200_u8 {
         assert_eq!(publisher.publish("q", &[number], 1)?, 0);
