@@ -22,11 +22,11 @@ fn only_sessions_and_wills_that_outlive_their_connection_are_written_down() {
     plain.publish(0, "t", 0, b"x");
     assert_eq!(plain.read_publish().payload, b"x");
     assert!(!broker.node.has_session("plain"));
-    for connect in
-        [Connect::resume("persistent", 600), Connect::new("willing").will("w", b"gone", 0, false)]
-    {
-        Client::dial(broker.address(), true).connect(&connect);
-    }
+    let mut persistent = Client::dial(broker.address(), true);
+    persistent.connect(&Connect::resume("persistent", 600));
+    // Its entry goes when its connection does.
+    let mut willing = Client::dial(broker.address(), true);
+    willing.connect(&Connect::new("willing").will("w", b"gone", 0, false));
     assert!(broker.node.has_session("persistent") && broker.node.has_session("willing"));
 }
 
