@@ -61,6 +61,8 @@ pub(crate) struct Announcer {
     recovered: Vec<(u16, u64)>,
     /// How many changes they have.
     recovered_changes: usize,
+    /// Announcements that have succeeded.
+    announced: u64,
 }
 
 impl Announcer {
@@ -78,6 +80,7 @@ impl Announcer {
             workers,
             recovered: Vec::new(),
             recovered_changes: 0,
+            announced: 0,
         }
     }
 
@@ -161,13 +164,14 @@ impl Announcer {
 
     /// Tells those who wait what came of an announcement; yields what is next.
     fn settle(
-        &self,
+        &mut self,
         announced: Announced,
         Deferred { late, asking, waiter }: &mut Deferred,
         answer: &mpsc::UnboundedSender<InFlight>,
     ) -> Announcing {
         match announced {
             Announced::Yes => {
+                self.announced += 1;
                 if waiter.take().is_some() {
                     self.routes.set_telling(Telling::Told);
                 }
@@ -183,7 +187,8 @@ impl Announcer {
                 asking.clear();
                 for Applied { waiting, .. } in late.drain(..) {
                     let refused = Box::pin(async { Err(ProposeError::NoQuorum) });
-                    let _ = answer.send(InFlight { replies: Some(refused), waiting });
+                    let announced = self.announced;
+                    let _ = answer.send(InFlight { replies: Some(refused), waiting, announced });
                 }
                 announce_after(ANNOUNCE_RETRY)
             }
@@ -193,7 +198,7 @@ impl Announcer {
 
     fn propose_applied(&self, Applied { changes, keeps_order, waiting }: Applied) -> InFlight {
         let replies = (keeps_order || !changes.is_empty()).then(|| self.propose_changes(&changes));
-        InFlight { replies, waiting }
+        InFlight { replies, waiting, announced: self.announced }
     }
 
     fn propose_changes(&self, changes: &[RouteChange]) -> Replies {

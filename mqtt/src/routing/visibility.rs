@@ -30,6 +30,8 @@ pub(crate) struct InFlight {
     /// None where the cluster knows the routes already.
     pub(crate) replies: Option<Replies>,
     pub(crate) waiting: Vec<Batch>,
+    /// How many announcements of the full set had succeeded before it.
+    pub(crate) announced: u64,
 }
 
 /// A proposal that has ended.
@@ -38,6 +40,27 @@ struct Ended {
     /// Whether the others have to apply something.
     changes: bool,
     waiting: Vec<Batch>,
+    announced: u64,
+}
+
+/// Only the first subscriber of a filter causes a change, and later ones count on it. So when a proposal
+/// fails, all behind it fail too, until the full set has been announced again.
+#[derive(Default)]
+struct Failure {
+    /// [`InFlight::announced`] of the proposal that failed last.
+    announced: Option<u64>,
+}
+
+impl Failure {
+    /// Takes the proposals in their order.
+    fn judge(&mut self, ended: &mut Ended) {
+        if ended.outcome == RouteOutcome::Failed || self.announced == Some(ended.announced) {
+            (self.announced, ended.outcome) = (Some(ended.announced), RouteOutcome::Failed);
+        } else if self.announced.take().is_some() {
+            // The others have to apply the announcement.
+            ended.changes = true;
+        }
+    }
 }
 
 /// Which batches have been applied on this node, whoever else knows them.
@@ -106,8 +129,7 @@ impl Answering {
     pub(crate) async fn run(self, mut proposals: mpsc::UnboundedReceiver<InFlight>) {
         let (mut under_way, mut questions) = (FuturesOrdered::new(), FuturesOrdered::new());
         let mut applied = Vec::new();
-        // So many of those under way were made while one that has failed was.
-        let mut behind_failed = 0;
+        let (mut not_applied, mut not_visible) = (Failure::default(), Failure::default());
         loop {
             if questions.len() < QUESTIONS_MAX && !applied.is_empty() {
                 questions.push_back(self.ask(std::mem::take(&mut applied)));
@@ -119,19 +141,14 @@ impl Answering {
                     under_way.push_back(ended(proposal, self.forgotten.clone()));
                 }
                 Some(mut ended) = under_way.next() => {
-                    if ended.outcome == RouteOutcome::Failed {
-                        behind_failed = under_way.len();
-                    } else if behind_failed > 0 {
-                        behind_failed -= 1;
-                        if !ended.changes {
-                            // Its filters were not new here, so it may count on the failed one.
-                            ended.outcome = RouteOutcome::Failed;
-                        }
-                    }
+                    not_applied.judge(&mut ended);
                     self.proposed.ended(&ended);
                     applied.push(ended);
                 }
-                Some(answered) = questions.next() => self.answer(answered),
+                Some(mut answered) = questions.next() => {
+                    answered.iter_mut().for_each(|ended| not_visible.judge(ended));
+                    self.answer(answered);
+                }
                 else => return,
             }
         }
@@ -169,24 +186,24 @@ impl Answering {
 }
 
 async fn ended(
-    InFlight { replies, waiting }: InFlight,
+    InFlight { replies, waiting, announced }: InFlight,
     forgotten: mpsc::UnboundedSender<oneshot::Sender<()>>,
 ) -> Ended {
     let Some(replies) = replies else {
-        return Ended { outcome: RouteOutcome::Visible, changes: false, waiting };
+        return Ended { outcome: RouteOutcome::Visible, changes: false, waiting, announced };
     };
     let is_applied = match replies.await {
         Ok(replies) if replies.iter().all(is_done) => true,
         // The node was taken for dead. These changes are in the node's view, so the announcement
         // that follows has them.
         Ok(replies) if replies.contains(&Reply::Route(RouteReply::NeedReplace)) => {
-            let (tell, announced) = oneshot::channel();
-            forgotten.send(tell).is_ok() && announced.await.is_ok()
+            let (tell, told) = oneshot::channel();
+            forgotten.send(tell).is_ok() && told.await.is_ok()
         }
         Ok(_) | Err(_) => false,
     };
     let outcome = if is_applied { RouteOutcome::Visible } else { RouteOutcome::Failed };
-    Ended { outcome, changes: is_applied, waiting }
+    Ended { outcome, changes: is_applied, waiting, announced }
 }
 
 /// What became of a batch of route changes.
@@ -199,4 +216,25 @@ pub(crate) enum RouteOutcome {
 
 pub(crate) fn is_done(reply: &Reply) -> bool {
     matches!(reply, Reply::Route(RouteReply::Done { .. }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RouteOutcome::{Failed, Visible};
+    use super::*;
+
+    #[test]
+    fn a_failure_lasts_until_the_next_announcement_which_the_others_must_see() {
+        let mut failure = Failure::default();
+        let mut judge = |outcome, announced| {
+            let mut ended = Ended { outcome, changes: false, waiting: Vec::new(), announced };
+            failure.judge(&mut ended);
+            (ended.outcome, ended.changes)
+        };
+        assert_eq!(judge(Visible, 1), (Visible, false));
+        assert_eq!(judge(Failed, 1), (Failed, false));
+        assert_eq!([judge(Visible, 1), judge(Visible, 1)], [(Failed, false); 2]);
+        assert_eq!(judge(Visible, 2), (Visible, true));
+        assert_eq!(judge(Visible, 2), (Visible, false));
+    }
 }

@@ -1,0 +1,281 @@
+//! The replicated state, applied without Raft.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use spanmq_mqtt::ports::{
+    BoxFuture, Directory, KnownSession, OrphanedWill, Propose, ProposeError, Retained,
+    RetainedPage, RetainedSource, Routes, RoutesReader, Targets,
+};
+use spanmq_session::Message;
+use spanmq_session::codec::encode_message;
+use spanmq_state::command::{
+    Handover, RouteChange, RouteCommand, SessionCommand, SessionReply, Subscription,
+    SubscriptionChange, Will,
+};
+use spanmq_state::view::{ViewReader, ViewReaderFactory, ViewWriter};
+use spanmq_state::{Batch, Changes, Command, NodeId, Opaque, Reply, State};
+use spanmq_topic::{TopicFilter, TopicName};
+use tokio::sync::oneshot;
+
+use super::{eventually, forward};
+
+/// The state machine of a cluster of one.
+pub struct OneNode {
+    inner: Mutex<(State, ViewWriter, u64)>,
+    readers: ViewReaderFactory,
+    /// Without quorum nothing is committed.
+    pub quorum: std::sync::atomic::AtomicBool,
+    pub lease: Arc<std::sync::atomic::AtomicBool>,
+    /// A dead node, whose lease has not ended: nothing becomes visible there. 0 = none.
+    pub dead: std::sync::atomic::AtomicU64,
+    /// The broker takes this node for the whole cluster.
+    pub alone: std::sync::atomic::AtomicBool,
+    /// Whoever looks for retained messages next meets a state that is being changed.
+    pub changing: std::sync::atomic::AtomicBool,
+    /// The next call of this step, which then waits for the sender to be dropped, and fails.
+    stalling: Mutex<Option<(Step, oneshot::Receiver<()>)>>,
+}
+
+/// What a route goes through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Propose,
+    Visible,
+}
+
+impl OneNode {
+    pub fn new() -> Arc<Self> {
+        let writer = ViewWriter::new();
+        let readers = writer.factory();
+        let quorum = true.into();
+        let lease = Arc::new(true.into());
+        let inner = Mutex::new((State::default(), writer, 0));
+        let alone = false.into();
+        let changing = false.into();
+        let stalling = Mutex::new(None);
+        Arc::new(Self { inner, readers, quorum, lease, dead: 0.into(), alone, changing, stalling })
+    }
+
+    /// Returns when `cause` has brought a call of `step`, which fails when the result is dropped.
+    pub fn stall(&self, step: Step, cause: impl FnOnce()) -> oneshot::Sender<()> {
+        let (until, dropped) = oneshot::channel();
+        *self.stalling.lock() = Some((step, dropped));
+        cause();
+        eventually("the step is called", || self.stalling.lock().is_none());
+        until
+    }
+
+    fn stalled<T>(&self, step: Step) -> Option<BoxFuture<Result<T, ProposeError>>> {
+        let (_, dropped) = self.stalling.lock().take_if(|(which, _)| *which == step)?;
+        Some(Box::pin(async move {
+            let _ = dropped.await;
+            Err(ProposeError::NoQuorum)
+        }))
+    }
+
+    pub fn has_session(&self, client_id: &str) -> bool {
+        self.inner.lock().0.sessions().get(client_id).is_some()
+    }
+
+    pub(super) fn wills_of(
+        &self,
+        client_id: &str,
+        before: spanmq_state::Epoch,
+    ) -> Vec<(NodeId, OrphanedWill)> {
+        let state = &self.inner.lock().0;
+        let wills = state.sessions().wills_of(client_id).filter(|(epoch, _)| *epoch < before);
+        let left = |(epoch, will): (u64, &spanmq_state::PendingWill)| {
+            (will.node, OrphanedWill { epoch, message: will.will.message.clone() })
+        };
+        wills.map(left).collect()
+    }
+
+    fn apply(&self, commands: Vec<Command>) -> Result<Vec<Reply>, ProposeError> {
+        if !self.quorum.load(std::sync::atomic::Ordering::SeqCst) {
+            return Err(ProposeError::NoQuorum);
+        }
+        let (state, writer, index) = &mut *self.inner.lock();
+        *index += 1;
+        let mut changes = Changes::default();
+        let replies = state.apply(*index, &Batch::new(commands), &mut changes);
+        writer.absorb(changes.view, *index);
+        Ok(replies)
+    }
+
+    /// Another node has a member of a shared group.
+    pub fn add_member(&self, node: NodeId, group: &str, filter: &str) {
+        let (group, filter) = (group.into(), filter.into());
+        let routes = vec![RouteChange::Shared { group, filter, members: 1 }];
+        let all = RouteCommand::ReplaceNode { node, incarnation: 1, part: 0, last: true, routes };
+        self.apply(vec![Command::Route(all)]).unwrap();
+    }
+
+    /// The cluster takes a node for dead.
+    pub fn collect_routes(&self, node: NodeId) {
+        let incarnation = self.inner.lock().0.routes().node(node).unwrap().incarnation;
+        let gone = RouteCommand::NodeGone { node, incarnation };
+        self.apply(vec![Command::Route(gone)]).unwrap();
+    }
+
+    /// Another node takes a session over, without a word from this one.
+    pub fn take_session(&self, client_id: &str, node: NodeId) {
+        let claim = SessionCommand::Claim {
+            client_id: client_id.into(),
+            node,
+            clean_start: false,
+            principal: "user:anonymous".into(),
+            expiry_s: 600,
+            persistent: true,
+            will: None,
+            at_ms: 0,
+        };
+        let replies = self.apply(vec![Command::Session(claim)]).unwrap();
+        let [Reply::Session(SessionReply::Claimed { epoch, session_present: true, .. })] =
+            replies[..]
+        else {
+            panic!("{replies:?}");
+        };
+        let (client_id, handover) = (client_id.into(), Handover::WithoutOwner);
+        let installed = SessionCommand::Installed { client_id, epoch, handover };
+        self.apply(vec![Command::Session(installed)]).unwrap();
+    }
+
+    /// Another node has a persistent session with one subscription.
+    pub fn add_session(&self, node: NodeId, client_id: &str, filter: &str) {
+        let claim = SessionCommand::Claim {
+            client_id: client_id.into(),
+            node,
+            clean_start: false,
+            principal: "user:anonymous".into(),
+            expiry_s: 600,
+            persistent: true,
+            will: None,
+            at_ms: 0,
+        };
+        let replies = self.apply(vec![Command::Session(claim)]).unwrap();
+        let [Reply::Session(SessionReply::Claimed { epoch, .. })] = replies[..] else {
+            panic!("{replies:?}");
+        };
+        let subscription = Subscription { filter: filter.into(), options: 1, id: None };
+        let changes = vec![SubscriptionChange::Put(subscription)];
+        let subscribed =
+            SessionCommand::Subscriptions { client_id: client_id.into(), epoch, changes };
+        self.apply(vec![Command::Session(subscribed)]).unwrap();
+    }
+
+    /// A client of another node has gone with its node, and left a will.
+    pub fn leave_will(&self, node: NodeId, client_id: &str, topic: &str, payload: &[u8]) {
+        let message = Message {
+            topic: topic.parse().unwrap(),
+            payload: payload.to_vec().into(),
+            from: client_id.into(),
+            ..forward::numbered(0)
+        };
+        let mut bytes = Vec::new();
+        encode_message(&message, message.received, &mut bytes).unwrap();
+        let claim = SessionCommand::Claim {
+            client_id: client_id.into(),
+            node,
+            clean_start: true,
+            principal: "user:anonymous".into(),
+            expiry_s: 0,
+            persistent: false,
+            will: Some(Will { topic: topic.into(), delay_s: 0, message: Opaque::new(bytes) }),
+            at_ms: 0,
+        };
+        self.apply(vec![Command::Session(claim)]).unwrap();
+    }
+
+    pub fn keeps_will(&self, client_id: &str) -> bool {
+        !self.wills_of(client_id, u64::MAX).is_empty()
+    }
+
+    pub fn route_nodes(&self, filter: &str) -> Vec<NodeId> {
+        let state = &self.inner.lock().0;
+        let found = state.routes().iter().find(|(of, _)| &***of == filter);
+        found.map(|(_, entry)| entry.nodes().to_vec()).unwrap_or_default()
+    }
+}
+
+pub(super) struct ProposeHere(pub(super) Arc<OneNode>);
+
+impl Directory for ProposeHere {
+    fn sessions_here(&self) -> Vec<Arc<str>> {
+        self.0.inner.lock().0.sessions().persistent_of(1)
+    }
+
+    fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession> {
+        let state = &self.0.inner.lock().0;
+        KnownSession::of(
+            client_id,
+            state.sessions().get(client_id).filter(|it| it.owner.node == 1)?,
+        )
+    }
+}
+
+impl Propose for ProposeHere {
+    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+        if let Some(stalled) = self.0.stalled(Step::Propose) {
+            return stalled;
+        }
+        let replies = self.0.apply(commands);
+        Box::pin(async move { replies })
+    }
+
+    fn visible(&self, without: Option<NodeId>) -> BoxFuture<Result<(), ProposeError>> {
+        if let Some(stalled) = self.0.stalled(Step::Visible) {
+            return stalled;
+        }
+        let dead = self.0.dead.load(std::sync::atomic::Ordering::SeqCst);
+        match dead == 0 || without == Some(dead) {
+            true => Box::pin(async { Ok(()) }),
+            false => Box::pin(std::future::pending()),
+        }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.0.alone.load(std::sync::atomic::Ordering::SeqCst)
+    }
+
+    fn has_session(&self, client_id: &str) -> bool {
+        self.0.has_session(client_id)
+    }
+}
+
+pub(super) struct RoutesHere(pub(super) Arc<OneNode>);
+
+impl Routes for RoutesHere {
+    fn reader(&self) -> Box<dyn RoutesReader> {
+        Box::new(Leased(self.0.readers.reader(), self.0.lease.clone()))
+    }
+}
+
+struct Leased(ViewReader, Arc<std::sync::atomic::AtomicBool>);
+
+impl RoutesReader for Leased {
+    fn targets(&mut self, topic: &TopicName, into: &mut Targets) -> bool {
+        self.0.targets(topic, into)
+    }
+
+    fn has_lease(&self) -> bool {
+        self.1.load(std::sync::atomic::Ordering::SeqCst)
+    }
+}
+
+pub(super) struct RetainedHere(pub(super) Arc<OneNode>);
+
+impl RetainedSource for RetainedHere {
+    fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {
+        if self.0.changing.swap(false, std::sync::atomic::Ordering::SeqCst) {
+            return None;
+        }
+        let (page, next) = self.0.inner.lock().0.retained().page(filter, cursor, limit);
+        let page = page.into_iter().map(|(topic, retained)| Retained {
+            topic: topic.as_str().into(),
+            message: retained.message.clone(),
+            expiry_at_ms: retained.expiry_at_ms,
+        });
+        Some((page.collect(), next))
+    }
+}
