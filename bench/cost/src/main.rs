@@ -16,7 +16,7 @@ use spanmq_link_protocol::message::{
     MessageProperties, MessageRecord, Publisher as LinkPublisher, Qos, Sender,
 };
 use spanmq_link_protocol::term::DecodeLimits;
-use spanmq_session::codec::{decode_message, encode_message};
+use spanmq_session::codec::{MessageReader, MessageWriter, decode_message, encode_message};
 use spanmq_session::{
     ConnectTerms, Limits, MatchedOptions, Message, MessageId, Origin, Outgoing, Properties,
     ProtocolVersion, Publisher, QoS, Session, SessionExpiry, SessionMeta, SharedBalancer,
@@ -42,6 +42,7 @@ const STEPS: &[Step] = &[
     ("session-deliver", session_deliver),
     ("session-subscribe", session_subscribe),
     ("group-balance", group_balance),
+    ("message-record", message_record),
     ("peer-forward", peer_forward),
     ("route-apply", route_apply),
     ("link-encode", link_encode),
@@ -197,17 +198,31 @@ fn group_balance(rounds: usize) {
     }
 }
 
-/// 100 QoS 1 messages to another node, and their answers back.
+/// One message alone is written and read, as for the journal.
+fn message_record(rounds: usize) {
+    let (message, mut bytes) = (message(), Vec::new());
+    for _ in 0..rounds {
+        bytes.clear();
+        encode_message(black_box(&message), NOW, &mut bytes).expect("it is short");
+        black_box(decode_message(&bytes, NOW, Duration::ZERO).is_ok());
+    }
+}
+
+/// 100 messages, 20 from each publisher, from one node to another, and their answers.
 fn peer_forward(rounds: usize) {
     use spanmq_forward::{Command, Event, Frame, Item, Limits, Outcome, Receiver, Sender};
-    let (message, now) = (message(), std::time::Instant::now());
+    let now = std::time::Instant::now();
+    let publishers = ["a", "b", "c", "d", "e"].map(|id| Message { from: id.into(), ..message() });
     let (mut sender, mut receiver) = (Sender::new(Limits::default(), 1), Receiver::default());
     sender.handle(now, Event::Up);
     for _ in 0..rounds {
-        for token in 0..100 {
-            let mut bytes = Vec::new();
-            encode_message(black_box(&message), NOW, &mut bytes).expect("it is short");
-            let (groups, message) = (Vec::new(), bytes.into());
+        let mut records = Vec::with_capacity(100 * 256);
+        let mut writer = MessageWriter::new(NOW, &mut records);
+        let write = |at: usize| writer.write(black_box(&publishers[at / 20])).expect("it is short");
+        let places: Vec<_> = (0..100).map(write).collect();
+        let records = Bytes::from(records);
+        for (token, place) in places.into_iter().enumerate() {
+            let (groups, message) = (Vec::new(), records.slice(place));
             let item =
                 Item { sequence: 0, lane: 0, plain: true, groups, acknowledged: true, message };
             let token = Some(token);
@@ -216,8 +231,9 @@ fn peer_forward(rounds: usize) {
         let Some(Command::Send(items)) = sender.flush(now).pop() else { unreachable!("it is up") };
         let frame = Frame::decode(&Frame::Items { stream: 1, items }.encode().into());
         let Ok(Frame::Items { stream, items }) = frame else { unreachable!("it was encoded") };
+        let mut reader = MessageReader::new(NOW);
         let answer = |item: Item| {
-            black_box(decode_message(&item.message, NOW, Duration::ZERO).is_ok());
+            black_box(reader.read(&item.message).is_ok());
             (item.sequence, Outcome::Held)
         };
         let answers = receiver.items(stream, items).deliver.into_iter().map(answer).collect();

@@ -1,7 +1,8 @@
 //! What travels on a wire between two nodes.
 
+use bincode::de::BorrowDecoder;
 use bincode::enc::Encoder;
-use bincode::error::EncodeError;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::serde::Compat;
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
@@ -52,13 +53,24 @@ pub enum Frame {
 
 /// A frame as it is read. bincode's own traits write the same bytes as serde's, and can borrow.
 #[derive(BorrowDecode)]
-enum Borrowed<'a> {
-    Items(u64, Vec<BorrowedItem<'a>>),
+#[bincode(decode_context = "Bytes")]
+enum Decoded {
+    Items(u64, Vec<Item>),
     Answers(u64, Compat<Vec<(u64, Outcome)>>),
 }
 
-/// The fields of an [`Item`], in their order.
-type BorrowedItem<'a> = (u64, u64, bool, Vec<(String, String)>, bool, &'a [u8]);
+/// The context is the frame that is read.
+impl<'a> BorrowDecode<'a, Bytes> for Item {
+    #[inline]
+    fn borrow_decode<D: BorrowDecoder<'a, Context = Bytes>>(
+        decoder: &mut D,
+    ) -> Result<Self, DecodeError> {
+        let (sequence, lane, plain, groups, acknowledged, message) =
+            BorrowDecode::borrow_decode(decoder)?;
+        let message = decoder.context().slice_ref(message);
+        Ok(Self { sequence, lane, plain, groups, acknowledged, message })
+    }
+}
 
 impl Encode for Item {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -75,7 +87,7 @@ pub enum BadFrame {
     Version(u8),
     /// Cut off, too long or not a frame at all.
     #[error("not a forward frame")]
-    Garbage(#[source] Box<bincode::error::DecodeError>),
+    Garbage(#[source] Box<DecodeError>),
     /// Nothing at all.
     #[error("an empty frame")]
     Empty,
@@ -116,21 +128,12 @@ impl Frame {
             return Err(BadFrame::Version(*version));
         }
         let config = bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
-        let (frame, _) = bincode::borrow_decode_from_slice(body, config)
-            .map_err(|error| BadFrame::Garbage(Box::new(error)))?;
-        let item = |(sequence, lane, plain, groups, acknowledged, message)| Item {
-            sequence,
-            lane,
-            plain,
-            groups,
-            acknowledged,
-            message: bytes.slice_ref(message),
-        };
+        let (frame, _) =
+            bincode::borrow_decode_from_slice_with_context(body, config, bytes.clone())
+                .map_err(|error| BadFrame::Garbage(Box::new(error)))?;
         Ok(match frame {
-            Borrowed::Items(stream, items) => {
-                Self::Items { stream, items: items.into_iter().map(item).collect() }
-            }
-            Borrowed::Answers(stream, Compat(outcomes)) => Self::Answers { stream, outcomes },
+            Decoded::Items(stream, items) => Self::Items { stream, items },
+            Decoded::Answers(stream, Compat(outcomes)) => Self::Answers { stream, outcomes },
         })
     }
 }

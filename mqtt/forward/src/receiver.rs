@@ -41,32 +41,35 @@ pub struct Receiver {
 impl Receiver {
     /// Sorts a frame into new items and repeats. A stream that is not the present one starts over:
     /// the sender has lost its memory, and so its claim that these are repeats.
-    pub fn items(&mut self, stream: u64, items: Vec<Item>) -> Received {
+    pub fn items(&mut self, stream: u64, mut items: Vec<Item>) -> Received {
         if self.stream != Some(stream) {
             *self = Self { stream: Some(stream), ..Self::default() };
         }
-        let mut received =
-            Received { deliver: Vec::with_capacity(items.len()), ..Received::default() };
-        for item in items {
-            if item.sequence < self.next {
-                match self.known(item.sequence) {
-                    Known::Refused => {
-                        received.again.push(item.sequence);
-                        received.deliver.push(item);
-                    }
-                    Known::Answered(outcome) => received.answers.push((item.sequence, outcome)),
-                    Known::UnderWay => {}
+        let (mut again, mut answers) = (Vec::new(), Vec::new());
+        items.retain(|&Item { sequence, .. }| {
+            if sequence >= self.next {
+                self.note(sequence);
+                return true;
+            }
+            match self.known(sequence) {
+                Known::Refused => {
+                    again.push(sequence);
+                    return true;
                 }
-                continue;
+                Known::Answered(outcome) => answers.push((sequence, outcome)),
+                Known::UnderWay => {}
             }
-            self.next = item.sequence + 1;
-            self.answers.push_back((item.sequence, None));
-            if self.answers.len() > ANSWERS_KEPT {
-                self.answers.pop_front();
-            }
-            received.deliver.push(item);
+            false
+        });
+        Received { deliver: items, again, answers }
+    }
+
+    fn note(&mut self, sequence: u64) {
+        self.next = sequence + 1;
+        self.answers.push_back((sequence, None));
+        if self.answers.len() > ANSWERS_KEPT {
+            self.answers.pop_front();
         }
-        received
     }
 
     fn known(&mut self, sequence: u64) -> Known {

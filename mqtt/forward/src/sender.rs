@@ -320,7 +320,8 @@ impl<T> Sender<T> {
             return;
         }
 
-        let (mut frame, mut bytes) = (Vec::new(), 0);
+        let unsent = usize::try_from(self.next - self.sent_below()).unwrap_or(usize::MAX);
+        let (mut frame, mut bytes) = (Vec::with_capacity(unsent.min(1_024)), 0);
         while let Some(sequence) = self.queue.next_unsent(WIRE) {
             self.queue.mark_sent(WIRE);
             let Some(entry) = self.queue.get(sequence).filter(|entry| !entry.leaves) else {

@@ -209,7 +209,7 @@ impl DerefMut for BoxedProperties {
 
 impl PartialEq for BoxedProperties {
     fn eq(&self, other: &Self) -> bool {
-        **self == **other
+        (self.0.is_none() && other.0.is_none()) || **self == **other
     }
 }
 

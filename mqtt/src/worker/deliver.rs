@@ -36,6 +36,7 @@ impl Worker {
             if let Some(ticket) = ticket {
                 self.release(ticket, met.outcome());
             }
+            self.count_mail(message.payload.len());
         }
     }
 

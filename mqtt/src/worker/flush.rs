@@ -29,7 +29,7 @@ const TICK_BYTES_MAX: usize = 256 * 1024;
 
 /// What a tick has collected.
 pub(crate) struct Outbox {
-    /// The publishes and bytes that were read.
+    /// The publishes and bytes that were read, or came as mail.
     pub(super) read: (u64, usize),
     deliveries: Vec<Vec<Delivery>>,
     answers: Vec<Vec<(u32, Outcome)>>,
@@ -171,6 +171,13 @@ impl Worker {
         if publishes >= TICK_PUBLISHES_MAX || bytes >= TICK_BYTES_MAX {
             self.catch_panic(Self::flush);
         }
+    }
+
+    /// Called after each message from another worker or node, as thousands can come at once.
+    pub(super) fn count_mail(&mut self, bytes: usize) {
+        self.outbox.read.0 += 1;
+        self.outbox.read.1 += bytes;
+        self.end_long_tick();
     }
 
     /// Ends the tick.

@@ -17,6 +17,7 @@ pub(crate) mod directory;
 mod durable;
 pub(crate) mod events;
 mod flush;
+mod from_peer;
 pub(crate) mod full_queues;
 mod group_delivery;
 mod group_routing;

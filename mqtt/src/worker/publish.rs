@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use spanmq_queue::{Gather, lane_of};
-use spanmq_session::codec::decode_message_after;
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
-use spanmq_state::NodeId;
-use spanmq_topic::{SharedFilter, TopicFilter};
+use spanmq_topic::SharedFilter;
 
 use super::flush::CommandWaiter;
 use super::mail::{Delivery, SlotKey, TicketAddress};
@@ -16,7 +13,7 @@ use super::slot::{Answer, ReadyAnswer};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes, PeerMessage};
+use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes};
 
 /// A batch that came from outside of the workers and waits for its answers.
 pub(crate) type OuterBatch = Gather<Outcome, Done<Outcomes>>;
@@ -210,51 +207,6 @@ impl Worker {
         self.close_batch(batch);
     }
 
-    /// A batch from another node: local sessions only, it has been routed already.
-    pub(super) fn on_peer_batch(
-        &mut self,
-        from: NodeId,
-        forwards: Vec<PeerMessage>,
-        done: Done<Outcomes>,
-    ) {
-        #[cfg(feature = "mutants")]
-        let forwards = reordered(forwards);
-        self.shared.metrics.messages_from_peers.add(forwards.len() as u64);
-        let bytes = forwards.iter().map(|forward| forward.record.len()).sum();
-        self.mailbox().release(forwards.len(), bytes);
-        let batch = self.open_batch(forwards.len(), done);
-        let mut last: Option<Arc<Message>> = None;
-        for (index, forward) in forwards.into_iter().enumerate() {
-            let index = u32::try_from(index).unwrap_or(u32::MAX);
-            let ticket = self.tickets.open(Owner::Batch { batch, index, is_publisher: false });
-            let read =
-                decode_message_after(last.as_deref(), &forward.record, self.now, Duration::ZERO);
-            let message = match read {
-                Ok(mut message) => {
-                    message.repeated |= forward.is_repeated;
-                    &*last.insert(Arc::new(message))
-                }
-                Err(error) => {
-                    tracing::error!(%error, "a peer forwarded a message that we cannot read");
-                    self.release(ticket, Outcome::Refused(0x99));
-                    continue;
-                }
-            };
-            let mut met = Matched::of(forward.plain && self.route_local(message, Some(ticket)));
-            if forward.plain && self.shared.late_messages.any() {
-                met = met.max(Matched::of(self.take_late_message(from, message, ticket)));
-            }
-            for (group, filter) in forward.groups {
-                // Only members here: the publisher's node has picked this one.
-                let Ok(filter) = TopicFilter::new(filter) else { continue };
-                let filter = Arc::new(SharedFilter { group: group.into(), filter });
-                met = met.max(self.route_group_here(message, &filter, Some(ticket)));
-            }
-            self.release(ticket, met.outcome());
-        }
-        self.close_batch(batch);
-    }
-
     pub(super) fn open_batch(&mut self, len: usize, done: Done<Outcomes>) -> u32 {
         // Held once by the caller until all messages are routed.
         let outcomes = vec![Outcome::NoSubscribers; len];
@@ -302,14 +254,6 @@ fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
     // Client events stay in their cluster, whatever a remote subscribes to.
     message.origin.link().is_none_or(|link| links.is_transit(link))
         && !message.topic.starts_with("$SYS/brokers/")
-}
-
-/// A planted bug: what came in one frame is delivered last first.
-#[cfg(feature = "mutants")]
-fn reordered(mut forwards: Vec<PeerMessage>) -> Vec<PeerMessage> {
-    let mut reverse = || fail::fail_point!("mutant::reordered", |_| forwards.reverse());
-    reverse();
-    forwards
 }
 
 impl super::slot::Conn {

@@ -7,8 +7,8 @@ use crate::{
     InboxEntry, JournalOp, Message, MessageId, Origin, Properties, QoS, RetainHandling,
     SessionExport, SubscriptionIds, SubscriptionOptions,
     codec::{
-        CodecError, RECORD_BYTES_MAX, decode_export, decode_message, decode_op, encode_export,
-        encode_message, encode_op,
+        CodecError, MessageReader, MessageWriter, RECORD_BYTES_MAX, decode_export, decode_message,
+        decode_op, encode_export, encode_message, encode_op,
     },
 };
 
@@ -118,18 +118,67 @@ fn addresses_have_the_bytes_that_serde_gives_them() {
     }
 }
 
+/// Each differs from `rich` in one field, and comes between two of those.
+fn series(now: Instant) -> Vec<Message> {
+    let changes: [fn(&mut Message); 13] = [
+        |_| {},
+        |it| it.id = MessageId([9; 16]),
+        |it| it.topic = "other".parse().unwrap(),
+        |it| it.payload = vec![3; 300].into(),
+        |it| (it.qos, it.retain, it.repeated) = (QoS::AtMostOnce, false, true),
+        |it| it.properties.user.clear(),
+        |it| it.properties = Properties::default().into(),
+        |it| it.from = "other".into(),
+        |it| it.publisher.username = None,
+        |it| it.publisher.peer = None,
+        |it| it.timestamp_ms += 1,
+        |it| it.received += Duration::from_secs(1),
+        |it| it.origin = Origin::Local,
+    ];
+    let usual = rich(now);
+    let pair = |change: fn(&mut Message)| {
+        let mut changed = usual.clone();
+        change(&mut changed);
+        [usual.clone(), changed]
+    };
+    changes.into_iter().flat_map(pair).chain([usual.clone()]).collect()
+}
+
 #[test]
-fn a_message_of_a_series_shares_only_the_texts_that_are_the_same() {
-    let now = Instant::now();
-    let (before, other) = (rich(now), Message { received: now, ..message(7, QOS1) });
-    for message in [&before, &other] {
-        let mut bytes = Vec::new();
-        encode_message(message, now, &mut bytes).unwrap();
-        let read = crate::codec::decode_message_after(Some(&before), &bytes, now, Duration::ZERO);
-        let read = read.unwrap();
-        assert_eq!(&read, message);
-        assert_eq!(Arc::ptr_eq(&read.from, &before.from), message.from == before.from);
+fn a_record_of_a_series_is_the_one_that_its_message_has_alone() {
+    let start = Instant::now();
+    let (messages, now) = (series(start), start + Duration::from_secs(2));
+    let mut records = vec![0xEE];
+    let mut writer = MessageWriter::new(now, &mut records);
+    let places: Vec<_> = messages.iter().map(|message| writer.write(message).unwrap()).collect();
+    let mut reader = MessageReader::new(now);
+    for (message, place) in messages.iter().zip(places) {
+        let mut alone = Vec::new();
+        encode_message(message, now, &mut alone).unwrap();
+        assert_eq!(records[place], alone);
+        assert_eq!(&reader.read(&alone).unwrap(), message);
     }
+}
+
+#[test]
+fn a_series_goes_on_behind_a_record_that_fails() {
+    let now = Instant::now();
+    let good = rich(now);
+    let large = Message { payload: vec![0; RECORD_BYTES_MAX].into(), ..good.clone() };
+    let mut records = Vec::new();
+    let mut writer = MessageWriter::new(now, &mut records);
+    let written = [&large, &good, &large, &good].map(|message| writer.write(message).ok());
+    let [None, Some(first), None, Some(second)] = written else { panic!("{written:?}") };
+    assert_eq!((first.start, first.end, second.end), (0, second.start, records.len()));
+
+    let mut reader = MessageReader::new(now);
+    let first = reader.read(&records[first]).unwrap();
+    for end in second.clone() {
+        assert!(reader.read(&records[second.start..end]).is_err(), "{end}");
+    }
+    let second = reader.read(&records[second]).unwrap();
+    assert_eq!((&first, &second), (&good, &good));
+    assert!(Arc::ptr_eq(&first.from, &second.from), "texts are shared");
 }
 
 #[test]

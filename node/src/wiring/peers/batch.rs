@@ -1,11 +1,12 @@
 //! What one tick of one worker has for one peer.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use spanmq_forward::Item;
 use spanmq_mqtt::ports::{Done, Forward, Outcomes};
-use spanmq_session::codec::encode_message;
+use spanmq_session::codec::MessageWriter;
 use spanmq_session::{Origin, QoS};
 
 /// Encoded messages, and who waits for their outcomes.
@@ -29,15 +30,16 @@ impl Batch {
     pub(super) fn encode(forwards: Vec<Forward>, done: Done<Outcomes>) -> Self {
         let now = spanmq_clock::Instant::now();
         let mut records = Vec::with_capacity(forwards.iter().map(|it| it.message.weight()).sum());
-        let encode = |forward: &Forward| {
-            if let Err(error) = encode_message(&forward.message, now, &mut records) {
+        let mut writer = MessageWriter::new(now, &mut records);
+        let mut places = Vec::with_capacity(forwards.len());
+        for forward in &forwards {
+            places.push(writer.write(&forward.message).unwrap_or_else(|error| {
                 tracing::error!(%error, "a message cannot be forwarded");
-            }
-            records.len()
-        };
-        let ends: Vec<usize> = forwards.iter().map(encode).collect();
-        let (records, mut start) = (Bytes::from(records), 0);
-        let entry = |(forward, end): (Forward, usize)| {
+                0..0
+            }));
+        }
+        let records = Bytes::from(records);
+        let entry = |(forward, place): (Forward, Range<usize>)| {
             let text = |text: &Arc<str>| text.to_string();
             let item = Item {
                 sequence: 0,
@@ -45,11 +47,11 @@ impl Batch {
                 plain: forward.plain,
                 groups: forward.groups.iter().map(|(g, f)| (text(g), text(f))).collect(),
                 acknowledged: forward.message.qos != QoS::AtMostOnce,
-                message: records.slice(std::mem::replace(&mut start, end)..end),
+                message: records.slice(place),
             };
             let from_link = forward.message.origin != Origin::Local;
             Entry { item, elsewhere: forward.elsewhere, from_link }
         };
-        Self { entries: forwards.into_iter().zip(ends).map(entry).collect(), done }
+        Self { entries: forwards.into_iter().zip(places).map(entry).collect(), done }
     }
 }

@@ -4,21 +4,19 @@
 //! any encoded type is a new version; the golden bytes in the tests notice one that is not meant.
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
-use std::net::SocketAddr;
+mod message;
+
+pub use message::{MessageReader, MessageWriter, decode_message, encode_message};
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::serde::{BorrowCompat, Compat};
 use bincode::{BorrowDecode, Encode};
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
-use spanmq_topic::TopicName;
 
-use crate::{
-    JournalOp, Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS,
-    SessionExport,
-};
+use crate::{JournalOp, SessionExport};
 
 /// Bytes of the largest record but an export, which is bounded by the caller. Messages near this size do
 /// not fit the frames of the cluster port either.
@@ -29,17 +27,32 @@ const VERSION: u8 = 1;
 
 /// Appends a record to `out`; on an error `out` is as before.
 fn encode(value: &impl Encode, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    encode_with(out, |out| append(value, out))
+}
+
+/// As [`encode`], with what `write` appends.
+#[inline]
+fn encode_with(
+    out: &mut Vec<u8>,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), CodecError>,
+) -> Result<(), CodecError> {
     let start = out.len();
     out.push(VERSION);
-    let result = bincode::encode_into_std_write(value, out, bincode::config::standard());
+    let result = write(out);
     let bytes = out.len() - start;
-    let outcome = match result {
-        Ok(_) if bytes <= RECORD_BYTES_MAX => return Ok(()),
-        Ok(_) => CodecError::TooLarge { bytes, max: RECORD_BYTES_MAX },
-        Err(source) => CodecError::Encode { source },
+    let error = match result {
+        Ok(()) if bytes <= RECORD_BYTES_MAX => return Ok(()),
+        Ok(()) => CodecError::TooLarge { bytes, max: RECORD_BYTES_MAX },
+        Err(error) => error,
     };
     out.truncate(start);
-    Err(outcome)
+    Err(error)
+}
+
+#[inline]
+fn append(value: &impl Encode, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    let result = bincode::encode_into_std_write(value, out, bincode::config::standard());
+    result.map(drop).map_err(|source| CodecError::Encode { source })
 }
 
 /// Records of several values end behind the one that takes them over so many bytes.
@@ -74,10 +87,7 @@ fn encode_some(values: &[impl Serialize], out: &mut Vec<u8>) -> Result<usize, Co
 /// Reads a record of several values that fills `bytes`.
 fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, CodecError> {
     let config = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
-    let (version, mut rest) = bytes.split_first().ok_or(CodecError::Empty)?;
-    if *version != VERSION {
-        return Err(CodecError::Version { version: *version });
-    }
+    let mut rest = body(bytes)?;
     let mut values = Vec::new();
     while !rest.is_empty() {
         let (value, used) = bincode::serde::borrow_decode_from_slice(rest, config)
@@ -90,16 +100,33 @@ fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, CodecEr
 
 /// Reads a record that fills `bytes`.
 fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let config = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
-    let (version, body) = bytes.split_first().ok_or(CodecError::Empty)?;
-    if *version != VERSION {
-        return Err(CodecError::Version { version: *version });
+    decode_last(body(bytes)?)
+}
+
+/// What follows the version of a record.
+#[inline]
+fn body(bytes: &[u8]) -> Result<&[u8], CodecError> {
+    match bytes.split_first() {
+        Some((&VERSION, body)) => Ok(body),
+        Some((&version, _)) => Err(CodecError::Version { version }),
+        None => Err(CodecError::Empty),
     }
-    let (value, used) = bincode::borrow_decode_from_slice(body, config)
+}
+
+/// Reads the first value of `bytes`, and yields it with the rest.
+#[inline]
+fn decode_first<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), CodecError> {
+    let config = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
+    let (value, used) = bincode::borrow_decode_from_slice(bytes, config)
         .map_err(|source| CodecError::Decode { source })?;
-    match body.len() - used {
-        0 => Ok(value),
-        bytes => Err(CodecError::Trailing { bytes }),
+    Ok((value, bytes.get(used..).unwrap_or_default()))
+}
+
+/// Reads a value that fills `bytes`.
+fn decode_last<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, CodecError> {
+    match decode_first(bytes)? {
+        (value, []) => Ok(value),
+        (_, rest) => Err(CodecError::Trailing { bytes: rest.len() }),
     }
 }
 
@@ -149,131 +176,6 @@ pub enum CodecError {
         /// The limit.
         max: usize,
     },
-}
-
-/// A message as it is stored. The order of the fields is the format of version 1.
-///
-/// It has bincode's own traits, which write the same bytes as serde's but take an ID in one piece.
-#[derive(Encode, BorrowDecode)]
-struct Record<'a> {
-    id: [u8; 16],
-    topic: &'a str,
-    payload: &'a [u8],
-    /// Bits 0 and 1: the QoS; bit 3 (DUP in a PUBLISH): [`Message::repeated`].
-    qos: u8,
-    retain: bool,
-    #[bincode(with_serde)]
-    properties: std::borrow::Cow<'a, Properties>,
-    from: &'a str,
-    username: Option<&'a str>,
-    peer: Option<SocketAddr>,
-    version: u8,
-    timestamp_ms: u64,
-    /// Milliseconds since receipt, because a monotonic clock means nothing elsewhere.
-    age_ms: u64,
-    /// Remote cluster of the link it came over.
-    link: Option<&'a str>,
-}
-
-const REPEATED: u8 = 1 << 3;
-
-/// Appends a message to `out`, with its age at `now`.
-///
-/// # Errors
-/// [`CodecError::TooLarge`]; `out` is unchanged then.
-pub fn encode_message(
-    message: &Message,
-    now: Instant,
-    out: &mut Vec<u8>,
-) -> Result<(), CodecError> {
-    let age = now.saturating_duration_since(message.received).as_millis();
-    out.reserve(message.weight());
-    let record = Record {
-        id: message.id.0,
-        topic: &message.topic,
-        payload: &message.payload,
-        qos: message.qos.as_u8() | if message.repeated { REPEATED } else { 0 },
-        retain: message.retain,
-        properties: std::borrow::Cow::Borrowed(&message.properties),
-        from: &message.from,
-        username: message.publisher.username.as_deref(),
-        peer: message.publisher.peer,
-        version: message.publisher.version.level(),
-        timestamp_ms: message.timestamp_ms,
-        age_ms: u64::try_from(age).unwrap_or(u64::MAX),
-        link: match &message.origin {
-            Origin::Local => None,
-            Origin::Link(remote) => Some(remote),
-        },
-    };
-    encode(&record, out)
-}
-
-/// Reads a message. `since_encoded` is the time that is known to have passed since it was written:
-/// zero on a wire, the age of the file after a restart. The payload is copied, so that a small
-/// message never keeps a large buffer.
-///
-/// # Errors
-/// [`CodecError`] for anything but one whole record.
-pub fn decode_message(
-    bytes: &[u8],
-    now: Instant,
-    since_encoded: Duration,
-) -> Result<Message, CodecError> {
-    decode_message_after(None, bytes, now, since_encoded)
-}
-
-/// [`decode_message`] for one of a series. It shares the texts that are the same in the one `before`.
-///
-/// # Errors
-/// As [`decode_message`].
-pub fn decode_message_after(
-    before: Option<&Message>,
-    bytes: &[u8],
-    now: Instant,
-    since_encoded: Duration,
-) -> Result<Message, CodecError> {
-    let text = |known: Option<&Arc<str>>, text: &str| {
-        known.filter(|known| ***known == *text).map_or_else(|| Arc::from(text), Arc::clone)
-    };
-    let invalid = |field| CodecError::Invalid { field };
-    let record: Record<'_> = decode(bytes)?;
-    let mut properties = record.properties.into_owned();
-    let age = Duration::from_millis(record.age_ms).saturating_add(since_encoded);
-    Ok(Message {
-        id: MessageId(record.id),
-        topic: match before.filter(|before| before.topic == record.topic) {
-            Some(before) => before.topic.clone(),
-            None => TopicName::new(record.topic).map_err(|_| invalid("topic"))?,
-        },
-        payload: Bytes::copy_from_slice(record.payload),
-        qos: QoS::from_u8(record.qos & !REPEATED).ok_or(invalid("qos"))?,
-        repeated: record.qos & REPEATED != 0,
-        retain: record.retain,
-        from: text(before.map(|it| &it.from), record.from),
-        publisher: Publisher {
-            username: record
-                .username
-                .map(|name| text(before.and_then(|it| it.publisher.username.as_ref()), name)),
-            peer: record.peer,
-            version: ProtocolVersion::from_level(record.version).ok_or(invalid("version"))?,
-        },
-        timestamp_ms: record.timestamp_ms,
-        received: received(now, age, &mut properties),
-        properties: properties.into(),
-        origin: record.link.map_or(Origin::Local, |remote| Origin::Link(Arc::from(remote))),
-    })
-}
-
-/// When it was received by this machine's clock. A clock that is younger than the message (it may
-/// start at boot) cannot say so: then the waiting time is taken off the interval instead.
-fn received(now: Instant, age: Duration, properties: &mut Properties) -> Instant {
-    if let Some(received) = now.checked_sub(age) {
-        return received;
-    }
-    let waited = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
-    properties.message_expiry = properties.message_expiry.map(|left| left.saturating_sub(waited));
-    now
 }
 
 /// Appends an op to `out`.
@@ -333,10 +235,7 @@ pub fn encode_export(export: &SessionExport, now: Instant) -> Result<Vec<u8>, Co
 /// # Errors
 /// [`CodecError`] for anything but one whole export.
 pub fn decode_export(bytes: &[u8], now: Instant) -> Result<SessionExport, CodecError> {
-    let (version, mut rest) = bytes.split_first().ok_or(CodecError::Empty)?;
-    if *version != VERSION {
-        return Err(CodecError::Version { version: *version });
-    }
+    let mut rest = body(bytes)?;
     let client_id: Arc<str> = Arc::from(decode::<&str>(next_frame(&mut rest)?)?);
     let mut ops = Vec::new();
     for _ in 0..next_number(&mut rest)? {
