@@ -170,10 +170,19 @@ async fn admit(
 /// Wires go to whoever registered for them.
 pub(crate) struct Wires(pub(crate) Weak<Core>);
 
+impl Wires {
+    fn handler(&self) -> Option<Arc<dyn WireHandler>> {
+        self.0.upgrade()?.handlers.wires.read().clone()
+    }
+}
+
 impl WireHandler for Wires {
+    fn runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.handler()?.runtime()
+    }
+
     fn open(&self, from: PeerId, lane: u16, wire: WireInbound) {
-        let handler = self.0.upgrade().and_then(|core| core.handlers.wires.read().clone());
-        match handler {
+        match self.handler() {
             Some(handler) => handler.open(from, lane, wire),
             // Dropping the wire closes it; the peer dials again.
             None => tracing::debug!(node = %from.node_id, lane, "no one takes wires yet"),

@@ -235,6 +235,10 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 struct Wires(Arc<Homes>);
 
 impl WireHandler for Wires {
+    fn runtime(&self) -> Option<tokio::runtime::Handle> {
+        Some(self.0.launcher.runtime.clone())
+    }
+
     fn open(&self, from: PeerId, lane: u16, wire: WireInbound) {
         let homes = &self.0;
         match Lane::parse(lane) {

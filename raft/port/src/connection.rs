@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    os::fd::AsFd,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -9,6 +10,7 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
     sync::mpsc,
     time::{Instant, MissedTickBehavior},
 };
@@ -25,8 +27,35 @@ const READ_BYTES: usize = 16 * 1024;
 /// Pongs waiting to go out; more are dropped, a peer needs only one.
 const PONGS_MAX: usize = 4;
 
-pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {
+    /// The socket below it.
+    fn socket(&mut self) -> Option<&mut TcpStream>;
+}
+
+impl Io for TcpStream {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        Some(self)
+    }
+}
+
+impl Io for tokio_rustls::server::TlsStream<TcpStream> {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        Some(self.get_mut().0)
+    }
+}
+
+impl Io for tokio_rustls::client::TlsStream<TcpStream> {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        Some(self.get_mut().0)
+    }
+}
+
+#[cfg(test)]
+impl Io for tokio::io::DuplexStream {
+    fn socket(&mut self) -> Option<&mut TcpStream> {
+        None
+    }
+}
 
 /// A socket with or without TLS, and what was read beyond the last frame.
 pub(crate) struct FrameIo {
@@ -52,6 +81,15 @@ pub(crate) enum CloseReason {
 impl FrameIo {
     pub(crate) fn new(io: Box<dyn Io>, length_max: u32) -> Self {
         Self { io, decoder: FrameDecoder::new(length_max) }
+    }
+
+    /// From now on the current runtime waits for the socket, instead of the one that made it.
+    pub(crate) fn move_here(&mut self) -> io::Result<()> {
+        if let Some(socket) = self.io.socket() {
+            // TLS does not give its socket away, so a duplicate takes its place.
+            *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        }
+        Ok(())
     }
 
     /// The next frame. The caller bounds the wait.

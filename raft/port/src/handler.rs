@@ -3,6 +3,7 @@
 use std::{future::Future, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 
 use crate::error::RequestError;
 use crate::hello::Purpose;
@@ -27,6 +28,12 @@ pub trait WireHandler: Send + Sync + 'static {
     /// A peer opened lane `lane`; an earlier connection of that peer and lane has been closed.
     /// Must return at once: spawn the task that reads `wire`. Dropping `wire` closes it.
     fn open(&self, from: PeerId, lane: u16, wire: WireInbound);
+
+    /// Where the wires are read, if not on the port's runtime. Their sockets move there, so a frame
+    /// changes no thread on its way to the reader, and its TLS takes no time from requests.
+    fn runtime(&self) -> Option<Handle> {
+        None
+    }
 }
 
 impl<F: Fn(PeerId, u16, WireInbound) + Send + Sync + 'static> WireHandler for F {

@@ -10,6 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{
     net::{TcpListener, TcpStream},
+    runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     task::{AbortHandle, JoinSet},
 };
@@ -23,7 +24,7 @@ use crate::dial::{is_loopback, peer_id};
 use crate::enrol::{self, NotEnrolled};
 use crate::error::ListenError;
 use crate::frame::HANDSHAKE_FRAME_BYTES_MAX;
-use crate::handler::Acceptor;
+use crate::handler::{Acceptor, WireHandler};
 use crate::handshake::{self, HandshakeError};
 use crate::hello::{Hello, Purpose, Refusal};
 use crate::identity::NodeId;
@@ -318,14 +319,37 @@ impl Shared {
         if let Purpose::Wire(lane) = peer.purpose
             && let Some(handler) = self.acceptor.wire_handler()
         {
-            let open = |inbound| handler.open(peer.clone(), lane, inbound);
-            return wire::serve_wire(io, tuning, &self.counters, open).await;
+            return self.run_wire(io, peer.clone(), lane, handler).await;
         }
         match self.acceptor.requests(peer.purpose) {
             Some(handler) => {
                 serve::serve_requests(io, peer.clone(), handler, tuning, &self.counters).await
             }
             None => CloseReason::Local("nobody serves this purpose"),
+        }
+    }
+
+    async fn run_wire(
+        &self,
+        mut io: FrameIo,
+        peer: PeerId,
+        lane: u16,
+        handler: Arc<dyn WireHandler>,
+    ) -> CloseReason {
+        let (tuning, counters) = (self.context.tuning().clone(), Arc::clone(&self.counters));
+        let runtime = handler.runtime().unwrap_or_else(Handle::current);
+        let mut serving = AbortOnDrop(runtime.spawn(async move {
+            if let Err(error) = io.move_here() {
+                // Out of descriptors, perhaps. The wire works all the same, with more wake-ups.
+                tracing::debug!(%error, "the socket of a wire stays on the port's runtime");
+            }
+            let open = |inbound| handler.open(peer, lane, inbound);
+            wire::serve_wire(io, &tuning, &counters, open).await
+        }));
+        match (&mut serving.0).await {
+            Ok(reason) => reason,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => CloseReason::Local("the receiver's runtime has stopped"),
         }
     }
 

@@ -51,7 +51,6 @@ impl PeerState {
 pub(crate) struct PeerShared {
     pub(crate) context: PortContext,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) runtime: Handle,
     /// `None` once the peer is removed.
     pub(crate) target: watch::Sender<Option<Target>>,
 }
@@ -181,7 +180,6 @@ impl Peer {
         let shared = Arc::new(PeerShared {
             context: context.clone(),
             counters: Arc::default(),
-            runtime: runtime.clone(),
             target: watch::Sender::new(Some(target)),
         });
         let (state_tx, state) = watch::channel(PeerState::Connecting);

@@ -31,7 +31,7 @@ struct Inner {
 }
 
 impl PeerPool {
-    /// An empty pool whose sockets live on the current tokio runtime.
+    /// An empty pool whose request connections live on the current tokio runtime.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -39,7 +39,7 @@ impl PeerPool {
         Self::on(context, Handle::current())
     }
 
-    /// An empty pool whose sockets live on `runtime`.
+    /// An empty pool whose request connections live on `runtime`.
     pub fn on(context: PortContext, runtime: Handle) -> Self {
         Self { inner: Arc::new(Inner { context, runtime, peers: Mutex::default() }) }
     }

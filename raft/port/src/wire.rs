@@ -14,7 +14,6 @@ use crate::error::{WireClosed, WireSendError};
 use crate::frame::{Frame, FrameError, FrameKind};
 use crate::peer::{Connected, Peer, PeerShared};
 use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
-use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
 
 /// One message of a wire. `body` shares the connection's read buffer: copy what is kept for long.
@@ -183,20 +182,14 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Dials until a session is there, with back-off between the attempts. Safe to cancel.
+    /// Dials until a session is there, with back-off between the attempts. Its socket lives on the
+    /// caller's runtime, so a frame changes no thread on its way out. Safe to cancel.
     ///
     /// # Errors
     /// [`WireClosed`] when the peer was removed from the pool.
     pub async fn connect(&mut self) -> Result<WireSession, WireClosed> {
-        let (shared, lane) = (Arc::clone(&self.shared), self.lane);
-        let (tx, rx) = tokio::sync::oneshot::channel();
-        // The socket must live on the pool's runtime, whoever calls.
-        let dialling = AbortOnDrop(self.shared.runtime.spawn(async move {
-            let connected = shared.dial_until_connected(crate::Purpose::Wire(lane)).await;
-            drop(tx.send(connected.map(|connected| start_session(&shared, connected))));
-        }));
-        let session = rx.await.ok().flatten();
-        drop(dialling);
+        let connected = self.shared.dial_until_connected(crate::Purpose::Wire(self.lane)).await;
+        let session = connected.map(|connected| start_session(&self.shared, connected));
         session.ok_or_else(|| WireClosed { reason: "the peer was removed".to_owned() })
     }
 }
@@ -216,7 +209,7 @@ fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession 
         ending: ending.clone(),
     };
     let session = WireSession { tx: WireTx(numbered), acks, ending: ending.clone() };
-    shared.runtime.spawn(async move {
+    tokio::spawn(async move {
         let mut sink = AckSink(acks_tx);
         let outbox = Outbox { first, rest: None };
         let reason = tokio::select! {
