@@ -1,12 +1,13 @@
 //! Messages from the other nodes, and the answers to them.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_forward::{Frame, Item, Receiver};
 use spanmq_mqtt::BrokerHandle;
-use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
-use spanmq_port::WireInbound;
+use spanmq_mqtt::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
+use spanmq_port::{WireAcker, WireInbound};
 use spanmq_state::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
@@ -15,18 +16,73 @@ use tokio::sync::{Notify, mpsc};
 /// repeats.
 const ANSWERS_WAITING_MAX: usize = 16_384;
 
+/// Nobody waits for the answer to a QoS 0 message; it only frees the peer's queue. Sending each at once
+/// would wake both nodes again, so they wait this long for each other.
+const ANSWER_DELAY: Duration = Duration::from_millis(10);
+/// They go at once when their messages take so many bytes of the peer's queue.
+const DELAYED_BYTES_MAX: usize = 64 * 1024;
+
+/// When an answer goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Urgency {
+    /// With all before it.
+    Now,
+    Soon,
+}
+
+/// A frame of answers.
+#[derive(Debug, PartialEq, Eq)]
+struct Answer {
+    sequence: u64,
+    body: Vec<u8>,
+    urgency: Urgency,
+}
+
 /// Answers on their way back to one peer.
 struct Answers {
-    sender: mpsc::Sender<(u64, Vec<u8>)>,
+    sender: mpsc::Sender<Answer>,
+    /// Ends the delay.
+    hurry: Arc<Notify>,
     overflow: Notify,
 }
 
 impl Answers {
     /// One that finds no room is dropped with its wire: the peer sends the items again on the next,
     /// and the receiver knows the answers.
-    fn give(&self, sequence: u64, frame: &Frame) {
-        if let Err(TrySendError::Full(_)) = self.sender.try_send((sequence, frame.encode())) {
+    fn give(&self, sequence: u64, frame: &Frame, urgency: Urgency) {
+        let answer = Answer { sequence, body: frame.encode(), urgency };
+        if let Err(TrySendError::Full(_)) = self.sender.try_send(answer) {
             self.overflow.notify_one();
+        }
+        if urgency == Urgency::Now {
+            self.hurry.notify_one();
+        }
+    }
+}
+
+impl Drop for Answers {
+    fn drop(&mut self) {
+        self.hurry.notify_one();
+    }
+}
+
+/// Answers come from workers, which must not wait for a socket, so this task passes them on.
+async fn send_answers(
+    mut outgoing: mpsc::Receiver<Answer>,
+    hurry: Arc<Notify>,
+    acker: WireAcker,
+    delay: Duration,
+) {
+    while let Some(first) = outgoing.recv().await {
+        if first.urgency == Urgency::Soon && !outgoing.is_closed() {
+            let _ = tokio::time::timeout(delay, hurry.notified()).await;
+        }
+        let mut next = Some(first);
+        while let Some(Answer { sequence, body, .. }) = next {
+            if acker.ack(sequence, body.into()).await.is_err() {
+                return;
+            }
+            next = outgoing.try_recv().ok();
         }
     }
 }
@@ -36,27 +92,44 @@ impl Answers {
 pub(crate) struct Inbox {
     receiver: Receiver,
     wires: Vec<Weak<Answers>>,
+    /// Of the messages that have come since the last answer that was urgent.
+    delayed_bytes: usize,
 }
 
 impl Inbox {
     /// Adds a wire, for as long as its [`Answers`] are held.
-    fn open(&mut self) -> (Arc<Answers>, mpsc::Receiver<(u64, Vec<u8>)>) {
+    fn open(&mut self) -> (Arc<Answers>, mpsc::Receiver<Answer>) {
         let (sender, outgoing) = mpsc::channel(ANSWERS_WAITING_MAX);
-        let answers = Arc::new(Answers { sender, overflow: Notify::new() });
+        let answers = Arc::new(Answers { sender, hurry: Arc::default(), overflow: Notify::new() });
         self.wires.retain(|wire| wire.strong_count() > 0);
         self.wires.push(Arc::downgrade(&answers));
         (answers, outgoing)
     }
 
+    /// How soon these items are to be answered.
+    fn urgency(&mut self, items: &[Item]) -> Urgency {
+        self.delayed_bytes += items.iter().map(|item| item.message.len()).sum::<usize>();
+        if self.delayed_bytes < DELAYED_BYTES_MAX && !items.iter().any(|item| item.acknowledged) {
+            return Urgency::Soon;
+        }
+        self.delayed_bytes = 0;
+        Urgency::Now
+    }
+
     /// Answers on every wire: the peer may have given up the one that brought the items, and the repeat of
     /// an item that is under way gets no answer of its own.
-    fn done(&mut self, stream: u64, outcomes: Vec<(u64, Outcome)>) {
+    fn done(&mut self, stream: u64, outcomes: Vec<(u64, Outcome)>, urgency: Urgency) {
         for (sequence, outcome) in &outcomes {
             self.receiver.done(stream, *sequence, *outcome);
         }
+        // The peer is to pause.
+        let is_busy = outcomes.iter().any(|(_, outcome)| *outcome == Outcome::Refused(BUSY));
+        let urgency = if is_busy { Urgency::Now } else { urgency };
         let last = outcomes.last().map_or(0, |(sequence, _)| *sequence);
         let frame = Frame::Answers { stream, outcomes };
-        self.wires.iter().filter_map(Weak::upgrade).for_each(|wire| wire.give(last, &frame));
+        for wire in self.wires.iter().filter_map(Weak::upgrade) {
+            wire.give(last, &frame, urgency);
+        }
     }
 }
 
@@ -67,16 +140,8 @@ pub(super) async fn receive(
     inbox: Arc<Mutex<Inbox>>,
     mut wire: WireInbound,
 ) {
-    let acker = wire.acker().clone();
-    // Answers come from workers, which must not wait for a socket: a task passes them on.
-    let (answers, mut outgoing) = inbox.lock().open();
-    tokio::spawn(async move {
-        while let Some((sequence, body)) = outgoing.recv().await {
-            if acker.ack(sequence, body.into()).await.is_err() {
-                return;
-            }
-        }
-    });
+    let (answers, outgoing) = inbox.lock().open();
+    tokio::spawn(send_answers(outgoing, answers.hurry.clone(), wire.acker().clone(), ANSWER_DELAY));
     loop {
         let frame = tokio::select! {
             frame = wire.recv() => frame,
@@ -92,7 +157,7 @@ pub(super) async fn receive(
                 let received = inbox.lock().receiver.items(stream, items);
                 if !received.answers.is_empty() {
                     let frame = Frame::Answers { stream, outcomes: received.answers };
-                    answers.give(0, &frame);
+                    answers.give(0, &frame, Urgency::Now);
                 }
                 let items = (received.deliver, received.again);
                 deliver((&broker, from), &inbox, stream, items, answers.clone());
@@ -114,6 +179,7 @@ fn deliver(
     wire: Arc<Answers>,
 ) {
     let sequences: Vec<u64> = items.iter().map(|item| item.sequence).collect();
+    let urgency = inbox.lock().urgency(&items);
     let arrived = |Item { sequence, lane, plain, groups, message, .. }| {
         // Sessions that have it already take QoS 2 no second time.
         let is_repeated = again.contains(&sequence);
@@ -129,7 +195,7 @@ fn deliver(
         let outcome =
             |index| outcomes.as_ref().map_or(Outcome::Refused(0x80), |all| all.get(index));
         let known = sequences.iter().enumerate().map(|(index, seq)| (*seq, outcome(index)));
-        inbox.lock().done(stream, known.collect());
+        inbox.lock().done(stream, known.collect(), urgency);
         // Held until now, so that a home that is handed over still gives its last answers.
         drop(wire);
     });
@@ -138,25 +204,73 @@ fn deliver(
 
 #[cfg(test)]
 mod tests {
+    use spanmq_port::WireSession;
+
     use super::*;
+
+    fn item(acknowledged: bool, bytes: usize) -> Item {
+        let (groups, message) = (Vec::new(), vec![0; bytes].into());
+        Item { sequence: 1, lane: 0, plain: true, groups, acknowledged, message }
+    }
 
     #[test]
     fn an_item_that_was_under_way_when_its_wire_broke_is_answered_on_the_next() {
-        let item = || Item {
-            sequence: 1,
-            lane: 0,
-            plain: true,
-            groups: Vec::new(),
-            acknowledged: true,
-            message: "m".into(),
-        };
         let mut inbox = Inbox::default();
         let _broken = inbox.open();
-        assert_eq!(inbox.receiver.items(7, vec![item()]).deliver.len(), 1);
+        assert_eq!(inbox.receiver.items(7, vec![item(true, 1)]).deliver.len(), 1);
         let (_next, mut outgoing) = inbox.open();
-        assert_eq!(inbox.receiver.items(7, vec![item()]), Default::default());
+        assert_eq!(inbox.receiver.items(7, vec![item(true, 1)]), Default::default());
         let outcomes = vec![(1, Outcome::Held)];
-        inbox.done(7, outcomes.clone());
-        assert_eq!(outgoing.try_recv(), Ok((1, Frame::Answers { stream: 7, outcomes }.encode())));
+        inbox.done(7, outcomes.clone(), Urgency::Now);
+        let body = Frame::Answers { stream: 7, outcomes }.encode();
+        assert_eq!(outgoing.try_recv(), Ok(Answer { sequence: 1, body, urgency: Urgency::Now }));
+    }
+
+    #[test]
+    fn only_answers_to_a_few_qos_0_messages_may_wait() {
+        let mut inbox = Inbox::default();
+        let half = [item(false, DELAYED_BYTES_MAX / 2)];
+        let urgencies = [(); 3].map(|()| inbox.urgency(&half));
+        assert_eq!(urgencies, [Urgency::Soon, Urgency::Now, Urgency::Soon]);
+        assert_eq!(inbox.urgency(&[item(false, 1), item(true, 1)]), Urgency::Now);
+    }
+
+    /// The peer's end of a wire, and what holds ours open.
+    fn wire(inbox: &mut Inbox, delay: Duration) -> (WireSession, Arc<Answers>) {
+        let (session, wire) = WireSession::local();
+        let (answers, outgoing) = inbox.open();
+        tokio::spawn(send_answers(outgoing, answers.hurry.clone(), wire.acker().clone(), delay));
+        (session, answers)
+    }
+
+    async fn next(session: &mut WireSession, millis: u64) -> Option<u64> {
+        let ack = tokio::time::timeout(Duration::from_millis(millis), session.ack()).await;
+        Some(ack.ok()?.ok()?.seq)
+    }
+
+    #[tokio::test]
+    async fn an_answer_waits_for_an_urgent_one_or_the_end_of_its_wire() {
+        let mut inbox = Inbox::default();
+        let (mut session, answers) = wire(&mut inbox, Duration::from_secs(3_600));
+        let urgent = [(Outcome::Held, Urgency::Now), (Outcome::Refused(BUSY), Urgency::Soon)];
+        for (outcome, urgency) in urgent {
+            inbox.done(7, vec![(1, Outcome::Held)], Urgency::Soon);
+            assert_eq!(next(&mut session, 20).await, None);
+            inbox.done(7, vec![(2, outcome)], urgency);
+            assert_eq!(next(&mut session, 10_000).await, Some(1));
+            assert_eq!(next(&mut session, 10_000).await, Some(2));
+        }
+        inbox.done(7, vec![(3, Outcome::Held)], Urgency::Soon);
+        assert_eq!(next(&mut session, 20).await, None);
+        drop(answers);
+        assert_eq!(next(&mut session, 10_000).await, Some(3));
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_stays_alone_goes_after_the_delay() {
+        let mut inbox = Inbox::default();
+        let (mut session, _answers) = wire(&mut inbox, ANSWER_DELAY);
+        inbox.done(7, vec![(1, Outcome::Held)], Urgency::Soon);
+        assert_eq!(next(&mut session, 10_000).await, Some(1));
     }
 }
