@@ -25,6 +25,8 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("dur", "q1 to persistent sessions, by what an acknowledgement survives"),
     ("x0", "q0 with publisher and subscriber on different nodes of three"),
     ("x1", "q1 the same way"),
+    ("xlat0", "lat at QoS 0 the same way"),
+    ("xlat1", "lat the same way"),
     ("xrest", "GET /cluster/links with 100 links, through each node of three"),
     ("l0", "q0 across a link: publishers in one cluster, subscribers in the other"),
     ("l1", "q1 across a link"),
@@ -86,7 +88,9 @@ pub(crate) fn setups(
         _ if workload.starts_with('x') => {
             let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
             let older = options.older.clone().map(|binary| cluster(binary, true));
-            return [cluster(binary, false)].into_iter().chain(older).collect();
+            let has_single = matches!(workload, "x0" | "x1" | "xlat0" | "xlat1");
+            let single = has_single.then(|| Setup::Single(Recipe::spanmq(&binary)));
+            return [cluster(binary, false)].into_iter().chain(older).chain(single).collect();
         }
         _ => {}
     }
@@ -165,9 +169,10 @@ fn throughput(
     version: Version,
     length: Duration,
 ) -> anyhow::Result<Numbers> {
-    let single = if workload.ends_with('0') { "q0" } else { "q1" };
-    let shape = shape(single).context("q0 and q1 have a shape")?;
-    let shape = Shape { keep: workload == "dur", ..shape };
+    let single = if workload.starts_with("xlat") { "lat" } else { "q1" };
+    let shape = shape(single).context("lat and q1 have a shape")?;
+    let qos = if workload.ends_with('0') { 0 } else { 1 };
+    let shape = Shape { qos, keep: workload == "dur", ..shape };
     let pair = Pair::start(setup, FILTER, false)?;
     let mut clients = Clients::connect(&pair.from, &pair.to, "bench", version, shape)?;
     clients.run(Duration::from_secs(1))?;
