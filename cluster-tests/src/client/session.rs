@@ -461,13 +461,17 @@ impl Client {
         bail!("the server sent a length of more than four bytes")
     }
 
-    /// DISCONNECT with normal reason, then close.
+    /// DISCONNECT with normal reason. Waits for the server to close, because until then it takes the
+    /// client for connected; a server that is paused or cut off gets two seconds.
     ///
     /// # Errors
     /// When the connection has ended.
     pub fn disconnect(mut self) -> anyhow::Result<()> {
         self.send_packet(0xe0, &[])?;
-        self.stream.shutdown(Shutdown::Write)?;
+        self.stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+        // A reset is a close, too.
+        let _ = self.stream.shutdown(Shutdown::Write);
+        let _ = std::io::copy(&mut self.stream, &mut std::io::sink());
         Ok(())
     }
 }
