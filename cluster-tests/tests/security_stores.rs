@@ -17,13 +17,6 @@ fn node_with(name: &str, config: &str) -> anyhow::Result<Cluster> {
     Cluster::start_with(name, 1, &options)
 }
 
-/// A number of the node's Prometheus page.
-fn metric(node: &Node, name: &str) -> anyhow::Result<f64> {
-    let text = node.rest().get("/prometheus/stats")?.text;
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.with_context(|| format!("{name} is not in:\n{text}"))?.parse().context("a number")
-}
-
 /// Resident memory of a node, in KiB.
 fn rss_kib(node: &Node) -> anyhow::Result<i64> {
     let pid = node.pid().context("the node runs")?;
@@ -48,10 +41,10 @@ fn a_flood_of_connections_that_never_speak_stops_nobody_and_leaves_nothing() -> 
             assert_eq!(inside.payload()?, number.to_be_bytes());
         }
     }
-    assert!(metric(node, "spanmq_connections_refused_total{reason=\"pending\"}")? > 0.0);
+    assert!(node.metric("spanmq_connections_refused_total{reason=\"pending\"}")? > 0.0);
     drop(flood);
     eventually(Duration::from_secs(20), || {
-        let pending = metric(node, "spanmq_connections_pending")?;
+        let pending = node.metric("spanmq_connections_pending")?;
         anyhow::ensure!(pending == 0.0, "{pending} still wait for their CONNECT");
         let grown = rss_kib(node)? - before;
         anyhow::ensure!(grown < 16 * 1024, "{grown} KiB more than before the flood");
@@ -80,7 +73,7 @@ fn the_retained_store_is_bounded_in_messages_and_in_the_size_of_each() -> anyhow
     assert_eq!(client.publish_retained("r/3", &large, 1)?, QUOTA_EXCEEDED);
     client.subscribe("r/3", 1)?;
     assert_eq!(client.payload()?, b"replaced", "the refused one is not kept");
-    assert!(metric(node, "spanmq_retained_refused_total")? >= 2.0);
+    assert!(node.metric("spanmq_retained_refused_total")? >= 2.0);
     Ok(())
 }
 
@@ -108,7 +101,7 @@ fn the_queue_of_a_client_that_is_away_is_bounded_and_the_loss_is_counted() -> an
         assert_eq!(client.payload()?, [number], "the newest, in order");
     }
     client.expect_silence()?;
-    let counted = metric(node, "spanmq_messages_dropped_total{reason=\"evicted\"}")?;
+    let counted = node.metric("spanmq_messages_dropped_total{reason=\"evicted\"}")?;
     assert!((counted - 170.0).abs() < 0.5, "{counted}");
     Ok(())
 }

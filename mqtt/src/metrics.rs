@@ -167,6 +167,8 @@ home_standbys_used: Counter,
     worker_inbox_full: Counter,
     /// Wires of other nodes closed because they did not take our answers.
     peer_answers_full: Counter,
+    /// QoS 0 messages given up because their node was unreachable; those under way may have arrived.
+    peer_unreachable_dropped: Counter,
     /// Subscriptions refused by the ACL.
     subscribes_denied: Counter,
     /// Subscriptions refused by a limit or as invalid.

@@ -307,6 +307,16 @@ impl Node {
         Rest::new(self.addresses().api, API_KEY, API_SECRET)
     }
 
+    /// A number of its Prometheus page.
+    ///
+    /// # Errors
+    /// When it does not answer, or has no such number.
+    pub fn metric(&self, name: &str) -> anyhow::Result<f64> {
+        let text = self.rest().get("/prometheus/stats")?.text;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value.with_context(|| format!("{name} is not in:\n{text}"))?.parse().context("a number")
+    }
+
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")

@@ -144,9 +144,11 @@ impl PeerQueue {
     pub(super) fn count_losses(&mut self) {
         let (now, before) = (self.machine.stats(), self.counted);
         self.common.refused.add(now.refused_full - before.refused_full);
-        let dropped = now.dropped_full - before.dropped_full;
-        if let Some(broker) = self.common.broker.get().filter(|_| dropped > 0) {
-            broker.metrics().dropped[DropReason::Evicted as usize].add(dropped);
+        if let Some(metrics) = self.common.broker.get().map(|broker| broker.metrics()) {
+            let evicted = &metrics.dropped[DropReason::Evicted as usize];
+            evicted.add(now.dropped_full - before.dropped_full);
+            let unreachable = now.dropped_unreachable - before.dropped_unreachable;
+            metrics.peer_unreachable_dropped.add(unreachable);
         }
         self.counted = now;
         if self.machine.is_half_empty() {

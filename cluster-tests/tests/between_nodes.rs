@@ -1,0 +1,107 @@
+//! What users of other clusters have met on the way from one node to another.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use cluster_tests::client::{Client, Connect, Packet, Property, Version, publish};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
+
+const SETTLE: Duration = Duration::from_secs(20);
+
+#[test]
+fn each_message_of_a_burst_keeps_its_own_topic_and_properties() -> anyhow::Result<()> {
+    let cluster = Cluster::start("burst", 2)?;
+    let mut subscriber = Client::simple(cluster.nodes[1].mqtt_port(), "sub")?;
+    subscriber.subscribe("b/#", 0)?;
+    // Each part changes at its own pace, so neighbours agree in some and differ in others.
+    let message = |number: usize| {
+        let properties = match number / 3 % 4 {
+            0 => vec![],
+            1 => vec![Property::Text(0x03, "text/plain".to_owned())],
+            kind => vec![Property::User("kind".to_owned(), kind.to_string())],
+        };
+        (format!("b/{}", number / 5 % 3), properties, number.to_string().into_bytes())
+    };
+    let packet = |number| {
+        let (topic, properties, payload) = message(number);
+        publish(Version::V5, 0x30, topic.as_bytes(), None, &properties, &payload)
+    };
+    // More than one tick takes, and fewer than a session's queue holds.
+    let count = 900;
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
+    publisher.send(&(0..count).flat_map(packet).collect::<Vec<_>>())?;
+    for number in 0..count {
+        let Packet::Publish { topic, properties, payload, .. } = subscriber.message()? else {
+            bail!("no message {number}");
+        };
+        assert_eq!((topic, properties, payload), message(number));
+    }
+    subscriber.expect_silence()
+}
+
+#[test]
+fn qos_0_for_a_node_that_is_away_is_counted_and_what_it_got_does_not_come_again()
+-> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("away", 3, &NodeOptions::without_copies())?;
+    let stays = cluster.leader()?;
+    let goes = (stays + 1) % 3;
+    let keeper = Connect::new("keeper").persistent();
+    let (mut subscriber, _) = Client::connect(cluster.nodes[goes].mqtt_port(), &keeper)?;
+    subscriber.subscribe("t", 0)?;
+    let mut publisher = Client::simple(cluster.nodes[stays].mqtt_port(), "pub")?;
+    publisher.publish("t", b"first", 0)?;
+    // Its answer takes the one before it along.
+    assert_eq!(publisher.publish("t", b"second", 1)?, 0);
+    assert_eq!([subscriber.payload()?, subscriber.payload()?], [&b"first"[..], b"second"]);
+
+    cluster.nodes[goes].kill();
+    for _ in 0..10 {
+        publisher.publish("t", b"lost", 0)?;
+    }
+    eventually(SETTLE, || {
+        let dropped = cluster.nodes[stays].metric("spanmq_peer_unreachable_dropped_total")?;
+        ensure!(dropped == 10.0, "{dropped} are counted");
+        Ok(())
+    })?;
+
+    cluster.nodes[goes].start()?;
+    let (mut subscriber, _) = Client::connect(cluster.nodes[goes].mqtt_port(), &keeper)?;
+    assert_eq!(publisher.publish("t", b"later", 1)?, 0);
+    assert_eq!(subscriber.payload()?, b"later");
+    Ok(())
+}
+
+#[test]
+fn after_each_restart_messages_flow_both_ways_and_no_socket_is_left_over() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("restarts", 3, &NodeOptions::without_copies())?;
+    let stays = cluster.leader()?;
+    let restarts = (stays + 1) % 3;
+    let mut first = None;
+    for round in 0..5 {
+        for (from, to) in [(stays, restarts), (restarts, stays)] {
+            let topic = format!("{round}/{to}");
+            let mut subscriber =
+                Client::simple(cluster.nodes[to].mqtt_port(), &format!("s{topic}"))?;
+            subscriber.subscribe(&topic, 1)?;
+            let mut publisher =
+                Client::simple(cluster.nodes[from].mqtt_port(), &format!("p{topic}"))?;
+            assert_eq!(publisher.publish(&topic, b"m", 1)?, 0);
+            assert_eq!(subscriber.payload()?, b"m");
+        }
+        first = first.or(Some(sockets(&cluster.nodes[stays])?));
+        cluster.nodes[restarts].kill();
+        cluster.nodes[restarts].start()?;
+    }
+    // A leak would be at least one for each restart. Wires to the third node open when they are needed.
+    eventually(SETTLE, || {
+        let now = sockets(&cluster.nodes[stays])?;
+        ensure!(Some(now.saturating_sub(4)) <= first, "{now} sockets, at first {first:?}");
+        Ok(())
+    })
+}
+
+fn sockets(node: &Node) -> anyhow::Result<usize> {
+    let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid().context("it runs")?))?;
+    let targets = open.flatten().filter_map(|entry| std::fs::read_link(entry.path()).ok());
+    Ok(targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count())
+}
