@@ -25,6 +25,9 @@ pub enum Event<T> {
     Up,
     /// The wire is down.
     Down,
+    /// The next wire leads to another process, which cannot know what the last one has delivered. QoS 0
+    /// that was sent is given up, as it must not come twice.
+    Replaced,
     /// The peer answered.
     Answers(Vec<(u64, Outcome)>),
     /// What was to be chosen for again ([`Command::ChooseAgain`]) is settled.

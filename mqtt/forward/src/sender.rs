@@ -218,10 +218,10 @@ impl<T> Sender<T> {
                 self.down_since = Some(now);
                 if self.replicated {
                     // The next server cannot know which of them were delivered.
-                    let sent_below = self.sent_below();
-                    self.drop_qos_0(|entry| entry.item.sequence < sent_below);
+                    self.drop_sent_qos_0();
                 }
             }
+            Event::Replaced => self.drop_sent_qos_0(),
             Event::Answers(outcomes) => self.answers(now, outcomes, &mut out),
             Event::Chosen(settled) => {
                 settled
@@ -386,6 +386,11 @@ impl<T> Sender<T> {
             Some(Command::Forget(last)) => *last = (*last).max(upto),
             _ => out.push(Command::Forget(upto)),
         }
+    }
+
+    fn drop_sent_qos_0(&mut self) {
+        let sent_below = self.sent_below();
+        self.drop_qos_0(|entry| entry.item.sequence < sent_below);
     }
 
     fn drop_qos_0(&mut self, which: impl Fn(&Unanswered<T>) -> bool) {

@@ -166,6 +166,8 @@ struct PeerQueue {
     next: Arc<AtomicU64>,
     stream: u64,
     session: Option<WireSession>,
+    /// Node and incarnation at the other end of the last session; none for this process.
+    receiver: Option<(NodeId, u64)>,
     /// A session that is being opened.
     opening: Option<oneshot::Receiver<WireSession>>,
     spool: SpoolWork,
@@ -203,6 +205,7 @@ impl PeerQueue {
             next,
             stream,
             session,
+            receiver: None,
             opening,
             spool,
             chosen,
@@ -356,8 +359,13 @@ impl PeerQueue {
     async fn opened(&mut self, session: Option<WireSession>) {
         self.opening = None;
         let Some(session) = session else { return };
+        let receiver = session.peer().map(|peer| (peer.node_id.0, peer.incarnation));
         self.session = Some(session);
-        let commands = self.machine.handle(Instant::now(), Event::Up);
+        let (now, mut commands) = (Instant::now(), Vec::new());
+        if std::mem::replace(&mut self.receiver, receiver) != receiver {
+            commands = self.machine.handle(now, Event::Replaced);
+        }
+        commands.extend(self.machine.handle(now, Event::Up));
         self.perform(commands).await;
     }
 

@@ -58,7 +58,7 @@ pub(crate) struct PeerShared {
 /// A live connection, and the means to notice that its peer has moved or was removed.
 pub(crate) struct Connected {
     pub(crate) io: FrameIo,
-
+    pub(crate) peer: PeerId,
     pub(crate) target: watch::Receiver<Option<Target>>,
 }
 
@@ -75,7 +75,7 @@ impl PeerShared {
                 _ = target.changed() => continue,
             };
             match dialled {
-                Ok((io, _)) => return Some(Connected { io, target }),
+                Ok((io, peer)) => return Some(Connected { io, peer, target }),
                 Err(error) => log_failure(&current, purpose, &chain(&error), &mut last),
             }
             backoff.pause(&mut target).await;

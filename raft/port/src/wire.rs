@@ -13,6 +13,7 @@ use crate::counters::{Counters, count};
 use crate::error::{WireClosed, WireSendError};
 use crate::frame::{Frame, FrameError, FrameKind};
 use crate::peer::{Connected, Peer, PeerShared};
+use crate::peer_info::PeerId;
 use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
 use crate::tuning::PortTuning;
 
@@ -130,6 +131,7 @@ pub struct WireSession {
     tx: WireTx,
     acks: QueueRx<WireAck>,
     ending: Ending,
+    peer: Option<PeerId>,
 }
 
 impl WireSession {
@@ -137,8 +139,13 @@ impl WireSession {
     pub fn local() -> (Self, WireInbound) {
         let (tx, frames) = relay(FrameKind::Wire, |seq, body| WireFrame { seq, body });
         let (acker, acks) = relay(FrameKind::Ack, |seq, body| WireAck { seq, body });
-        let session = Self { tx: WireTx(tx), acks, ending: Ending::default() };
+        let session = Self { tx: WireTx(tx), acks, ending: Ending::default(), peer: None };
         (session, WireInbound { frames, acker: WireAcker(acker) })
+    }
+
+    /// Who is at the other end; none within this process.
+    pub fn peer(&self) -> Option<&PeerId> {
+        self.peer.as_ref()
     }
 
     /// The sending end, to be cloned.
@@ -195,7 +202,7 @@ impl Wire {
 }
 
 fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession {
-    let Connected { io, mut target } = connected;
+    let Connected { io, peer, mut target } = connected;
     let tuning = shared.context.tuning().clone();
     let counters = Arc::clone(&shared.counters);
     let (queue, first) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
@@ -208,7 +215,8 @@ fn start_session(shared: &Arc<PeerShared>, connected: Connected) -> WireSession 
         counters: Arc::clone(&counters),
         ending: ending.clone(),
     };
-    let session = WireSession { tx: WireTx(numbered), acks, ending: ending.clone() };
+    let session =
+        WireSession { tx: WireTx(numbered), acks, ending: ending.clone(), peer: Some(peer) };
     tokio::spawn(async move {
         let mut sink = AckSink(acks_tx);
         let outbox = Outbox { first, rest: None };

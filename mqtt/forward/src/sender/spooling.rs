@@ -126,4 +126,26 @@ mod tests {
         sender.handle(now, qos_0(3));
         assert_eq!(sent(&sender.handle(now, Event::Up)), [1, 3]);
     }
+
+    #[test]
+    fn qos_0_is_sent_again_only_to_the_process_that_knows_repeats() {
+        let now = Instant::now();
+        let qos_0 = |byte| Event::Append {
+            item: item(byte),
+            token: None,
+            elsewhere: false,
+            from_link: false,
+        };
+        let mut sender = Sender::new(Limits::default(), 1);
+        sender.handle(now, Event::Up);
+        sender.handle(now, qos_0(1));
+        append(&mut sender, now, 2);
+        assert_eq!(sent(&sender.flush(now)), [1, 2]);
+        sender.handle(now, Event::Down);
+        assert_eq!(sent(&sender.handle(now, Event::Up)), [1, 2]);
+        sender.handle(now, Event::Down);
+        sender.handle(now, qos_0(3));
+        sender.handle(now, Event::Replaced);
+        assert_eq!(sent(&sender.handle(now, Event::Up)), [2, 3]);
+    }
 }
