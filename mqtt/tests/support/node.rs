@@ -118,8 +118,8 @@ impl OneNode {
         self.apply(vec![Command::Route(gone)]).unwrap();
     }
 
-    /// Another node takes a session over, without a word from this one.
-    pub fn take_session(&self, client_id: &str, node: NodeId) {
+    /// A node claims a persistent session.
+    fn claim(&self, client_id: &str, node: NodeId) -> Vec<Reply> {
         let claim = SessionCommand::Claim {
             client_id: client_id.into(),
             node,
@@ -130,7 +130,12 @@ impl OneNode {
             will: None,
             at_ms: 0,
         };
-        let replies = self.apply(vec![Command::Session(claim)]).unwrap();
+        self.apply(vec![Command::Session(claim)]).unwrap()
+    }
+
+    /// Another node takes a session over, without a word from this one.
+    pub fn take_session(&self, client_id: &str, node: NodeId) {
+        let replies = self.claim(client_id, node);
         let [Reply::Session(SessionReply::Claimed { epoch, session_present: true, .. })] =
             replies[..]
         else {
@@ -143,17 +148,7 @@ impl OneNode {
 
     /// Another node has a persistent session with one subscription.
     pub fn add_session(&self, node: NodeId, client_id: &str, filter: &str) {
-        let claim = SessionCommand::Claim {
-            client_id: client_id.into(),
-            node,
-            clean_start: false,
-            principal: "user:anonymous".into(),
-            expiry_s: 600,
-            persistent: true,
-            will: None,
-            at_ms: 0,
-        };
-        let replies = self.apply(vec![Command::Session(claim)]).unwrap();
+        let replies = self.claim(client_id, node);
         let [Reply::Session(SessionReply::Claimed { epoch, .. })] = replies[..] else {
             panic!("{replies:?}");
         };

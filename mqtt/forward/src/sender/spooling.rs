@@ -107,15 +107,13 @@ mod tests {
     use crate::tests::{append, item, sent};
     use crate::{Event, Limits};
 
+    fn qos_0(byte: u8) -> Event<u8> {
+        Event::Append { item: item(byte), token: None, elsewhere: false, from_link: false }
+    }
+
     #[test]
     fn the_next_server_of_a_home_gets_qos_1_again_but_not_qos_0() {
         let now = Instant::now();
-        let qos_0 = |byte| Event::Append {
-            item: item(byte),
-            token: None,
-            elsewhere: false,
-            from_link: false,
-        };
         let mut sender = Sender::new(Limits::default(), 1);
         sender.set_replicated(true);
         sender.handle(now, Event::Up);
@@ -130,12 +128,6 @@ mod tests {
     #[test]
     fn qos_0_is_sent_again_only_to_the_process_that_knows_repeats() {
         let now = Instant::now();
-        let qos_0 = |byte| Event::Append {
-            item: item(byte),
-            token: None,
-            elsewhere: false,
-            from_link: false,
-        };
         let mut sender = Sender::new(Limits::default(), 1);
         sender.handle(now, Event::Up);
         sender.handle(now, qos_0(1));
