@@ -71,6 +71,29 @@ fn qos_0_for_a_node_that_is_away_is_counted_and_what_it_got_does_not_come_again(
     Ok(())
 }
 
+/// The sender keeps unanswered QoS 0 for half a second, and a node can be back sooner.
+#[test]
+fn qos_0_does_not_come_twice_after_a_quick_restart() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("quick", 3, &NodeOptions::without_copies())?;
+    let stays = cluster.leader()?;
+    let restarts = (stays + 1) % 3;
+    let keeper = Connect::new("keeper").persistent();
+    let (mut subscriber, _) = Client::connect(cluster.nodes[restarts].mqtt_port(), &keeper)?;
+    subscriber.subscribe("t", 0)?;
+    let mut publisher = Client::simple(cluster.nodes[stays].mqtt_port(), "pub")?;
+    for _ in 0..5 {
+        publisher.publish("t", b"once", 0)?;
+        assert_eq!(subscriber.payload()?, b"once");
+        // Before the delayed answer has left.
+        cluster.nodes[restarts].kill();
+        cluster.nodes[restarts].start()?;
+        (subscriber, _) = Client::connect(cluster.nodes[restarts].mqtt_port(), &keeper)?;
+        assert_eq!(publisher.publish("t", b"behind it", 1)?, 0);
+        assert_eq!(subscriber.payload()?, b"behind it");
+    }
+    Ok(())
+}
+
 #[test]
 fn after_each_restart_messages_flow_both_ways_and_no_socket_is_left_over() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("restarts", 3, &NodeOptions::without_copies())?;

@@ -4,6 +4,15 @@ use spanmq_queue::Outcome;
 
 use crate::frame::Item;
 
+/// One run of a node. Only the process that has delivered an item knows it for a repeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Process {
+    /// The node's ID.
+    pub node: u64,
+    /// Its run.
+    pub incarnation: u64,
+}
+
 /// What happens to a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event<T> {
@@ -25,9 +34,9 @@ pub enum Event<T> {
     Up,
     /// The wire is down.
     Down,
-    /// The next wire leads to another process, which cannot know what the last one has delivered. QoS 0
-    /// that was sent is given up, as it must not come twice.
-    Replaced,
+    /// The next wire leads to this process; none for our own. If the last one led elsewhere, QoS 0 that
+    /// was sent is given up, as it must not come twice.
+    Reached(Option<Process>),
     /// The peer answered.
     Answers(Vec<(u64, Outcome)>),
     /// What was to be chosen for again ([`Command::ChooseAgain`]) is settled.

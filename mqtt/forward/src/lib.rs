@@ -1,8 +1,8 @@
 //! Messages to other nodes of the cluster (docs/ARCHITECTURE.md).
 //!
 //! Decides when a message to a peer counts as held, what is sent again after a broken wire, what
-//! goes to the spool on disk, what is evicted when the queue is full, and which repeats a receiver drops.
-//! Leaves wires, files and clocks to the shell, and does not look into messages.
+//! goes to the spool on disk, what is evicted when the queue is full, which repeats a receiver drops, and
+//! when it answers. Leaves wires, files and clocks to the shell, and does not look into messages.
 //!
 //! *Invariants*: items of one stream are delivered in the order of their sequence numbers, each at
 //! most once per run of the receiver; an item is answered exactly once; what waits is bounded.
@@ -17,10 +17,12 @@ mod receiver;
 mod sender;
 #[cfg(test)]
 mod tests;
+mod urgency;
 
-pub use event::{Command, Event};
+pub use event::{Command, Event, Process};
 pub use frame::{BadFrame, Frame, Item};
 pub use receiver::{Received, Receiver};
 pub use sender::{Limits, Sender, Stats, first_sequence};
 pub use spanmq_queue::Overflow;
 pub use spanmq_queue::{BUSY, Outcome, UNREACHABLE};
+pub use urgency::{ANSWER_DELAY, Delayed, Urgency};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
 
-use crate::event::{Command, Event};
+use crate::event::{Command, Event, Process};
 use crate::frame::Item;
 
 /// A peer has one connection for messages.
@@ -99,6 +99,8 @@ pub struct Sender<T> {
     /// The entries that came between the last two ticks; earlier ones have memory of their own.
     sharing: Range<u64>,
     up: bool,
+    /// Where the last wire led.
+    receiver: Option<Process>,
     /// Since when a wire that was there has been down.
     down_since: Option<Instant>,
     /// The peer was busy: until then nothing is sent, so that the order holds.
@@ -156,6 +158,7 @@ impl<T> Sender<T> {
             first_awaited: first,
             sharing: first..first,
             up: false,
+            receiver: None,
             down_since: None,
             busy_until: None,
             choosing_evictions: false,
@@ -221,7 +224,11 @@ impl<T> Sender<T> {
                     self.drop_sent_qos_0();
                 }
             }
-            Event::Replaced => self.drop_sent_qos_0(),
+            Event::Reached(process) => {
+                if std::mem::replace(&mut self.receiver, process) != process {
+                    self.drop_sent_qos_0();
+                }
+            }
             Event::Answers(outcomes) => self.answers(now, outcomes, &mut out),
             Event::Chosen(settled) => {
                 settled

@@ -4,9 +4,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use spanmq_forward::{Frame, Item, Receiver};
+use spanmq_forward::{ANSWER_DELAY, Delayed, Frame, Item, Receiver, Urgency};
 use spanmq_mqtt::BrokerHandle;
-use spanmq_mqtt::ports::{BUSY, Done, Outcome, Outcomes, PeerMessage};
+use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
 use spanmq_port::{WireAcker, WireInbound};
 use spanmq_state::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
@@ -15,20 +15,6 @@ use tokio::sync::{Notify, mpsc};
 /// Answers that wait for the socket of a peer: one for each frame that it sent, and one for its
 /// repeats.
 const ANSWERS_WAITING_MAX: usize = 16_384;
-
-/// Nobody waits for the answer to a QoS 0 message; it only frees the peer's queue. Sending each at once
-/// would wake both nodes again, so they wait this long for each other.
-const ANSWER_DELAY: Duration = Duration::from_millis(10);
-/// They go at once when their messages take so many bytes of the peer's queue.
-const DELAYED_BYTES_MAX: usize = 64 * 1024;
-
-/// When an answer goes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Urgency {
-    /// With all before it.
-    Now,
-    Soon,
-}
 
 /// A frame of answers.
 #[derive(Debug, PartialEq, Eq)]
@@ -92,8 +78,7 @@ async fn send_answers(
 pub(crate) struct Inbox {
     receiver: Receiver,
     wires: Vec<Weak<Answers>>,
-    /// Of the messages that have come since the last answer that was urgent.
-    delayed_bytes: usize,
+    delayed: Delayed,
 }
 
 impl Inbox {
@@ -106,25 +91,13 @@ impl Inbox {
         (answers, outgoing)
     }
 
-    /// How soon these items are to be answered.
-    fn urgency(&mut self, items: &[Item]) -> Urgency {
-        self.delayed_bytes += items.iter().map(|item| item.message.len()).sum::<usize>();
-        if self.delayed_bytes < DELAYED_BYTES_MAX && !items.iter().any(|item| item.acknowledged) {
-            return Urgency::Soon;
-        }
-        self.delayed_bytes = 0;
-        Urgency::Now
-    }
-
     /// Answers on every wire: the peer may have given up the one that brought the items, and the repeat of
     /// an item that is under way gets no answer of its own.
     fn done(&mut self, stream: u64, outcomes: Vec<(u64, Outcome)>, urgency: Urgency) {
         for (sequence, outcome) in &outcomes {
             self.receiver.done(stream, *sequence, *outcome);
         }
-        // The peer is to pause.
-        let is_busy = outcomes.iter().any(|(_, outcome)| *outcome == Outcome::Refused(BUSY));
-        let urgency = if is_busy { Urgency::Now } else { urgency };
+        let urgency = urgency.given(&outcomes);
         let last = outcomes.last().map_or(0, |(sequence, _)| *sequence);
         let frame = Frame::Answers { stream, outcomes };
         for wire in self.wires.iter().filter_map(Weak::upgrade) {
@@ -179,7 +152,7 @@ fn deliver(
     wire: Arc<Answers>,
 ) {
     let sequences: Vec<u64> = items.iter().map(|item| item.sequence).collect();
-    let urgency = inbox.lock().urgency(&items);
+    let urgency = inbox.lock().delayed.add(&items);
     let arrived = |Item { sequence, lane, plain, groups, message, .. }| {
         // Sessions that have it already take QoS 2 no second time.
         let is_repeated = again.contains(&sequence);
@@ -204,35 +177,27 @@ fn deliver(
 
 #[cfg(test)]
 mod tests {
+    use spanmq_forward::BUSY;
     use spanmq_port::WireSession;
 
     use super::*;
 
-    fn item(acknowledged: bool, bytes: usize) -> Item {
-        let (groups, message) = (Vec::new(), vec![0; bytes].into());
-        Item { sequence: 1, lane: 0, plain: true, groups, acknowledged, message }
+    fn item() -> Item {
+        let (groups, message) = Default::default();
+        Item { sequence: 1, lane: 0, plain: true, groups, acknowledged: true, message }
     }
 
     #[test]
     fn an_item_that_was_under_way_when_its_wire_broke_is_answered_on_the_next() {
         let mut inbox = Inbox::default();
         let _broken = inbox.open();
-        assert_eq!(inbox.receiver.items(7, vec![item(true, 1)]).deliver.len(), 1);
+        assert_eq!(inbox.receiver.items(7, vec![item()]).deliver.len(), 1);
         let (_next, mut outgoing) = inbox.open();
-        assert_eq!(inbox.receiver.items(7, vec![item(true, 1)]), Default::default());
+        assert_eq!(inbox.receiver.items(7, vec![item()]), Default::default());
         let outcomes = vec![(1, Outcome::Held)];
         inbox.done(7, outcomes.clone(), Urgency::Now);
         let body = Frame::Answers { stream: 7, outcomes }.encode();
         assert_eq!(outgoing.try_recv(), Ok(Answer { sequence: 1, body, urgency: Urgency::Now }));
-    }
-
-    #[test]
-    fn only_answers_to_a_few_qos_0_messages_may_wait() {
-        let mut inbox = Inbox::default();
-        let half = [item(false, DELAYED_BYTES_MAX / 2)];
-        let urgencies = [(); 3].map(|()| inbox.urgency(&half));
-        assert_eq!(urgencies, [Urgency::Soon, Urgency::Now, Urgency::Soon]);
-        assert_eq!(inbox.urgency(&[item(false, 1), item(true, 1)]), Urgency::Now);
     }
 
     /// The peer's end of a wire, and what holds ours open.

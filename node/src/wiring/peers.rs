@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_forward::{
-    Command, Event, Frame, Item, Limits, Overflow, Sender, Stats, first_sequence,
+    Command, Event, Frame, Item, Limits, Overflow, Process, Sender, Stats, first_sequence,
 };
 use spanmq_mqtt::metrics::Counter;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
@@ -166,8 +166,6 @@ struct PeerQueue {
     next: Arc<AtomicU64>,
     stream: u64,
     session: Option<WireSession>,
-    /// Node and incarnation at the other end of the last session; none for this process.
-    receiver: Option<(NodeId, u64)>,
     /// A session that is being opened.
     opening: Option<oneshot::Receiver<WireSession>>,
     spool: SpoolWork,
@@ -205,7 +203,6 @@ impl PeerQueue {
             next,
             stream,
             session,
-            receiver: None,
             opening,
             spool,
             chosen,
@@ -359,12 +356,11 @@ impl PeerQueue {
     async fn opened(&mut self, session: Option<WireSession>) {
         self.opening = None;
         let Some(session) = session else { return };
-        let receiver = session.peer().map(|peer| (peer.node_id.0, peer.incarnation));
+        let peer = session.peer();
+        let process = peer.map(|it| Process { node: it.node_id.0, incarnation: it.incarnation });
         self.session = Some(session);
-        let (now, mut commands) = (Instant::now(), Vec::new());
-        if std::mem::replace(&mut self.receiver, receiver) != receiver {
-            commands = self.machine.handle(now, Event::Replaced);
-        }
+        let now = Instant::now();
+        let mut commands = self.machine.handle(now, Event::Reached(process));
         commands.extend(self.machine.handle(now, Event::Up));
         self.perform(commands).await;
     }

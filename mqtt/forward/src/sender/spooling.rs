@@ -105,7 +105,7 @@ impl<T> Sender<T> {
 mod tests {
     use super::*;
     use crate::tests::{append, item, sent};
-    use crate::{Event, Limits};
+    use crate::{Event, Limits, Process};
 
     fn qos_0(byte: u8) -> Event<u8> {
         Event::Append { item: item(byte), token: None, elsewhere: false, from_link: false }
@@ -129,15 +129,17 @@ mod tests {
     fn qos_0_is_sent_again_only_to_the_process_that_knows_repeats() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits::default(), 1);
-        sender.handle(now, Event::Up);
+        let reach = |sender: &mut Sender<u8>, node, incarnation| {
+            sender.handle(now, Event::Down);
+            sender.handle(now, Event::Reached(Some(Process { node, incarnation })));
+            sent(&sender.handle(now, Event::Up))
+        };
         sender.handle(now, qos_0(1));
         append(&mut sender, now, 2);
-        assert_eq!(sent(&sender.flush(now)), [1, 2]);
-        sender.handle(now, Event::Down);
-        assert_eq!(sent(&sender.handle(now, Event::Up)), [1, 2]);
-        sender.handle(now, Event::Down);
+        assert_eq!(reach(&mut sender, 7, 1), [1, 2]);
+        assert_eq!(reach(&mut sender, 7, 1), [1, 2]);
         sender.handle(now, qos_0(3));
-        sender.handle(now, Event::Replaced);
-        assert_eq!(sent(&sender.handle(now, Event::Up)), [2, 3]);
+        assert_eq!(reach(&mut sender, 7, 2), [2, 3], "the node has restarted");
+        assert_eq!(reach(&mut sender, 8, 2), [2], "another node serves the home");
     }
 }
