@@ -3,6 +3,8 @@
 //! `tungstenite` reads and writes frame headers. Payloads are streamed here, as its reader buffers whole
 //! frames: they may be cut anywhere, and one MQTT packet may span frames [MQTT-6.0.0-2].
 
+mod mask;
+
 use std::cell::RefCell;
 use std::io;
 use std::task::Poll;
@@ -14,6 +16,7 @@ use ntex_io::{Filter, FilterBuf, FilterLayer, Io, Layer};
 use sha1::{Digest, Sha1};
 use tungstenite::protocol::frame::FrameHeader;
 
+use self::mask::Mask;
 use super::wrong_protocol;
 use crate::config::WsConfig;
 
@@ -169,8 +172,7 @@ impl Default for Reading {
 #[derive(Debug)]
 struct Payload {
     left: u64,
-    mask: [u8; 4],
-    at: usize,
+    mask: Mask,
 }
 
 /// The head of a frame.
@@ -261,7 +263,7 @@ impl Reading {
         }
         self.in_message = !head.fin;
         source.advance_to(head.bytes);
-        self.data = Some(Payload { left: head.len, mask: head.mask, at: 0 });
+        self.data = Some(Payload { left: head.len, mask: Mask(head.mask) });
         Ok(())
     }
 
@@ -277,7 +279,8 @@ impl Reading {
         }
         let end = head.bytes + usize::try_from(head.len).unwrap_or(0);
         let Some(body) = source.get(head.bytes..end) else { return Ok(false) };
-        let body: Vec<u8> = body.iter().zip(head.mask.iter().cycle()).map(|(b, m)| b ^ m).collect();
+        let mut body = body.to_vec();
+        Mask(head.mask).remove(&mut body);
         source.advance_to(end);
         let reply = match head.opcode {
             PING => Some(PONG),
@@ -319,12 +322,9 @@ pub(crate) fn read_pieces<'a>(
 impl Payload {
     fn copy(&mut self, source: &mut BytesMut, target: &mut BytesMut) {
         let len = usize::try_from(self.left).unwrap_or(usize::MAX).min(source.len());
-        let bytes = source.split_to(len);
-        target.reserve(len);
-        let mask = self.mask.iter().cycle().skip(self.at % 4);
-        let plain: Vec<u8> = bytes.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect();
-        target.extend_from_slice(&plain);
-        self.at = (self.at + len) % 4;
+        let start = target.len();
+        target.extend_from_slice(&source.split_to(len));
+        self.mask.remove(target.get_mut(start..).unwrap_or_default());
         self.left -= len as u64;
     }
 }
