@@ -28,6 +28,7 @@ mod retained;
 mod scale;
 mod scenario;
 mod tls;
+mod train;
 mod wire;
 mod workload;
 
@@ -58,6 +59,12 @@ enum Task {
     Compare(CompareArgs),
     /// Memory, CPU at rest and time to ready of six nodes, by the number of idle connections.
     Scale(scale::Args),
+    /// A mix of workloads without results, for the profile of `cargo xtask binary`.
+    Train {
+        /// The spanmq binary.
+        #[arg(long)]
+        spanmq: String,
+    },
     /// A child process of `scale`.
     #[command(hide = true)]
     Hold {
@@ -229,6 +236,7 @@ fn main() -> anyhow::Result<()> {
         }
         Task::Compare(args) => return args.run(),
         Task::Scale(args) => return scale::run(&args),
+        Task::Train { spanmq } => return train::run(&spanmq),
         Task::Hold { address, count, keep } => return scale::hold(address, count, keep),
         Task::Run(args) => args,
         Task::Report(args) => {

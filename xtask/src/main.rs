@@ -1,14 +1,18 @@
 //! `cargo xtask`: the commands of whoever works on SpanMQ; the same ones run locally and in CI.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod arch;
+mod binary;
 mod ci;
 mod conformance;
 mod cost;
 mod edges;
 mod package;
+mod pgo;
 mod settings;
 mod suite;
 mod tidy;
+mod tools;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -40,7 +44,9 @@ enum Task {
         #[arg(long)]
         update: bool,
     },
-    /// Debian packages, rpms and tarballs of a static binary.
+    /// The static, profile-guided binary of the packages, for this machine; prints its path.
+    Binary(binary::Options),
+    /// Debian packages, rpms and tarballs of that binary.
     Package(package::Args),
     /// Crate edges, module cycles, rule ids, file and function sizes, forbidden words.
     Tidy {
@@ -61,6 +67,7 @@ fn main() -> anyhow::Result<()> {
         Task::Test { args } => suite::run(&args),
         Task::Ci => ci::run(),
         Task::Cost { update } => cost::run(update),
+        Task::Binary(options) => binary::run(&options),
         Task::Package(args) => package::run(&args),
         Task::Tidy { update } => tidy::run(&root(), update),
         Task::Conformance { check } => conformance::run(&root(), check),

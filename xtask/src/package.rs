@@ -7,10 +7,11 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::{child, root};
+use crate::arch::Arch;
+use crate::tools::{self, output};
+use crate::{binary, root};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const TOOLS: &str = "`bash deploy/package/tools all` installs the tools (Debian 12, as root)";
 
 const FILES: [(&str, &str); 6] = [
     ("deploy/systemd/spanmq.service", "usr/lib/systemd/system/spanmq.service"),
@@ -51,6 +52,8 @@ pub(crate) struct Args {
     /// Packs this binary, with light compression, instead of building a static one.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+    #[command(flatten)]
+    build: binary::Options,
     /// The number after the version, for packaging one version again.
     #[arg(long, default_value_t = 1)]
     revision: u32,
@@ -69,48 +72,6 @@ enum Format {
     Tar,
 }
 
-#[derive(Clone, Copy, clap::ValueEnum)]
-enum Arch {
-    #[value(alias = "x86_64")]
-    Amd64,
-    #[value(alias = "aarch64")]
-    Arm64,
-}
-
-impl Arch {
-    fn machine(self) -> &'static str {
-        match self {
-            Self::Amd64 => "x86_64",
-            Self::Arm64 => "aarch64",
-        }
-    }
-
-    fn debian(self) -> &'static str {
-        match self {
-            Self::Amd64 => "amd64",
-            Self::Arm64 => "arm64",
-        }
-    }
-
-    fn target(self) -> String {
-        format!("{}-unknown-linux-gnu", self.machine())
-    }
-
-    fn is_native(self) -> bool {
-        self.machine() == std::env::consts::ARCH
-    }
-
-    /// Runs a binary of this architecture.
-    fn command(self, binary: &Path) -> Command {
-        if self.is_native() {
-            return Command::new(binary);
-        }
-        let mut qemu = Command::new(format!("qemu-{}-static", self.machine()));
-        qemu.arg(binary);
-        qemu
-    }
-}
-
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     ensure!(
         args.binary.is_none() || args.arch.len() == 1,
@@ -119,7 +80,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     find_tools(args)?;
     let out = root().join(&args.out);
     for &arch in &args.arch {
-        let binary = args.binary.clone().map_or_else(|| build(arch), Ok)?;
+        let binary = args.binary.clone().map_or_else(|| binary::build(arch, &args.build), Ok)?;
         let stage = Stage::new(arch, &binary)?;
         for &format in &args.format {
             let file = stage.pack(format, args.revision, args.binary.is_some(), &out)?;
@@ -148,43 +109,13 @@ fn find_tools(args: &Args) -> anyhow::Result<()> {
     let cross =
         foreign.flat_map(|name| [format!("qemu-{name}-static"), format!("{name}-linux-gnu-gcc")]);
     for name in packers.chain(cross) {
-        ensure!(tool(&name).arg("--version").output().is_ok(), "{name} is missing; {TOOLS}");
+        let is_there = tools::find(&name).arg("--version").output().is_ok();
+        ensure!(is_there, "{name} is missing; {}", tools::ADVICE);
+    }
+    if args.binary.is_none() {
+        args.arch.iter().try_for_each(|arch| args.build.pgo(*arch).map(drop))?;
     }
     Ok(())
-}
-
-/// From where `deploy/package/tools` puts it, else from `PATH`.
-fn tool(name: &str) -> Command {
-    let tools = std::env::var_os("CI_TOOLS_DIR").unwrap_or_else(|| "target/ci-tools".into());
-    let own = root().join(tools).join("bin").join(name);
-    Command::new(if own.exists() { own } else { name.into() })
-}
-
-fn build(arch: Arch) -> anyhow::Result<PathBuf> {
-    let target = arch.target();
-    let setting = |name| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
-    let mut cargo = child("cargo");
-    // They would replace our flags.
-    cargo.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS");
-    cargo.env(setting("RUSTFLAGS"), "-C target-feature=+crt-static");
-    if !arch.is_native() {
-        cargo.env(setting("LINKER"), format!("{}-linux-gnu-gcc", arch.machine()));
-        cargo.env("RUSTC", cross_compiler(&target)?);
-    }
-    cargo.args(["rustc", "--release", "--locked", "--package", "spanmq", "--bin", "spanmq"]);
-    cargo.args(["--target", &target, "--target-dir", "target/static", "--"]);
-    output(cargo.args(["-C", "link-arg=deploy/package/resolver.c", "-C", "link-arg=-l:libc.a"]))?;
-    Ok(root().join("target/static").join(target).join("release/spanmq"))
-}
-
-/// The workspace's compiler if it has a standard library for `target`, else Debian's.
-fn cross_compiler(target: &str) -> anyhow::Result<&'static str> {
-    let has_library = |rustc: &&str| {
-        output(Command::new(rustc).args(["--print", "target-libdir", "--target", target]))
-            .is_ok_and(|folder| Path::new(folder.trim()).is_dir())
-    };
-    let found = ["rustc", "/usr/bin/rustc"].into_iter().find(has_library);
-    found.with_context(|| format!("no compiler has a standard library for {target}; {TOOLS}"))
 }
 
 /// A folder with `usr/` as it is installed, the scripts, and the manifest for the packers.
@@ -242,7 +173,7 @@ impl Stage {
         let (machine, debian) = (self.arch.machine(), self.arch.debian());
         let (mut packer, ending, start) = match format {
             Format::Deb => {
-                let mut deb = tool("cargo-deb");
+                let mut deb = tools::find("cargo-deb");
                 deb.args(["--quiet", "--no-build", "--no-strip", "--target", &self.arch.target()]);
                 deb.args(["--compress-system", "--compress-type", if fast { "gz" } else { "xz" }]);
                 deb.args(fast.then_some("--fast"));
@@ -250,7 +181,7 @@ impl Stage {
                 (deb, format!("_{debian}.deb"), format!("spanmq_{VERSION}-{revision}"))
             }
             Format::Rpm => {
-                let mut rpm = tool("cargo-generate-rpm");
+                let mut rpm = tools::find("cargo-generate-rpm");
                 rpm.args([
                     "--arch",
                     machine,
@@ -261,7 +192,7 @@ impl Stage {
                 (rpm, format!(".{machine}.rpm"), format!("spanmq-{VERSION}-{revision}"))
             }
             Format::Tar => {
-                let mut tar = tool("tar");
+                let mut tar = tools::find("tar");
                 tar.args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0"]);
                 tar.args(["--mode=a+rX,go-w", &format!("--transform=s,^,spanmq-{VERSION}/,")]);
                 tar.args(["install.sh", "usr", "--file"]);
@@ -289,11 +220,4 @@ fn remove_earlier(out: &Path, ending: &str) -> std::io::Result<()> {
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
     fs::read(file).with_context(|| format!("cannot read {}", file.display()))
-}
-
-fn output(command: &mut Command) -> anyhow::Result<String> {
-    let ran = command.stderr(Stdio::inherit()).output();
-    let ran = ran.with_context(|| format!("cannot start {}", command.get_program().display()))?;
-    ensure!(ran.status.success(), "`{command:?}` failed: {}", ran.status);
-    Ok(String::from_utf8(ran.stdout)?)
 }

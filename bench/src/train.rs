@@ -1,0 +1,50 @@
+//! `bench train`: the traffic from which `cargo xtask binary` takes its profile.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+
+use crate::broker::Recipe;
+use crate::proxy::Cut;
+use crate::wire::Version;
+use crate::{across, compare, workload};
+
+/// Single-broker workloads that `compare` leaves out.
+const SINGLE: [&str; 2] = ["q2", "wild"];
+/// Workloads of persistent sessions, clusters and links.
+const ACROSS: [&str; 12] =
+    ["dur", "x0", "x1", "xlat0", "xlat1", "xsub", "xconn", "xcopy", "l0", "l1", "llat", "lboot"];
+const LENGTH: Duration = Duration::from_secs(1);
+
+/// Runs each workload once with each MQTT version. The figures are of no interest.
+pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
+    let recipes = [Recipe::spanmq(binary)];
+    let (routes, cut) = (vec![100_000], Cut::Silent);
+    let options = across::Options { older: None, three: false, routes, cut, cut_seconds: 0 };
+    for version in [Version::V311, Version::V5] {
+        let (_, failures) = compare::run(&compare::select(&[])?, &recipes, 1, version, LENGTH);
+        ensure!(failures.is_empty(), "these runs failed:\n{}", failures.join("\n"));
+        for name in SINGLE {
+            eprintln!("{name}");
+            workload::run(name, &recipes[0], false, version, LENGTH)?;
+        }
+        for name in ACROSS {
+            for setup in across::setups(name, binary, &recipes, &options) {
+                eprintln!("{name}: {}", setup.name());
+                across::run(name, &setup, version, LENGTH, &options)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn training_names_only_workloads_that_exist() {
+        assert!(SINGLE.iter().all(|name| workload::WORKLOADS.iter().any(|it| it.0 == *name)));
+        assert!(ACROSS.iter().all(|name| across::workloads().any(|it| it.0 == *name)));
+    }
+}
