@@ -4,6 +4,7 @@
 
 mod codec;
 
+use std::collections::VecDeque;
 use std::hint::black_box;
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -18,9 +19,9 @@ use spanmq_link_protocol::message::{
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_session::codec::{MessageReader, MessageWriter, decode_message, encode_message};
 use spanmq_session::{
-    ConnectTerms, Limits, MatchedOptions, Message, MessageId, Origin, Outgoing, Properties,
-    ProtocolVersion, Publisher, QoS, Session, SessionExpiry, SessionMeta, SharedBalancer,
-    SharedStrategy, SubscriptionOptions,
+    ConnectTerms, InboundDecision, Limits, MatchedOptions, Message, MessageId, Origin, Outgoing,
+    Properties, ProtocolVersion, Publisher, QoS, Session, SessionExpiry, SessionMeta,
+    SharedBalancer, SharedStrategy, SubscriptionOptions,
 };
 use spanmq_state::command::{RouteChange, RouteCommand};
 use spanmq_state::view::ViewWriter;
@@ -39,6 +40,7 @@ const STEPS: &[Step] = &[
     ("topic-match", topic_match),
     ("publish-parse", publish_parse),
     ("publish-encode", publish_encode),
+    ("session-receive", session_receive),
     ("session-deliver", session_deliver),
     ("session-subscribe", session_subscribe),
     ("group-balance", group_balance),
@@ -139,17 +141,31 @@ fn message() -> Message {
 }
 
 /// A persistent session whose client is connected.
-fn session() -> Session {
+fn session(version: ProtocolVersion) -> Session {
     let expiry = SessionExpiry::After(3_600);
     let meta = SessionMeta { epoch: 1, owner: None, expiry, offline_since_ms: None };
     let mut session = Session::new("client".into(), meta, Arc::new(Limits::default()));
-    session.connect(&ConnectTerms::plain(ProtocolVersion::V5, expiry), &mut Vec::new());
+    session.connect(&ConnectTerms::plain(version, expiry), &mut Vec::new());
     session
+}
+
+/// A QoS 1 PUBLISH of a 3.1.1 client that has 1,000 in flight, and the PUBACK for its oldest.
+fn session_receive(rounds: usize) {
+    let mut session = session(ProtocolVersion::V311);
+    let (mut ops, mut flows) = (Vec::new(), VecDeque::new());
+    for packet_id in (1..=u16::MAX).cycle().take(1_000 + rounds) {
+        let decision = session.on_publish(black_box(packet_id), QoS::AtLeastOnce, &mut ops);
+        let InboundDecision::Route(flow) = decision else { unreachable!("{decision:?}") };
+        flows.push_back(flow);
+        if flows.len() == 1_000 {
+            black_box(flows.pop_front().map(|oldest| session.publish_held(oldest, &mut ops)));
+        }
+    }
 }
 
 /// A QoS 1 message into a persistent session, out of it, and acknowledged.
 fn session_deliver(rounds: usize) {
-    let (mut session, mut ops, mut out) = (session(), Vec::new(), Vec::new());
+    let (mut session, mut ops, mut out) = (session(ProtocolVersion::V5), Vec::new(), Vec::new());
     let (message, now) = (Arc::new(message()), NOW);
     let options = MatchedOptions { qos: QoS::AtLeastOnce, ..MatchedOptions::default() };
     for _ in 0..rounds {
@@ -168,7 +184,7 @@ fn session_deliver(rounds: usize) {
 
 /// 100 filters that are parsed, subscribed to and given up again.
 fn session_subscribe(rounds: usize) {
-    let (mut session, mut ops) = (session(), Vec::new());
+    let (mut session, mut ops) = (session(ProtocolVersion::V5), Vec::new());
     let texts: Vec<String> = (0..100).map(|i| format!("site/7/line/{i}/speed")).collect();
     for _ in 0..rounds {
         let parse = |text: &String| Subscription::parse(black_box(text)).expect("a filter");

@@ -8,7 +8,11 @@
 //! connections, which a client that lost its state never releases, are at most as many again, and
 //! the oldest of them is forgotten first.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use spanmq_clock::Instant;
@@ -31,10 +35,19 @@ struct Flow {
     message: Option<MessageId>,
 }
 
+impl Flow {
+    /// How far a client counts from this id to that one.
+    const fn steps_to(&self, packet_id: u16) -> u16 {
+        packet_id.wrapping_sub(self.packet_id)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Inbound {
     /// In order of first arrival; usually the front ends first.
     flows: VecDeque<Flow>,
+    /// Their packet ids do not ascend from the first one's, so a search has to look at them all.
+    is_unordered: bool,
     /// Number of the present connection.
     run: u32,
     /// How many of `flows` the present connection has sent.
@@ -106,7 +119,7 @@ impl Inbound {
         self.asked_now += 1;
         self.routing += 1;
         let (begun, asked, held, message, missed_since) = (run, run, false, None, None);
-        self.flows.push_back(Flow { packet_id, begun, asked, qos2, held, message, missed_since });
+        self.push(Flow { packet_id, begun, asked, qos2, held, message, missed_since });
         InboundDecision::Route(FlowId { packet_id, qos, run })
     }
 
@@ -266,21 +279,49 @@ impl Inbound {
         let begun = self.run.wrapping_sub(1);
         let asked = begun;
         let (qos2, held, message, missed_since) = (true, true, None, None);
-        self.flows.push_back(Flow { packet_id, begun, asked, qos2, held, message, missed_since });
+        self.push(Flow { packet_id, begun, asked, qos2, held, message, missed_since });
+    }
+
+    fn push(&mut self, flow: Flow) {
+        let is_behind = |(first, last): (&Flow, &Flow)| {
+            first.steps_to(flow.packet_id) <= first.steps_to(last.packet_id)
+        };
+        let ends = self.flows.front().zip(self.flows.back());
+        self.is_unordered = ends.is_some_and(|ends| self.is_unordered || is_behind(ends));
+        self.flows.push_back(flow);
+    }
+
+    /// Where flows with this id can be. Nearly all clients count up: then a new id lies behind the last
+    /// flow, and any other has one place.
+    fn places(&self, packet_id: u16) -> Range<usize> {
+        let ends = self.flows.front().zip(self.flows.back());
+        let Some((first, last)) = ends.filter(|_| !self.is_unordered) else {
+            return 0..self.flows.len();
+        };
+        match first.steps_to(packet_id) {
+            0 => 0..1,
+            steps if steps > first.steps_to(last.packet_id) => 0..0,
+            steps => {
+                let at = self.flows.partition_point(|flow| first.steps_to(flow.packet_id) < steps);
+                at..at + 1
+            }
+        }
+    }
+
+    fn position(&self, packet_id: u16, which: impl Fn(&Flow) -> bool) -> Option<usize> {
+        let places = self.places(packet_id);
+        let mut flows = self.flows.range(places.clone());
+        Some(places.start + flows.position(|flow| flow.packet_id == packet_id && which(flow))?)
     }
 
     fn find(&self, packet_id: u16, qos2: bool) -> Option<usize> {
-        self.flows.iter().position(|flow| flow.packet_id == packet_id && flow.qos2 == qos2)
+        self.position(packet_id, |flow| flow.qos2 == qos2)
     }
 
     /// The flow that is still being routed for this connection's PUBLISH.
     fn find_flow(&self, id: FlowId) -> Option<usize> {
-        self.flows.iter().position(|flow| {
-            flow.packet_id == id.packet_id
-                && flow.begun == id.run
-                && flow.qos2 == (id.qos == QoS::ExactlyOnce)
-                && !flow.held
-        })
+        let qos2 = id.qos == QoS::ExactlyOnce;
+        self.position(id.packet_id, |flow| flow.begun == id.run && flow.qos2 == qos2 && !flow.held)
     }
 
     fn remove(&mut self, index: usize) -> Option<Flow> {
