@@ -227,6 +227,7 @@ fn workloads() -> impl Iterator<Item = &'static (&'static str, &'static str)> {
 }
 
 fn main() -> anyhow::Result<()> {
+    process::allow_descriptors().context("cannot raise the limit of open files")?;
     let args = match Args::parse().task {
         Task::List => {
             for (name, meaning) in workloads() {

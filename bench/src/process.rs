@@ -6,8 +6,18 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
+
+/// The workloads hold up to 10,000 connections.
+const DESCRIPTORS: u64 = 20_000;
+
+/// Raises the usual limit of 1,024 open files as far as allowed, for the generator and its children.
+pub(crate) fn allow_descriptors() -> nix::Result<()> {
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    setrlimit(Resource::RLIMIT_NOFILE, soft.max(hard.min(DESCRIPTORS)), hard)
+}
 
 /// What a run is charged with.
 pub(crate) trait Watched {
