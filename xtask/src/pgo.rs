@@ -68,8 +68,10 @@ impl Pgo {
         output(training(&counting).env("LLVM_PROFILE_FILE", raw.join(RAW_FILE)))?;
         ensure!(fs::read_dir(&raw)?.next().is_some(), "the training has not run the binary");
         // Sparse: a function that training has not reached is compiled as usual, not as cold.
+        // A damaged file is skipped with a warning, as long as another is good.
         let mut merge = Command::new(&self.profdata);
-        output(merge.args(["merge", "--sparse", "--output"]).arg(&profile).arg(&raw))?;
+        merge.args(["merge", "--sparse", "--failure-mode=all", "--output"]);
+        output(merge.arg(&profile).arg(&raw))?;
 
         eprintln!("step 3 of 3: building with the profile");
         compile(&[format!("-Cprofile-use={}", profile.display()), NO_VALUES.into(), HOT.into()])
@@ -98,9 +100,11 @@ mod tests {
         }
     "#;
 
-    /// Lets the program work, and kills it while it waits for input.
-    const KILLING: &str =
-        r#"coproc { exec "$0"; }; read -r <&"${COPROC[0]}"; kill -9 "$COPROC_PID"; wait"#;
+    /// Lets the program work, kills it while it waits for input, and leaves a damaged profile beside its own.
+    const KILLING: &str = r#"
+        coproc { exec "$0"; }; read -r <&"${COPROC[0]}"; kill -9 "$COPROC_PID"; wait
+        head -c 100 "${LLVM_PROFILE_FILE%/*}"/*.profraw > "${LLVM_PROFILE_FILE%/*}/damaged"
+    "#;
 
     /// None without `llvm-profdata`, except in CI.
     fn pgo(folder: &Path) -> Option<Pgo> {
