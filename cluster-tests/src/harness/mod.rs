@@ -4,6 +4,7 @@ mod command;
 pub mod links;
 mod node;
 mod proxy;
+mod reserved;
 mod rest;
 mod shared;
 mod terminal;

@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
 
+use super::reserved::reserve;
 use super::rest::Rest;
 use super::{PATIENCE, eventually};
 
@@ -90,6 +91,8 @@ pub struct Node {
     dir: PathBuf,
     child: Option<Child>,
     addresses: Option<Addresses>,
+    /// Its ports, from the end of its first run on.
+    reserved: Vec<socket2::Socket>,
     runs: u32,
     /// Somebody else reads the logs for panics.
     log_is_judged: bool,
@@ -108,7 +111,8 @@ impl Node {
         if let Some(config) = &options.config {
             fs::write(dir.join("spanmq.conf"), config)?;
         }
-        Ok(Self { options, dir, child: None, addresses: None, runs: 0, log_is_judged: false })
+        let (child, addresses, reserved) = (None, None, Vec::new());
+        Ok(Self { options, dir, child, addresses, reserved, runs: 0, log_is_judged: false })
     }
 
     /// Another configuration file, for the next start.
@@ -172,7 +176,7 @@ impl Node {
     /// # Errors
     /// When it ends or does not serve in time; the error carries the end of its log.
     pub fn start(&mut self) -> anyhow::Result<()> {
-        // A port of the node's last run may be that of somebody's connection by now, for a while.
+        // Somebody may have taken a port of the node's last run before it was reserved.
         for _ in 0..PORT_TRIES {
             self.spawn()?;
             match self.wait_ready() {
@@ -224,6 +228,7 @@ impl Node {
             child.try_wait()?.context("still running")
         })?;
         self.child = None;
+        self.reserve_ports();
         Ok((code.code(), self.log()))
     }
 
@@ -250,7 +255,14 @@ impl Node {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
+            self.reserve_ports();
         }
+    }
+
+    fn reserve_ports(&mut self) {
+        let Some(Addresses { mqtt, api, cluster }) = &self.addresses else { return };
+        let addresses = mqtt.values().chain([api, cluster]);
+        self.reserved = addresses.copied().filter_map(reserve).collect();
     }
 
     /// SIGTERM and wait for the graceful end.
