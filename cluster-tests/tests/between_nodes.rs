@@ -39,58 +39,77 @@ fn each_message_of_a_burst_keeps_its_own_topic_and_properties() -> anyhow::Resul
     subscriber.expect_silence()
 }
 
+/// A publisher on the leader, and on another node a persistent session that subscribes to `t`.
+struct Pair {
+    cluster: Cluster,
+    publisher: Client,
+    from: usize,
+    to: usize,
+}
+
+impl Pair {
+    /// Also gives the session's client.
+    fn start(name: &str, options: &NodeOptions) -> anyhow::Result<(Self, Client)> {
+        let cluster = Cluster::start_with(name, 3, options)?;
+        let from = cluster.leader()?;
+        let publisher = Client::simple(cluster.nodes[from].mqtt_port(), "pub")?;
+        let pair = Self { cluster, publisher, from, to: (from + 1) % 3 };
+        let mut subscriber = pair.subscriber()?;
+        subscriber.subscribe("t", 0)?;
+        Ok((pair, subscriber))
+    }
+
+    fn subscriber(&self) -> anyhow::Result<Client> {
+        let keeper = Connect::new("keeper").persistent();
+        Ok(Client::connect(self.cluster.nodes[self.to].mqtt_port(), &keeper)?.0)
+    }
+
+    /// Starts the subscriber's node again, publishes `payload`, and gives the first that arrives.
+    fn first_after_restart(&mut self, payload: &[u8]) -> anyhow::Result<Vec<u8>> {
+        self.cluster.nodes[self.to].start()?;
+        let mut subscriber = self.subscriber()?;
+        assert_eq!(self.publisher.publish("t", payload, 1)?, 0);
+        subscriber.payload()
+    }
+}
+
 #[test]
 fn qos_0_for_a_node_that_is_away_is_counted_and_what_it_got_does_not_come_again()
 -> anyhow::Result<()> {
-    let mut cluster = Cluster::start_with("away", 3, &NodeOptions::without_copies())?;
-    let stays = cluster.leader()?;
-    let goes = (stays + 1) % 3;
-    let keeper = Connect::new("keeper").persistent();
-    let (mut subscriber, _) = Client::connect(cluster.nodes[goes].mqtt_port(), &keeper)?;
-    subscriber.subscribe("t", 0)?;
-    let mut publisher = Client::simple(cluster.nodes[stays].mqtt_port(), "pub")?;
-    publisher.publish("t", b"first", 0)?;
+    let (mut pair, mut subscriber) = Pair::start("away", &NodeOptions::without_copies())?;
+    pair.publisher.publish("t", b"first", 0)?;
     // Its answer takes the one before it along.
-    assert_eq!(publisher.publish("t", b"second", 1)?, 0);
+    assert_eq!(pair.publisher.publish("t", b"second", 1)?, 0);
     assert_eq!([subscriber.payload()?, subscriber.payload()?], [&b"first"[..], b"second"]);
 
-    cluster.nodes[goes].kill();
+    pair.cluster.nodes[pair.to].kill();
     for _ in 0..10 {
-        publisher.publish("t", b"lost", 0)?;
+        pair.publisher.publish("t", b"lost", 0)?;
     }
+    let sender = &pair.cluster.nodes[pair.from];
     eventually(SETTLE, || {
-        let dropped = cluster.nodes[stays].metric("spanmq_peer_unreachable_dropped_total")?;
+        let dropped = sender.metric("spanmq_peer_unreachable_dropped_total")?;
         ensure!(dropped == 10.0, "{dropped} are counted");
         Ok(())
     })?;
-
-    cluster.nodes[goes].start()?;
-    let (mut subscriber, _) = Client::connect(cluster.nodes[goes].mqtt_port(), &keeper)?;
-    assert_eq!(publisher.publish("t", b"later", 1)?, 0);
-    assert_eq!(subscriber.payload()?, b"later");
+    assert_eq!(pair.first_after_restart(b"later")?, b"later");
     Ok(())
 }
 
-/// The sender keeps unanswered QoS 0 for half a second, and a node can be back sooner.
+/// The sender keeps unanswered QoS 0 for half a second, and a release build can be back sooner. Here
+/// both the sender and the answer wait for a minute.
 #[test]
 fn qos_0_does_not_come_twice_after_a_quick_restart() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start_with("quick", 3, &NodeOptions::without_copies())?;
-    let stays = cluster.leader()?;
-    let restarts = (stays + 1) % 3;
-    let keeper = Connect::new("keeper").persistent();
-    let (mut subscriber, _) = Client::connect(cluster.nodes[restarts].mqtt_port(), &keeper)?;
-    subscriber.subscribe("t", 0)?;
-    let mut publisher = Client::simple(cluster.nodes[stays].mqtt_port(), "pub")?;
-    for _ in 0..5 {
-        publisher.publish("t", b"once", 0)?;
-        assert_eq!(subscriber.payload()?, b"once");
-        // Before the delayed answer has left.
-        cluster.nodes[restarts].kill();
-        cluster.nodes[restarts].start()?;
-        (subscriber, _) = Client::connect(cluster.nodes[restarts].mqtt_port(), &keeper)?;
-        assert_eq!(publisher.publish("t", b"behind it", 1)?, 0);
-        assert_eq!(subscriber.payload()?, b"behind it");
-    }
+    let mut options = NodeOptions::without_copies();
+    let slow = "peers::patience=return(60000);peers::answer-delay=return(60000)";
+    options.env.push(("FAILPOINTS".to_owned(), slow.to_owned()));
+    let (mut pair, mut subscriber) = Pair::start("quick", &options)?;
+    pair.publisher.publish("t", b"once", 0)?;
+    assert_eq!(subscriber.payload()?, b"once");
+    pair.cluster.nodes[pair.to].kill();
+    assert_eq!(pair.first_after_restart(b"behind it")?, b"behind it");
+    // A repeat that came before the client was back shows only here.
+    assert_eq!(pair.cluster.nodes[pair.to].metric("spanmq_messages_from_peers_total")?, 1.0);
     Ok(())
 }
 

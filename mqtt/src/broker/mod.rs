@@ -282,6 +282,7 @@ impl BrokerHandle {
         let mailbox = self.worker(lane);
         let bytes = batch.iter().map(|forward| forward.record.len()).sum();
         if self.has_room(&mailbox, batch.len(), bytes) {
+            self.metrics().messages_from_peers.add(batch.len() as u64);
             mailbox.send(Mail::FromPeer { from, batch, done });
         } else {
             done.answer(Outcomes::All(Outcome::Refused(BUSY)));

@@ -20,7 +20,6 @@ impl Worker {
     ) {
         #[cfg(feature = "mutants")]
         let forwards = reordered(forwards);
-        self.shared.metrics.messages_from_peers.add(forwards.len() as u64);
         let bytes = forwards.iter().map(|forward| forward.record.len()).sum();
         self.mailbox().release(forwards.len(), bytes);
         let batch = self.open_batch(forwards.len(), done);

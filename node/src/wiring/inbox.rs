@@ -114,7 +114,8 @@ pub(super) async fn receive(
     mut wire: WireInbound,
 ) {
     let (answers, outgoing) = inbox.lock().open();
-    tokio::spawn(send_answers(outgoing, answers.hurry.clone(), wire.acker().clone(), ANSWER_DELAY));
+    let delay = super::duration_at("peers::answer-delay", ANSWER_DELAY);
+    tokio::spawn(send_answers(outgoing, answers.hurry.clone(), wire.acker().clone(), delay));
     loop {
         let frame = tokio::select! {
             frame = wire.recv() => frame,

@@ -15,11 +15,22 @@ mod spool_work;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
 /// A part that another part needs before it exists: set once, before clients are let in.
 pub(crate) type Slot<T> = Arc<OnceLock<T>>;
+
+/// `usual`, unless a test has set the fail point to `return(ms)`.
+fn duration_at(point: &str, usual: Duration) -> Duration {
+    #[cfg(feature = "testing")]
+    if let Some(ms) = fail::eval(point, |ms| ms?.parse().ok()).flatten() {
+        return Duration::from_millis(ms);
+    }
+    let _ = point;
+    usual
+}
 
 /// Raised when an instance of the broker no longer speaks for its home. Cheap to clone.
 #[derive(Clone, Default)]

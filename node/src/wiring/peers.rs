@@ -33,7 +33,7 @@ use super::home_router::{HomeRouter, Lane, Location};
 use super::relay::Relays;
 use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
-use super::{Slot, regroup};
+use super::{Slot, duration_at, regroup};
 
 /// Batches that wait for the task of a peer; each is one tick of one worker.
 const BATCHES_WAITING_MAX: usize = 4_096;
@@ -98,12 +98,13 @@ impl PeerPort {
         }
         let left: Vec<NodeId> = opened.keys().copied().collect();
         let relays = Relays::new(router.clone(), supervisor.clone());
+        let patience = duration_at("peers::patience", Limits::default().patience);
         let common = Common {
             raft,
             router,
             spools,
             fsync,
-            limits: Limits { bytes_max, overflow, ..Limits::default() },
+            limits: Limits { bytes_max, overflow, patience, ..Limits::default() },
             refused: Counter::default(),
             broker,
             full: Mutex::default(),
