@@ -173,6 +173,8 @@ home_standbys_used: Counter,
     subscribes_denied: Counter,
     /// Subscriptions refused by a limit or as invalid.
     subscribes_refused: Counter,
+    /// Times that a SUBSCRIBE stayed in its socket because too many before it were unanswered.
+    subscribes_delayed: Counter,
     /// Wills published.
     wills_published: Counter,
     /// Wills not published because the right was gone.

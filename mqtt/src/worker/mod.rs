@@ -50,7 +50,7 @@ mod v3_refusal;
 mod wills;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -120,7 +120,8 @@ pub(crate) struct Worker {
     pub(crate) relayed: Vec<oneshot::Sender<Close>>,
     backlog: GroupBacklog,
     qos2_history: qos2_history::Qos2History,
-    subacks: Vec<PendingSuback>,
+    /// By the batch of route changes that they wait for.
+    subacks: BTreeMap<u64, Vec<PendingSuback>>,
     route_waiters: Vec<(u64, oneshot::Sender<bool>)>,
     flusher: Rc<Flusher>,
     /// The clock of this tick.
@@ -205,7 +206,7 @@ impl Worker {
             relayed: Vec::new(),
             backlog: GroupBacklog::default(),
             qos2_history: qos2_history::Qos2History::default(),
-            subacks: Vec::new(),
+            subacks: BTreeMap::new(),
             route_waiters: Vec::new(),
             flusher: Rc::default(),
             now: Instant::now(),

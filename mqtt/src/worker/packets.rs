@@ -15,6 +15,7 @@ use super::bridge::is_notice;
 use super::close_reason::{Close, CloseReason};
 use super::mail::SlotKey;
 use super::slot::{ReadyAnswer, Step};
+use super::subscribe::SUBACKS_OWED_MAX;
 use super::ticket::Owner;
 use crate::codec::{self, Encoder, Frame, Packet, PublishIn, Version, kind};
 use crate::config::DenyAction;
@@ -43,7 +44,7 @@ impl Worker {
                 Ok(_) => break Step::Read,
                 Err(bad) => break self.close(key, Close::bad_packet(bad)),
             };
-            if is_acknowledged_publish(frame) && self.waits_for_room(key) {
+            if self.waits_for_room(key, frame) {
                 break Step::Full;
             }
             let (bytes, rest) = buf.split_at(frame.total);
@@ -72,14 +73,22 @@ impl Worker {
         step
     }
 
-    /// Whether a publish has to stay in the socket; the answer to an earlier one wakes the reader.
-    fn waits_for_room(&mut self, key: SlotKey) -> bool {
-        let Some(slot) = self.slots.get_mut(key) else { return false };
-        let is_full = slot.session.is_full();
-        if let Some(conn) = slot.conn.as_mut() {
-            conn.waits_for_room = is_full;
+    /// Whether a packet has to stay in the socket; the answer to an earlier one wakes the reader.
+    fn waits_for_room(&mut self, key: SlotKey, frame: Frame) -> bool {
+        let is_publish = is_acknowledged_publish(frame);
+        if !is_publish && frame.kind() != kind::SUBSCRIBE {
+            return false;
         }
-        is_full
+        let Some(slot) = self.slots.get_mut(key) else { return false };
+        let Some(conn) = slot.conn.as_mut() else { return false };
+        conn.waits_for_room = match is_publish {
+            true => slot.session.is_full(),
+            false => conn.subacks_owed >= SUBACKS_OWED_MAX,
+        };
+        if conn.waits_for_room && !is_publish {
+            self.shared.metrics.subscribes_delayed.inc();
+        }
+        conn.waits_for_room
     }
 
     fn on_packet(

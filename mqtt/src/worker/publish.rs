@@ -180,9 +180,8 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let is_full = slot.session.is_full();
         let Some(conn) = slot.conn.as_mut() else { return };
-        if conn.waits_for_room && !is_full {
-            conn.waits_for_room = false;
-            conn.output.io.notify_dispatcher();
+        if !is_full {
+            conn.read_on();
         }
         let packet = answer.map(|answer| match answer {
             PublishAnswer::Puback => kind::PUBACK,
@@ -257,6 +256,13 @@ fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
 }
 
 impl super::slot::Conn {
+    /// Wakes a reader that waits for room; it looks again whether its next packet fits.
+    pub(super) fn read_on(&mut self) {
+        if std::mem::take(&mut self.waits_for_room) {
+            self.output.io.notify_dispatcher();
+        }
+    }
+
     /// Puts an answer in its place and writes those that are next in order.
     fn answer(&mut self, flow: spanmq_session::FlowId, ready: ReadyAnswer) {
         if self.answers.front().is_some_and(|first| first.flow == flow) {

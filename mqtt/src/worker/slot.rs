@@ -122,8 +122,9 @@ pub(crate) struct Conn {
     pub(crate) connected_at_ms: u64,
     /// The output is full since then; pumping waits until it has drained.
     pub(crate) stalled_since: Option<Instant>,
-    /// Its next publish stays in the socket until an earlier one is answered.
+    /// Its next PUBLISH or SUBSCRIBE stays in the socket until an earlier one is answered.
     pub(crate) waits_for_room: bool,
+    pub(crate) subacks_owed: u16,
     /// Answers to QoS 1/2 publishes, in the order of the publishes [MQTT-4.6.0-2].
     pub(crate) answers: VecDeque<Answer>,
     /// The topic of the last PUBLISH: most clients repeat it.
@@ -195,6 +196,7 @@ impl Conn {
             connected_at_ms: crate::clock::expiry_clock_ms(),
             stalled_since: None,
             waits_for_room: false,
+            subacks_owed: 0,
             answers: VecDeque::new(),
             last_topic: None,
             allowed: None,

@@ -23,6 +23,9 @@ const NO_SUBSCRIPTION: u8 = 0x11;
 const UNSPECIFIED: u8 = 0x80;
 const NO_MAJORITY: u8 = 0x83;
 
+/// SUBACKs of one connection that wait for their routes; its next SUBSCRIBE stays in the socket (L7).
+pub(super) const SUBACKS_OWED_MAX: u16 = 1_024;
+
 /// Why a filter is refused, for the log; none where the access rules say it.
 fn meaning(code: u8) -> Option<&'static str> {
     Some(match code {
@@ -87,7 +90,10 @@ impl Worker {
         if pending.batch <= self.routes_visible {
             self.send_suback(pending, RouteOutcome::Visible);
         } else {
-            self.subacks.push(pending);
+            self.subacks.entry(pending.batch).or_default().push(pending);
+            if let Some(conn) = self.conn(key, connection) {
+                conn.subacks_owed += 1;
+            }
         }
         Ok(())
     }
@@ -207,16 +213,16 @@ impl Worker {
             // Whoever waited may have gone.
             let _ = tell.send(of < batch || outcome == RouteOutcome::Visible);
         }
-        let mut index = 0;
-        while let Some(pending) = self.subacks.get(index) {
-            if pending.batch > batch {
-                index += 1;
-                continue;
+        while let Some(first) = self.subacks.first_entry().filter(|it| *it.key() <= batch) {
+            let outcome = if *first.key() == batch { outcome } else { RouteOutcome::Visible };
+            for pending in first.remove() {
+                let key = pending.key;
+                if let Some(conn) = self.conn(key, pending.connection) {
+                    conn.subacks_owed -= 1;
+                    conn.read_on();
+                }
+                self.guarded(key, |worker| worker.send_suback(pending, outcome));
             }
-            let outcome = if pending.batch == batch { outcome } else { RouteOutcome::Visible };
-            let pending = self.subacks.remove(index);
-            let key = pending.key;
-            self.guarded(key, |worker| worker.send_suback(pending, outcome));
         }
     }
 

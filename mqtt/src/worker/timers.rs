@@ -130,7 +130,7 @@ impl Worker {
         let unix_ms = crate::clock::unix_ms();
         for (key, slot) in self.slots.iter() {
             let Some(conn) = &slot.conn else { continue };
-            // Of a client whose publishes wait in the socket nothing is read.
+            // Of a client whose packets wait in the socket nothing is read.
             let is_silent = !conn.waits_for_room
                 && !conn.lookups.as_ref().is_some_and(|lookups| lookups.is_waiting())
                 && now.saturating_duration_since(conn.last_seen) >= conn.silence_max;
