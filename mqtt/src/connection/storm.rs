@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-/// A storm has at least so many connections in each [`WINDOW`]: 5,000 a second.
-const STORM_FROM: usize = 50;
+/// A storm has at least so many connections in each [`WINDOW`]: 1,000 a second.
+const STORM_FROM: usize = 10;
 const WINDOW: Duration = Duration::from_millis(10);
 /// A run is at most this part of what each worker has got of the storm, so that all get about the same.
 const SHARE: usize = 8;
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn connections_at_a_usual_rate_and_small_bursts_go_round_one_by_one() {
-        assert_eq!(fresh(10_000, Duration::from_micros(250)), ([2_500; 4], 1));
+        assert_eq!(fresh(10_000, Duration::from_micros(1_250)), ([2_500; 4], 1));
         assert_eq!(fresh(200, FAST), ([50; 4], 1));
     }
 
@@ -92,6 +92,7 @@ mod tests {
             assert!(most - least <= count / 4 / 6, "{count}: {got:?}");
         }
         assert_eq!(fresh(30_000, FAST).1, RUN_MAX);
+        assert_eq!(fresh(30_000, Duration::from_micros(600)).1, RUN_MAX, "a node's share of one");
     }
 
     #[test]
