@@ -14,11 +14,10 @@ use spanmq_config::{ClusterName, Config, Durability, Inputs, Loaded, SessionOver
 use spanmq_forward::Overflow;
 use spanmq_linking::{Heartbeat, Linking};
 use spanmq_mqtt::BrokerHandle;
-use spanmq_raft::{Phase, RaftNode};
+use spanmq_raft::{Heard, Phase, RaftNode};
 use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::broadcast::error::RecvError;
 
 use crate::api_port::{ApiPort, QUESTION, QuorumLoss};
 use crate::checked::Checked;
@@ -347,17 +346,14 @@ fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, supervisor: &Supervis
 }
 
 async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
-    let mut events = raft.events();
+    let mut events = raft.events(|event| matches!(event, Event::Remote { .. }));
     loop {
-        match events.recv().await {
-            Ok(applied) => applied.events.iter().for_each(|event| {
-                if let Event::Remote { peer } = event {
-                    linking.remote_spoke(peer.clone());
-                }
-            }),
-            // Who was missed is tried again after its pause.
-            Err(RecvError::Lagged(_)) => {}
-            Err(RecvError::Closed) => return,
+        // Who was missed is tried again after its pause.
+        let Heard::Events(events) = events.next().await else { continue };
+        for event in events {
+            if let Event::Remote { peer } = event {
+                linking.remote_spoke(peer);
+            }
         }
     }
 }

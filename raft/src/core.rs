@@ -29,11 +29,10 @@ use crate::machine::Replica;
 use crate::options::{Announcement, RaftOptions};
 use crate::registry::Handlers;
 use crate::sequencer::Sequencer;
+use crate::standing::Standing;
 use crate::transfer::Receiver;
-use crate::types::{NodeId, NodeInfo, Raft};
+use crate::types::{Metrics, NodeId, NodeInfo, Raft};
 use crate::write_queue::{WriteQueue, Written};
-
-pub(crate) type Metrics = openraft::RaftMetrics<NodeId, NodeInfo>;
 
 /// Where a node stands between an empty directory and membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +62,7 @@ pub(crate) struct Core {
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
     pub(crate) metrics: watch::Receiver<Metrics>,
+    pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) context: PortContext,
     pub(crate) pool: PeerPool,
     pub(crate) known: Arc<KnownMembers>,
@@ -109,8 +109,9 @@ impl Core {
 
     /// Waits until somebody else than `leader` leads.
     pub(crate) async fn led_by_another(&self, leader: NodeId) {
-        let other = |now: &Metrics| now.current_leader.is_some_and(|now| now != leader);
-        if self.metrics.clone().wait_for(other).await.is_err() {
+        // The standing may lag, and then names the leader before this one.
+        let other = |_: &Standing| self.leader().is_some_and(|now| now != leader);
+        if self.standing.clone().wait_for(other).await.is_err() {
             std::future::pending().await
         }
     }

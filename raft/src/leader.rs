@@ -12,10 +12,10 @@ use spanmq_state::{Applied, Batch, Command};
 use tokio::time::Instant;
 
 use crate::blocking::fail_point;
-use crate::core::{Core, Metrics};
+use crate::core::Core;
 use crate::leader_log::{not_leader, read_index, refused, write};
 use crate::reconfigure::reconfigure;
-use crate::types::NodeId;
+use crate::types::{Metrics, NodeId};
 use crate::{codec, kinds, lease_tasks};
 
 /// Pause before asking again: the port dials, an election runs.

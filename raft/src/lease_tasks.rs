@@ -4,9 +4,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use openraft::ServerState;
 use serde::{Deserialize, Serialize};
 use spanmq_port::{NodeId as PortNodeId, RequestError};
+use tokio::time::Instant;
 
 use crate::core::LeaderState;
 use crate::leader_log;
@@ -17,6 +17,9 @@ use crate::{
     lease::{Grantor, LeaseTime, Visibility, held_for},
     types::NodeId,
 };
+
+/// The least time between two reports of entries that change no route.
+const REPORT_GAP: Duration = Duration::from_millis(20);
 
 /// A member tells how far it has applied, and asks for its lease.
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,12 +40,9 @@ pub(crate) struct NotLeader;
 
 /// Follows the leadership: a new account for each new term.
 pub(crate) async fn follow_leadership(core: Arc<Core>) {
-    let mut metrics = core.metrics.clone();
+    let mut standing = core.standing.clone();
     loop {
-        let leader_state = {
-            let metrics = metrics.borrow_and_update();
-            (metrics.state == ServerState::Leader).then_some(metrics.current_term)
-        };
+        let leader_state = standing.borrow_and_update().leads_in;
         {
             let mut known = core.leader_state.lock();
             if known.as_ref().map(|known| known.term) != leader_state {
@@ -50,7 +50,7 @@ pub(crate) async fn follow_leadership(core: Arc<Core>) {
                 core.leader_state_changed.notify_waiters();
             }
         }
-        if metrics.changed().await.is_err() {
+        if standing.changed().await.is_err() {
             return;
         }
     }
@@ -90,21 +90,32 @@ pub(crate) async fn confirm_leadership(core: Arc<Core>) {
     }
 }
 
-/// Asks the leader for our lease: regularly, and whenever we have applied more.
+/// Asks the leader for our lease: regularly, and whenever we have applied more. Subscribers wait for
+/// the word of new routes, so that goes at once; other entries wait for [`REPORT_GAP`].
 pub(crate) async fn renew_lease(core: Arc<Core>) {
     let pause = core.options.lease / 10;
-    let (mut applied, mut metrics) = (core.replica.applied(), core.metrics.clone());
+    let (mut applied, mut routed) = (core.replica.applied(), core.replica.routed());
+    let mut standing = core.standing.clone();
     loop {
-        let next = *applied.borrow_and_update();
-        let leader = metrics.borrow_and_update().current_leader;
+        // It moves before `applied` does.
+        let next = *routed.borrow_and_update();
+        let next = next.max(*applied.borrow_and_update());
+        let (leader, asked) = (standing.borrow_and_update().leader, Instant::now());
         #[cfg(feature = "testing")]
         fail::fail_point!("raft::lease");
         if let Some(leader) = leader.filter(|leader| *leader != core.me) {
             ask_for_lease(&core, leader, next).await;
         }
+        let applied_more = async {
+            if applied.changed().await.is_ok() {
+                tokio::time::sleep_until(asked + REPORT_GAP).await;
+            }
+        };
         tokio::select! {
-            changed = applied.changed() => if changed.is_err() { return },
-            changed = metrics.wait_for(|now| now.current_leader != leader) => if changed.is_err() { return },
+            biased;
+            changed = routed.changed() => if changed.is_err() { return },
+            changed = standing.wait_for(|now| now.leader != leader) => if changed.is_err() { return },
+            () = applied_more => {}
             () = tokio::time::sleep(pause) => {}
         }
     }

@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use spanmq_membership::Stage;
 use spanmq_port::{NodeId as PortNodeId, PeerState, RequestError};
 
-use crate::core::{Core, Metrics, Phase};
+use crate::core::{Core, Phase};
 use crate::stage::set_stage;
-use crate::types::{LogId, NodeId};
+use crate::standing::{Standing, membership};
+use crate::types::NodeId;
 use crate::{kinds, lease_tasks};
 
 /// How long a voter may take to say that we were removed.
@@ -15,19 +16,19 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Follows the membership: whom the port knows and dials, and whether we still belong to it.
 pub(crate) async fn follow_members(core: Arc<Core>) {
-    let mut metrics = core.metrics.clone();
+    let mut standing = core.standing.clone();
     let (mut was_member, mut followed) = (false, None);
     loop {
-        // The metrics change with each entry, the membership seldom.
-        let changed = metrics.wait_for(|now| followed != Some(membership(now))).await;
-        let (members, committed) = match changed {
-            Ok(metrics) => {
-                followed = Some(membership(&metrics));
-                let nodes = metrics.membership_config.nodes();
-                let members: BTreeMap<_, _> = nodes.map(|(id, info)| (*id, info.clone())).collect();
-                (members, membership(&metrics).1)
-            }
-            Err(_) => return,
+        let has_changed = |_: &Standing| followed != Some(membership(&core.metrics.borrow()));
+        if standing.wait_for(has_changed).await.is_err() {
+            return;
+        }
+        let (members, committed) = {
+            let metrics = core.metrics.borrow();
+            followed = Some(membership(&metrics));
+            let nodes = metrics.membership_config.nodes();
+            let members: BTreeMap<_, _> = nodes.map(|(id, info)| (*id, info.clone())).collect();
+            (members, membership(&metrics).1)
         };
         #[cfg(feature = "testing")]
         fail::fail_point!("raft::members");
@@ -42,12 +43,6 @@ pub(crate) async fn follow_members(core: Arc<Core>) {
             was_member |= is_member;
         }
     }
-}
-
-/// Where the membership stands in the log, and whether it is committed.
-pub(crate) fn membership(metrics: &Metrics) -> (Option<LogId>, bool) {
-    let at = *metrics.membership_config.log_id();
-    (at, at.map(|id| id.index) <= metrics.last_applied.map(|id| id.index))
 }
 
 /// Looks for the word of most voters that we were removed: without us in the membership, the

@@ -9,19 +9,19 @@ use parking_lot::Mutex;
 use spanmq_port::{CaError, JoinToken, Security};
 use spanmq_state::Applied;
 use spanmq_state::{
-    Command, Reply,
+    Command, Event, Reply,
     view::{ViewReader, ViewReaderFactory},
 };
 use tokio::{
     runtime::{Handle, Runtime},
-    sync::{broadcast, mpsc, oneshot, watch},
+    sync::{mpsc, oneshot, watch},
 };
 
 use crate::core::{Core, Phase};
 use crate::identity::DataDir;
 use crate::leader::{self, LeaderError, LeaderRequest};
 use crate::lease::{HeldLease, LeaseTime};
-use crate::machine::{AppliedEvents, StateRef};
+use crate::machine::{Events, StateRef};
 use crate::options::Announcement;
 use crate::peers::Peers;
 use crate::propose::{self, HANDED_OVER_MAX, Proposal, ProposeError};
@@ -235,28 +235,24 @@ impl RaftNode {
         answer.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
-    /// [`RaftNode::propose`], and then waits until every member that holds a lease has applied it:
-    /// a publish through any of them finds it (docs/guarantees.md).
-    ///
-    /// # Errors
-    /// [`ProposeError`]; [`ProposeError::NotVisible`] when only the second half is open.
-    pub async fn propose_visible(
-        &self,
-        commands: Vec<Command>,
-    ) -> Result<Vec<Reply>, ProposeError> {
-        let proposed = self.propose_at(commands).await?;
-        self.await_visible(proposed.index, None).await?;
-        Ok(proposed.replies)
-    }
-
-    /// Waits until every member that holds a lease has applied what is applied here now. One may be
-    /// left out if it is silent: it would be waited for until its lease has ended.
+    /// Waits until every member that holds a lease has the routes that this node has now: a publish
+    /// through any of them finds these (docs/guarantees.md).
     ///
     /// # Errors
     /// [`ProposeError::NotVisible`], [`ProposeError::Stopping`].
-    pub async fn visible(&self, without: Option<NodeId>) -> Result<(), ProposeError> {
+    pub async fn routes_visible(&self) -> Result<(), ProposeError> {
+        let index = self.0.core.replica.routed().borrow().saturating_sub(1);
+        self.await_visible(index, None).await
+    }
+
+    /// Waits until every member that holds a lease has applied what is applied here now. One is left
+    /// out if it is silent: it would be waited for until its lease has ended.
+    ///
+    /// # Errors
+    /// [`ProposeError::NotVisible`], [`ProposeError::Stopping`].
+    pub async fn visible_without(&self, member: NodeId) -> Result<(), ProposeError> {
         let index = self.applied().borrow().saturating_sub(1);
-        self.await_visible(index, without).await
+        self.await_visible(index, Some(member)).await
     }
 
     async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), ProposeError> {
@@ -332,19 +328,19 @@ impl RaftNode {
         self.0.core.replica.applied()
     }
 
-    /// What each entry changed, from now on. Who lags more than 4,096 entries behind is told so
-    /// and reads the state anew; so does everybody after an event without index.
-    pub fn events(&self) -> broadcast::Receiver<AppliedEvents> {
-        self.0.core.replica.events()
+    /// The events that a listener `wants`, from now on. That is asked on the thread that applies the
+    /// log, so it must be quick.
+    pub fn events(&self, wants: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Events {
+        self.0.core.replica.events(wants)
     }
 
     /// The leader, now and with every change.
     pub fn leader(&self) -> watch::Receiver<Option<NodeId>> {
-        let (sender, receiver) = watch::channel(self.0.core.leader());
-        let mut metrics = self.0.core.metrics.clone();
+        let mut standing = self.0.core.standing.clone();
+        let (sender, receiver) = watch::channel(standing.borrow_and_update().leader);
         self.0.handle.spawn(async move {
-            while !sender.is_closed() && metrics.changed().await.is_ok() {
-                let leader = metrics.borrow_and_update().current_leader;
+            while !sender.is_closed() && standing.changed().await.is_ok() {
+                let leader = standing.borrow_and_update().leader;
                 sender.send_if_modified(|known| std::mem::replace(known, leader) != leader);
             }
         });

@@ -21,12 +21,12 @@ use spanmq_state::{
 use tokio::time::Instant;
 
 use crate::blocking::fail_point;
-use crate::core::{Core, Metrics};
+use crate::core::Core;
 use crate::kinds;
 use crate::leader_log::{not_leader, read_index, refused, stopping, write};
-use crate::members::membership;
+use crate::standing::membership;
 use crate::status::is_reachable;
-use crate::types::{NodeId, NodeInfo};
+use crate::types::{Metrics, NodeId, NodeInfo};
 
 /// Between two looks what is due.
 const PAUSE: Duration = Duration::from_millis(200);

@@ -26,6 +26,7 @@ use crate::options::{PortSecurity, StartMode};
 use crate::registry::Handlers;
 use crate::sequencer::Sequencer;
 use crate::stage::{CERTIFICATES, JoinError, fail};
+use crate::standing::Standing;
 use crate::transfer::Receiver;
 use crate::types::{NodeId, Raft};
 use crate::write_queue::WriteQueue;
@@ -97,6 +98,7 @@ pub(crate) async fn open(
         me,
         log,
         replica,
+        standing: Standing::follow(metrics.clone()),
         metrics,
         raft,
         context,

@@ -115,7 +115,7 @@ pub(crate) fn status(core: &Core) -> Status {
     }
 }
 
-fn role(metrics: &crate::core::Metrics) -> Role {
+fn role(metrics: &crate::types::Metrics) -> Role {
     match metrics.state {
         ServerState::Leader => Role::Leader,
         ServerState::Follower => Role::Follower,

@@ -35,3 +35,4 @@ pub(crate) struct SnapshotFile {
     pub(crate) file: Arc<File>,
     pub(crate) bytes: u64,
 }
+pub(crate) type Metrics = openraft::RaftMetrics<NodeId, NodeInfo>;

@@ -45,12 +45,31 @@ async fn a_subscription_that_is_visible_is_in_the_view_of_every_node_with_a_leas
     holds("all hold leases", || nodes.iter().all(RaftNode::lease_held)).await;
     for n in 0..20 {
         let filter = format!("v/{n}");
-        nodes[n % 3].propose_visible(route(&nodes[n % 3], &filter)).await.unwrap();
+        nodes[n % 3].propose(route(&nodes[n % 3], &filter)).await.unwrap();
+        if n % 2 == 0 {
+            put(&nodes[n % 3], "behind the route", "1").await;
+        }
+        nodes[n % 3].routes_visible().await.unwrap();
         for node in &nodes {
             let (mut reader, mut targets) = (node.reader(), Targets::default());
             assert!(reader.targets(&filter, &mut targets));
             // Looked at after matching, as a publisher does.
             assert!(!targets.is_empty() || !node.lease_held(), "round {n}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn what_changes_no_route_becomes_visible_too() {
+    let sites = sites();
+    let nodes = three(&sites).await;
+    holds("all hold leases", || nodes.iter().all(RaftNode::lease_held)).await;
+    for n in 0..9 {
+        let (node, text) = (&nodes[n % 3], n.to_string());
+        put(node, "k", &text).await;
+        node.visible_without(node.id()).await.unwrap();
+        for node in &nodes {
+            assert!(value(node, "k").as_deref() == Some(&*text) || !node.lease_held(), "round {n}");
         }
     }
 }
@@ -78,7 +97,8 @@ async fn the_routes_of_a_dead_member_go_and_those_of_the_living_stay() {
         .map(|site| Site { tune: |options| options.lease = Duration::from_millis(1_500), ..site });
     let mut nodes = Vec::from(three(&sites).await);
     for (n, node) in nodes.iter().enumerate() {
-        node.propose_visible(route(node, &format!("of/{n}"))).await.unwrap();
+        node.propose(route(node, &format!("of/{n}"))).await.unwrap();
+        node.routes_visible().await.unwrap();
     }
     let dead = (leader_of(&nodes).unwrap() + 1) % 3;
     drop(nodes.remove(dead));

@@ -34,7 +34,8 @@ async fn a_route_is_in_the_view_when_its_proposal_resolves() {
     let site = Site::new("n1");
     let node = site.init();
     ready(&[&node]).await;
-    node.propose_visible(route(&node, "a/+")).await.unwrap();
+    node.propose(route(&node, "a/+")).await.unwrap();
+    node.routes_visible().await.unwrap();
     let (mut reader, mut targets) = (node.reader(), Targets::default());
     assert!(reader.targets("a/b", &mut targets));
     assert_eq!(targets.nodes, [node.id()]);

@@ -74,7 +74,11 @@ impl Propose for BrokerPort {
         Box::pin(async move { applied.ok_or(ProposeError::NoQuorum) })
     }
 
-    fn visible(&self, _: Option<NodeId>) -> BoxFuture<Result<(), ProposeError>> {
+    fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn visible_without(&self, _: NodeId) -> BoxFuture<Result<(), ProposeError>> {
         Box::pin(async { Ok(()) })
     }
 

@@ -68,9 +68,13 @@ pub trait Propose: Directory + Send + Sync + 'static {
     /// Commits the commands, in order, and gives their replies once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
-    /// Waits until every member with a lease has applied what this node has applied now
-    /// (docs/guarantees.md, subscribe visibility); but for `without`, which may be dead.
-    fn visible(&self, without: Option<NodeId>) -> BoxFuture<Result<(), ProposeError>>;
+    /// Waits until every member with a lease has the routes that this node has now
+    /// (docs/guarantees.md, subscribe visibility).
+    fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>>;
+
+    /// Waits until every member with a lease has applied what this node has applied now; but for
+    /// `node`, which may be dead.
+    fn visible_without(&self, node: NodeId) -> BoxFuture<Result<(), ProposeError>>;
 
     /// Whether this node is the whole cluster for certain, and has applied all that was decided.
     fn is_alone(&self) -> bool;

@@ -157,8 +157,8 @@ impl Answering {
     /// Waits until the others have applied what this node has.
     fn ask(&self, mut all: Vec<Ended>) -> impl Future<Output = Vec<Ended>> + use<> {
         let changes = all.iter().any(|ended| ended.changes);
-        let visible =
-            (changes && self.visibility == Visibility::Cluster).then(|| self.propose.visible(None));
+        let visible = (changes && self.visibility == Visibility::Cluster)
+            .then(|| self.propose.routes_visible());
         async move {
             if let Some(visible) = visible
                 && visible.await.is_err()

@@ -209,15 +209,7 @@ impl Directory for ProposeHere {
     }
 }
 
-impl Propose for ProposeHere {
-    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
-        if let Some(stalled) = self.0.stalled(Step::Propose) {
-            return stalled;
-        }
-        let replies = self.0.apply(commands);
-        Box::pin(async move { replies })
-    }
-
+impl ProposeHere {
     fn visible(&self, without: Option<NodeId>) -> BoxFuture<Result<(), ProposeError>> {
         if let Some(stalled) = self.0.stalled(Step::Visible) {
             return stalled;
@@ -227,6 +219,24 @@ impl Propose for ProposeHere {
             true => Box::pin(async { Ok(()) }),
             false => Box::pin(std::future::pending()),
         }
+    }
+}
+
+impl Propose for ProposeHere {
+    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+        if let Some(stalled) = self.0.stalled(Step::Propose) {
+            return stalled;
+        }
+        let replies = self.0.apply(commands);
+        Box::pin(async move { replies })
+    }
+
+    fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>> {
+        self.visible(None)
+    }
+
+    fn visible_without(&self, node: NodeId) -> BoxFuture<Result<(), ProposeError>> {
+        self.visible(Some(node))
     }
 
     fn is_alone(&self) -> bool {

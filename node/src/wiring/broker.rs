@@ -57,9 +57,14 @@ impl Propose for RaftPort {
         })
     }
 
-    fn visible(&self, without: Option<NodeId>) -> BoxFuture<Result<(), ProposeError>> {
+    fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>> {
         let raft = self.raft.clone();
-        Box::pin(async move { raft.visible(without).await.map_err(|error| refusal(&error)) })
+        Box::pin(async move { raft.routes_visible().await.map_err(|error| refusal(&error)) })
+    }
+
+    fn visible_without(&self, node: NodeId) -> BoxFuture<Result<(), ProposeError>> {
+        let raft = self.raft.clone();
+        Box::pin(async move { raft.visible_without(node).await.map_err(|error| refusal(&error)) })
     }
 
     fn is_alone(&self) -> bool {

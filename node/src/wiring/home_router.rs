@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use spanmq_mqtt::{BrokerHandle, ports};
 use spanmq_port::{Pipe, WireInbound, WireSession, serve_pipes};
 use spanmq_raft::RaftNode;
-use spanmq_state::{Home, NodeId};
+use spanmq_state::{Event, Home, NodeId};
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 
@@ -81,14 +81,12 @@ impl HomeRouter {
         Arc::new(router)
     }
 
-    /// Keeps `registers` in step with the replicated state, which changes far more often.
+    /// Keeps `registers` in step with the replicated state.
     pub(crate) async fn follow(self: Arc<Self>) {
-        let mut applied = self.raft.applied();
+        let mut events = self.raft.events(|event| *event == Event::Cluster);
         loop {
             self.read_registers();
-            if applied.changed().await.is_err() {
-                return;
-            }
+            events.next().await;
         }
     }
 

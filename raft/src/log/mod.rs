@@ -8,7 +8,7 @@
 //! raft/log/*.seg   entries, sequence = log index
 //! raft/vote        the vote, replaced as a whole, synced
 //! raft/purged      the last purged log id, replaced as a whole, synced before entries go
-//! raft/committed   the last committed log id; a hint, not synced
+//! raft/committed   the last committed log id; a hint, not synced, and up to 10 ms old under load
 //! raft/synced      the last entry known to be synced; a hint, synced before entries are cut off
 //! ```
 

@@ -5,13 +5,12 @@ use std::{path::Path, path::PathBuf, sync::Arc};
 use parking_lot::Mutex;
 use spanmq_segment::{Faults, SegmentError, SegmentLog, SegmentOptions};
 
-use super::writer::LogFiles;
 use super::{
     LogStore,
     marks::{self, Hint, MarkError},
     reader::LogReader,
     view::View,
-    writer::{self, Writer},
+    writer::{self, Committed, LogFiles, Writer},
 };
 use crate::{
     codec,
@@ -95,16 +94,18 @@ impl LogStore {
         let last = last_entry(dir, &segments)?.or(purged);
         let reader = segments.reader();
         let view = Arc::new(Mutex::new(View::new(last, purged, options.cache_bytes_max)));
+        // The hint is not synced, so it may be ahead of a log whose tail was torn.
+        let committed = committed.flatten().filter(|id| Some(*id) <= last);
+        let committed = Arc::new(Mutex::new(Committed { last: committed, is_watched: false }));
         let (jobs, thread) = writer::start(Writer {
             segments,
             files,
             view: view.clone(),
+            committed: committed.clone(),
             fatal: options.fatal.clone(),
         })
         .map_err(LogOpenError::Thread)?;
         let reader = LogReader { view, segments: reader, fatal: options.fatal.clone() };
-        // The hint is not synced, so it may be ahead of a log whose tail was torn.
-        let committed = committed.flatten().filter(|id| Some(*id) <= last);
         Ok(Self::new(reader, jobs, thread, vote, committed))
     }
 }

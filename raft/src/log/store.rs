@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{
     reader::LogReader,
-    writer::{Append, Done, Job, Thread},
+    writer::{Append, Committed, Done, Job, Thread},
 };
 use crate::{
     codec,
@@ -29,18 +29,14 @@ pub(crate) struct LogStore {
     reader: LogReader,
     // Before `thread`: the thread ends when no sender is left.
     jobs: SyncSender<Job>,
-    marks: Arc<Mutex<Marks>>,
+    /// What was read at opening, or written since.
+    vote: Arc<Mutex<Option<Vote>>>,
+    committed: Arc<Mutex<Committed>>,
     thread: Arc<Mutex<Thread>>,
     /// Nothing behind it is purged. None: whoever purges knows what is no longer needed.
     snapshot: Option<watch::Receiver<Option<Snapshot>>>,
     /// To be purged when the snapshot reaches so far.
     overdue: Arc<Mutex<Option<LogId>>>,
-}
-
-/// What was read at opening, and written since.
-struct Marks {
-    vote: Option<Vote>,
-    committed: Option<LogId>,
 }
 
 impl LogStore {
@@ -49,12 +45,13 @@ impl LogStore {
         jobs: SyncSender<Job>,
         thread: Thread,
         vote: Option<Vote>,
-        committed: Option<LogId>,
+        committed: Arc<Mutex<Committed>>,
     ) -> Self {
         Self {
             reader,
             jobs,
-            marks: Arc::new(Mutex::new(Marks { vote, committed })),
+            vote: Arc::new(Mutex::new(vote)),
+            committed,
             thread: Arc::new(Mutex::new(thread)),
             snapshot: None,
             overdue: Arc::default(),
@@ -64,7 +61,7 @@ impl LogStore {
     /// A node that led when it stopped must be elected again. openraft would let it go on in the same term,
     /// and with a folder from a backup it would write other entries under ids that its followers have.
     pub(crate) fn resign(&self, me: crate::types::NodeId) {
-        if let Some(vote) = &mut self.marks.lock().vote
+        if let Some(vote) = &mut *self.vote.lock()
             && vote.leader_id().voted_for() == Some(me)
         {
             vote.committed = false;
@@ -93,7 +90,7 @@ impl LogStore {
 
     /// The last entry that openraft said was committed.
     pub(crate) fn committed(&self) -> Option<LogId> {
-        self.marks.lock().committed
+        self.committed.lock().last
     }
 
     /// Whether there is an entry, or was one before it was purged.
@@ -103,7 +100,7 @@ impl LogStore {
 
     /// Whether nothing was ever stored here.
     pub(crate) fn is_pristine(&self) -> bool {
-        self.marks.lock().vote.is_none() && !self.has_begun()
+        self.vote.lock().is_none() && !self.has_begun()
     }
 
     /// A full disk is not waited for any more: what waits is refused.
@@ -206,28 +203,31 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let vote = *vote;
         #[cfg(feature = "mutants")]
         fail::fail_point!("mutant::vote-not-stored", |_| {
-            self.marks.lock().vote = Some(vote);
+            *self.vote.lock() = Some(vote);
             Ok(())
         });
         self.run(|done| Job::Vote { vote, done })
             .await
             .map_err(|error| StorageIOError::write_vote(AnyError::new(&error)))?;
-        self.marks.lock().vote = Some(vote);
+        *self.vote.lock() = Some(vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.marks.lock().vote)
+        Ok(*self.vote.lock())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        self.marks.lock().committed = committed;
-        self.send(Job::Committed(committed))
+        let now = Committed { last: committed, is_watched: true };
+        if std::mem::replace(&mut *self.committed.lock(), now).is_watched {
+            return Ok(());
+        }
+        self.send(Job::Committed)
             .map_err(|error| StorageIOError::write(AnyError::new(&error)).into())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(self.marks.lock().committed)
+        Ok(self.committed())
     }
 
     async fn append<I>(

@@ -92,6 +92,27 @@ async fn entries_vote_and_ends_are_there_after_a_restart() {
 }
 
 #[tokio::test]
+async fn the_last_commit_of_each_burst_reaches_its_hint_while_the_log_is_open() {
+    let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
+    let mut log = world.open(dir.path()).unwrap();
+    let hint = super::marks::Hint::open(&dir.path().join("committed")).unwrap();
+    let pause = || tokio::time::sleep(Duration::from_millis(30));
+    for last in [10, 20] {
+        for index in last - 9..=last {
+            log.blocking_append(entries(index - 1..index)).await.unwrap();
+            log.save_committed(Some(log_id(1, 1, index - 1))).await.unwrap();
+        }
+        let written = async {
+            while hint.read::<Option<crate::types::LogId>>() != Some(Some(log_id(1, 1, last - 1))) {
+                pause().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), written).await.unwrap();
+        pause().await;
+    }
+}
+
+#[tokio::test]
 async fn a_log_that_a_snapshot_overtook_goes_on_behind_it() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let mut log = world.open(dir.path()).unwrap();

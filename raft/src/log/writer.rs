@@ -7,10 +7,10 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
-        mpsc::{Receiver, SyncSender, sync_channel},
+        mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
     },
     thread::JoinHandle,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use openraft::storage::LogFlushed;
@@ -35,6 +35,16 @@ const GROUP_MAX: usize = 64;
 /// Pause before a full disk is tried again.
 const FULL_DISK_RETRY: Duration = Duration::from_millis(200);
 
+/// While commits follow each other, their hint is written so often.
+const HINT_PERIOD: Duration = Duration::from_millis(10);
+
+/// The last entry that openraft said was committed.
+pub(super) struct Committed {
+    pub(super) last: Option<LogId>,
+    /// The thread will look at it without being told.
+    pub(super) is_watched: bool,
+}
+
 /// Told when a job is done.
 pub(super) type Done = oneshot::Sender<Result<(), io::Error>>;
 
@@ -45,8 +55,8 @@ pub(super) enum Job {
         vote: Vote,
         done: Done,
     },
-    /// A hint; nobody waits for it.
-    Committed(Option<LogId>),
+    /// [`Committed`] has moved; nobody waits for it.
+    Committed,
     /// Removes `from` and everything after it; `last` is then the last entry.
     Truncate {
         from: u64,
@@ -75,6 +85,7 @@ pub(super) struct Writer {
     pub(super) segments: SegmentLog,
     pub(super) files: LogFiles,
     pub(super) view: Arc<Mutex<View>>,
+    pub(super) committed: Arc<Mutex<Committed>>,
     pub(super) fatal: FatalHook,
 }
 
@@ -115,8 +126,14 @@ impl Drop for Thread {
 pub(super) fn start(writer: Writer) -> io::Result<(SyncSender<Job>, Thread)> {
     let (sender, jobs) = sync_channel(JOBS_MAX);
     let [impatient, full] = std::array::from_fn(|_| Arc::new(AtomicBool::new(false)));
-    let mut running =
-        Running { writer, impatient: impatient.clone(), full: full.clone(), failed: None };
+    let mut running = Running {
+        writer,
+        impatient: impatient.clone(),
+        full: full.clone(),
+        failed: None,
+        hinted: None,
+        hint_due: None,
+    };
     let handle = std::thread::Builder::new().name("raft-log".into()).spawn(move || {
         let _critical = Critical("the writer of the Raft log");
         running.run(&jobs);
@@ -130,6 +147,9 @@ struct Running {
     full: Arc<AtomicBool>,
     /// After a failure everything is refused.
     failed: Option<String>,
+    /// What the hint of the last commit says, and when it is looked at again.
+    hinted: Option<LogId>,
+    hint_due: Option<Instant>,
 }
 
 impl Running {
@@ -137,14 +157,39 @@ impl Running {
         let mut held = None;
         // The store sends `Stop` last of all, or goes away.
         loop {
-            match held.take().or_else(|| jobs.recv().ok()) {
+            match held.take().or_else(|| self.next(jobs)) {
                 None | Some(Job::Stop) => return self.close(),
                 Some(job) => held = self.perform(job, jobs),
             }
         }
     }
 
+    fn next(&self, jobs: &Receiver<Job>) -> Option<Job> {
+        let Some(due) = self.hint_due else { return jobs.recv().ok() };
+        let Some(left) = due.checked_duration_since(Instant::now()) else {
+            return Some(Job::Committed);
+        };
+        match jobs.recv_timeout(left) {
+            Ok(job) => Some(job),
+            Err(RecvTimeoutError::Timeout) => Some(Job::Committed),
+            Err(RecvTimeoutError::Disconnected) => None,
+        }
+    }
+
+    /// Writes the hint if it is behind, and then goes on watching it.
+    fn hint_commit(&mut self) {
+        let mut committed = self.writer.committed.lock();
+        let is_behind = std::mem::replace(&mut self.hinted, committed.last) != committed.last;
+        committed.is_watched = is_behind;
+        drop(committed);
+        self.hint_due = is_behind.then(|| Instant::now() + HINT_PERIOD);
+        if is_behind {
+            self.writer.files.committed.write(&self.hinted);
+        }
+    }
+
     fn close(&mut self) {
+        self.hint_commit();
         if self.failed.is_none()
             && let Err(error) = self.writer.segments.close()
         {
@@ -164,7 +209,7 @@ impl Running {
                     self.persistently("vote", |writer| marks::replace(&writer.files.vote, &vote));
                 let _ = done.send(result);
             }
-            Job::Committed(committed) => self.writer.files.committed.write(&committed),
+            Job::Committed => self.hint_commit(),
             Job::Truncate { from, last, done } => {
                 let result = self.persistently("truncate", |writer| writer.truncate(from, last));
                 let _ = done.send(result);

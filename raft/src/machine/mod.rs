@@ -6,14 +6,16 @@
 
 mod build;
 mod dir;
+mod events;
 mod file;
 mod replica;
 mod store;
 
 pub(crate) use dir::SnapshotDir;
+pub use events::{Events, Heard};
 pub(crate) use file::{SnapshotError, create_private};
 pub(crate) use replica::Replica;
-pub use replica::{AppliedEvents, StateRef};
+pub use replica::StateRef;
 pub(crate) use store::{Loaded, SNAPSHOT_BYTES_MAX, StateMachine, load_newest, read_state};
 
 #[cfg(test)]

@@ -4,26 +4,17 @@ use std::{ops::Deref, sync::Arc};
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use spanmq_state::{Batch, Changes, Digest, Event, Reply, State};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::watch;
 
+use super::events::{Events, Listeners};
 use crate::types::{LogId, StoredMembership};
-
-/// Entries whose events wait for a slow listener; one that falls behind reads the state anew.
-const EVENTS_MAX: usize = 4_096;
-
-/// What one entry changed.
-#[derive(Debug, Clone)]
-pub struct AppliedEvents {
-    /// The entry's index; `None` after a snapshot was installed: anything may have changed.
-    pub index: Option<u64>,
-    pub events: Arc<[Event]>,
-}
 
 /// The replicated state on this node.
 pub(crate) struct Replica {
     inner: RwLock<Inner>,
     applied: watch::Sender<u64>,
-    events: broadcast::Sender<AppliedEvents>,
+    routed: watch::Sender<u64>,
+    listeners: Listeners,
 }
 
 pub(super) struct Inner {
@@ -40,7 +31,8 @@ impl Replica {
     ) -> Arc<Self> {
         Arc::new(Self {
             applied: watch::Sender::new(position(applied)),
-            events: broadcast::Sender::new(EVENTS_MAX),
+            routed: watch::Sender::new(position(applied)),
+            listeners: Listeners::default(),
             inner: RwLock::new(Inner { state, applied, membership }),
         })
     }
@@ -60,8 +52,14 @@ impl Replica {
         self.applied.subscribe()
     }
 
-    pub(crate) fn events(&self) -> broadcast::Receiver<AppliedEvents> {
-        self.events.subscribe()
+    /// As [`Self::applied`], but it moves only when the publishers' view changes: a node that has
+    /// applied so far routes as this one does.
+    pub(crate) fn routed(&self) -> watch::Receiver<u64> {
+        self.routed.subscribe()
+    }
+
+    pub(crate) fn events(&self, wants: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Events {
+        self.listeners.add(wants)
     }
 
     /// The last applied entry and the digest there, read together (P9).
@@ -91,23 +89,24 @@ impl Replica {
     }
 
     pub(super) fn replace(&self, fresh: Inner) {
-        let applied = fresh.applied;
         // The old state is dropped outside of the lock: a big one takes a while.
         let _old = std::mem::replace(&mut *self.inner.write(), fresh);
-        self.tell(None, Vec::new());
-        self.applied.send_replace(position(applied));
+        self.listeners.tell_missed();
+        self.published(true);
     }
 
     /// Readers and proposers hear of it when views and state have it.
-    pub(super) fn published(&self) {
-        self.applied.send_replace(position(self.inner.read().applied));
+    pub(super) fn published(&self, has_routes: bool) {
+        let position = position(self.inner.read().applied);
+        if has_routes {
+            // First: a proposer that hears of its entry asks for this next.
+            self.routed.send_replace(position);
+        }
+        self.applied.send_replace(position);
     }
 
-    pub(super) fn tell(&self, index: Option<u64>, events: Vec<Event>) {
-        if index.is_none() || !events.is_empty() {
-            // Nobody listening is no error.
-            let _ = self.events.send(AppliedEvents { index, events: events.into() });
-        }
+    pub(super) fn tell(&self, events: &[Event]) {
+        self.listeners.tell(events);
     }
 }
 

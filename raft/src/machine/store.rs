@@ -128,7 +128,7 @@ impl StateMachine {
             EntryPayload::Normal(batch) => {
                 self.check_version(id, &batch)?;
                 let replies = self.replica.apply(id, &batch, &mut self.changes);
-                self.replica.tell(Some(id.index), std::mem::take(&mut self.changes.events));
+                self.replica.tell(&std::mem::take(&mut self.changes.events));
                 return Ok(Applied { index: id.index, replies });
             }
         }
@@ -171,9 +171,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         // The log goes on while applying stands still: this node lags and says so to nobody.
         blocking::fail_point("raft::apply").await;
-        let mut replies = Vec::new();
+        let (mut replies, mut has_routes) = (Vec::new(), false);
         for entry in entries {
             let applied = self.apply_entry(entry)?;
+            has_routes |= !self.changes.view.is_empty();
             if self.changes.view.len() >= SHOWN_AT_ONCE {
                 self.show(applied.index);
             }
@@ -185,7 +186,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if let Some(last) = replies.last() {
             self.show(last.index);
         }
-        self.replica.published();
+        self.replica.published(has_routes);
         Ok(replies)
     }
 

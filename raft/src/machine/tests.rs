@@ -7,7 +7,8 @@ use openraft::{
     storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine},
     testing::{StoreBuilder, Suite, log_id},
 };
-use spanmq_state::{Batch, Command, command::ClusterCommand};
+use spanmq_state::command::{ClusterCommand, RouteChange, RouteCommand};
+use spanmq_state::{Batch, Command};
 use tempfile::TempDir;
 
 use super::*;
@@ -83,6 +84,24 @@ async fn a_damaged_snapshot_is_passed_over_for_an_older_one() {
 }
 
 #[tokio::test]
+async fn only_an_entry_that_changes_the_view_counts_as_routed() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut machine, replica) = machine(dir.path());
+    let route = |index| {
+        let routes = vec![RouteChange::Add("t".into())];
+        let all =
+            RouteCommand::ReplaceNode { node: 1, incarnation: 1, part: 0, last: true, routes };
+        Entry { payload: EntryPayload::Normal(Command::Route(all).into()), ..setting(index, "") }
+    };
+    let mut positions = Vec::new();
+    for entry in [setting(0, "a"), route(1), setting(2, "b"), route(3)] {
+        machine.apply([entry]).await.unwrap();
+        positions.push((*replica.routed().borrow(), *replica.applied().borrow()));
+    }
+    assert_eq!(positions, [(0, 1), (2, 2), (2, 3), (2, 4)]);
+}
+
+#[tokio::test]
 async fn an_installed_snapshot_replaces_state_view_and_position() {
     let (leader_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut leader, leader_replica) = machine(leader_dir.path());
@@ -90,13 +109,14 @@ async fn an_installed_snapshot_replaces_state_view_and_position() {
     let sent = snapshot_of(&mut leader).await;
     let (mut follower, replica) = machine(dir.path());
     follower.apply([setting(1, "one")]).await.unwrap();
-    let mut events = replica.events();
+    let mut events = replica.events(|_| false);
     let received = follower.begin_receiving_snapshot().await.unwrap();
     std::fs::copy(&sent.snapshot.path, &received.path).unwrap();
     follower.install_snapshot(&sent.meta, received).await.unwrap();
     assert_eq!(replica.digest(), leader_replica.digest());
     assert_eq!(*replica.applied().borrow(), 8);
-    assert_eq!(events.recv().await.unwrap().index, None);
+    assert_eq!(*replica.routed().borrow(), 8);
+    assert_eq!(events.next().await, super::Heard::Missed);
     drop(follower);
     let (mut again, _) = machine(dir.path());
     assert_eq!(again.applied_state().await.unwrap().0, Some(log_id(1, 1, 7)));

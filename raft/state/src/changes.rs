@@ -73,6 +73,8 @@ pub enum Event {
         /// The remote.
         peer: Arc<str>,
     },
+    /// Members, settings or homes may have changed.
+    Cluster,
 }
 
 /// One change of the view, made by `State::apply`.

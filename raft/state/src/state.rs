@@ -2,7 +2,7 @@
 
 use crate::access::Access;
 use crate::alarms::Alarms;
-use crate::changes::Changes;
+use crate::changes::{Changes, Event};
 use crate::cluster::Cluster;
 use crate::command::{
     Batch, ClusterCommand, Command, LinkCommand, Numbered, Reply, RouteCommand, RouteReply,
@@ -253,6 +253,7 @@ impl State {
         match command {
             Command::Cluster(command) => {
                 touched[0] = true;
+                changes.events.push(Event::Cluster);
                 if let ClusterCommand::RemoveMember { id } = command {
                     self.proposals.forget(*id);
                 }

@@ -171,7 +171,7 @@ async fn give_up(
 /// which follows when it is back.
 async fn visible_without(shared: &Shared, (worker, batch): (u16, u64), former: NodeId) -> bool {
     shared.routes.proposed.applied(worker, batch).await.is_ok()
-        && shared.ports.propose.visible(Some(former)).await.is_ok()
+        && shared.ports.propose.visible_without(former).await.is_ok()
 }
 
 /// Step 7. By name, as the session gets another place when its connection takes it.

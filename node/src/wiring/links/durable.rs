@@ -9,11 +9,10 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use spanmq_linking::ports::InterestStream;
 use spanmq_linking::ports::{DurableEvent, DurableSubscription};
-use spanmq_raft::RaftNode;
+use spanmq_raft::{Heard, RaftNode};
 use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::Notify;
-use tokio::sync::broadcast::error::RecvError;
 
 /// Sessions looked at in one go; writers of the state wait so long.
 const PAGE: usize = 4_096;
@@ -47,14 +46,13 @@ impl DurableHub {
     }
 
     async fn run(self: Arc<Self>) {
-        let mut events = self.raft.events();
+        let mut events = self.raft.events(|it| matches!(it, Event::PersistentSubscribed { .. }));
         // What came between two runs is not known.
         self.anew();
         loop {
-            match events.recv().await {
-                Ok(applied) if applied.index.is_some() => self.tell(&applied.events),
-                Ok(_) | Err(RecvError::Lagged(_)) => self.anew(),
-                Err(RecvError::Closed) => return,
+            match events.next().await {
+                Heard::Events(events) => self.tell(&events),
+                Heard::Missed => self.anew(),
             }
         }
     }

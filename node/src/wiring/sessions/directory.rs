@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_mqtt::BrokerHandle;
-use spanmq_raft::{AppliedEvents, RaftNode};
+use spanmq_raft::{Events, Heard, RaftNode};
 use spanmq_state::command::Holder;
 use spanmq_state::{Event, NodeId};
 use spanmq_supervisor::Supervisor;
 use tokio::runtime::Handle;
-use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::task::coop::consume_budget;
 
 use super::handover::{self, orphan};
@@ -45,7 +44,7 @@ impl DirectoryFollower {
         supervisor: &Supervisor,
     ) {
         // Events since then are for the first run of the task; a later one compares anew.
-        let mut first = Some(self.raft.events());
+        let mut first = Some(self.events());
         if is_in_step {
             let follower = self.clone();
             self.spawn(async move {
@@ -81,49 +80,56 @@ impl DirectoryFollower {
         self.runtime.spawn(self.fence.clone().guard(work));
     }
 
-    async fn run(self, events: Option<broadcast::Receiver<AppliedEvents>>) {
+    /// In a storm of connects nearly all events are of new clients, for which nobody is woken.
+    fn events(&self) -> Events {
+        let (me, broker) = (self.home, self.broker.clone());
+        self.raft.events(move |event| match event {
+            // Of a new client nothing is here, and it has left no will.
+            Event::SessionClaimed { client_id, claim, previous, .. } => {
+                claim.node != me && (previous.is_some() || broker.has_session(client_id))
+            }
+            Event::SessionInstalled { owner, .. } => owner.node != me,
+            Event::SessionReturned { owner, .. } => owner.node == me,
+            Event::SessionEnded { .. } => true,
+            Event::PersistentSubscribed { .. } | Event::Remote { .. } | Event::Cluster => false,
+        })
+    }
+
+    async fn run(self, events: Option<Events>) {
         let mut events = match events {
             Some(events) => events,
             None => {
-                let events = self.raft.events();
+                let events = self.events();
                 self.compare().await;
                 self.forget_ended_later();
                 events
             }
         };
         loop {
-            match events.recv().await {
-                Ok(applied) if applied.index.is_some() => {
+            match events.next().await {
+                Heard::Events(events) => {
                     #[cfg(feature = "testing")]
                     fail::fail_point!("sessions::event");
-                    applied.events.iter().for_each(|event| self.on_event(event));
+                    events.iter().for_each(|event| self.on_event(event));
                 }
-                // Anything may have changed.
-                Ok(_) | Err(RecvError::Lagged(_)) => {
+                Heard::Missed => {
                     self.compare().await;
                     self.forget_ended_later();
                 }
-                Err(RecvError::Closed) => return,
             }
         }
     }
 
-    /// What is to be done waits for CONNECTs that are under way, so each event has its own task;
-    /// epochs make their order irrelevant.
+    /// Takes what [`Self::events`] lets through. What is to be done waits for CONNECTs that are under
+    /// way, so each event has its own task; epochs make their order irrelevant.
     fn on_event(&self, event: &Event) {
         let me = self.home;
         let broker = self.broker.clone();
         match event {
-            Event::SessionClaimed { client_id, claim, previous, session_present, .. }
-                if claim.node != me =>
-            {
+            Event::SessionClaimed { client_id, claim, previous, session_present, .. } => {
                 let (client_id, epoch) = (client_id.clone(), claim.epoch);
                 let (frozen, previous) = (*session_present, *previous);
                 if frozen && previous.is_none_or(|previous| previous.node != me) {
-                    return;
-                }
-                if previous.is_none() && !broker.has_session(&client_id) {
-                    // A new client: nothing of it is here, and it has left no will.
                     return;
                 }
                 let raft = self.raft.clone();
@@ -140,9 +146,7 @@ impl DirectoryFollower {
                     }
                 });
             }
-            Event::SessionInstalled { client_id, owner, previous, complete }
-                if owner.node != me =>
-            {
+            Event::SessionInstalled { client_id, owner, previous, complete } => {
                 if !complete && previous.node == me {
                     self.drain(client_id.clone(), *previous);
                 } else if previous.node == me || orphan(&self.raft, me, client_id).is_none() {
@@ -154,7 +158,7 @@ impl DirectoryFollower {
                     });
                 }
             }
-            Event::SessionReturned { client_id, owner } if owner.node == me => {
+            Event::SessionReturned { client_id, .. } => {
                 let client_id = client_id.clone();
                 self.spawn(async move { broker.claim_returned(client_id).await });
             }
