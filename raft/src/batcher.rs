@@ -17,7 +17,9 @@ pub struct BatchLimits {
     pub bytes: usize,
     /// Encoded bytes of a single proposal. Default: 8 MiB.
     pub proposal_bytes: usize,
-    /// Longest gathering while other entries are under way. Default: 2 ms.
+    /// While a batch is under way, the next one follows it no sooner than this, unless it is full.
+    /// The leader keeps the same distance between entries.
+    /// Default: 5 ms.
     pub gather: Duration,
     /// Entries under way. Default: 8.
     pub in_flight: usize,
@@ -33,7 +35,7 @@ impl Default for BatchLimits {
             ops: 4_096,
             bytes: 1 << 20,
             proposal_bytes: 8 << 20,
-            gather: Duration::from_millis(2),
+            gather: Duration::from_millis(5),
             in_flight: 8,
             waiting_ops: 262_144,
             waiting_bytes: 64 << 20,
@@ -59,23 +61,21 @@ pub(crate) enum NotTaken {
 #[derive(Debug)]
 pub(crate) struct Batcher<P> {
     limits: BatchLimits,
-    waiting: VecDeque<(P, Weight, Instant)>,
+    waiting: VecDeque<(P, Weight)>,
     total: Weight,
     in_flight: usize,
+    /// When the last batch left.
+    left_at: Instant,
 }
 
 impl<P> Batcher<P> {
-    pub(crate) fn new(limits: BatchLimits) -> Self {
-        Self { limits, waiting: VecDeque::new(), total: Weight { ops: 0, bytes: 0 }, in_flight: 0 }
+    pub(crate) fn new(limits: BatchLimits, now: Instant) -> Self {
+        let total = Weight { ops: 0, bytes: 0 };
+        Self { limits, waiting: VecDeque::new(), total, in_flight: 0, left_at: now }
     }
 
     /// Takes a proposal, or gives it back.
-    pub(crate) fn push(
-        &mut self,
-        now: Instant,
-        proposal: P,
-        weight: Weight,
-    ) -> Result<(), (P, NotTaken)> {
+    pub(crate) fn push(&mut self, proposal: P, weight: Weight) -> Result<(), (P, NotTaken)> {
         if weight.bytes > self.limits.proposal_bytes {
             let limit = self.limits.proposal_bytes;
             return Err((proposal, NotTaken::TooLarge { bytes: weight.bytes, limit }));
@@ -87,7 +87,7 @@ impl<P> Batcher<P> {
         }
         self.total.ops += weight.ops;
         self.total.bytes += weight.bytes;
-        self.waiting.push_back((proposal, weight, now));
+        self.waiting.push_back((proposal, weight));
         Ok(())
     }
 
@@ -98,7 +98,7 @@ impl<P> Batcher<P> {
         }
         let mut batch = Vec::new();
         let mut sum = Weight { ops: 0, bytes: 0 };
-        while let Some((_, weight, _)) = self.waiting.front() {
+        while let Some((_, weight)) = self.waiting.front() {
             sum.ops += weight.ops;
             sum.bytes += weight.bytes;
             if !batch.is_empty() && (sum.ops > self.limits.ops || sum.bytes > self.limits.bytes) {
@@ -106,16 +106,17 @@ impl<P> Batcher<P> {
             }
             self.total.ops -= weight.ops;
             self.total.bytes -= weight.bytes;
-            batch.extend(self.waiting.pop_front().map(|(proposal, ..)| proposal));
+            batch.extend(self.waiting.pop_front().map(|(proposal, _)| proposal));
         }
         self.in_flight += 1;
+        self.left_at = now;
         Some(batch)
     }
 
     /// When to look again, if nothing else happens.
     pub(crate) fn due_at(&self) -> Option<Instant> {
-        let (.., since) = self.waiting.front()?;
-        (self.in_flight < self.limits.in_flight).then(|| *since + self.limits.gather)
+        let may_go = !self.waiting.is_empty() && self.in_flight < self.limits.in_flight;
+        may_go.then(|| self.left_at + self.limits.gather)
     }
 
     /// Changes how many batches may be under way.
@@ -152,7 +153,7 @@ mod tests {
     const GATHER: Duration = Duration::from_millis(2);
 
     fn batcher() -> Batcher<u32> {
-        Batcher::new(BatchLimits {
+        let limits = BatchLimits {
             ops: 10,
             bytes: 1_000,
             proposal_bytes: 5_000,
@@ -160,7 +161,8 @@ mod tests {
             in_flight: 2,
             waiting_ops: 30,
             waiting_bytes: 10_000,
-        })
+        };
+        Batcher::new(limits, Instant::now())
     }
 
     fn weight(ops: usize) -> Weight {
@@ -170,7 +172,7 @@ mod tests {
     #[test]
     fn when_nothing_is_under_way_a_proposal_goes_at_once() {
         let (mut b, t0) = (batcher(), Instant::now());
-        b.push(t0, 1, weight(1)).unwrap();
+        b.push(1, weight(1)).unwrap();
         assert_eq!(b.take(t0), Some(vec![1]));
         assert_eq!(b.take(t0), None);
     }
@@ -178,22 +180,31 @@ mod tests {
     #[test]
     fn while_a_batch_is_under_way_proposals_gather_until_the_time_is_up() {
         let (mut b, t0) = (batcher(), Instant::now());
-        b.push(t0, 1, weight(1)).unwrap();
+        b.push(1, weight(1)).unwrap();
         b.take(t0);
-        b.push(t0, 2, weight(1)).unwrap();
-        b.push(t0 + GATHER / 2, 3, weight(1)).unwrap();
+        b.push(2, weight(1)).unwrap();
+        b.push(3, weight(1)).unwrap();
         assert_eq!(b.take(t0 + GATHER / 2), None);
         assert_eq!(b.due_at(), Some(t0 + GATHER));
         assert_eq!(b.take(t0 + GATHER), Some(vec![2, 3]));
     }
 
     #[test]
+    fn behind_a_batch_that_is_slow_a_proposal_does_not_wait() {
+        let (mut b, t0) = (batcher(), Instant::now());
+        b.push(1, weight(1)).unwrap();
+        b.take(t0);
+        b.push(2, weight(1)).unwrap();
+        assert_eq!(b.take(t0 + GATHER), Some(vec![2]));
+    }
+
+    #[test]
     fn a_full_batch_does_not_wait_and_leaves_the_rest() {
         let (mut b, t0) = (batcher(), Instant::now());
-        b.push(t0, 1, weight(1)).unwrap();
+        b.push(1, weight(1)).unwrap();
         b.take(t0);
         for n in 2..5 {
-            b.push(t0, n, weight(4)).unwrap();
+            b.push(n, weight(4)).unwrap();
         }
         assert_eq!(b.take(t0), Some(vec![2, 3]));
     }
@@ -202,7 +213,7 @@ mod tests {
     fn no_more_than_the_allowed_batches_are_under_way() {
         let (mut b, t0) = (batcher(), Instant::now());
         for n in 0..3 {
-            b.push(t0, n, weight(10)).unwrap();
+            b.push(n, weight(10)).unwrap();
         }
         assert!(b.take(t0).is_some() && b.take(t0).is_some());
         assert_eq!((b.take(t0 + GATHER), b.due_at()), (None, None));
@@ -213,17 +224,17 @@ mod tests {
     #[test]
     fn a_long_proposal_goes_alone_and_one_over_the_limit_is_refused() {
         let (mut b, t0) = (batcher(), Instant::now());
-        b.push(t0, 1, Weight { ops: 1, bytes: 5_000 }).unwrap();
-        b.push(t0, 2, weight(1)).unwrap();
+        b.push(1, Weight { ops: 1, bytes: 5_000 }).unwrap();
+        b.push(2, weight(1)).unwrap();
         assert_eq!(b.take(t0), Some(vec![1]));
-        let (_, why) = b.push(t0, 3, Weight { ops: 1, bytes: 5_001 }).unwrap_err();
+        let (_, why) = b.push(3, Weight { ops: 1, bytes: 5_001 }).unwrap_err();
         assert_eq!(why, NotTaken::TooLarge { bytes: 5_001, limit: 5_000 });
     }
 
     #[test]
     fn a_full_queue_gives_the_proposal_back() {
-        let (mut b, t0) = (batcher(), Instant::now());
-        b.push(t0, 1, weight(30)).unwrap();
-        assert_eq!(b.push(t0, 2, weight(1)), Err((2, NotTaken::Full)));
+        let mut b = batcher();
+        b.push(1, weight(30)).unwrap();
+        assert_eq!(b.push(2, weight(1)), Err((2, NotTaken::Full)));
     }
 }

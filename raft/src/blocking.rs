@@ -1,4 +1,6 @@
-//! Blocking work inside a task.
+//! Ways to wait inside a task.
+
+use std::time::Instant;
 
 use tokio::runtime::RuntimeFlavor;
 
@@ -8,6 +10,14 @@ pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     match flavor {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         _ => work(),
+    }
+}
+
+/// Without a time, for ever.
+pub(crate) async fn sleep_until(due: Option<Instant>) {
+    match due {
+        Some(due) => tokio::time::sleep_until(due.into()).await,
+        None => std::future::pending().await,
     }
 }
 

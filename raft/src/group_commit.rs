@@ -1,13 +1,15 @@
 //! Batches that wait for the leader's log share an entry, whoever proposed them.
 //!
 //! openraft syncs the log once per entry, and does nothing else meanwhile: one after the other, the
-//! batches of three members would wait for three syncs.
+//! batches of three members would wait for three syncs. And each entry costs every member a sync and
+//! a dozen thread switches, however small it is, so a second one starts only beside a slow one.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use spanmq_state::{Applied, Batch};
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::Instant};
 
+use crate::blocking::sleep_until;
 use crate::write_queue::{QueuedBatch, Reply};
 use crate::{batcher::BatchLimits, codec, core::Core};
 
@@ -25,15 +27,19 @@ pub(crate) async fn write_entries(core: Arc<Core>) {
     // Free again when an earlier run has panicked; who waited for what that one held is told.
     let mut handed_over = core.write_queue.handed_over.lock().await;
     let (mut queue, mut under_way) = (VecDeque::new(), JoinSet::new());
+    let mut started = Instant::now();
     loop {
         while let Ok(batch) = handed_over.try_recv() {
             queue.push_back(batch);
         }
-        if under_way.len() < UNDER_WAY_MAX
+        let due = pause(under_way.len(), &core.options.batch).map(|pause| started + pause);
+        let now = Instant::now();
+        if due.is_some_and(|due| due <= now)
             && let Some(CommitGroup { batch, waiting }) = next(&mut queue, &core.options.batch)
         {
             #[cfg(feature = "testing")]
             fail::fail_point!("raft::entries");
+            started = now;
             if let Ok(written) = core.raft.client_write_ff(batch).await {
                 // Whoever waits has given up by then, and openraft forgets an entry when a snapshot of the
                 // next leader covers its place.
@@ -52,7 +58,17 @@ pub(crate) async fn write_entries(core: Arc<Core>) {
         tokio::select! {
             Some(batch) = handed_over.recv() => queue.push_back(batch),
             Some(_) = under_way.join_next() => {}
+            () = sleep_until(due.filter(|_| !queue.is_empty()).map(Instant::into_std)) => {}
         }
+    }
+}
+
+/// How long after the last entry the next may start. None: not before one has ended.
+fn pause(under_way: usize, limits: &BatchLimits) -> Option<Duration> {
+    match under_way {
+        0 => Some(Duration::ZERO),
+        1..UNDER_WAY_MAX => Some(limits.gather),
+        _ => None,
     }
 }
 
@@ -138,6 +154,13 @@ mod tests {
         let mut next = || next(&mut queue, &BatchLimits::default());
         let commands = [next(), next(), next()].map(|entry| Some(entry?.batch.commands.len()));
         assert_eq!(commands, [Some(1), Some(3), None]);
+    }
+
+    #[test]
+    fn an_entry_waits_only_while_another_is_under_way() {
+        let limits = BatchLimits::default();
+        let pauses = [0, 1, UNDER_WAY_MAX].map(|under_way| pause(under_way, &limits));
+        assert_eq!(pauses, [Some(Duration::ZERO), Some(limits.gather), None]);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use spanmq_state::{Applied, Batch, Command, Reply, command::Numbered};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::batcher::{Batcher, NotTaken, Weight};
+use crate::blocking::sleep_until;
 use crate::codec;
 use crate::core::Core;
 use crate::leader::{self, LeaderAnswer, LeaderError, LeaderRequest};
@@ -42,7 +43,7 @@ pub enum ProposeError {
     DiskFull,
     #[error("too many proposals wait for the leader; try again later")]
     Busy,
-    /// Made, but not seen in time: by this node, or for `propose_visible` by another.
+    /// Made, but not seen in time: by this node, or by another that was waited for.
     #[error("the change was made, but is not yet seen everywhere it should be")]
     NotVisible,
     #[error("this node is stopping")]
@@ -100,7 +101,7 @@ struct Ended {
 pub(crate) async fn gather(core: Arc<Core>, proposals: Arc<Mutex<mpsc::Receiver<Proposal>>>) {
     // Free again when an earlier run has panicked; who waited for what that one held is told.
     let mut proposals = proposals.lock().await;
-    let mut batcher = Batcher::new(core.options.batch.clone());
+    let mut batcher = Batcher::new(core.options.batch.clone(), Instant::now());
     let (done, mut finished) = mpsc::unbounded_channel();
     let mut order = Order::new();
     loop {
@@ -143,16 +144,9 @@ pub(crate) async fn gather(core: Arc<Core>, proposals: Arc<Mutex<mpsc::Receiver<
     }
 }
 
-async fn sleep_until(due: Option<Instant>) {
-    match due {
-        Some(due) => tokio::time::sleep_until(due.into()).await,
-        None => std::future::pending().await,
-    }
-}
-
 fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
     let weight = proposal.weight();
-    if let Err((proposal, why)) = batcher.push(Instant::now(), proposal, weight) {
+    if let Err((proposal, why)) = batcher.push(proposal, weight) {
         let error = match why {
             NotTaken::TooLarge { bytes, limit } => ProposeError::TooLarge { bytes, limit },
             NotTaken::Full => ProposeError::Busy,
