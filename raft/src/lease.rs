@@ -177,7 +177,8 @@ impl Grantor {
         let unknown = Granted { applied: 0, until: now, heard: now };
         let known = self.granted.entry(member).or_insert(unknown);
         known.heard = now;
-        known.applied = known.applied.max(applied);
+        // Not the highest so far: a member that has restarted may have less than it had.
+        known.applied = applied;
         let overdue = self
             .waiting
             .iter()

@@ -82,6 +82,15 @@ fn a_laggard_is_renewed_for_a_second_and_then_waited_out() {
 }
 
 #[test]
+fn a_member_that_restarts_with_less_than_it_had_applied_must_catch_up_first() {
+    let mut grantor = settled();
+    assert!(grantor.renew(at(3_000), 2, 5).is_some());
+    assert_eq!(grantor.visible(at(3_001), 5, None), Visibility::Yes);
+    assert_eq!(grantor.renew(at(3_100), 2, 4), None);
+    assert!(grantor.renew(at(3_101), 2, 5).is_some());
+}
+
+#[test]
 fn a_leader_without_a_quorum_grants_nothing_that_outlives_it() {
     let mut grantor = settled();
     assert_eq!(grantor.renew(at(5_000), 2, 4), Some(Duration::from_millis(400)));
@@ -162,6 +171,8 @@ enum Step {
     /// A member asks; the answer reaches it after so many milliseconds.
     Renew(usize, u64),
     Publish,
+    /// A member starts again, from a hint that lacks so many entries.
+    Restart(usize, u64),
     /// Another leader, who knows everybody and nothing of the leases.
     Elect,
 }
@@ -173,6 +184,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (0usize..3, 0u64..4).prop_map(|(m, n)| Step::Apply(m, n)),
         4 => (0usize..3, 0u64..500).prop_map(|(m, delay)| Step::Renew(m, delay)),
         3 => Just(Step::Publish),
+        1 => (0usize..3, 0u64..4).prop_map(|(m, n)| Step::Restart(m, n)),
         1 => Just(Step::Elect),
     ]
 }
@@ -198,7 +210,7 @@ proptest! {
         };
         let leads = |term: usize, now| shown(leaders[term % leaders.len()], now);
         let mut grantor = elected(leads(term, now), 0);
-        let members: [HeldLease; 3] = Default::default();
+        let mut members: [HeldLease; 3] = Default::default();
         let (mut applied, mut next, mut released) = ([0u64; 3], 1u64, 0u64);
         for step in steps {
             match step {
@@ -213,6 +225,9 @@ proptest! {
                     {
                         members[m].granted(sent, held);
                     }
+                }
+                Step::Restart(m, lacks) => {
+                    (members[m], applied[m]) = (HeldLease::default(), applied[m].saturating_sub(lacks));
                 }
                 Step::Elect => {
                     term += 1;
