@@ -31,6 +31,8 @@ struct Listener {
 impl Events {
     /// Waits for the next. Safe to cancel.
     pub async fn next(&mut self) -> Heard {
+        // A long backlog must not hold up the other tasks of the listener's thread.
+        tokio::task::coop::consume_budget().await;
         loop {
             if let Some(heard) = self.0.waiting.lock().pop_front() {
                 return heard;
