@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use cluster_tests::client::{Client, Connect, Packet, Property, Version, publish};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
+use nix::sys::signal::Signal;
 
 const SETTLE: Duration = Duration::from_secs(20);
 
@@ -111,6 +112,39 @@ fn qos_0_does_not_come_twice_after_a_quick_restart() -> anyhow::Result<()> {
     // A repeat that came before the client was back shows only here.
     assert_eq!(pair.cluster.nodes[pair.to].metric("spanmq_messages_from_peers_total")?, 1.0);
     Ok(())
+}
+
+#[test]
+fn a_burst_that_a_paused_node_does_not_answer_outlives_both_nodes() -> anyhow::Result<()> {
+    let (mut pair, mut subscriber) = Pair::start("burst-spooled", &NodeOptions::without_copies())?;
+    subscriber.subscribe("b/#", 1)?;
+    // Opens the wire, so that the burst is sent whole.
+    assert_eq!(pair.publisher.publish("t", b"first", 1)?, 0);
+    assert_eq!(subscriber.payload()?, b"first");
+    pair.cluster.nodes[pair.to].signal(Signal::SIGSTOP)?;
+    let message = |number: u16| (format!("b/{}", number % 3), number.to_string().into_bytes());
+    let packet = |number| {
+        let (topic, payload) = message(number);
+        publish(Version::V5, 0x32, topic.as_bytes(), Some(number), &[], &payload)
+    };
+    pair.publisher.send(&(101..=130).flat_map(packet).collect::<Vec<_>>())?;
+    for number in 101..=130 {
+        assert_eq!(pair.publisher.finish_publish(number, 1)?, 0);
+    }
+    for node in [pair.to, pair.from] {
+        pair.cluster.nodes[node].kill();
+    }
+    for node in [pair.from, pair.to] {
+        pair.cluster.nodes[node].start()?;
+    }
+    let mut subscriber = pair.subscriber()?;
+    for number in 101..=130 {
+        let Packet::Publish { topic, payload, .. } = subscriber.message()? else {
+            bail!("no message {number}");
+        };
+        assert_eq!((topic, payload), message(number));
+    }
+    subscriber.expect_silence()
 }
 
 #[test]

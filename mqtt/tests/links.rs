@@ -10,6 +10,7 @@ use spanmq_mqtt::config::Minority;
 use spanmq_mqtt::ports::{
     BUSY, ControlKind, Done, Outcome, Outcomes, PeerMessage, UNREACHABLE, Verdict,
 };
+use spanmq_session::codec::{BurstRest, MessageWriter};
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 use support::client::{Client, Connect};
 use support::{TestBroker, block_on, eventually};
@@ -243,6 +244,29 @@ fn a_record_that_cannot_be_read_costs_no_other_message_of_its_batch() {
     let outcomes = answer(|done| broker.handle.receive_peer(2, vec![cut, good], done));
     assert_eq!((outcomes.get(0), outcomes.get(1)), (Outcome::Refused(0x99), Outcome::Held));
     assert_eq!(client.read_publish().topic, "a");
+}
+
+#[test]
+fn each_message_of_a_burst_has_its_own_outcome_also_where_the_burst_is_cut_short() {
+    let broker = TestBroker::start();
+    let mut client = Client::v5(broker.address(), "c");
+    client.subscribe("a", 1);
+    let first = Message::clone(&message("a", Origin::Local));
+    let later = ["b", "a"].map(|topic| Message { topic: topic.parse().unwrap(), ..first.clone() });
+    let mut bytes = Vec::new();
+    let (count, _) =
+        MessageWriter::new(first.received, &mut bytes).write_rest(&first, later.iter());
+    let burst = |lane, count| PeerMessage {
+        rest: Some(Box::new(BurstRest { count, bytes: bytes.clone().into() })),
+        ..PeerMessage::plain(&first, lane).unwrap()
+    };
+    let batch = vec![burst(0, count + 2), burst(1, count)];
+    let outcomes = answer(|done| broker.handle.receive_peer(2, batch, done));
+    let (held, nobody, unread) = (Outcome::Held, Outcome::NoSubscribers, Outcome::Refused(0x99));
+    let expected = [held, nobody, held, unread, unread, held, nobody, held];
+    assert_eq!(std::array::from_fn(|index| outcomes.get(index)), expected);
+    (0..4).for_each(|_| assert_eq!(client.read_publish().topic, "a"));
+    client.assert_silent();
 }
 
 #[test]

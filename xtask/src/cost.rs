@@ -80,7 +80,7 @@ fn compare(before: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>) -> Vec<S
             continue;
         };
         let change = (*count as f64 / *base as f64 - 1.0) * 100.0;
-        println!("{step:<16} {count:>9} instructions, {change:+.1} % of {base}");
+        println!("{step:<20} {count:>9} instructions, {change:+.1} % of {base}");
         if change > TOLERANCE_PERCENT {
             wrong.push(format!("{step}: {count} instead of {base} ({change:+.1} %)"));
         }

@@ -17,7 +17,9 @@ use spanmq_link_protocol::message::{
     MessageProperties, MessageRecord, Publisher as LinkPublisher, Qos, Sender,
 };
 use spanmq_link_protocol::term::DecodeLimits;
-use spanmq_session::codec::{MessageReader, MessageWriter, decode_message, encode_message};
+use spanmq_session::codec::{
+    BurstRest, MessageReader, MessageWriter, decode_message, encode_message,
+};
 use spanmq_session::{
     ConnectTerms, InboundDecision, Limits, MatchedOptions, Message, MessageId, Origin, Outgoing,
     Properties, ProtocolVersion, Publisher, QoS, Session, SessionExpiry, SessionMeta,
@@ -45,7 +47,8 @@ const STEPS: &[Step] = &[
     ("session-subscribe", session_subscribe),
     ("group-balance", group_balance),
     ("message-record", message_record),
-    ("peer-forward", peer_forward),
+    ("peer-forward", peer_forward::<20>),
+    ("peer-forward-singles", peer_forward::<1>),
     ("route-apply", route_apply),
     ("link-encode", link_encode),
     ("link-decode", link_decode),
@@ -224,35 +227,43 @@ fn message_record(rounds: usize) {
     }
 }
 
-/// 100 messages, 20 from each publisher, from one node to another, and their answers.
-fn peer_forward(rounds: usize) {
-    use spanmq_forward::{Command, Event, Frame, Item, Limits, Outcome, Receiver, Sender};
+/// 100 messages from one node to another, and their answers. `BURST` of them are from one publisher.
+fn peer_forward<const BURST: usize>(rounds: usize) {
+    use spanmq_forward::{
+        Command, Event, Frame, Item, Limits, Outcome, Receiver, Sender, Version, push_answer,
+    };
     let now = std::time::Instant::now();
-    let publishers = ["a", "b", "c", "d", "e"].map(|id| Message { from: id.into(), ..message() });
+    let publisher = |id: usize| Message { from: id.to_string().into(), ..message() };
+    let publishers: Vec<_> = (0..100 / BURST).map(publisher).collect();
     let (mut sender, mut receiver) = (Sender::new(Limits::default(), 1), Receiver::default());
+    sender.set_version(Version::Bursts);
     sender.handle(now, Event::Up);
     for _ in 0..rounds {
         let mut records = Vec::with_capacity(100 * 256);
         let mut writer = MessageWriter::new(NOW, &mut records);
-        let write = |at: usize| writer.write(black_box(&publishers[at / 20])).expect("it is short");
-        let places: Vec<_> = (0..100).map(write).collect();
+        let write = |first| {
+            let place = writer.write(black_box(first)).expect("it is short");
+            (place, writer.write_rest(first, std::iter::repeat_n(black_box(first), BURST - 1)))
+        };
+        let places: Vec<_> = publishers.iter().map(write).collect();
         let records = Bytes::from(records);
-        for (token, place) in places.into_iter().enumerate() {
-            let (groups, message) = (Vec::new(), records.slice(place));
-            let item =
-                Item { sequence: 0, lane: 0, plain: true, groups, acknowledged: true, message };
-            let token = Some(token);
+        for (place, (count, rest)) in places {
+            let rest =
+                (count > 0).then(|| Box::new(BurstRest { count, bytes: records.slice(rest) }));
+            let item = Item { plain: true, message: records.slice(place), rest, ..Item::default() };
+            let token = Some(0_u64);
             sender.handle(now, Event::Append { item, token, elsewhere: false, from_link: false });
         }
         let Some(Command::Send(items)) = sender.flush(now).pop() else { unreachable!("it is up") };
-        let frame = Frame::decode(&Frame::Items { stream: 1, items }.encode().into());
-        let Ok(Frame::Items { stream, items }) = frame else { unreachable!("it was encoded") };
-        let mut reader = MessageReader::new(NOW);
-        let answer = |item: Item| {
-            black_box(reader.read(&item.message).is_ok());
-            (item.sequence, Outcome::Held)
-        };
-        let answers = receiver.items(stream, items).deliver.into_iter().map(answer).collect();
+        let frame = Frame::Items { stream: 1, items }.encode(Version::Bursts).into();
+        let Ok((Frame::Items { stream, items }, _)) = Frame::decode(&frame) else { unreachable!() };
+        let (mut reader, mut answers) = (MessageReader::new(NOW), Vec::new());
+        for item in receiver.items(stream, items).deliver {
+            let first = black_box(reader.read(&item.message)).expect("it was written");
+            item.rest.iter().flat_map(|it| it.messages(&first)).for_each(|it| drop(black_box(it)));
+            push_answer(&mut answers, (item.sequences(), Outcome::Held));
+        }
+        answers.iter().for_each(|answer| _ = receiver.done(stream, answer.clone()));
         black_box(sender.handle(now, Event::Answers(answers)));
     }
 }

@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use spanmq_forward::{Command, Event, Item, Limits, Outcome, Receiver, Sender, first_sequence};
+use spanmq_forward::{
+    Answer, Command, Event, Item, Limits, Outcome, Receiver, Sender, first_sequence,
+};
 
 use super::Trace;
 
@@ -23,7 +25,7 @@ const DRAIN_STEPS: usize = 4_000;
 #[derive(Debug, Clone)]
 enum Due {
     Frame { wire: u64, stream: u64, items: Vec<Item> },
-    Answers { wire: u64, stream: u64, outcomes: Vec<(u64, Outcome)> },
+    Answers { wire: u64, stream: u64, outcomes: Vec<Answer> },
     Spooled { run: u64, upto: u64, items: Vec<Item>, fails: bool },
     Stored { run: u64, stream: u64, item: Item },
 }
@@ -144,6 +146,7 @@ impl World {
             groups: Vec::new(),
             acknowledged: true,
             message,
+            rest: None,
         };
         let (token, from_link) = (Some(number), number.is_multiple_of(2));
         self.event(Event::Append { item, token, elsewhere: false, from_link })?;
@@ -210,9 +213,9 @@ impl World {
             }
             Due::Stored { run, stream, item } if run == self.receiver_run => {
                 self.stored.push((number(&item), self.sender_run + self.receiver_run));
-                let answers = self.receiver.done(stream, item.sequence, Outcome::Held);
+                let answers = self.receiver.done(stream, (item.sequences(), Outcome::Held));
                 if let Some(wire) = self.wire.filter(|_| answers) {
-                    let outcomes = vec![(item.sequence, Outcome::Held)];
+                    let outcomes = vec![(item.sequences(), Outcome::Held)];
                     self.on_wire(Due::Answers { wire, stream, outcomes });
                 }
                 Ok(())

@@ -2,7 +2,21 @@
 
 use spanmq_queue::Outcome;
 
-use crate::frame::Item;
+use crate::frame::{Answer, Item};
+
+/// Who waits for the outcome of an item.
+pub trait Token {
+    /// Who waits for one message of a burst.
+    #[must_use]
+    fn part(&self, index: usize) -> Self;
+}
+
+/// The number of a message, for simulations.
+impl Token for u64 {
+    fn part(&self, index: usize) -> Self {
+        self + index as u64
+    }
+}
 
 /// One run of a node. Only the process that has delivered an item knows it for a repeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +30,7 @@ pub struct Process {
 /// What happens to a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event<T> {
-    /// A message for the peer; `token` is given back with its outcome. The sequence number of the
+    /// A message or a burst for the peer; `token` is given back with its outcome. The sequence number of the
     /// item is set by the queue.
     Append {
         /// The message.
@@ -38,7 +52,7 @@ pub enum Event<T> {
     /// was sent is given up, as it must not come twice.
     Reached(Option<Process>),
     /// The peer answered.
-    Answers(Vec<(u64, Outcome)>),
+    Answers(Vec<Answer>),
     /// What was to be chosen for again ([`Command::ChooseAgain`]) is settled.
     Chosen(Vec<u64>),
     /// What is evicted ([`Command::ChooseEvictions`]), by number, in order.
@@ -51,7 +65,7 @@ pub enum Event<T> {
     Tick,
 }
 
-/// What the shell has to do, in order.
+/// What the shell has to do, in order. Only [`Command::Send`] has bursts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command<T> {
     /// Send these as one frame.

@@ -1,23 +1,31 @@
 //! What travels on a wire between two nodes.
 
-use bincode::de::BorrowDecoder;
-use bincode::enc::Encoder;
-use bincode::error::{DecodeError, EncodeError};
+use std::ops::Range;
+
+use bincode::error::DecodeError;
 use bincode::serde::Compat;
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use spanmq_queue::Outcome;
+use spanmq_session::codec::{BURST_REST_MAX, BurstRest};
 
-/// Version of the frames below; the first byte of each.
-const VERSION: u8 = 1;
 /// Largest frame, in bytes; the cluster port's own cap (C3).
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// One message for another node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(serde::Serialize))]
+/// The form of a frame, and its first byte.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Version {
+    /// An item and an answer for each message. All releases read it, and spools have it.
+    #[default]
+    Singles = 1,
+    /// Items may be bursts, and answers are for ranges.
+    Bursts = 2,
+}
+
+/// One message for another node, or a burst of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Item {
-    /// Grows by at least one from item to item of a stream.
+    /// Of its first message. Grows by at least one from message to message of a stream.
     pub sequence: u64,
     /// The same for all that a client publishes; order is kept within it.
     pub lane: u64,
@@ -29,11 +37,52 @@ pub struct Item {
     pub acknowledged: bool,
     /// The encoded message. It may share its memory with the rest of its batch or frame.
     pub message: Bytes,
+    /// The other messages, if it is a burst. They have the next sequence numbers.
+    pub rest: Option<Box<BurstRest>>,
+}
+
+impl Item {
+    /// How many messages it has.
+    #[must_use]
+    pub fn messages(&self) -> usize {
+        1 + self.rest.as_ref().map_or(0, |rest| rest.count as usize)
+    }
+
+    /// Their sequence numbers.
+    #[must_use]
+    pub fn sequences(&self) -> Range<u64> {
+        self.sequence..self.sequence.saturating_add(self.messages() as u64)
+    }
+
+    /// Their bytes, as they travel.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.message.len() + self.rest.as_ref().map_or(0, |rest| rest.bytes.len())
+    }
+
+    /// The bytes that the sender's queue counts: enough to split it at any time.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        let first = self.message.len();
+        first + self.rest.as_ref().map_or(0, |rest| rest.records_bytes_max(first))
+    }
+}
+
+/// What became of the messages with some sequence numbers.
+pub type Answer = (Range<u64>, Outcome);
+
+/// Appends an answer, as part of the last one if it continues that.
+pub fn push_answer(answers: &mut Vec<Answer>, (sequences, outcome): Answer) {
+    match answers.last_mut() {
+        Some((last, same)) if last.end == sequences.start && *same == outcome => {
+            last.end = sequences.end;
+        }
+        _ => answers.push((sequences, outcome)),
+    }
 }
 
 /// One frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(test, derive(serde::Serialize))]
 pub enum Frame {
     /// From the publisher's node.
     Items {
@@ -46,48 +95,40 @@ pub enum Frame {
     Answers {
         /// The stream they belong to.
         stream: u64,
-        /// (sequence, outcome).
-        outcomes: Vec<(u64, Outcome)>,
+        /// None is for a part of a burst without the others.
+        outcomes: Vec<Answer>,
     },
 }
 
-/// A frame as it is read. bincode's own traits write the same bytes as serde's, and can borrow.
-#[derive(BorrowDecode)]
-#[bincode(decode_context = "Bytes")]
-enum Decoded {
-    Items(u64, Vec<Item>),
-    Answers(u64, Compat<Vec<(u64, Outcome)>>),
+/// A frame as it is written, by the forms of an item and an answer in its version.
+#[derive(Encode, BorrowDecode)]
+enum Written<I, A> {
+    Items(u64, Vec<I>),
+    Answers(u64, Vec<A>),
 }
 
-/// The context is the frame that is read.
-impl<'a> BorrowDecode<'a, Bytes> for Item {
-    #[inline]
-    fn borrow_decode<D: BorrowDecoder<'a, Context = Bytes>>(
-        decoder: &mut D,
-    ) -> Result<Self, DecodeError> {
-        let (sequence, lane, plain, groups, acknowledged, message) =
-            BorrowDecode::borrow_decode(decoder)?;
-        let message = decoder.context().slice_ref(message);
-        Ok(Self { sequence, lane, plain, groups, acknowledged, message })
-    }
-}
+/// The fields of an [`Item`] up to `message`: all that it has in [`Version::Singles`].
+type Single<'a, G> = (u64, u64, bool, G, bool, &'a [u8]);
+type SingleAnswer = (u64, Compat<Outcome>);
+/// With count and bytes of the rest.
+type Burst<'a, G> = (Single<'a, G>, Option<(u32, &'a [u8])>);
+/// With the first sequence number and a count.
+type RangeAnswer = (u64, u64, Compat<Outcome>);
 
-impl Encode for Item {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { sequence, lane, plain, groups, acknowledged, message } = self;
-        (sequence, lane, plain, groups, acknowledged, &message[..]).encode(encoder)
-    }
-}
+type Groups = Vec<(String, String)>;
 
 /// A frame that cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum BadFrame {
     /// Written by a build with another format.
-    #[error("frame version {0}; this build reads version {VERSION}: upgrade all nodes")]
+    #[error("frame version {0}; this build reads versions 1 and 2: upgrade all nodes")]
     Version(u8),
     /// Cut off, too long or not a frame at all.
     #[error("not a forward frame")]
     Garbage(#[source] Box<DecodeError>),
+    /// Nobody writes so many.
+    #[error("a burst with {0} more messages; the limit is {BURST_REST_MAX}")]
+    Burst(u32),
     /// Nothing at all.
     #[error("an empty frame")]
     Empty,
@@ -97,43 +138,103 @@ impl Frame {
     /// Bytes for the wire.
     ///
     /// # Panics
-    /// Never: writing into memory does not fail and every field has an encoding.
+    /// With a burst in [`Version::Singles`], which would lose messages.
     #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self, version: Version) -> Vec<u8> {
         let mut out = Vec::with_capacity(match self {
-            Self::Items { items, .. } => items.iter().map(|item| item.message.len() + 32).sum(),
-            Self::Answers { outcomes, .. } => outcomes.len() * 12,
+            Self::Items { items, .. } => items.iter().map(|item| item.bytes() + 40).sum(),
+            Self::Answers { outcomes, .. } => (outcomes.len() + 1) * 16,
         });
-        out.push(VERSION);
-        let config = bincode::config::standard();
-        let written = match self {
-            Self::Items { stream, items } => {
-                bincode::encode_into_std_write((0_u32, stream, items), &mut out, config)
+        out.push(version as u8);
+        match (self, version) {
+            (Self::Items { stream, items }, Version::Singles) => {
+                assert!(items.iter().all(|item| item.rest.is_none()), "bursts are split first");
+                write(&Written::<_, ()>::Items(*stream, items.iter().map(single).collect()), out)
             }
-            Self::Answers { stream, outcomes } => {
-                bincode::encode_into_std_write((1_u32, stream, Compat(outcomes)), &mut out, config)
+            (Self::Items { stream, items }, Version::Bursts) => {
+                write(&Written::<_, ()>::Items(*stream, items.iter().map(burst).collect()), out)
             }
-        };
-        written.expect("a Vec takes all bytes and every field has an encoding");
-        out
+            (Self::Answers { stream, outcomes }, Version::Singles) => {
+                let each = |(range, outcome): Answer| range.map(move |it| (it, Compat(outcome)));
+                let answers = outcomes.iter().cloned().flat_map(each).collect();
+                write(&Written::<(), SingleAnswer>::Answers(*stream, answers), out)
+            }
+            (Self::Answers { stream, outcomes }, Version::Bursts) => {
+                let whole =
+                    |(it, outcome): &Answer| (it.start, it.end - it.start, Compat(*outcome));
+                let answers = outcomes.iter().map(whole).collect();
+                write(&Written::<(), RangeAnswer>::Answers(*stream, answers), out)
+            }
+        }
     }
 
     /// Reads one frame. Its messages share the memory of `bytes`.
     ///
     /// # Errors
-    /// [`BadFrame`] for anything that [`Frame::encode`] of this version does not write.
-    pub fn decode(bytes: &Bytes) -> Result<Self, BadFrame> {
-        let (version, body) = bytes.split_first().ok_or(BadFrame::Empty)?;
-        if *version != VERSION {
-            return Err(BadFrame::Version(*version));
+    /// [`BadFrame`] for anything that [`Frame::encode`] does not write.
+    pub fn decode(bytes: &Bytes) -> Result<(Self, Version), BadFrame> {
+        match bytes.split_first().ok_or(BadFrame::Empty)? {
+            (1, body) => {
+                let item = |single: Single<'_, Groups>| item(bytes, (single, None));
+                let answer = |(sequence, outcome): SingleAnswer| (sequence, 1, outcome);
+                Ok((read(body, item, answer)?, Version::Singles))
+            }
+            (2, body) => Ok((read(body, |burst| item(bytes, burst), |it| it)?, Version::Bursts)),
+            (version, _) => Err(BadFrame::Version(*version)),
         }
-        let config = bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
-        let (frame, _) =
-            bincode::borrow_decode_from_slice_with_context(body, config, bytes.clone())
-                .map_err(|error| BadFrame::Garbage(Box::new(error)))?;
-        Ok(match frame {
-            Decoded::Items(stream, items) => Self::Items { stream, items },
-            Decoded::Answers(stream, Compat(outcomes)) => Self::Answers { stream, outcomes },
-        })
     }
+}
+
+#[inline]
+fn single(item: &Item) -> Single<'_, &Groups> {
+    (item.sequence, item.lane, item.plain, &item.groups, item.acknowledged, &item.message)
+}
+
+#[inline]
+fn burst(item: &Item) -> Burst<'_, &Groups> {
+    (single(item), item.rest.as_ref().map(|rest| (rest.count, &rest.bytes[..])))
+}
+
+#[inline]
+fn item(frame: &Bytes, (single, rest): Burst<'_, Groups>) -> Result<Item, BadFrame> {
+    let (sequence, lane, plain, groups, acknowledged, message) = single;
+    let rest = match rest {
+        Some((count, _)) if count > BURST_REST_MAX => return Err(BadFrame::Burst(count)),
+        Some((count, bytes)) => Some(Box::new(BurstRest { count, bytes: frame.slice_ref(bytes) })),
+        None => None,
+    };
+    let message = frame.slice_ref(message);
+    Ok(Item { sequence, lane, plain, groups, acknowledged, message, rest })
+}
+
+fn write(frame: &impl Encode, mut out: Vec<u8>) -> Vec<u8> {
+    let written = bincode::encode_into_std_write(frame, &mut out, bincode::config::standard());
+    written.expect("a Vec takes all bytes and every field has an encoding");
+    out
+}
+
+fn read<'a, I: BorrowDecode<'a, ()>, A: BorrowDecode<'a, ()>>(
+    body: &'a [u8],
+    item: impl Fn(I) -> Result<Item, BadFrame>,
+    answer: impl Fn(A) -> RangeAnswer,
+) -> Result<Frame, BadFrame> {
+    let config = bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
+    let (frame, _) = bincode::borrow_decode_from_slice(body, config)
+        .map_err(|error| BadFrame::Garbage(Box::new(error)))?;
+    Ok(match frame {
+        Written::Items(stream, written) => {
+            let mut items = Vec::with_capacity(written.len());
+            for written in written {
+                items.push(item(written)?);
+            }
+            Frame::Items { stream, items }
+        }
+        Written::Answers(stream, written) => {
+            let mut outcomes = Vec::new();
+            for (first, count, Compat(outcome)) in written.into_iter().map(answer) {
+                push_answer(&mut outcomes, (first..first.saturating_add(count), outcome));
+            }
+            Frame::Answers { stream, outcomes }
+        }
+    })
 }

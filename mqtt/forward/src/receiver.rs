@@ -1,32 +1,33 @@
 //! The other end of a queue: drops repeats, keeps the answers of items whose answer got lost.
 
-use std::collections::VecDeque;
+use std::ops::Range;
 
+use rangemap::RangeMap;
 use spanmq_queue::{BUSY, Outcome};
 
-use crate::frame::Item;
+use crate::frame::{Answer, Item, push_answer};
 
-/// Answers kept for repeats; a sender has fewer items than this under way (`Limits::items_max`).
-const ANSWERS_KEPT: usize = 131_072;
+/// Ranges kept for repeats; a sender has fewer messages than this under way (`Limits::items_max`).
+const RANGES_KEPT: usize = 131_072;
 
 /// What to do with the items of a frame.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Received {
     /// Deliver these, in order, and report each with [`Receiver::done`].
     pub deliver: Vec<Item>,
-    /// Those of them that were tried before and refused as [`BUSY`]; some session may have them.
+    /// Those of them that were tried before and refused as [`BUSY`], in order; some session may have
+    /// them.
     pub again: Vec<u64>,
     /// Repeats whose outcome is known: answer at once.
-    pub answers: Vec<(u64, Outcome)>,
+    pub answers: Vec<Answer>,
 }
 
-/// What became of an item that comes again.
-enum Known {
-    Answered(Outcome),
+/// What became of a message that has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
     /// Its answer will come.
     UnderWay,
-    /// There was no way to hold it then: this is a new attempt.
-    Refused,
+    Answered(Outcome),
 }
 
 /// The receiving side of the queue of one peer.
@@ -34,8 +35,8 @@ enum Known {
 pub struct Receiver {
     stream: Option<u64>,
     next: u64,
-    /// Outcomes by sequence, in order; none = being delivered.
-    answers: VecDeque<(u64, Option<Outcome>)>,
+    /// By sequence number. What is before `next` and not here is held, as nearly all is.
+    states: RangeMap<u64, State>,
 }
 
 impl Receiver {
@@ -46,67 +47,61 @@ impl Receiver {
             *self = Self { stream: Some(stream), ..Self::default() };
         }
         let (mut again, mut answers) = (Vec::new(), Vec::new());
-        items.retain(|&Item { sequence, .. }| {
-            if sequence >= self.next {
-                self.note(sequence);
+        // New items without a gap between them are noted at once.
+        let mut new = self.next..self.next;
+        items.retain(|item| {
+            if item.sequence != new.end {
+                self.begin(std::mem::replace(&mut new, self.next..self.next));
+            }
+            if item.sequence >= self.next {
+                self.next = item.sequences().end;
+                new = if new.is_empty() { item.sequences() } else { new.start..self.next };
                 return true;
             }
-            match self.known(sequence) {
-                Known::Refused => {
-                    again.push(sequence);
+            // A burst is sent only once. This one is from a wire that the next has overtaken, and its
+            // messages come singly on that.
+            if item.rest.is_some() {
+                return false;
+            }
+            match self.states.get(&item.sequence).copied() {
+                Some(State::UnderWay) => {}
+                Some(State::Answered(Outcome::Refused(BUSY))) => {
+                    self.begin(item.sequences());
+                    again.push(item.sequence);
                     return true;
                 }
-                Known::Answered(outcome) => answers.push((sequence, outcome)),
-                Known::UnderWay => {}
+                Some(State::Answered(it)) => push_answer(&mut answers, (item.sequences(), it)),
+                None => push_answer(&mut answers, (item.sequences(), Outcome::Held)),
             }
             false
         });
+        self.begin(new);
         Received { deliver: items, again, answers }
     }
 
-    fn note(&mut self, sequence: u64) {
-        self.next = sequence + 1;
-        self.answers.push_back((sequence, None));
-        if self.answers.len() > ANSWERS_KEPT {
-            self.answers.pop_front();
-        }
+    fn begin(&mut self, sequences: Range<u64>) {
+        self.set(sequences, State::UnderWay);
     }
 
-    fn known(&mut self, sequence: u64) -> Known {
-        let Some(outcome) = self.answer_to(sequence) else {
-            // So old that it was held long ago.
-            return Known::Answered(Outcome::Held);
-        };
-        match *outcome {
-            Some(Outcome::Refused(BUSY)) => {
-                *outcome = None;
-                Known::Refused
-            }
-            Some(outcome) => Known::Answered(outcome),
-            None => Known::UnderWay,
-        }
-    }
-
-    /// Notes the outcome of a delivered item. False when it belongs to an earlier stream, whose
+    /// Notes the outcome of delivered messages. False when they belong to an earlier stream, whose
     /// answers nobody waits for.
-    pub fn done(&mut self, stream: u64, sequence: u64, outcome: Outcome) -> bool {
-        if self.stream != Some(stream) {
-            return false;
+    pub fn done(&mut self, stream: u64, (sequences, outcome): Answer) -> bool {
+        if self.stream == Some(stream) {
+            self.set(sequences, State::Answered(outcome));
         }
-        if let Some(answer) = self.answer_to(sequence) {
-            *answer = Some(outcome);
-        }
-        true
+        self.stream == Some(stream)
     }
 
-    fn answer_to(&mut self, sequence: u64) -> Option<&mut Option<Outcome>> {
-        // Without gaps, the distance from the newest item is the index.
-        let behind = usize::try_from(self.next.checked_sub(sequence)?).ok()?;
-        let guess = self.answers.len().wrapping_sub(behind);
-        let index = match self.answers.get(guess) {
-            Some((found, _)) if *found == sequence => guess,
-            _ => self.answers.binary_search_by_key(&sequence, |(s, _)| *s).ok()?,
-        };
-        self.answers.get_mut(index).map(|(_, answer)| answer)
+    fn set(&mut self, sequences: Range<u64>, state: State) {
+        match state {
+            _ if sequences.is_empty() => {}
+            State::Answered(Outcome::Held) => self.states.remove(sequences),
+            _ => self.states.insert(sequences, state),
+        }
+        while self.states.len() > RANGES_KEPT
+            && let Some((oldest, _)) = self.states.first_range_value()
+        {
+            self.states.remove(oldest.clone());
+        }
     }
 }

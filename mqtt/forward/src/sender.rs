@@ -1,5 +1,6 @@
 //! The queue towards one peer: what is under way, what waits, what the spool holds.
 
+mod bursts;
 mod full;
 mod spooling;
 
@@ -9,8 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
 
-use crate::event::{Command, Event, Process};
-use crate::frame::Item;
+use crate::event::{Command, Event, Process, Token};
+use crate::frame::{Answer, Item, Version};
 
 /// A peer has one connection for messages.
 const WIRE: usize = 0;
@@ -18,7 +19,7 @@ const WIRE: usize = 0;
 /// Bounds of one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Items that wait or are under way. Default: 100,000.
+    /// Messages that wait or are under way. Default: 100,000.
     pub items_max: usize,
     /// Their bytes. Default: 64 MiB.
     pub bytes_max: usize,
@@ -53,7 +54,7 @@ impl Default for Limits {
 /// Numbers for status and metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Items that wait or are under way.
+    /// Messages that wait or are under way.
     pub waiting: usize,
     /// Their bytes.
     pub waiting_bytes: usize,
@@ -98,6 +99,10 @@ pub struct Sender<T> {
     first_awaited: u64,
     /// The entries that came between the last two ticks; earlier ones have memory of their own.
     sharing: Range<u64>,
+    /// No burst is before this entry; none if there is no burst at all.
+    first_burst: Option<u64>,
+    /// What the peer reads.
+    version: Version,
     up: bool,
     /// Where the last wire led.
     receiver: Option<Process>,
@@ -114,7 +119,11 @@ pub struct Sender<T> {
 
 impl<T> Queued for Unanswered<T> {
     fn size(&self) -> usize {
-        self.item.message.len()
+        self.item.weight()
+    }
+
+    fn messages(&self) -> usize {
+        self.item.messages()
     }
 
     fn lane(&self) -> u64 {
@@ -147,7 +156,7 @@ pub fn first_sequence(incarnation: u64) -> u64 {
     (incarnation << OF_ONE_RUN) + 1
 }
 
-impl<T> Sender<T> {
+impl<T: Token> Sender<T> {
     /// An empty queue whose first item gets sequence number `first`, see [`first_sequence`].
     #[must_use]
     pub fn new(limits: Limits, first: u64) -> Self {
@@ -157,6 +166,8 @@ impl<T> Sender<T> {
             queue: Queue::new(1),
             first_awaited: first,
             sharing: first..first,
+            first_burst: None,
+            version: Version::Singles,
             up: false,
             receiver: None,
             down_since: None,
@@ -210,7 +221,11 @@ impl<T> Sender<T> {
                 let elsewhere = elsewhere && token.is_some();
                 let (since, spool, leaves) = (now, SpoolState::Not, false);
                 let entry = Unanswered { item, token, since, spool, elsewhere, from_link, leaves };
-                self.append(entry, &mut out);
+                if entry.item.rest.is_some() {
+                    self.append_burst(entry, &mut out);
+                } else {
+                    self.append(entry, &mut out);
+                }
             }
             Event::Up => {
                 (self.up, self.down_since) = (true, None);
@@ -276,13 +291,17 @@ impl<T> Sender<T> {
     fn unshare(&mut self) {
         let Range { start, end } = self.sharing;
         for entry in self.queue.iter_mut_from(start).take_while(|it| it.item.sequence < end) {
-            entry.item.message = Bytes::copy_from_slice(&entry.item.message);
+            let Item { message, rest, .. } = &mut entry.item;
+            for bytes in [message].into_iter().chain(rest.as_mut().map(|rest| &mut rest.bytes)) {
+                *bytes = Bytes::copy_from_slice(bytes);
+            }
         }
         self.sharing = end..self.next;
     }
 
     /// Everything that is not answered, from the oldest on; the peer knows repeats.
     fn send_again(&mut self, out: &mut Vec<Command<T>>) {
+        self.split_bursts();
         let again = self.queue.iter_from(0).take_while(|e| e.item.sequence < self.sent_below());
         self.stats.resent += again.count() as u64;
         self.queue.rewind(1);
@@ -290,11 +309,14 @@ impl<T> Sender<T> {
         self.flush_into(out);
     }
 
-    fn append(&mut self, mut entry: Unanswered<T>, out: &mut Vec<Command<T>>) {
+    fn append(&mut self, entry: Unanswered<T>, out: &mut Vec<Command<T>>) {
         let limit = Usage { messages: self.limits.items_max, bytes: self.limits.bytes_max };
         loop {
             match self.queue.admit(entry.size(), Tier::Memory, limit, self.overflow()) {
                 Admission::Fits => break,
+                Admission::Evict(_) | Admission::Full if self.first_burst.is_some() => {
+                    self.split_bursts();
+                }
                 Admission::Evict(oldest) => self.evict(oldest, out),
                 Admission::Full => {
                     self.stats.refused_full += 1;
@@ -306,9 +328,13 @@ impl<T> Sender<T> {
                 }
             }
         }
+        self.push(entry);
+    }
+
+    fn push(&mut self, mut entry: Unanswered<T>) {
         entry.item.sequence = self.next;
         entry.item.acknowledged = entry.token.is_some();
-        self.next += 1;
+        self.next = entry.item.sequences().end;
         self.queue.push(entry.item.sequence, entry);
     }
 
@@ -326,15 +352,16 @@ impl<T> Sender<T> {
         if !self.up || self.busy_until.is_some() {
             return;
         }
-
-        let unsent = usize::try_from(self.next - self.sent_below()).unwrap_or(usize::MAX);
-        let (mut frame, mut bytes) = (Vec::with_capacity(unsent.min(1_024)), 0);
+        if self.version == Version::Singles {
+            self.split_bursts();
+        }
+        let (mut frame, mut bytes) = (Vec::with_capacity(self.queue.unsent(WIRE).min(1_024)), 0);
         while let Some(sequence) = self.queue.next_unsent(WIRE) {
             self.queue.mark_sent(WIRE);
             let Some(entry) = self.queue.get(sequence).filter(|entry| !entry.leaves) else {
                 continue;
             };
-            let size = entry.item.message.len() + 64;
+            let size = entry.item.weight() + 64;
             if bytes + size > self.limits.frame_bytes_max && !frame.is_empty() {
                 out.push(Command::Send(std::mem::take(&mut frame)));
                 bytes = 0;
@@ -347,19 +374,21 @@ impl<T> Sender<T> {
         }
     }
 
-    fn answers(&mut self, now: Instant, outcomes: Vec<(u64, Outcome)>, out: &mut Vec<Command<T>>) {
+    fn answers(&mut self, now: Instant, outcomes: Vec<Answer>, out: &mut Vec<Command<T>>) {
         let mut reassigned = Vec::new();
-        for (sequence, outcome) in outcomes {
-            let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.leaves) else {
-                continue;
-            };
-            if outcome == Outcome::Refused(BUSY) && !entry.elsewhere {
-                self.busy_until = Some(now + self.limits.pause);
-            } else if outcome != Outcome::Held && entry.is_promised_to_a_group() {
-                entry.leaves = true;
-                reassigned.push(entry.item.clone());
-            } else {
-                self.end(sequence, outcome, out);
+        for (mut sequences, outcome) in outcomes {
+            while let Some(sequence) = self.next_whole(&mut sequences) {
+                let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.leaves) else {
+                    continue;
+                };
+                if outcome == Outcome::Refused(BUSY) && !entry.elsewhere {
+                    self.busy_until = Some(now + self.limits.pause);
+                } else if outcome != Outcome::Held && entry.is_promised_to_a_group() {
+                    entry.leaves = true;
+                    reassigned.push(entry.item.clone());
+                } else {
+                    self.end(sequence, outcome, out);
+                }
             }
         }
         if !reassigned.is_empty() {
@@ -401,6 +430,7 @@ impl<T> Sender<T> {
     }
 
     fn drop_qos_0(&mut self, which: impl Fn(&Unanswered<T>) -> bool) {
+        self.split_bursts();
         for sequence in self.select(0, |entry| !entry.item.acknowledged && which(entry)) {
             self.queue.remove(sequence);
             self.stats.dropped_unreachable += 1;

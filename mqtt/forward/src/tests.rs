@@ -1,4 +1,6 @@
 mod broken_wire;
+mod bursts;
+mod frames;
 
 use std::time::{Duration, Instant};
 
@@ -14,6 +16,13 @@ pub(crate) fn item(byte: u8) -> Item {
         groups: vec![],
         acknowledged: false,
         message: Bytes::from(vec![byte]),
+        rest: None,
+    }
+}
+
+impl Token for u8 {
+    fn part(&self, _: usize) -> Self {
+        *self
     }
 }
 
@@ -42,7 +51,7 @@ fn after_a_broken_wire_everything_unanswered_is_sent_again_in_order() {
     }
     assert_eq!(sent(&sender.flush(now)), [1, 2, 3]);
     assert_eq!(
-        sender.handle(now, Event::Answers(vec![(2, Outcome::Held)])),
+        sender.handle(now, Event::Answers(vec![(2..3, Outcome::Held)])),
         [Command::Done(2, Outcome::Held)]
     );
     sender.handle(now, Event::Down);
@@ -65,7 +74,10 @@ fn a_silent_peer_s_part_goes_to_the_spool_and_then_counts_as_held() {
     assert_eq!(sender.handle(late, Event::Tick), [], "asked once only");
     assert_eq!(sender.handle(late, Event::Spooled(1)), [Command::Done(1, Outcome::Held)]);
     assert_eq!(sender.stats().spooled, 1);
-    assert_eq!(sender.handle(late, Event::Answers(vec![(1, Outcome::Held)])), [Command::Forget(1)]);
+    assert_eq!(
+        sender.handle(late, Event::Answers(vec![(1..2, Outcome::Held)])),
+        [Command::Forget(1)]
+    );
     assert_eq!(sender.stats(), Stats::default());
 }
 
@@ -91,7 +103,7 @@ fn a_sender_that_has_time_waits_for_a_peer_that_is_only_slow() {
     let mut sender = Sender::new(limits, 1);
     sender.handle(now, Event::Up);
     let late = spooled(&mut sender, 1);
-    let answered = sender.handle(late, Event::Answers(vec![(1, Outcome::Held)]));
+    let answered = sender.handle(late, Event::Answers(vec![(1..2, Outcome::Held)]));
     assert_eq!(answered, [Command::Done(1, Outcome::Held), Command::Forget(1)]);
     let late = spooled(&mut sender, 2);
     sender.handle(late, Event::Down);
@@ -170,7 +182,7 @@ fn what_a_busy_peer_cannot_take_is_spooled_and_offered_again_in_order() {
         append(&mut sender, now, byte);
     }
     sender.flush(now);
-    let answers = vec![(1, Outcome::Held), (2, Outcome::Refused(BUSY))];
+    let answers = vec![(1..2, Outcome::Held), (2..3, Outcome::Refused(BUSY))];
     let commands = sender.handle(now, Event::Answers(answers));
     let [Command::Done(1, Outcome::Held), Command::Spool(items)] = &commands[..] else {
         panic!("{commands:?}")
@@ -191,7 +203,7 @@ fn another_member_takes_what_a_busy_peer_cannot() {
     let (item, token) = (for_group(1), Some(1_u8));
     sender.handle(now, Event::Append { item, token, elsewhere: true, from_link: false });
     sender.flush(now);
-    let busy = Event::Answers(vec![(1, Outcome::Refused(BUSY))]);
+    let busy = Event::Answers(vec![(1..2, Outcome::Refused(BUSY))]);
     assert_eq!(sender.handle(now, busy), [Command::Done(1, Outcome::Refused(BUSY))]);
 }
 
@@ -260,7 +272,8 @@ fn what_was_held_for_a_member_that_has_gone_stays_until_another_one_has_it() {
     let plain = Item { sequence: 8, acknowledged: true, ..item(8) };
     sender.restore(now, vec![held.clone(), plain]);
     assert_eq!(sent(&sender.handle(now, Event::Up)), [7, 8]);
-    let nobody = |sequence| Event::Answers(vec![(sequence, Outcome::NoSubscribers)]);
+    let nobody =
+        |sequence: u64| Event::Answers(vec![(sequence..sequence + 1, Outcome::NoSubscribers)]);
     assert_eq!(sender.handle(now, nobody(7)), [Command::ChooseAgain(vec![held])]);
     assert_eq!(sender.handle(now, nobody(7)), [], "once only");
     assert_eq!(sender.handle(now, nobody(8)), [Command::Forget(6)]);
@@ -310,9 +323,9 @@ fn a_repeat_is_not_delivered_again_but_answered() {
     assert_eq!(first.deliver.len(), 1);
     let again = receiver.items(9, vec![Item { sequence: 5, ..item(5) }]);
     assert_eq!(again, Received::default(), "its answer is still to come");
-    assert!(receiver.done(9, 5, Outcome::NoSubscribers));
+    assert!(receiver.done(9, (5..6, Outcome::NoSubscribers)));
     let third = receiver.items(9, vec![Item { sequence: 5, ..item(5) }]);
-    assert_eq!(third.answers, [(5, Outcome::NoSubscribers)]);
+    assert_eq!(third.answers, [(5..6, Outcome::NoSubscribers)]);
 }
 
 #[test]
@@ -320,56 +333,25 @@ fn what_could_not_be_held_is_delivered_again_and_marked() {
     let mut receiver = Receiver::default();
     let frame = || vec![Item { sequence: 5, ..item(5) }, Item { sequence: 6, ..item(6) }];
     receiver.items(9, frame());
-    receiver.done(9, 5, Outcome::Refused(BUSY));
-    receiver.done(9, 6, Outcome::Held);
+    receiver.done(9, (5..6, Outcome::Refused(BUSY)));
+    receiver.done(9, (6..7, Outcome::Held));
     let again = receiver.items(9, frame());
     assert_eq!(again.deliver, frame()[..1]);
-    assert_eq!((again.again, again.answers), (vec![5], vec![(6, Outcome::Held)]));
+    assert_eq!((again.again, again.answers), (vec![5], vec![(6..7, Outcome::Held)]));
     assert_eq!(receiver.items(9, frame()[..1].to_vec()), Received::default(), "under way");
 }
 
 #[test]
-fn a_frame_of_another_version_names_it() {
-    let mut bytes = Frame::Items { stream: 1, items: vec![item(1)] }.encode();
-    assert_eq!(
-        Frame::decode(&bytes.clone().into()).unwrap(),
-        Frame::Items { stream: 1, items: vec![item(1)] }
-    );
-    bytes[0] = 9;
-    assert!(matches!(Frame::decode(&bytes.into()), Err(BadFrame::Version(9))));
-}
-
-/// The stored and sent format: a change here needs a new version.
-#[test]
-fn the_bytes_of_a_frame_are_golden() {
-    let frame = Frame::Answers { stream: 2, outcomes: vec![(3, Outcome::Refused(0x97))] };
-    assert_eq!(frame.encode(), [1, 1, 2, 1, 3, 2, 0x97]);
-}
-
-/// Release 0.1.0 wrote frames and spools through serde.
-#[test]
-fn frames_have_the_bytes_that_serde_gives_them() {
-    let long = Item { sequence: u64::MAX, lane: 251, message: vec![7; 70_000].into(), ..item(0) };
-    let empty = Item { acknowledged: true, message: Vec::new().into(), ..for_group(2) };
-    let outcomes =
-        vec![(1, Outcome::Held), (300, Outcome::NoSubscribers), (9, Outcome::Refused(1))];
-    let items = Frame::Items { stream: 1 << 40, items: vec![item(1), long, empty] };
-    for frame in [items, Frame::Answers { stream: 7, outcomes }] {
-        let by_serde = bincode::serde::encode_to_vec((1_u8, &frame), bincode::config::standard());
-        assert_eq!(frame.encode(), by_serde.unwrap());
-        assert_eq!(Frame::decode(&frame.encode().into()).unwrap(), frame);
-    }
-}
-
-#[test]
 fn an_item_that_stays_lets_go_of_the_memory_of_its_batch() {
-    let (mut sender, now) = (Sender::new(Limits::default(), 1), Instant::now());
+    let (mut sender, now) = (Sender::<u8>::new(Limits::default(), 1), Instant::now());
     let batch = bytes::Bytes::from(vec![7; 1_000]);
-    let item = Item { message: batch.slice(..1), ..item(0) };
+    let rest =
+        Some(Box::new(spanmq_session::codec::BurstRest { count: 1, bytes: batch.slice(1..4) }));
+    let item = Item { message: batch.slice(..1), rest, ..item(0) };
     sender.handle(now, Event::Append { item, token: Some(0), elsewhere: false, from_link: false });
     sender.handle(now, Event::Tick);
     assert!(!batch.is_unique());
     sender.handle(now, Event::Tick);
     assert!(batch.is_unique());
-    assert_eq!(sender.stats().waiting_bytes, 1);
+    assert_eq!((sender.stats().waiting, sender.stats().waiting_bytes), (2, 5));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use spanmq_queue::{BUSY, Outcome};
 
-use crate::frame::Item;
+use crate::frame::{Answer, Item};
 
 /// The longest that an answer waits.
 pub const ANSWER_DELAY: Duration = Duration::from_millis(10);
@@ -26,7 +26,7 @@ pub enum Urgency {
 impl Urgency {
     /// The urgency once the outcomes are known: a peer that is to pause must hear it now.
     #[must_use]
-    pub fn given(self, outcomes: &[(u64, Outcome)]) -> Self {
+    pub fn given(self, outcomes: &[Answer]) -> Self {
         let is_busy = outcomes.iter().any(|(_, outcome)| *outcome == Outcome::Refused(BUSY));
         if is_busy { Self::Now } else { self }
     }
@@ -41,7 +41,7 @@ pub struct Delayed {
 impl Delayed {
     /// Adds items, and says how soon they are to be answered.
     pub fn add(&mut self, items: &[Item]) -> Urgency {
-        self.bytes += items.iter().map(|item| item.message.len()).sum::<usize>();
+        self.bytes += items.iter().map(Item::weight).sum::<usize>();
         if self.bytes < DELAYED_BYTES_MAX && !items.iter().any(|item| item.acknowledged) {
             return Urgency::Soon;
         }

@@ -1,6 +1,7 @@
 //! Entries by sequence number, and which of them each connection has yet to send.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// Empty slots that are not worth a compaction.
 const SPARE: usize = 1_024;
@@ -17,7 +18,7 @@ pub enum Tier {
 /// How much a tier holds, or may hold.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Entries.
+    /// In all entries.
     pub messages: usize,
     /// Their sizes together.
     pub bytes: usize,
@@ -27,6 +28,10 @@ pub struct Usage {
 pub trait Queued {
     /// In bytes.
     fn size(&self) -> usize;
+    /// How many messages it stands for; it takes as many sequence numbers.
+    fn messages(&self) -> usize {
+        1
+    }
     /// Entries of one lane stay in order.
     fn lane(&self) -> u64;
     /// Which limit it counts against.
@@ -58,7 +63,7 @@ impl<E: Queued> Queue<E> {
     /// Appends an entry and returns the connection that sends it. `sequence` is higher than all before.
     pub fn push(&mut self, sequence: u64, entry: E) -> usize {
         let usage = &mut self.usage[entry.tier() as usize];
-        usage.messages += 1;
+        usage.messages += entry.messages();
         usage.bytes += entry.size();
         let connection = self.connection_of(&entry);
         self.unsent[connection].push_back(sequence);
@@ -70,9 +75,7 @@ impl<E: Queued> Queue<E> {
     pub fn remove(&mut self, sequence: u64) -> Option<E> {
         let index = self.index_of(sequence)?;
         let entry = self.slots[index].1.take()?;
-        let usage = &mut self.usage[entry.tier() as usize];
-        usage.messages -= 1;
-        usage.bytes -= entry.size();
+        self.uncount(&entry);
         let connection = self.connection_of(&entry);
         if self.next_unsent(connection) == Some(sequence) {
             self.mark_sent(connection);
@@ -83,6 +86,35 @@ impl<E: Queued> Queue<E> {
             self.compact();
         }
         Some(entry)
+    }
+
+    fn uncount(&mut self, entry: &E) {
+        let usage = &mut self.usage[entry.tier() as usize];
+        usage.messages -= entry.messages();
+        usage.bytes -= entry.size();
+    }
+
+    /// Replaces each entry from `sequence` on by its `parts`, which have its lane and take its sequence
+    /// numbers one by one. They count as sent if it did.
+    pub fn split_from<P>(&mut self, sequence: u64, mut parts: impl FnMut(E) -> P)
+    where
+        P: Iterator<Item = E>,
+    {
+        let next_unsent: Vec<_> = self.unsent.iter().map(|it| it.front().copied()).collect();
+        for unsent in &mut self.unsent {
+            unsent.truncate(unsent.partition_point(|it| *it < sequence));
+        }
+        let slots: Vec<_> = self.slots.drain(self.start_of(sequence)..).collect();
+        for (first, entry) in slots {
+            let Some(entry) = entry else { continue };
+            self.uncount(&entry);
+            for (sequence, part) in (first..).zip(parts(entry)) {
+                let connection = self.push(sequence, part);
+                if next_unsent[connection].is_none_or(|next| first < next) {
+                    self.unsent[connection].pop_back();
+                }
+            }
+        }
     }
 
     fn compact(&mut self) {
@@ -100,6 +132,12 @@ impl<E: Queued> Queue<E> {
     #[must_use]
     pub fn next_unsent(&self, connection: usize) -> Option<u64> {
         self.unsent.get(connection)?.front().copied()
+    }
+
+    /// No fewer than the entries that `connection` has yet to send.
+    #[must_use]
+    pub fn unsent(&self, connection: usize) -> usize {
+        self.unsent.get(connection).map_or(0, VecDeque::len)
     }
 
     /// Moves `connection` past [`Queue::next_unsent`].
@@ -172,6 +210,13 @@ impl<E: Queued> Queue<E> {
         self.slots.range(self.start_of(sequence)..).filter_map(|(_, entry)| entry.as_ref())
     }
 
+    /// The first entry that begins within `sequences`.
+    #[must_use]
+    pub fn first_in(&self, sequences: Range<u64>) -> Option<&E> {
+        let slots = self.slots.range(self.start_of(sequences.start)..);
+        slots.take_while(|(found, _)| *found < sequences.end).find_map(|(_, entry)| entry.as_ref())
+    }
+
     /// As [`Queue::iter_from`].
     pub fn iter_mut_from(&mut self, sequence: u64) -> impl Iterator<Item = &mut E> {
         self.slots.range_mut(self.start_of(sequence)..).filter_map(|(_, entry)| entry.as_mut())
@@ -182,6 +227,9 @@ impl<E: Queued> Queue<E> {
     }
 
     fn start_of(&self, sequence: u64) -> usize {
+        if self.slots.front().is_none_or(|(first, _)| *first >= sequence) {
+            return 0;
+        }
         self.slots.partition_point(|(found, _)| *found < sequence)
     }
 

@@ -13,6 +13,7 @@ pub(crate) mod standby;
 pub(crate) mod sys;
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -280,9 +281,9 @@ impl BrokerHandle {
         done: Done<Outcomes>,
     ) {
         let mailbox = self.worker(lane);
-        let bytes = batch.iter().map(|forward| forward.record.len()).sum();
-        if self.has_room(&mailbox, batch.len(), bytes) {
-            self.metrics().messages_from_peers.add(batch.len() as u64);
+        let (messages, bytes) = PeerMessage::measure(&batch);
+        if self.has_room(&mailbox, messages, bytes) {
+            self.metrics().messages_from_peers.add(messages as u64);
             mailbox.send(Mail::FromPeer { from, batch, done });
         } else {
             done.answer(Outcomes::All(Outcome::Refused(BUSY)));
@@ -305,12 +306,13 @@ impl BrokerHandle {
     /// A batch of several lanes: one part per worker, one answer when all parts are held.
     fn receive_mixed(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let workers = self.shared().workers.len();
-        let (total, share) = (batch.len(), batch.len() * 3 / 2 / workers);
-        let mut parts: Vec<(Vec<usize>, Vec<PeerMessage>)> =
+        let (mut total, share) = (0, batch.len() * 3 / 2 / workers);
+        let mut parts: Vec<(Vec<Range<usize>>, Vec<PeerMessage>)> =
             (0..workers).map(|_| (Vec::with_capacity(share), Vec::with_capacity(share))).collect();
-        for (index, forward) in batch.into_iter().enumerate() {
+        for forward in batch {
             let part = &mut parts[(forward.lane % workers as u64) as usize];
-            part.0.push(index);
+            part.0.push(total..total + forward.messages());
+            total += forward.messages();
             part.1.push(forward);
         }
         parts.retain(|(indexes, _)| !indexes.is_empty());
@@ -322,7 +324,7 @@ impl BrokerHandle {
             let done = Done::new(move |outcomes: Option<Outcomes>| {
                 // If a worker ends before it answers, the whole batch is dropped unanswered.
                 let Some(outcomes) = outcomes else { return };
-                let part = indexes.into_iter().zip((0..).map(|at| outcomes.get(at)));
+                let part = indexes.into_iter().flatten().zip((0..).map(|at| outcomes.get(at)));
                 if let Some((done, all)) = gather.lock().add(part) {
                     done.answer(Outcomes::Each(all));
                 }

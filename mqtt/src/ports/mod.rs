@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use spanmq_session::codec::encode_message;
+use spanmq_session::codec::{BurstRest, encode_message};
 use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId, Opaque, Reply};
@@ -140,6 +140,8 @@ pub struct Forward {
 pub struct PeerMessage {
     /// The encoded message.
     pub record: Bytes,
+    /// The other messages, if it is a burst. Each has an outcome of its own.
+    pub rest: Option<Box<BurstRest>>,
     /// It was refused before, so some sessions may have it: see [`Message::repeated`].
     pub is_repeated: bool,
     /// As in [`Forward`].
@@ -151,6 +153,16 @@ pub struct PeerMessage {
 }
 
 impl PeerMessage {
+    /// The messages and bytes of a batch.
+    pub(crate) fn measure(batch: &[Self]) -> (usize, usize) {
+        let bytes = |it: &Self| it.record.len() + it.rest.as_ref().map_or(0, |it| it.bytes.len());
+        (batch.iter().map(Self::messages).sum(), batch.iter().map(bytes).sum())
+    }
+
+    pub(crate) fn messages(&self) -> usize {
+        1 + self.rest.as_ref().map_or(0, |rest| rest.count as usize)
+    }
+
     /// For plain subscribers; `None` if it is too large for a record.
     #[must_use]
     pub fn plain(message: &Message, lane: u64) -> Option<Self> {
@@ -158,6 +170,7 @@ impl PeerMessage {
         encode_message(message, spanmq_clock::Instant::now(), &mut record).ok()?;
         Some(Self {
             record: record.into(),
+            rest: None,
             is_repeated: false,
             plain: true,
             groups: Vec::new(),

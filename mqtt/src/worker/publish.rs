@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use spanmq_queue::{Gather, lane_of};
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
-use spanmq_topic::SharedFilter;
+use spanmq_topic::{SharedFilter, TopicName};
 
 use super::flush::CommandWaiter;
 use super::mail::{Delivery, SlotKey, TicketAddress};
@@ -99,9 +99,22 @@ impl Worker {
 
     /// Plain subscribers of this node, on this worker and the others.
     pub(super) fn route_local(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
+        let workers = self.workers_for(&message.topic);
+        self.route_to_workers(message, workers, ticket)
+    }
+
+    /// The workers that may have plain subscribers, as bits.
+    pub(super) fn workers_for(&mut self, topic: &TopicName) -> u64 {
+        if self.shared.workers.len() == 1 { 1 << self.id } else { self.view.workers(topic) }
+    }
+
+    pub(super) fn route_to_workers(
+        &mut self,
+        message: &Arc<Message>,
+        workers: u64,
+        ticket: Option<u32>,
+    ) -> bool {
         let own = 1u64 << self.id;
-        let only_worker = self.shared.workers.len() == 1;
-        let workers = if only_worker { own } else { self.view.workers(&message.topic) };
         let mut matched = false;
         if workers & own != 0 {
             matched |= self.deliver_plain(message, ticket);
@@ -217,7 +230,7 @@ impl Worker {
         self.answer_outer(batch, None);
     }
 
-    fn answer_outer(&mut self, batch: u32, answer: Option<(usize, Outcome)>) {
+    pub(super) fn answer_outer(&mut self, batch: u32, answer: Option<(usize, Outcome)>) {
         let Some(gather) = self.batches.get_mut(batch as usize) else { return };
         if let Some((done, outcomes)) = gather.add(answer) {
             self.batches.remove(batch as usize);

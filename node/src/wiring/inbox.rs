@@ -4,7 +4,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use spanmq_forward::{ANSWER_DELAY, Delayed, Frame, Item, Receiver, Urgency};
+use spanmq_forward::{
+    ANSWER_DELAY, Answer, Delayed, Frame, Item, Receiver, Urgency, Version, push_answer,
+};
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::{Done, Outcome, Outcomes, PeerMessage};
 use spanmq_port::{WireAcker, WireInbound};
@@ -18,7 +20,7 @@ const ANSWERS_WAITING_MAX: usize = 16_384;
 
 /// A frame of answers.
 #[derive(Debug, PartialEq, Eq)]
-struct Answer {
+struct Reply {
     sequence: u64,
     body: Vec<u8>,
     urgency: Urgency,
@@ -26,18 +28,20 @@ struct Answer {
 
 /// Answers on their way back to one peer.
 struct Answers {
-    sender: mpsc::Sender<Answer>,
+    sender: mpsc::Sender<Reply>,
     /// Ends the delay.
     hurry: Arc<Notify>,
     overflow: Notify,
+    /// That of the peer's frames: it reads what it writes.
+    version: Mutex<Version>,
 }
 
 impl Answers {
     /// One that finds no room is dropped with its wire: the peer sends the items again on the next,
     /// and the receiver knows the answers.
     fn give(&self, sequence: u64, frame: &Frame, urgency: Urgency) {
-        let answer = Answer { sequence, body: frame.encode(), urgency };
-        if let Err(TrySendError::Full(_)) = self.sender.try_send(answer) {
+        let reply = Reply { sequence, body: frame.encode(*self.version.lock()), urgency };
+        if let Err(TrySendError::Full(_)) = self.sender.try_send(reply) {
             self.overflow.notify_one();
         }
         if urgency == Urgency::Now {
@@ -54,7 +58,7 @@ impl Drop for Answers {
 
 /// Answers come from workers, which must not wait for a socket, so this task passes them on.
 async fn send_answers(
-    mut outgoing: mpsc::Receiver<Answer>,
+    mut outgoing: mpsc::Receiver<Reply>,
     hurry: Arc<Notify>,
     acker: WireAcker,
     delay: Duration,
@@ -64,7 +68,7 @@ async fn send_answers(
             let _ = tokio::time::timeout(delay, hurry.notified()).await;
         }
         let mut next = Some(first);
-        while let Some(Answer { sequence, body, .. }) = next {
+        while let Some(Reply { sequence, body, .. }) = next {
             if acker.ack(sequence, body.into()).await.is_err() {
                 return;
             }
@@ -83,9 +87,10 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     /// Adds a wire, for as long as its [`Answers`] are held.
-    fn open(&mut self) -> (Arc<Answers>, mpsc::Receiver<Answer>) {
+    fn open(&mut self) -> (Arc<Answers>, mpsc::Receiver<Reply>) {
         let (sender, outgoing) = mpsc::channel(ANSWERS_WAITING_MAX);
-        let answers = Arc::new(Answers { sender, hurry: Arc::default(), overflow: Notify::new() });
+        let (hurry, overflow, version) = Default::default();
+        let answers = Arc::new(Answers { sender, hurry, overflow, version });
         self.wires.retain(|wire| wire.strong_count() > 0);
         self.wires.push(Arc::downgrade(&answers));
         (answers, outgoing)
@@ -93,12 +98,12 @@ impl Inbox {
 
     /// Answers on every wire: the peer may have given up the one that brought the items, and the repeat of
     /// an item that is under way gets no answer of its own.
-    fn done(&mut self, stream: u64, outcomes: Vec<(u64, Outcome)>, urgency: Urgency) {
-        for (sequence, outcome) in &outcomes {
-            self.receiver.done(stream, *sequence, *outcome);
+    fn done(&mut self, stream: u64, outcomes: Vec<Answer>, urgency: Urgency) {
+        for answer in &outcomes {
+            self.receiver.done(stream, answer.clone());
         }
         let urgency = urgency.given(&outcomes);
-        let last = outcomes.last().map_or(0, |(sequence, _)| *sequence);
+        let last = outcomes.last().map_or(0, |(sequences, _)| sequences.end - 1);
         let frame = Frame::Answers { stream, outcomes };
         for wire in self.wires.iter().filter_map(Weak::upgrade) {
             wire.give(last, &frame, urgency);
@@ -127,7 +132,8 @@ pub(super) async fn receive(
         };
         let Some(frame) = frame else { return };
         match Frame::decode(&frame.body) {
-            Ok(Frame::Items { stream, items }) => {
+            Ok((Frame::Items { stream, items }, version)) => {
+                *answers.version.lock() = version;
                 let received = inbox.lock().receiver.items(stream, items);
                 if !received.answers.is_empty() {
                     let frame = Frame::Answers { stream, outcomes: received.answers };
@@ -136,7 +142,7 @@ pub(super) async fn receive(
                 let items = (received.deliver, received.again);
                 deliver((&broker, from), &inbox, stream, items, answers.clone());
             }
-            Ok(Frame::Answers { .. }) => {}
+            Ok((Frame::Answers { .. }, _)) => {}
             Err(error) => {
                 tracing::warn!(%error, "a peer sent what we cannot read; the wire is closed");
                 return;
@@ -152,12 +158,12 @@ fn deliver(
     (items, again): (Vec<Item>, Vec<u64>),
     wire: Arc<Answers>,
 ) {
-    let sequences: Vec<u64> = items.iter().map(|item| item.sequence).collect();
+    let sequences: Vec<_> = items.iter().map(Item::sequences).collect();
     let urgency = inbox.lock().delayed.add(&items);
-    let arrived = |Item { sequence, lane, plain, groups, message, .. }| {
+    let arrived = |Item { sequence, lane, plain, groups, message, rest, .. }| {
         // Sessions that have it already take QoS 2 no second time.
-        let is_repeated = again.contains(&sequence);
-        PeerMessage { record: message, is_repeated, plain, groups, lane }
+        let is_repeated = again.binary_search(&sequence).is_ok();
+        PeerMessage { record: message, rest, is_repeated, plain, groups, lane }
     };
     let messages = items.into_iter().map(arrived).collect();
     let (inbox, stopping) = (inbox.clone(), broker.clone());
@@ -168,8 +174,11 @@ fn deliver(
         }
         let outcome =
             |index| outcomes.as_ref().map_or(Outcome::Refused(0x80), |all| all.get(index));
-        let known = sequences.iter().enumerate().map(|(index, seq)| (*seq, outcome(index)));
-        inbox.lock().done(stream, known.collect(), urgency);
+        let mut known = Vec::new();
+        for (index, sequence) in sequences.into_iter().flatten().enumerate() {
+            push_answer(&mut known, (sequence..sequence + 1, outcome(index)));
+        }
+        inbox.lock().done(stream, known, urgency);
         // Held until now, so that a home that is handed over still gives its last answers.
         drop(wire);
     });
@@ -184,8 +193,7 @@ mod tests {
     use super::*;
 
     fn item() -> Item {
-        let (groups, message) = Default::default();
-        Item { sequence: 1, lane: 0, plain: true, groups, acknowledged: true, message }
+        Item { sequence: 1, acknowledged: true, ..Item::default() }
     }
 
     #[test]
@@ -195,10 +203,10 @@ mod tests {
         assert_eq!(inbox.receiver.items(7, vec![item()]).deliver.len(), 1);
         let (_next, mut outgoing) = inbox.open();
         assert_eq!(inbox.receiver.items(7, vec![item()]), Default::default());
-        let outcomes = vec![(1, Outcome::Held)];
+        let outcomes = vec![(1..2, Outcome::Held)];
         inbox.done(7, outcomes.clone(), Urgency::Now);
-        let body = Frame::Answers { stream: 7, outcomes }.encode();
-        assert_eq!(outgoing.try_recv(), Ok(Answer { sequence: 1, body, urgency: Urgency::Now }));
+        let body = Frame::Answers { stream: 7, outcomes }.encode(Version::Singles);
+        assert_eq!(outgoing.try_recv(), Ok(Reply { sequence: 1, body, urgency: Urgency::Now }));
     }
 
     /// The peer's end of a wire, and what holds ours open.
@@ -220,13 +228,13 @@ mod tests {
         let (mut session, answers) = wire(&mut inbox, Duration::from_secs(3_600));
         let urgent = [(Outcome::Held, Urgency::Now), (Outcome::Refused(BUSY), Urgency::Soon)];
         for (outcome, urgency) in urgent {
-            inbox.done(7, vec![(1, Outcome::Held)], Urgency::Soon);
+            inbox.done(7, vec![(1..2, Outcome::Held)], Urgency::Soon);
             assert_eq!(next(&mut session, 20).await, None);
-            inbox.done(7, vec![(2, outcome)], urgency);
+            inbox.done(7, vec![(2..3, outcome)], urgency);
             assert_eq!(next(&mut session, 10_000).await, Some(1));
             assert_eq!(next(&mut session, 10_000).await, Some(2));
         }
-        inbox.done(7, vec![(3, Outcome::Held)], Urgency::Soon);
+        inbox.done(7, vec![(3..4, Outcome::Held)], Urgency::Soon);
         assert_eq!(next(&mut session, 20).await, None);
         drop(answers);
         assert_eq!(next(&mut session, 10_000).await, Some(3));
@@ -236,7 +244,7 @@ mod tests {
     async fn an_answer_that_stays_alone_goes_after_the_delay() {
         let mut inbox = Inbox::default();
         let (mut session, _answers) = wire(&mut inbox, ANSWER_DELAY);
-        inbox.done(7, vec![(1, Outcome::Held)], Urgency::Soon);
+        inbox.done(7, vec![(1..2, Outcome::Held)], Urgency::Soon);
         assert_eq!(next(&mut session, 10_000).await, Some(1));
     }
 }

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use spanmq_forward::{
-    Command, Event, Frame, Item, Limits, Overflow, Process, Sender, Stats, first_sequence,
+    Command, Event, Frame, Item, Limits, Overflow, Process, Sender, Stats, Version, first_sequence,
 };
 use spanmq_mqtt::metrics::Counter;
-use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
+use spanmq_mqtt::ports::Outcome;
 use spanmq_mqtt::{BrokerHandle, FullQueues};
 use spanmq_port::WireSession;
 use spanmq_queue::Gather;
@@ -28,7 +28,7 @@ use spanmq_state::NodeId;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
 
-use self::batch::{Batch, Entry};
+use self::batch::{Batch, Entry, Waiting};
 use super::home_router::{HomeRouter, Lane, Location};
 use super::relay::Relays;
 use super::spool::{Opened, PeerSpool};
@@ -41,6 +41,8 @@ const BATCHES_WAITING_MAX: usize = 4_096;
 const FRAMES_AT_ONCE: usize = 64;
 /// Parts of the spool for which other members have been found and that are not noted yet.
 const CHOSEN_WAITING_MAX: usize = 256;
+/// The protocol of the cluster port from which on a peer reads [`Version::Bursts`].
+const BURSTS_PROTOCOL: u16 = 2;
 /// How often a queue looks at the clock.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -143,26 +145,12 @@ impl PeerPort {
     }
 }
 
-/// Who waits for one item.
-struct Token {
-    gather: Arc<BatchOutcomes>,
-    index: usize,
-}
-
-type BatchOutcomes = Mutex<Gather<Outcome, Done<Outcomes>>>;
-
-fn add_outcomes(gather: &BatchOutcomes, part: impl IntoIterator<Item = (usize, Outcome)>) {
-    if let Some((done, outcomes)) = gather.lock().add(part) {
-        done.answer(Outcomes::Each(outcomes));
-    }
-}
-
 /// The queue towards one peer, with its wire and its spool.
 struct PeerQueue {
     common: Arc<Common>,
     node: NodeId,
     location: Location,
-    machine: Sender<Token>,
+    machine: Sender<Waiting>,
     /// The machine's next sequence number, for the next run of the queue.
     next: Arc<AtomicU64>,
     stream: u64,
@@ -256,37 +244,37 @@ impl PeerQueue {
         }
     }
 
-    fn append(&mut self, Batch { entries, done }: Batch) {
+    fn append(&mut self, batch: Batch) {
         let now = Instant::now();
         #[cfg(feature = "testing")]
         fail::fail_point!("peers::queue");
-        // One part for each message that a publisher waits for, and one for all the others.
-        let parts = entries.iter().filter(|entry| entry.item.acknowledged).count() + 1;
-        let gather = Gather::new(vec![Outcome::Held; entries.len()], parts, done);
-        let gather = Arc::new(Mutex::new(gather));
-        for (index, Entry { item, elsewhere, from_link }) in entries.into_iter().enumerate() {
+        let (messages, Batch { entries, done }) = (batch.messages(), batch);
+        let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
+        // One more part, beyond the messages, ends it if nobody waits.
+        let parts = awaited.map(Item::messages).sum::<usize>() + 1;
+        let gather = Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; messages], parts, done)));
+        let waiting = |indexes| Waiting { gather: gather.clone(), indexes };
+        let mut indexes = 0..0;
+        for Entry { item, elsewhere, from_link } in entries {
+            indexes = indexes.end..indexes.end + item.messages();
+            let token = item.acknowledged.then(|| waiting(indexes.clone()));
             if item.message.is_empty() {
-                if item.acknowledged {
-                    add_outcomes(&gather, [(index, Outcome::Refused(0x95))]);
-                }
+                token.into_iter().for_each(|token| token.answer(Outcome::Refused(0x95)));
                 continue;
             }
-            let token = item.acknowledged.then(|| Token { gather: gather.clone(), index });
             let commands =
                 self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
             // Nothing is sent here: these are refusals, and what the spool may forget later, too.
-            commands.into_iter().for_each(|command| self.finish(command));
+            for command in commands {
+                if let Command::Done(token, outcome) = command {
+                    token.answer(outcome);
+                }
+            }
         }
-        add_outcomes(&gather, []);
+        waiting(messages..messages + 1).answer(Outcome::Held);
     }
 
-    fn finish(&self, command: Command<Token>) {
-        if let Command::Done(token, outcome) = command {
-            add_outcomes(&token.gather, [(token.index, outcome)]);
-        }
-    }
-
-    async fn perform(&mut self, commands: Vec<Command<Token>>) {
+    async fn perform(&mut self, commands: Vec<Command<Waiting>>) {
         for command in commands {
             match command {
                 Command::Send(items) => self.send(items).await,
@@ -299,7 +287,7 @@ impl PeerQueue {
                     tokio::spawn(regroup::choose_again(self.node, broker, items, chosen));
                 }
                 Command::ChooseEvictions(items) => self.choose(items),
-                done @ Command::Done(..) => self.finish(done),
+                Command::Done(token, outcome) => token.answer(outcome),
             }
         }
     }
@@ -315,14 +303,14 @@ impl PeerQueue {
     async fn send(&mut self, items: Vec<Item>) {
         let Some(session) = &self.session else { return };
         let last = items.last().map_or(0, |item| item.sequence);
-        let frame = Frame::Items { stream: self.stream, items }.encode();
+        let frame = Frame::Items { stream: self.stream, items }.encode(self.machine.version());
         // A session that has ended says so at its acks; what was sent comes again on the next.
         let _ = session.tx().send(last, frame.into()).await;
     }
 
     async fn acknowledged(&mut self, ack: Option<Bytes>) {
         let event = match ack.map(|body| Frame::decode(&body)) {
-            Some(Ok(Frame::Answers { stream, outcomes })) if stream == self.stream => {
+            Some(Ok((Frame::Answers { stream, outcomes }, _))) if stream == self.stream => {
                 Event::Answers(outcomes)
             }
             Some(Ok(_)) => return,
@@ -359,6 +347,8 @@ impl PeerQueue {
         let Some(session) = session else { return };
         let peer = session.peer();
         let process = peer.map(|it| Process { node: it.node_id.0, incarnation: it.incarnation });
+        let is_older = peer.is_some_and(|it| it.protocol < BURSTS_PROTOCOL);
+        self.machine.set_version(if is_older { Version::Singles } else { Version::Bursts });
         self.session = Some(session);
         let now = Instant::now();
         let mut commands = self.machine.handle(now, Event::Reached(process));

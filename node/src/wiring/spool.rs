@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 
-use spanmq_forward::{Frame, Item};
+use spanmq_forward::{Frame, Item, Version};
 use spanmq_segment::{Replayed, SegmentError, Spool};
 
 /// Records in one write when all of them are written anew.
@@ -49,7 +49,7 @@ impl PeerSpool {
         if spool.dir.exists() {
             spool.files = Some(Spool::open(&spool.dir, fsync, |replayed| match replayed {
                 Replayed::Message(record, bytes) => {
-                    if let Ok(Frame::Items { stream, items }) = Frame::decode(&bytes.into()) {
+                    if let Ok((Frame::Items { stream, items }, _)) = Frame::decode(&bytes.into()) {
                         found.extend(
                             items.into_iter().map(|it| (it.sequence, (record, stream, it))),
                         );
@@ -83,7 +83,7 @@ impl PeerSpool {
         };
         let records: Vec<Vec<u8>> = items
             .iter()
-            .map(|item| Frame::Items { stream, items: vec![item.clone()] }.encode())
+            .map(|item| Frame::Items { stream, items: vec![item.clone()] }.encode(Version::Singles))
             .collect();
         let first = files.append(&records)?;
         self.records.extend((first..).zip(items.iter().map(|item| item.sequence)));
@@ -125,8 +125,7 @@ mod tests {
     use super::*;
 
     fn item(sequence: u64) -> Item {
-        let (message, groups) = (vec![1; 10].into(), Vec::new());
-        Item { sequence, lane: 0, plain: true, groups, acknowledged: true, message }
+        Item { sequence, acknowledged: true, message: vec![1; 10].into(), ..Item::default() }
     }
 
     #[test]

@@ -151,7 +151,15 @@ mod tests {
 
     fn append(sequence: u64) -> Work {
         let (message, groups) = (vec![1].into(), Vec::new());
-        let item = Item { sequence, lane: 0, plain: true, groups, acknowledged: true, message };
+        let item = Item {
+            sequence,
+            lane: 0,
+            plain: true,
+            groups,
+            acknowledged: true,
+            message,
+            rest: None,
+        };
         Work::Append { stream: 1, items: vec![item] }
     }
 

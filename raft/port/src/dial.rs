@@ -107,6 +107,7 @@ async fn greet(
 
 pub(crate) fn peer_id(hello: crate::Hello) -> PeerId {
     PeerId(Arc::new(PeerInfo {
+        protocol: hello.protocol_version,
         node_id: hello.node_id,
         node_name: hello.node_name,
         cluster_id: hello.cluster_id,

@@ -7,8 +7,8 @@ use crate::{
     identity::{ClusterId, Identity, InstanceId, Known, NodeId},
 };
 
-/// The newest protocol that this build speaks.
-pub const PROTOCOL_VERSION: u16 = 1;
+/// The newest protocol that this build speaks. From 2 on, wires for messages take bursts.
+pub const PROTOCOL_VERSION: u16 = 2;
 /// The oldest protocol that this build still speaks (rolling upgrades).
 pub const PROTOCOL_OLDEST: u16 = 1;
 /// Longest node or cluster name that a peer may show.
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn members_of_one_cluster_talk() {
         let (a, b) = (hello(1, Some(7), Purpose::Raft), hello(2, Some(7), Purpose::Raft));
-        assert_eq!(both(&a, &b), (Ok(1), Ok(1)));
+        assert_eq!(both(&a, &b), (Ok(PROTOCOL_VERSION), Ok(PROTOCOL_VERSION)));
     }
 
     #[test]
@@ -297,7 +297,7 @@ mod tests {
         let member = |purpose| hello(2, Some(7), purpose);
         assert_eq!(
             both(&hello(0, None, Purpose::Join), &member(Purpose::Join)),
-            (Ok(1), Ok(1)),
+            (Ok(PROTOCOL_VERSION), Ok(PROTOCOL_VERSION)),
             "no number is needed to join"
         );
         let blank = hello(1, None, Purpose::Raft);
@@ -324,9 +324,9 @@ mod tests {
         let old = Known::Member(InstanceId([99; 16]));
         let refused = check(Side::Acceptor, &ours, &theirs, old);
         assert!(matches!(refused, Err(Refusal::ReusedNodeId { .. })));
-        assert_eq!(check(Side::Acceptor, &ours, &theirs, Known::Removed), Ok(1));
+        assert_eq!(check(Side::Acceptor, &ours, &theirs, Known::Removed), Ok(PROTOCOL_VERSION));
         let same = Known::Member(theirs.instance);
-        assert_eq!(check(Side::Acceptor, &ours, &theirs, same), Ok(1));
+        assert_eq!(check(Side::Acceptor, &ours, &theirs, same), Ok(PROTOCOL_VERSION));
     }
 
     #[test]

@@ -38,6 +38,8 @@ pub struct PeerInfo {
     pub cluster_id: Option<ClusterId>,
     pub instance: InstanceId,
     pub incarnation: u64,
+    /// The newest protocol that it speaks.
+    pub protocol: u16,
     /// What the connection is for.
     pub purpose: Purpose,
     /// Where members reach it; older versions do not say so.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use rand::Rng;
-use spanmq_forward::{Command, Event, Item, Limits, Outcome, Receiver, Sender};
+use spanmq_forward::{Answer, Command, Event, Item, Limits, Outcome, Receiver, Sender};
 
 use super::{Bug, Node, World};
 
@@ -31,7 +31,7 @@ pub(super) struct Publisher {
 struct Wire {
     epoch: u64,
     frames: VecDeque<Vec<Item>>,
-    answers: Vec<(u64, Outcome)>,
+    answers: Vec<Answer>,
 }
 
 /// What a server knows of publishers. It ends with the epoch.
@@ -73,8 +73,7 @@ impl Publisher {
         commands.extend(self.queue.handle(now, Event::Tick));
         if let Some(lane) = message.filter(|_| self.queue.stats().waiting < WINDOW) {
             // The lane stands for the message's id.
-            let (groups, message) = Default::default();
-            let item = Item { sequence: 0, lane, plain: true, groups, acknowledged: true, message };
+            let item = Item { lane, plain: true, acknowledged: true, ..Item::default() };
             let append =
                 Event::Append { item, token: Some(lane), elsewhere: false, from_link: false };
             commands.extend(self.queue.handle(now, append));
@@ -137,15 +136,12 @@ impl World {
         while let Some(inbox) = self.nodes[at].serving.as_mut().map(|it| &mut it.inbox)
             && let Some(due) = inbox.unanswered.pop_front_if(|it| it.end <= confirmed)
         {
-            inbox.receivers.entry(due.publisher).or_default().done(
-                due.stream,
-                due.sequence,
-                Outcome::Held,
-            );
+            let answer = (due.sequence..due.sequence + 1, Outcome::Held);
+            inbox.receivers.entry(due.publisher).or_default().done(due.stream, answer.clone());
             if self.nodes[due.publisher].publisher.stream == due.stream
                 && let Some(wire) = self.wire(due.publisher, at)
             {
-                wire.answers.push((due.sequence, Outcome::Held));
+                wire.answers.push(answer);
             }
         }
     }

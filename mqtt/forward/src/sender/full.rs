@@ -3,10 +3,10 @@
 use spanmq_queue::Outcome;
 
 use super::{Limits, Overflow, Sender, SpoolState};
-use crate::event::Command;
+use crate::event::{Command, Token};
 use crate::frame::Item;
 
-impl<T> Sender<T> {
+impl<T: Token> Sender<T> {
     /// With copies nothing in the queue is acknowledged yet, so publishers are refused and try again.
     pub(super) fn overflow(&self) -> Overflow {
         if self.replicated { Overflow::Refuse } else { self.limits.overflow }
@@ -19,6 +19,9 @@ impl<T> Sender<T> {
 
     /// Asks what is to be evicted when less than an eighth of the queue is free.
     pub(super) fn choose_evictions(&mut self, out: &mut Vec<Command<T>>) {
+        if !self.is_half_empty() {
+            self.split_bursts();
+        }
         let Limits { items_max, bytes_max, .. } = self.limits;
         let is_short = self.stats().waiting > items_max - items_max.div_ceil(8)
             || self.stats().waiting_bytes > bytes_max - bytes_max.div_ceil(8);
@@ -66,14 +69,7 @@ mod tests {
     use crate::event::Event;
 
     fn append(sender: &mut Sender<u8>, now: Instant, byte: u8) -> Vec<Command<u8>> {
-        let item = Item {
-            sequence: 0,
-            lane: 0,
-            plain: true,
-            groups: vec![],
-            acknowledged: false,
-            message: vec![byte].into(),
-        };
+        let item = crate::tests::item(byte);
         let event = Event::Append { item, token: Some(byte), elsewhere: false, from_link: false };
         sender.handle(now, event)
     }

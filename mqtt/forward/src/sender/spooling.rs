@@ -5,9 +5,9 @@ use std::time::Instant;
 use spanmq_queue::{BUSY, Outcome, UNREACHABLE};
 
 use super::{Sender, SpoolState, Unanswered};
-use crate::event::Command;
+use crate::event::{Command, Token};
 
-impl<T> Sender<T> {
+impl<T: Token> Sender<T> {
     /// Says whether the peer keeps its sessions on several disks. The one disk under the spool is then no
     /// substitute: publishers wait for the peer's own answer, and a full queue refuses them.
     pub fn set_replicated(&mut self, replicated: bool) {
@@ -65,7 +65,7 @@ impl<T> Sender<T> {
         let late =
             |e: &Unanswered<T>| now.saturating_duration_since(e.since) >= self.limits.patience;
         let Some(last) = self.queue.iter_from(0).rfind(|e| late(e)) else { return };
-        self.spool_through(last.item.sequence, out);
+        self.spool_through(last.item.sequences().end - 1, out);
         if !self.up {
             // QoS 0 waits for a wire that is being opened, not for a peer that is unreachable.
             let patience = self.limits.patience;
@@ -75,6 +75,7 @@ impl<T> Sender<T> {
 
     /// Asks the spool to write the entries up to `last` that must be kept.
     pub(super) fn spool_through(&mut self, last: u64, out: &mut Vec<Command<T>>) {
+        self.split_bursts();
         // All before the last one that was asked for are settled: look at the rest only.
         let asked = self.queue.iter_from(0).rfind(|e| e.spool != SpoolState::Not);
         let first = asked.map_or(0, |entry| entry.item.sequence + 1);

@@ -29,19 +29,19 @@ fn step() -> impl Strategy<Value = Step> {
 
 struct World {
     now: Instant,
-    sender: Sender<u32>,
+    sender: Sender<u64>,
     receiver: Receiver,
     to_peer: Vec<Vec<Item>>,
-    to_sender: Vec<(u64, Outcome)>,
+    to_sender: Vec<Answer>,
     undone: Vec<u64>,
-    delivered: Vec<u32>,
-    refused: std::collections::HashSet<u32>,
-    answered: Vec<u32>,
-    appended: u32,
+    delivered: Vec<u64>,
+    refused: std::collections::HashSet<u64>,
+    answered: Vec<u64>,
+    appended: u64,
 }
 
 impl World {
-    fn perform(&mut self, commands: Vec<Command<u32>>) {
+    fn perform(&mut self, commands: Vec<Command<u64>>) {
         for command in commands {
             match command {
                 Command::Send(items) => self.to_peer.push(items),
@@ -59,15 +59,15 @@ impl World {
         }
     }
 
-    fn event(&mut self, event: Event<u32>) {
+    fn event(&mut self, event: Event<u64>) {
         let commands = self.sender.handle(self.now, event);
         self.perform(commands);
     }
 
     fn answer(&mut self, outcome: Outcome) {
         for sequence in std::mem::take(&mut self.undone) {
-            self.receiver.done(1, sequence, outcome);
-            self.to_sender.push((sequence, outcome));
+            self.receiver.done(1, (sequence..sequence + 1, outcome));
+            self.to_sender.push((sequence..sequence + 1, outcome));
         }
         let answers = std::mem::take(&mut self.to_sender);
         self.event(Event::Answers(answers));
@@ -102,7 +102,7 @@ impl World {
                 let received = self.receiver.items(1, items);
                 for item in received.deliver {
                     self.undone.push(item.sequence);
-                    let number = u32::from_be_bytes(item.message[..].try_into().unwrap());
+                    let number = u64::from_be_bytes(item.message[..].try_into().unwrap());
                     let is_new = !self.delivered.contains(&number);
                     assert!(is_new || self.refused.remove(&number), "{number} is doubled");
                     self.delivered.extend(is_new.then_some(number));
@@ -113,7 +113,7 @@ impl World {
             // Sessions have it in memory all the same.
             Step::Busy => {
                 // The first item has number 1 and message 0.
-                self.refused.extend(self.undone.iter().map(|sequence| *sequence as u32 - 1));
+                self.refused.extend(self.undone.iter().map(|sequence| sequence - 1));
                 self.answer(Outcome::Refused(BUSY));
             }
             Step::Wait => {

@@ -6,6 +6,10 @@
 //! one. So [`MessageWriter`] and [`MessageReader`] remember the last tail of a series. Each record is
 //! complete all the same, and can be read alone.
 
+mod burst;
+
+pub use burst::{BURST_REST_MAX, BurstRest};
+
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::ops::Range;

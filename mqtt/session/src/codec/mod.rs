@@ -6,7 +6,9 @@
 
 mod message;
 
-pub use message::{MessageReader, MessageWriter, decode_message, encode_message};
+pub use message::{
+    BURST_REST_MAX, BurstRest, MessageReader, MessageWriter, decode_message, encode_message,
+};
 
 use std::sync::Arc;
 use std::time::Duration;

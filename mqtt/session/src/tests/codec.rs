@@ -16,7 +16,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn rich(now: Instant) -> Message {
+pub(super) fn rich(now: Instant) -> Message {
     Message {
         received: now,
         retain: true,

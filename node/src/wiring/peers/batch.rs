@@ -4,9 +4,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use spanmq_forward::Item;
-use spanmq_mqtt::ports::{Done, Forward, Outcomes};
-use spanmq_session::codec::MessageWriter;
+use parking_lot::Mutex;
+use spanmq_forward::{Item, Token};
+use spanmq_mqtt::ports::{Done, Forward, Outcome, Outcomes};
+use spanmq_queue::Gather;
+use spanmq_session::codec::{BurstRest, MessageWriter};
 use spanmq_session::{Origin, QoS};
 
 /// Encoded messages, and who waits for their outcomes.
@@ -15,7 +17,7 @@ pub(super) struct Batch {
     pub(super) done: Done<Outcomes>,
 }
 
-/// One message of a [`Batch`].
+/// One message of a [`Batch`], or a burst.
 pub(super) struct Entry {
     /// Its message is empty if it could not be encoded.
     pub(super) item: Item,
@@ -31,27 +33,75 @@ impl Batch {
         let now = spanmq_clock::Instant::now();
         let mut records = Vec::with_capacity(forwards.iter().map(|it| it.message.weight()).sum());
         let mut writer = MessageWriter::new(now, &mut records);
-        let mut places = Vec::with_capacity(forwards.len());
-        for forward in &forwards {
-            places.push(writer.write(&forward.message).unwrap_or_else(|error| {
+        let (mut written, mut later) = (Vec::new(), &forwards[..]);
+        while let Some((first, others)) = later.split_first() {
+            let place = writer.write(&first.message).unwrap_or_else(|error| {
                 tracing::error!(%error, "a message cannot be forwarded");
                 0..0
-            }));
+            });
+            let may_join = |other: &&Forward| !place.is_empty() && go_together(first, other);
+            let candidates = others.iter().take_while(may_join).map(|other| &*other.message);
+            let rest = writer.write_rest(&first.message, candidates);
+            later = &others[rest.0 as usize..];
+            written.push((first, place, rest));
         }
         let records = Bytes::from(records);
-        let entry = |(forward, place): (Forward, Range<usize>)| {
-            let text = |text: &Arc<str>| text.to_string();
-            let item = Item {
-                sequence: 0,
-                lane: forward.lane,
-                plain: forward.plain,
-                groups: forward.groups.iter().map(|(g, f)| (text(g), text(f))).collect(),
-                acknowledged: forward.message.qos != QoS::AtMostOnce,
-                message: records.slice(place),
-            };
-            let from_link = forward.message.origin != Origin::Local;
-            Entry { item, elsewhere: forward.elsewhere, from_link }
+        let entries = written.into_iter().map(|(first, place, (count, rest))| {
+            let rest = (count > 0).then(|| BurstRest { count, bytes: records.slice(rest) });
+            Entry::new(first, records.slice(place), rest)
+        });
+        Self { entries: entries.collect(), done }
+    }
+
+    /// In all entries.
+    pub(super) fn messages(&self) -> usize {
+        self.entries.iter().map(|entry| entry.item.messages()).sum()
+    }
+}
+
+/// Messages for shared groups stay apart, as each may have to go to another member.
+fn go_together(first: &Forward, other: &Forward) -> bool {
+    let is_plain = |it: &Forward| it.plain && it.groups.is_empty() && !it.elsewhere;
+    first.lane == other.lane && is_plain(first) && is_plain(other)
+}
+
+impl Entry {
+    fn new(forward: &Forward, message: Bytes, rest: Option<BurstRest>) -> Self {
+        let text = |text: &Arc<str>| text.to_string();
+        let item = Item {
+            sequence: 0,
+            lane: forward.lane,
+            plain: forward.plain,
+            groups: forward.groups.iter().map(|(g, f)| (text(g), text(f))).collect(),
+            acknowledged: forward.message.qos != QoS::AtMostOnce,
+            message,
+            rest: rest.map(Box::new),
         };
-        Self { entries: forwards.into_iter().zip(places).map(entry).collect(), done }
+        let from_link = forward.message.origin != Origin::Local;
+        Self { item, elsewhere: forward.elsewhere, from_link }
+    }
+}
+
+/// Who waits for some messages of a batch.
+pub(super) struct Waiting {
+    pub(super) gather: Arc<Mutex<Gather<Outcome, Done<Outcomes>>>>,
+    pub(super) indexes: Range<usize>,
+}
+
+impl Waiting {
+    /// Each message is one part of the gather.
+    pub(super) fn answer(self, outcome: Outcome) {
+        let mut gather = self.gather.lock();
+        if let Some((done, all)) = self.indexes.filter_map(|it| gather.add([(it, outcome)])).last()
+        {
+            done.answer(Outcomes::Each(all));
+        }
+    }
+}
+
+impl Token for Waiting {
+    fn part(&self, index: usize) -> Self {
+        let index = self.indexes.start + index;
+        Self { gather: self.gather.clone(), indexes: index..index + 1 }
     }
 }

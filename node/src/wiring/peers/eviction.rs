@@ -204,6 +204,7 @@ mod tests {
             groups: groups.iter().map(|(g, f)| ((*g).into(), (*f).into())).collect(),
             acknowledged: true,
             message: message.into(),
+            rest: None,
         }
     }
 

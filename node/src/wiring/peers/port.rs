@@ -31,9 +31,9 @@ impl Peers for InstancePeers {
     fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
         let refused = self.port.queue(node).try_send(Batch::encode(batch, done));
         if let Err(refused) = refused {
-            let Batch { entries, done } = refused.into_inner();
-            self.port.common.refused.add(entries.len() as u64);
-            done.answer(Outcomes::All(Outcome::Refused(BUSY)));
+            let batch = refused.into_inner();
+            self.port.common.refused.add(batch.messages() as u64);
+            batch.done.answer(Outcomes::All(Outcome::Refused(BUSY)));
         }
     }
 
