@@ -178,3 +178,31 @@ fn after_a_restart_of_each_node_under_load_the_old_queues_have_copies() -> anyho
     destroy(&mut cluster.nodes[0])?;
     collect(&cluster.nodes[1], "s", 0..5)
 }
+
+#[test]
+fn what_a_member_of_a_group_passes_on_when_its_home_moves_is_not_passed_on_again()
+-> anyhow::Result<()> {
+    let mut cluster = Cluster::start("regroups", 3)?;
+    on_node(&cluster.nodes[0], &["cluster", "status", "--wait", "healthy"], 0)?;
+    let join = |node: &Node, name| {
+        let connect = Connect::new(name).persistent();
+        let (mut member, _) = eventually(PATIENCE, || Client::connect(node.mqtt_port(), &connect))?;
+        member.subscribe("$share/g/t", 1)?;
+        anyhow::Ok(member)
+    };
+    // It acknowledges nothing.
+    let _silent = join(&cluster.nodes[2], "silent")?;
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
+    for number in 0..5 {
+        assert_eq!(publisher.publish("t", &[number], 1)?, 0);
+    }
+    let mut other = join(&cluster.nodes[1], "other")?;
+    cluster.nodes[2].stop()?;
+    for number in 0..5 {
+        assert_eq!(other.payload()?, [number]);
+    }
+    let mut back = join(&cluster.nodes[0], "silent")?;
+    back.expect_silence()?;
+    back.disconnect()?;
+    other.expect_silence()
+}

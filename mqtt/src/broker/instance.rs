@@ -23,8 +23,8 @@ use crate::worker::mail::Mail;
 use crate::worker::shared::{NodeWide, Shared};
 use crate::worker::{self, Worker, WorkerCell, ask};
 
-/// How long a node that stops waits until the wills of its clients are out.
-const WILLS_LIMIT: Duration = Duration::from_secs(1);
+/// How long a node that stops waits for wills and redeliveries.
+const SETTLE_LIMIT: Duration = Duration::from_secs(1);
 /// Freeing the memory of a large journal waits until the clients are back.
 const FREE_AFTER: Duration = Duration::from_secs(4);
 /// Worker sets are 64 bits wide.
@@ -201,14 +201,21 @@ impl Instance {
         }
     }
 
-    /// Waits until the directory knows that all wills are out, or another node would publish them again.
-    pub(crate) async fn wills_out(&self, limit: Duration) {
-        let wills = async {
+    /// Waits until the directory knows that all wills are out, and the journal what other members of
+    /// shared groups have taken over. Otherwise the next server would send both again.
+    pub(crate) async fn settle(&self, limit: Duration) {
+        let pause = || tokio::time::sleep(Duration::from_millis(2));
+        let settled = async {
             while !self.shared.wills.is_empty() {
-                tokio::time::sleep(Duration::from_millis(2)).await;
+                pause().await;
+            }
+            for mailbox in &self.shared.workers {
+                while ask(mailbox, Worker::finish_redeliveries).await == Some(false) {
+                    pause().await;
+                }
             }
         };
-        let _ = tokio::time::timeout(limit, wills).await;
+        let _ = tokio::time::timeout(limit, settled).await;
     }
 
     pub(crate) async fn stop(&self, deadline: Duration) {
@@ -218,7 +225,7 @@ impl Instance {
             while Arc::strong_count(&self.shared.open) > 1 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
-            self.wills_out(WILLS_LIMIT).await;
+            self.settle(SETTLE_LIMIT).await;
         };
         if tokio::time::timeout(deadline, drained).await.is_err() {
             tracing::warn!("some connections did not end in time");

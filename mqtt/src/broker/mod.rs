@@ -226,12 +226,12 @@ impl BrokerHandle {
     }
 
     /// The quick first half of [`BrokerHandle::stop`]: clients are told to go, and the journal's files are
-    /// free when this returns. Their wills may take `wills_limit` to get out.
-    pub async fn release(&self, wills_limit: Duration) {
+    /// free when this returns. Their wills and redeliveries may take `limit`.
+    pub async fn release(&self, limit: Duration) {
         let Some(instance) = &self.only else { return };
         self.host.instances.write().extract_if(1.., |it| Arc::ptr_eq(it, instance)).for_each(drop);
         instance.disconnect().await;
-        instance.wills_out(wills_limit).await;
+        instance.settle(limit).await;
         if let Some(store) = &instance.shared.store {
             store.release().await;
         }

@@ -24,6 +24,13 @@ impl Worker {
         self.redeliver_elsewhere(key);
     }
 
+    /// Sends the journal what other members have taken. False while some have yet to answer.
+    pub(crate) fn finish_redeliveries(&mut self) -> bool {
+        self.flush_unawaited();
+        self.flush();
+        self.redeliveries.is_empty()
+    }
+
     fn redeliver_here(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let mut back = Vec::new();
