@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cluster_tests::harness::{Terminal, binary, eventually};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 /// Everything that a debug build does on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
@@ -29,18 +30,22 @@ impl Demo {
     }
 
     /// Its nodes name this folder on their command lines.
-    fn nodes(&self) -> anyhow::Result<usize> {
+    fn nodes(&self) -> anyhow::Result<Vec<Pid>> {
         let folder = self.dir.path().display().to_string();
-        let mut count = 0;
+        let mut nodes = Vec::new();
         for entry in fs::read_dir("/proc")? {
-            let line = fs::read(entry?.path().join("cmdline")).unwrap_or_default();
-            count += usize::from(String::from_utf8_lossy(&line).contains(&folder));
+            let entry = entry?;
+            let Ok(pid) = entry.file_name().to_string_lossy().parse() else { continue };
+            let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+            if String::from_utf8_lossy(&line).contains(&folder) {
+                nodes.push(Pid::from_raw(pid));
+            }
         }
-        Ok(count)
+        Ok(nodes)
     }
 
     fn is_clean(&self) -> anyhow::Result<()> {
-        anyhow::ensure!(self.nodes()? == 0, "{} nodes still run", self.nodes()?);
+        anyhow::ensure!(self.nodes()?.is_empty(), "{:?} still run", self.nodes()?);
         let left = fs::read_dir(self.dir.path())?.count();
         anyhow::ensure!(left == 0, "{left} folders are left");
         Ok(())
@@ -51,7 +56,7 @@ impl Demo {
 fn keys_kill_and_cut_while_messages_cross_and_the_end_leaves_nothing() -> anyhow::Result<()> {
     let mut demo = Demo::start(&[], &[])?;
     demo.terminal.wait_for("the first message has crossed", SOON)?;
-    assert_eq!(demo.nodes()?, 6);
+    assert_eq!(demo.nodes()?.len(), 6);
     demo.terminal.press("\x1b[Bk")?;
     demo.terminal.wait_for("kill -9 n2 of eu-west", SOON)?;
     demo.terminal.press("r")?;
@@ -102,6 +107,19 @@ fn a_node_whose_port_was_taken_says_so_and_a_signal_ends_it_all() -> anyhow::Res
     demo.is_clean()
 }
 
+/// As on a machine that swaps, or is busy with something else.
+#[test]
+fn nodes_that_stand_still_while_they_are_linked_are_waited_for() -> anyhow::Result<()> {
+    let mut demo = Demo::start(&["--plain", "--seconds", "1"], &[])?;
+    demo.terminal.wait_for("linking them", SOON)?;
+    let nodes = demo.nodes()?;
+    nodes.iter().try_for_each(|node| kill(*node, Signal::SIGSTOP))?;
+    std::thread::sleep(Duration::from_secs(8));
+    nodes.iter().try_for_each(|node| kill(*node, Signal::SIGCONT))?;
+    assert!(demo.terminal.wait_exit(SOON)?.success(), "{}", demo.terminal.transcript());
+    demo.is_clean()
+}
+
 #[test]
 fn after_a_panic_the_terminal_is_whole_and_no_node_runs() -> anyhow::Result<()> {
     let panic = "demo::draw=20*off->panic(drawn badly)";
@@ -135,13 +153,13 @@ fn a_closed_terminal_ends_the_demo_whatever_the_environment_sets() -> anyhow::Re
 fn a_demo_that_is_killed_takes_its_nodes_along() -> anyhow::Result<()> {
     let mut demo = Demo::start(&["--plain"], &[])?;
     eventually(SOON, || {
-        anyhow::ensure!(demo.nodes()? >= 2, "no node yet");
+        anyhow::ensure!(demo.nodes()?.len() >= 2, "no node yet");
         Ok(())
     })?;
     demo.terminal.signal(Signal::SIGKILL)?;
     demo.terminal.wait_exit(SOON)?;
     eventually(SOON, || {
-        anyhow::ensure!(demo.nodes()? == 0, "nodes still run");
+        anyhow::ensure!(demo.nodes()?.is_empty(), "nodes still run");
         Ok(())
     })
 }

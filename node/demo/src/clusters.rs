@@ -122,8 +122,13 @@ impl Clusters {
             "inbound": { "clientid_prefix": format!("clink-{}-", NAMES[remote]) },
         });
         let rest = Rest::new(layout, NodeIndex { cluster: local, node: 0 });
-        let (status, answer) = rest.post("/cluster/links", &body)?;
-        anyhow::ensure!(status == 201, "the link was refused: {answer}");
+        // PUT, as it may be repeated.
+        let (status, answer) = self.waiter.retry("the link is not made", || {
+            let (status, answer) = rest.put("/cluster/links", &body)?;
+            anyhow::ensure!(status != 503, answer);
+            Ok((status, answer))
+        })?;
+        anyhow::ensure!(matches!(status, 200 | 201), "the link was refused: {answer}");
         Ok(())
     }
 
@@ -132,11 +137,12 @@ impl Clusters {
     pub(crate) fn wait_for_routes(&self, layout: &Layout, count: usize) -> anyhow::Result<()> {
         for node in 0..NODES {
             let rest = Rest::new(layout, NodeIndex { cluster: 0, node });
-            self.waiter.until("the subscriptions are not known to the other side", || {
+            self.waiter.retry("the subscriptions are not known to the other side", || {
                 let learnt = rest.get(&routes_path())?["learnt"].take();
                 let filters = learnt.as_array().into_iter().flatten();
                 let filters: BTreeSet<_> = filters.map(|route| route["topic"].as_str()).collect();
-                Ok((filters.len() >= count).then_some(()))
+                anyhow::ensure!(filters.len() >= count, "it has {} of {count}", filters.len());
+                Ok(())
             })?;
         }
         Ok(())

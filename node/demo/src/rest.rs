@@ -8,8 +8,10 @@ use serde_json::Value;
 
 use crate::layout::{Layout, NodeIndex};
 
-/// Nodes that ask each other wait for 5 s.
-const LIMIT: Duration = Duration::from_secs(6);
+/// Then the next node is asked. Nodes that ask each other wait for 5 s.
+const READ_LIMIT: Duration = Duration::from_secs(6);
+/// A node answers a change only after its link has connected, and after it has asked the others.
+const CHANGE_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Rest {
     agent: ureq::Agent,
@@ -22,7 +24,7 @@ impl Rest {
     pub(crate) fn new(layout: &Layout, first: NodeIndex) -> Self {
         let login = STANDARD.encode(format!("demo:{}", layout.password));
         let agent = ureq::Agent::config_builder()
-            .timeout_global(Some(LIMIT))
+            .timeout_global(Some(READ_LIMIT))
             // The nodes are on this machine, whatever proxy the environment names.
             .proxy(None)
             .http_status_as_error(false)
@@ -52,9 +54,10 @@ impl Rest {
     }
 
     /// Status and text, from the first node.
-    pub(crate) fn post(&self, path: &str, body: &Value) -> anyhow::Result<(u16, String)> {
+    pub(crate) fn put(&self, path: &str, body: &Value) -> anyhow::Result<(u16, String)> {
         let url = format!("http://127.0.0.1:{}/api/v5{path}", self.ports[0]);
-        let request = self.agent.post(url).header("authorization", &self.authorization);
+        let request = self.agent.put(url).header("authorization", &self.authorization);
+        let request = request.config().timeout_global(Some(CHANGE_LIMIT)).build();
         let mut response = request.send_json(body)?;
         Ok((response.status().as_u16(), response.body_mut().read_to_string()?))
     }

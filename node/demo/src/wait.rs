@@ -8,7 +8,8 @@ use anyhow::bail;
 
 /// Everything that is waited for may take so long on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(10);
+/// The pause between two looks grows with the wait, as looking costs a busy machine time too.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 
 /// Shared by everybody who waits; [`Waiter::end`] makes all of them give up.
 #[derive(Debug, Clone, Default)]
@@ -35,8 +36,25 @@ impl Waiter {
             if start.elapsed() > LIMIT {
                 bail!("{what} after {LIMIT:?}");
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep((start.elapsed() / 10).clamp(PAUSES.0, PAUSES.1));
         }
+    }
+
+    /// Asks again until `probe` succeeds: on a busy machine, nodes answer late or elect anew.
+    ///
+    /// # Errors
+    /// As [`Waiter::until`], with the last error of `probe`.
+    pub(crate) fn retry<T>(
+        &self,
+        what: &str,
+        mut probe: impl FnMut() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let mut last = None;
+        let value = self.until(what, || Ok(probe().map_err(|error| last = Some(error)).ok()));
+        value.map_err(|over| match last {
+            Some(last) if !self.is_over() => last.context(over),
+            _ => over,
+        })
     }
 
     pub(crate) fn end(&self) {
