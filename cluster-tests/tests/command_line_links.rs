@@ -181,6 +181,18 @@ fn a_half_made_pair_that_cannot_be_taken_back_is_named_with_the_command() -> any
     Ok(())
 }
 
+/// The node waits for the remote before it answers, and that is longer than `--timeout` here.
+#[test]
+fn a_link_to_a_silent_remote_is_reported_as_made() -> anyhow::Result<()> {
+    let cluster = Setup::default().start("patient", 1)?;
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let server = silent.local_addr()?.to_string();
+    let add = ["link", "add", "mute", "--server", &server, "--topic", "t/#", "--timeout", "2s"];
+    let (shown, _) = on_node(&cluster.nodes[0], &add, 0)?;
+    assert!(shown.contains(&server), "{shown}");
+    Ok(())
+}
+
 #[test]
 fn a_watch_ends_when_its_node_falls_silent() -> anyhow::Result<()> {
     let cluster = Setup::default().start("silent", 1)?;

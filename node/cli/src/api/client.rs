@@ -27,6 +27,9 @@ const ANSWER_BYTES_MAX: u64 = 256 * 1_024 * 1_024;
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 /// Pause between two looks of `--wait`.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
+/// The least that a change or test of a link is waited for. The node gives the remote up to 10 s, twice
+/// for an invitation, and then 5 s to members that are silent.
+const LINK_LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) type Answer = Result<Value, Failure>;
 
@@ -46,6 +49,14 @@ impl Client {
     /// Without credentials, with wrong ones, or when nobody answers.
     pub(crate) fn new(args: &RemoteArgs) -> Result<Self, Failure> {
         Self::at(&Target::of(args)?, args.timeout)
+    }
+
+    /// The same for changing or testing links.
+    ///
+    /// # Errors
+    /// As [`Client::new`].
+    pub(crate) fn for_links(target: &Target, args: &RemoteArgs) -> Result<Self, Failure> {
+        Self::at(target, args.timeout.max(LINK_LIMIT))
     }
 
     /// The same for a cluster that is known already.
@@ -161,8 +172,13 @@ impl Client {
     }
 
     fn unreachable(&self, error: &ureq::Error) -> Failure {
-        let what = format!("{}: {error}; is a node running there?", self.base);
-        Failure::new(Exit::Unreachable, what)
+        let what = match error {
+            ureq::Error::Timeout(_) => {
+                format!("no answer within {}", humantime::format_duration(self.timeout))
+            }
+            other => other.to_string(),
+        };
+        Failure::new(Exit::Unreachable, format!("{}: {what}; is a node running there?", self.base))
     }
 
     pub(crate) fn post(&self, path: &str, body: &Value) -> Answer {

@@ -57,7 +57,7 @@ pub(crate) struct RemoteArgs {
         global = true
     )]
     pub password: Option<SecretArg>,
-    /// How long to wait for an answer, or for what --wait names
+    /// How long to wait for an answer, or for what --wait names; a change or test of a link gets at least 30s
     #[arg(
         long,
         value_name = "TIME",

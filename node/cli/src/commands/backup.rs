@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::Exit;
 use crate::api::client::{Client, segment};
-use crate::api::remote::RemoteArgs;
+use crate::api::remote::{RemoteArgs, Target};
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::progress::Progress;
@@ -120,7 +120,7 @@ pub(crate) fn run_backup(args: &BackupArgs) -> Result<Exit, Failure> {
 pub(crate) fn run_restore(args: &RestoreArgs) -> Result<Exit, Failure> {
     let backup = Backup::open(&args.file)?;
     let document = &backup.first;
-    let client = Client::new(&args.remote)?;
+    let client = Client::for_links(&Target::of(&args.remote)?, &args.remote)?;
     let present = client.post("/backup/export", &json!({}))?;
     let mut steps = plan(document, &present);
     if backup.messages > 0 {

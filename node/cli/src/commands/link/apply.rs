@@ -12,7 +12,7 @@ use super::plan::{Step, Wanted, plan};
 use crate::Exit;
 use crate::api::client::Client;
 use crate::api::field_errors::plain;
-use crate::api::remote::RemoteArgs;
+use crate::api::remote::{RemoteArgs, Target};
 use crate::commands::start::environment;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format, printable};
@@ -22,7 +22,7 @@ use crate::terminal::table::table;
 
 pub(crate) fn run_apply(args: &ApplyArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let list = read_list(&args.file)?;
-    let client = Client::new(remote)?;
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
     let cluster = client.get("/cluster")?;
     let wanted = understood(&list, cluster["name"].as_str().unwrap_or_default())?;
     let present = client.get("/cluster/links")?;

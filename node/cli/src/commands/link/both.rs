@@ -26,7 +26,7 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     let contexts = Contexts::load()?;
     let open = |context: &String, link| -> Result<Side, Failure> {
         let at = |failure: Failure| failure.while_doing(format!("context {context}"));
-        let client = Client::at(&contexts.target(context)?, remote.timeout).map_err(at)?;
+        let client = Client::for_links(&contexts.target(context)?, remote).map_err(at)?;
         let answer = client.get("/cluster").map_err(at)?;
         let cluster = answer["name"].as_str().ok_or_else(|| Failure::unexpected("/cluster"))?;
         Ok(Side { context: context.clone(), client, cluster: cluster.to_owned(), link })

@@ -1,7 +1,5 @@
 //! Carries out `spanmq link …`.
 
-use std::time::Duration;
-
 use clap::ValueEnum as _;
 use serde_json::{Map, Value, json};
 use spanmq_config::ClusterName;
@@ -21,9 +19,6 @@ use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{cell, items};
-
-/// The node gives a remote ten seconds to answer all steps of a test.
-const TEST_LIMIT: Duration = Duration::from_secs(20);
 
 pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
     let remote = &args.remote;
@@ -50,12 +45,8 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
         LinkCommand::Rm(rm) => run_rm(rm, remote),
         LinkCommand::Enable(link) => set_enabled(remote, &link.name, true),
         LinkCommand::Disable(link) => set_enabled(remote, &link.name, false),
-        LinkCommand::Pause(link) => {
-            Ok(shown(&client()?.post(&format!("{}/pause", one(&link.name)), &json!({}))?, remote))
-        }
-        LinkCommand::Resume(link) => {
-            Ok(shown(&client()?.post(&format!("{}/resume", one(&link.name)), &json!({}))?, remote))
-        }
+        LinkCommand::Pause(link) => act(remote, &link.name, "pause"),
+        LinkCommand::Resume(link) => act(remote, &link.name, "resume"),
         LinkCommand::Test(test) => run_test(remote, &test.name),
         LinkCommand::Explain(explain) => {
             let query = [("topic", Some(explain.topic.as_str()))];
@@ -64,10 +55,15 @@ pub(crate) fn run_link(args: &LinkArgs) -> Result<Exit, Failure> {
     }
 }
 
+fn act(remote: &RemoteArgs, name: &str, action: &str) -> Result<Exit, Failure> {
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
+    Ok(shown(&client.post(&format!("{}/{action}", one(name)), &json!({}))?, remote))
+}
+
 fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question = format!("Delete link {} with what its buffers hold?", rm.name);
     confirm(rm.yes, &question, "not deleted")?;
-    let client = Client::new(remote)?;
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
     let is_mqtt = client.get(&one(&rm.name)).is_ok_and(|link| link["protocol"] == "mqtt");
     client.delete(&one(&rm.name))?;
     let rest = if is_mqtt { "" } else { "; delete it on the other side too" };
@@ -86,7 +82,8 @@ fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         return Err(Failure::new(Exit::Usage, what));
     }
     link.insert("name".to_owned(), json!(add.name));
-    let made = Client::new(remote)?.post("/cluster/links", &link.into());
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
+    let made = client.post("/cluster/links", &link.into());
     let has_default_name = match &made {
         // The client id defaults to this cluster's name. An MQTT link does not need distinct names.
         Ok(link) => link["clientid"] == ClusterName::DEFAULT && link["protocol"] != "mqtt",
@@ -107,7 +104,7 @@ fn one(name: &str) -> String {
 }
 
 fn change_link(remote: &RemoteArgs, name: &str, changes: &[Value]) -> Result<Exit, Failure> {
-    let client = Client::new(remote)?;
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
     let mut link = client.get(&one(name))?;
     for change in changes {
         edit(&mut link, change);
@@ -160,7 +157,7 @@ fn tell_stored(client: &Client, link: &str) {
 }
 
 fn run_test(remote: &RemoteArgs, name: &str) -> Result<Exit, Failure> {
-    let client = Client::at(&Target::of(remote)?, remote.timeout.max(TEST_LIMIT))?;
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
     let link = client.get(&one(name))?;
     let probe = client.post("/cluster/links/test", &link)?;
     let exit = if probe["ok"] == true { Exit::Ok } else { Exit::ConditionNotMet };

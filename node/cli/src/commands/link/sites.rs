@@ -19,9 +19,6 @@ use crate::terminal::out::{self, Format, printable};
 use crate::terminal::prompt::confirm;
 use crate::terminal::table::{self, cell, cells};
 
-/// The node tries the hub for ten seconds, and then waits for the link to start.
-const ACCEPT_LIMIT: Duration = Duration::from_secs(30);
-
 /// Invites a site to this hub, and prints the token for `spanmq link accept`.
 ///
 /// Only the site dials, so it needs no open port. The token works for one site, which may use the
@@ -172,7 +169,7 @@ pub(crate) fn run_accept(args: &AcceptArgs, remote: &RemoteArgs) -> Result<Exit,
     if args.dry_run {
         return Ok(describe(&invitation, remote.output));
     }
-    let client = Client::at(&Target::of(remote)?, remote.timeout.max(ACCEPT_LIMIT))?;
+    let client = Client::for_links(&Target::of(remote)?, remote)?;
     let body = json!({ "token": invitation.reveal(), "name": args.name });
     Ok(shown(&client.post("/cluster/invitation", &body)?, remote))
 }
