@@ -45,7 +45,7 @@ pub use question::{
 };
 pub use records::{ClusterRules, has_mqtt_users, mqtt_user};
 pub use server::openapi::openapi_json;
-pub use server::{Api, serve};
+pub use server::{Api, Sockets, serve};
 /// What a waiting node can be asked for.
 pub use spanmq_api_model::{HomeCopy, HomeInfo, HomeState, HomesInfo, InitCluster, JoinCluster};
 pub use waiting::{WaitingNode, serve_waiting};

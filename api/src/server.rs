@@ -4,6 +4,7 @@ pub(crate) mod compress;
 pub(crate) mod dashboard;
 pub(crate) mod openapi;
 pub(crate) mod sampler;
+mod sockets;
 pub(crate) mod viewer;
 
 use std::net::SocketAddr;
@@ -26,6 +27,8 @@ use crate::ports::Node;
 use crate::shared::Shared;
 use crate::stale::{self, Freshness};
 
+pub use sockets::Sockets;
+
 /// A running server.
 pub struct Api {
     /// Plain HTTP, if it is on.
@@ -42,21 +45,21 @@ impl Api {
     }
 }
 
-/// Binds a server where the configuration says, and runs it: `io::Result<Api>`. A macro, because the
-/// type of a server cannot be written down with what actix-web exports.
+/// Runs a server on these sockets: `io::Result<Api>`. A macro, because the type of a server cannot be
+/// written down with what actix-web exports.
 macro_rules! listen {
-    ($server:expr, $config:expr) => {{
-        let (server, config) = ($server, $config);
+    ($server:expr, $config:expr, $sockets:expr) => {{
+        let (server, config, sockets) = ($server, $config, $sockets);
         let server = server.workers(config.workers.max(1)).disable_signals();
-        let server = match config.bind {
-            Some(bind) => server.bind(bind)?,
+        let server = match sockets.http {
+            Some(socket) => server.listen(socket)?,
             None => server,
         };
         let address = server.addrs().first().copied();
-        let server = match &config.https {
-            Some(https) => server
+        let server = match config.https.as_ref().zip(sockets.https) {
+            Some((https, socket)) => server
                 .tls_handshake_timeout(https.handshake_timeout)
-                .bind_rustls_0_23(https.bind, (*https.tls).clone())?,
+                .listen_rustls_0_23(socket, (*https.tls).clone())?,
             None => server,
         };
         let https_address = config.https.as_ref().and_then(|_| server.addrs().last().copied());
@@ -68,11 +71,11 @@ macro_rules! listen {
 }
 pub(crate) use listen;
 
-/// Binds and serves; the server runs on its own threads, its control on the current actix system.
+/// The server runs on its own threads, its control on the current actix system.
 ///
 /// # Errors
-/// When the address cannot be bound.
-pub fn serve(config: ApiConfig, node: Arc<dyn Node>) -> std::io::Result<Api> {
+/// When a socket cannot be used.
+pub fn serve(config: ApiConfig, sockets: Sockets, node: Arc<dyn Node>) -> std::io::Result<Api> {
     let (body_bytes_max, listening) = (config.body_bytes_max, config.clone());
     let freshness = Arc::<Freshness>::default();
     let (watched, member, sampled) = (freshness.clone(), node.clone(), Arc::downgrade(&node));
@@ -105,5 +108,5 @@ pub fn serve(config: ApiConfig, node: Arc<dyn Node>) -> std::io::Result<Api> {
                 }))
                 .default_service(web::to(dashboard::page_or_unknown))
         });
-    listen!(server, &listening)
+    listen!(server, &listening, sockets)
 }

@@ -16,7 +16,7 @@ use crate::config::ApiConfig;
 use crate::error::{ApiError, ApiResult};
 use crate::paths::BASE;
 use crate::ports::BoxFuture;
-use crate::server::{Api, listen};
+use crate::server::{Api, Sockets, listen};
 
 /// The node, before it serves.
 pub trait WaitingNode: Send + Sync + 'static {
@@ -34,11 +34,15 @@ pub trait WaitingNode: Send + Sync + 'static {
 
 type Node = web::Data<Arc<dyn WaitingNode>>;
 
-/// Serves where the API will be; stop it before that.
+/// Serves on the sockets that the API will have; stop it before that.
 ///
 /// # Errors
-/// When the address cannot be bound.
-pub fn serve_waiting(config: &ApiConfig, node: Arc<dyn WaitingNode>) -> std::io::Result<Api> {
+/// When a socket cannot be used.
+pub fn serve_waiting(
+    config: &ApiConfig,
+    sockets: &Sockets,
+    node: Arc<dyn WaitingNode>,
+) -> std::io::Result<Api> {
     let node = web::Data::new(node);
     let server = HttpServer::new(move || {
         App::new()
@@ -52,7 +56,7 @@ pub fn serve_waiting(config: &ApiConfig, node: Arc<dyn WaitingNode>) -> std::io:
             )
             .default_service(web::to(later))
     });
-    listen!(server, ApiConfig { workers: 1, ..config.clone() })
+    listen!(server, ApiConfig { workers: 1, ..config.clone() }, sockets.try_clone()?)
 }
 
 async fn ready(node: Node, query: web::Query<ReadyQuery>) -> HttpResponse {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use spanmq_access::{ApiKeyLine, Role, Secret};
 use spanmq_api::ports::BoxFuture;
-use spanmq_api::{ApiConfig, InitCluster, JoinCluster, WaitingNode, serve_waiting};
+use spanmq_api::{ApiConfig, InitCluster, JoinCluster, Sockets, WaitingNode, serve_waiting};
 use spanmq_cli::BootstrapKey;
 use spanmq_config::Config;
 use spanmq_mqtt::ServerCertificate;
@@ -24,7 +24,8 @@ const JOIN_TIMEOUT_S: u64 = 60;
 const KEY: &str = "data-folder";
 
 /// Waits until the node belongs to its cluster and knows its state; gives the settings of the API,
-/// which keeps the ports on which the waiting node was asked.
+/// and the sockets on which the node was asked meanwhile. Those stay open, or another program could take
+/// their ports before the API starts.
 ///
 /// # Errors
 /// Why that will not come about.
@@ -32,15 +33,15 @@ pub(crate) async fn until_member(
     raft: &RaftNode,
     config: &Config,
     https: Option<Arc<ServerCertificate>>,
-) -> anyhow::Result<ApiConfig> {
-    let mut api = settings::api(config, https)?;
+) -> anyhow::Result<(ApiConfig, Option<Sockets>)> {
+    let api = settings::api(config, https)?;
     let path = BootstrapKey::path(&config.node.data_dir);
     // One that a killed process has left names a secret that nobody takes any more.
     let _ = std::fs::remove_file(&path);
     let mut ready = std::pin::pin!(raft.ready());
     if let Ok(ready) = tokio::time::timeout(QUIET_START, &mut ready).await {
         ready.map_err(anyhow::Error::msg)?;
-        return Ok(api);
+        return Ok((api, None));
     }
     let secret = format!("{:032x}", rand::random::<u128>());
     let mut keys = access::api_keys(config)?;
@@ -53,8 +54,8 @@ pub(crate) async fn until_member(
     let cluster = config.cluster.name.as_str().to_owned();
     let node = PendingNode { raft: raft.clone(), cluster, keys };
     let why = node.waits_for();
-    let server = serve_waiting(&api, Arc::new(node))
-        .context("the API cannot listen where `dashboard.listeners` says")?;
+    let sockets = bind(&api)?;
+    let server = serve_waiting(&api, &sockets, Arc::new(node))?;
     let address = match (server.address, server.https_address) {
         (Some(http), _) => format!("http://{}", reachable(http)),
         (None, Some(https)) => format!("https://{}", reachable(https)),
@@ -71,11 +72,11 @@ pub(crate) async fn until_member(
     let _ = std::fs::remove_file(&path);
     server.stop().await;
     outcome.map_err(anyhow::Error::msg)?;
-    api.bind = server.address;
-    if let (Some(https), Some(address)) = (&mut api.https, server.https_address) {
-        https.bind = address;
-    }
-    Ok(api)
+    Ok((api, Some(sockets)))
+}
+
+pub(crate) fn bind(api: &ApiConfig) -> anyhow::Result<Sockets> {
+    Sockets::bind(api).context("the API cannot listen where `dashboard.listeners` says")
 }
 
 /// Where other members reach what listens at `address`, if they do.

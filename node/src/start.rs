@@ -7,7 +7,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use serde::Serialize;
 use spanmq_api::{Api, ApiConfig, AuditLog};
 use spanmq_config::{ClusterName, Config, Durability, Inputs, Loaded, SessionOverflow};
@@ -152,7 +151,7 @@ impl Node {
         handover::serve(&raft, &broker_slot);
         countdown::serve(&raft, &broker_slot);
         let https = https::certificate(&config)?;
-        let api = bootstrap::until_member(&raft, &config, https.clone()).await?;
+        let (api, sockets) = bootstrap::until_member(&raft, &config, https.clone()).await?;
         watch::persist_clock(&config, &supervisor);
         let name: Arc<str> = config.node.name.as_str().into();
         let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
@@ -197,8 +196,8 @@ impl Node {
         unreachable::watch(&raft, &homes, &supervisor);
         housekeeping::start(&raft, &broker, &port, &config, &supervisor);
         link_topics::publish(port.clone(), broker.clone(), &supervisor);
-        let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, port)
-            .context("the API cannot listen where `dashboard.listeners` says")?;
+        let sockets = sockets.map_or_else(|| bootstrap::bind(&api), Ok)?;
+        let api = spanmq_api::serve(ApiConfig { dashboard_dir, ..api }, sockets, port)?;
         Ok(Self { config, raft, broker, linking, homes, audit, api })
     }
 

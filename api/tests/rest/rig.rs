@@ -384,7 +384,8 @@ fn serve(
                 let mut config = ApiConfig::new("127.0.0.1:0".parse().unwrap());
                 config.workers = 2;
                 change(&mut config);
-                spanmq_api::serve(config, node).unwrap()
+                let sockets = spanmq_api::Sockets::bind(&config).unwrap();
+                spanmq_api::serve(config, sockets, node).unwrap()
             };
             let apis = nodes.into_iter().map(api).collect();
             sender.send((actix_rt::System::current(), apis)).unwrap();

@@ -14,6 +14,7 @@ mod typed;
 pub use command::{Env, command, on_node, on_node_with, run_command};
 pub use node::{API_KEY, API_SECRET, Addresses, Node, NodeOptions, binary};
 pub use proxy::{Fault, FaultProxy};
+pub use reserved::free_port;
 pub use rest::{Answer, Rest};
 pub use shared::{Lease, SharedNode};
 pub use terminal::Terminal;
@@ -21,15 +22,6 @@ pub use trio::Cluster;
 pub use typed::{Typed, at_terminal};
 
 use std::time::{Duration, Instant};
-
-/// An address of this machine that nobody uses at the moment, for what has to be known before it is
-/// bound.
-///
-/// # Errors
-/// When none can be bound.
-pub fn free_port() -> anyhow::Result<std::net::SocketAddr> {
-    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?)
-}
 
 /// How long tests wait at least before they give up. Only a failure takes so long: this is no statement
 /// about speed, as a machine that is busy with other things needs many times what a free one does.

@@ -1,6 +1,8 @@
 //! How a cluster begins: once.
 
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
+use std::time::Duration;
 
 use cluster_tests::harness::{Node, command, eventually, free_port, on_node};
 
@@ -72,6 +74,33 @@ fn nodes_with_the_same_flags_become_one_cluster_on_one_word_and_never_a_second()
     nodes[0].start()?;
     healthy(&nodes[0])?;
     assert_eq!(members(&nodes[0])?, [name(1), name(2), name(3)]);
+    Ok(())
+}
+
+#[test]
+fn a_node_that_has_waited_never_lets_go_of_its_api_port() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut alone = node(dir.path(), 1, "holds", &[])?;
+    alone.spawn()?;
+    let api = eventually(SETTLE, || {
+        let way_in = std::fs::read(alone.data_dir().join("waiting.json"))?;
+        let way_in: serde_json::Value = serde_json::from_slice(&way_in)?;
+        Ok(way_in["api"]
+            .as_str()
+            .unwrap_or_default()
+            .replace("http://", "")
+            .parse::<SocketAddr>()?)
+    })?;
+    std::thread::scope(|scope| {
+        let founding = scope.spawn(|| cluster(&alone, &["init"], 0));
+        while !founding.is_finished() {
+            anyhow::ensure!(TcpListener::bind(api).is_err(), "another program could take {api}");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        founding.join().expect("the command does not panic")
+    })?;
+    alone.wait_ready()?;
+    assert_eq!(alone.addresses().api, api);
     Ok(())
 }
 
