@@ -22,6 +22,14 @@ pub enum Version {
     Bursts = 2,
 }
 
+impl Version {
+    /// The newest that a peer reads, by the protocol of its cluster port.
+    #[must_use]
+    pub fn for_protocol(protocol: u16) -> Self {
+        if protocol < 2 { Self::Singles } else { Self::Bursts }
+    }
+}
+
 /// One message for another node, or a burst of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Item {

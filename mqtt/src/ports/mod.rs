@@ -134,6 +134,17 @@ pub struct Forward {
     pub elsewhere: bool,
 }
 
+impl Forward {
+    /// Whether their routing lets them share a burst. Messages for shared groups stay apart, as each may
+    /// have to go to another member.
+    #[inline]
+    #[must_use]
+    pub fn may_travel_with(&self, other: &Self) -> bool {
+        let is_plain = |it: &Self| it.plain && it.groups.is_empty() && !it.elsewhere;
+        self.lane == other.lane && is_plain(self) && is_plain(other)
+    }
+}
+
 /// A [`Forward`] as it arrives. The worker that delivers it also decodes it, so that its memory never
 /// changes threads.
 #[derive(Debug, Clone)]
@@ -423,5 +434,28 @@ pub struct Ports {
 impl std::fmt::Debug for Ports {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Ports").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::MessageIds;
+    use crate::worker::sys_topics;
+
+    #[test]
+    fn only_plain_messages_of_one_lane_travel_together() {
+        let message = sys_topics::message("t".parse().unwrap(), "x".into(), &mut MessageIds::new());
+        let (message, groups) = (Arc::new(message), Vec::new());
+        let plain = Forward { message, plain: true, groups, lane: 1, elsewhere: false };
+        assert!(plain.may_travel_with(&plain));
+        for apart in [
+            Forward { lane: 2, ..plain.clone() },
+            Forward { plain: false, ..plain.clone() },
+            Forward { elsewhere: true, ..plain.clone() },
+            Forward { groups: vec![("g".into(), "t".into())], ..plain.clone() },
+        ] {
+            assert!(!plain.may_travel_with(&apart) && !apart.may_travel_with(&plain), "{apart:?}");
+        }
     }
 }

@@ -41,8 +41,6 @@ const BATCHES_WAITING_MAX: usize = 4_096;
 const FRAMES_AT_ONCE: usize = 64;
 /// Parts of the spool for which other members have been found and that are not noted yet.
 const CHOSEN_WAITING_MAX: usize = 256;
-/// The protocol of the cluster port from which on a peer reads [`Version::Bursts`].
-const BURSTS_PROTOCOL: u16 = 2;
 /// How often a queue looks at the clock.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -347,8 +345,8 @@ impl PeerQueue {
         let Some(session) = session else { return };
         let peer = session.peer();
         let process = peer.map(|it| Process { node: it.node_id.0, incarnation: it.incarnation });
-        let is_older = peer.is_some_and(|it| it.protocol < BURSTS_PROTOCOL);
-        self.machine.set_version(if is_older { Version::Singles } else { Version::Bursts });
+        self.machine
+            .set_version(peer.map_or(Version::Bursts, |it| Version::for_protocol(it.protocol)));
         self.session = Some(session);
         let now = Instant::now();
         let mut commands = self.machine.handle(now, Event::Reached(process));

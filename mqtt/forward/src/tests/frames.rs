@@ -17,6 +17,12 @@ fn a_frame_of_another_version_names_it() {
 }
 
 #[test]
+fn only_a_peer_of_the_first_protocol_gets_no_bursts() {
+    let versions = [1, 2, 3].map(Version::for_protocol);
+    assert_eq!(versions, [Version::Singles, Version::Bursts, Version::Bursts]);
+}
+
+#[test]
 fn the_bytes_of_frames_are_golden() {
     let answers = || Frame::Answers { stream: 2, outcomes: vec![(3..5, Outcome::Refused(0x97))] };
     let cases = [

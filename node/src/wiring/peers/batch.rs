@@ -39,7 +39,7 @@ impl Batch {
                 tracing::error!(%error, "a message cannot be forwarded");
                 0..0
             });
-            let may_join = |other: &&Forward| !place.is_empty() && go_together(first, other);
+            let may_join = |other: &&Forward| !place.is_empty() && first.may_travel_with(other);
             let candidates = others.iter().take_while(may_join).map(|other| &*other.message);
             let rest = writer.write_rest(&first.message, candidates);
             later = &others[rest.0 as usize..];
@@ -57,12 +57,6 @@ impl Batch {
     pub(super) fn messages(&self) -> usize {
         self.entries.iter().map(|entry| entry.item.messages()).sum()
     }
-}
-
-/// Messages for shared groups stay apart, as each may have to go to another member.
-fn go_together(first: &Forward, other: &Forward) -> bool {
-    let is_plain = |it: &Forward| it.plain && it.groups.is_empty() && !it.elsewhere;
-    first.lane == other.lane && is_plain(first) && is_plain(other)
 }
 
 impl Entry {
