@@ -66,7 +66,7 @@ pub struct Rest {
 impl Rest {
     #[must_use]
     pub fn new(address: SocketAddr, key: &str, secret: &str) -> Self {
-        Self::within(address, key, secret, Duration::from_secs(30))
+        Self::within(address, key, secret, Duration::from_secs(15))
     }
 
     /// As [`Rest::new`], with a limit for each answer.
