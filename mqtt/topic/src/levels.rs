@@ -5,6 +5,7 @@ use std::hash::BuildHasher;
 use hashbrown::{DefaultHashBuilder, HashTable};
 
 use crate::steady::Parts;
+use crate::word::{Word, fold, spread};
 
 /// The number of an interned word. Numbers are used again after a release.
 pub(crate) type LevelId = u32;
@@ -26,45 +27,9 @@ struct Slot {
     hash: u32,
 }
 
-const SHORT_BYTES_MAX: usize = 22;
-
-#[derive(Clone)]
-enum Word {
-    Short { len: u8, bytes: [u8; SHORT_BYTES_MAX] },
-    Long(Box<[u8]>),
-}
-
-impl Word {
-    fn new(text: &str) -> Self {
-        let mut bytes = [0; SHORT_BYTES_MAX];
-        match (bytes.get_mut(..text.len()), u8::try_from(text.len())) {
-            (Some(target), Ok(len)) => {
-                target.copy_from_slice(text.as_bytes());
-                Self::Short { len, bytes }
-            }
-            _ => Self::Long(text.as_bytes().into()),
-        }
-    }
-
-    fn is(&self, text: &str) -> bool {
-        match self {
-            Self::Short { len, bytes } => {
-                usize::from(*len) == text.len() && bytes[..usize::from(*len)] == *text.as_bytes()
-            }
-            Self::Long(bytes) => **bytes == *text.as_bytes(),
-        }
-    }
-}
-
-/// The table wants 64 bits and takes its tag from the top ones; 32 are stored.
-fn spread(hash: u32) -> u64 {
-    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-}
-
 impl Levels {
     fn hash(&self, word: &str) -> u32 {
-        let hash = self.hasher.hash_one(word);
-        (hash ^ (hash >> 32)) as u32
+        fold(self.hasher.hash_one(word))
     }
 
     fn find_hashed(&self, hash: u32, word: &str) -> Option<LevelId> {
@@ -113,21 +78,12 @@ impl Levels {
         if slot.refs > 0 {
             return;
         }
-        slot.word = Word::Short { len: 0, bytes: [0; SHORT_BYTES_MAX] };
+        slot.word = Word::new("");
         let hash = spread(slot.hash);
         if let Ok(entry) = self.index.find_entry(hash, |other| *other == id) {
             entry.remove();
         }
         self.free.push(id);
-    }
-
-    pub(crate) fn starts_with_dollar(&self, id: LevelId) -> bool {
-        let first = match &self.slots[id as usize].word {
-            Word::Short { len: 0, .. } => None,
-            Word::Short { bytes, .. } => bytes.first(),
-            Word::Long(bytes) => bytes.first(),
-        };
-        first == Some(&b'$')
     }
 
     /// How many distinct words are held.

@@ -18,6 +18,7 @@ mod subscription;
 mod table;
 mod text;
 mod union;
+mod word;
 
 pub use algebra::{intersect, is_subset, matches};
 pub use filter::{BadFilter, TopicFilter, check_filter};

@@ -1,10 +1,16 @@
 //! The reverse table: topic names → values, asked with a filter. Retained messages need it.
+//!
+//! A write is mostly cache misses, so a step down the trie touches few places: a node holds its word
+//! itself, and a first child, often the only one, is found without the index.
 
+use std::hash::BuildHasher;
 use std::ops::ControlFlow;
 
+use hashbrown::{DefaultHashBuilder, HashTable};
+
 use crate::algebra::split_word;
-use crate::levels::{Edges, LevelId, Levels};
 use crate::name::TopicName;
+use crate::word::{Word, fold, spread};
 
 const ROOT: u32 = 0;
 const NONE: u32 = u32::MAX;
@@ -13,7 +19,9 @@ const NONE: u32 = u32::MAX;
 #[derive(Clone)]
 struct Node {
     parent: u32,
-    level: LevelId,
+    word: Word,
+    /// Of parent and word.
+    hash: u32,
     first_child: u32,
     next: u32,
     previous: u32,
@@ -29,26 +37,28 @@ pub struct NameTable<V> {
     free_nodes: Vec<u32>,
     entries: Vec<Option<(TopicName, V)>>,
     free_entries: Vec<u32>,
-    levels: Levels,
-    edges: Edges,
+    /// All children but the first of each node.
+    index: HashTable<u32>,
+    hasher: DefaultHashBuilder,
 }
 
 impl<V> Default for NameTable<V> {
     fn default() -> Self {
         Self {
-            nodes: vec![Node::new(NONE, 0)],
+            nodes: vec![Node::new(NONE, "", 0)],
             free_nodes: Vec::new(),
             entries: Vec::new(),
             free_entries: Vec::new(),
-            levels: Levels::default(),
-            edges: Edges::default(),
+            index: HashTable::new(),
+            hasher: DefaultHashBuilder::default(),
         }
     }
 }
 
 impl Node {
-    fn new(parent: u32, level: LevelId) -> Self {
-        Self { parent, level, first_child: NONE, next: NONE, previous: NONE, entry: NONE }
+    fn new(parent: u32, word: &str, hash: u32) -> Self {
+        let word = Word::new(word);
+        Self { parent, word, hash, first_child: NONE, next: NONE, previous: NONE, entry: NONE }
     }
 }
 
@@ -73,11 +83,8 @@ impl<V> NameTable<V> {
     /// Sets the value of a name and returns the former one.
     pub fn insert(&mut self, name: TopicName, value: V) -> Option<V> {
         let mut at = ROOT;
-        for word in name.split('/') {
-            at = match self.levels.find(word).and_then(|level| self.edges.get(at, level)) {
-                Some(child) => child,
-                None => self.add_child(at, word),
-            };
+        for word in words(&name) {
+            at = self.child(at, word).unwrap_or_else(|| self.add_child(at, word));
         }
         let entry = self.node(at).entry;
         if entry != NONE {
@@ -146,10 +153,7 @@ impl<V> NameTable<V> {
                     self.for_each_child(at, |child| open.push((child, Some("#"))));
                 }
                 ("+", rest) => self.for_each_child(at, |child| open.push((child, rest))),
-                (word, rest) => {
-                    let child = self.levels.find(word).and_then(|level| self.edges.get(at, level));
-                    open.extend(child.map(|child| (child, rest)));
-                }
+                (word, rest) => open.extend(self.child(at, word).map(|child| (child, rest))),
             }
         }
         ControlFlow::Continue(())
@@ -172,7 +176,7 @@ impl<V> NameTable<V> {
         let mut child = self.node(at).first_child;
         while child != NONE {
             let node = self.node(child);
-            if at != ROOT || !self.levels.starts_with_dollar(node.level) {
+            if at != ROOT || !node.word.bytes().starts_with(b"$") {
                 each(child);
             }
             child = node.next;
@@ -192,17 +196,31 @@ impl<V> NameTable<V> {
     }
 
     fn find(&self, name: &str) -> Option<u32> {
-        let mut at = ROOT;
-        for word in name.split('/') {
-            at = self.edges.get(at, self.levels.find(word)?)?;
-        }
-        Some(at)
+        words(name).try_fold(ROOT, |at, word| self.child(at, word))
     }
 
+    fn hash(&self, parent: u32, word: &str) -> u32 {
+        fold(self.hasher.hash_one((parent, word)))
+    }
+
+    fn child(&self, parent: u32, word: &str) -> Option<u32> {
+        let first = self.node(parent).first_child;
+        match self.nodes.get(first as usize)? {
+            node if node.word.is(word) => Some(first),
+            node if node.next == NONE => None,
+            _ => {
+                let is_it = |node: &Node| node.parent == parent && node.word.is(word);
+                self.index
+                    .find(spread(self.hash(parent, word)), |at| is_it(self.node(*at)))
+                    .copied()
+            }
+        }
+    }
+
+    /// Adds it as the first child.
     fn add_child(&mut self, parent: u32, word: &str) -> u32 {
-        let level = self.levels.acquire(word);
         let next = self.node(parent).first_child;
-        let node = Node { next, ..Node::new(parent, level) };
+        let node = Node { next, ..Node::new(parent, word, self.hash(parent, word)) };
         let child = match self.free_nodes.pop() {
             Some(child) => {
                 self.nodes[child as usize] = node;
@@ -215,15 +233,16 @@ impl<V> NameTable<V> {
         };
         if next != NONE {
             self.node_mut(next).previous = child;
+            let hash = |at: &u32| spread(self.nodes[*at as usize].hash);
+            self.index.insert_unique(hash(&next), next, hash);
         }
         self.node_mut(parent).first_child = child;
-        self.edges.set(parent, level, child);
         child
     }
 
     /// Frees a node without children or value; returns its parent.
     fn remove_leaf(&mut self, at: u32) -> u32 {
-        let Node { parent, level, next, previous, .. } = *self.node(at);
+        let Node { parent, next, previous, .. } = *self.node(at);
         if next != NONE {
             self.node_mut(next).previous = previous;
         }
@@ -232,11 +251,21 @@ impl<V> NameTable<V> {
         } else {
             self.node_mut(previous).next = next;
         }
-        self.edges.remove(parent, level);
-        self.levels.release(level);
+        let unlisted = if previous == NONE { next } else { at };
+        if let Some(node) = self.nodes.get(unlisted as usize)
+            && let Ok(entry) = self.index.find_entry(spread(node.hash), |it| *it == unlisted)
+        {
+            entry.remove();
+        }
+        self.node_mut(at).word = Word::new("");
         self.free_nodes.push(at);
         parent
     }
+}
+
+fn words(name: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(split_word(name)), |(_, rest)| rest.map(split_word))
+        .map(|(word, _)| word)
 }
 
 fn number(count: usize) -> u32 {
@@ -278,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_removal_frees_all_nodes_and_words() {
+    fn the_last_removal_frees_all_nodes() {
         let names = ["a", "a/b", "a/b/c", "x//y", "x//z"];
         let mut table = table(&names);
         assert_eq!(table.remove("a/b"), Some(1));
@@ -287,7 +316,7 @@ mod tests {
         for name in names {
             table.remove(name);
         }
-        assert_eq!((table.len(), table.levels.len()), (0, 0));
+        assert_eq!((table.len(), table.index.len()), (0, 0));
         assert_eq!(table.nodes.len() - table.free_nodes.len(), 1);
         let nodes = table.nodes.len();
         table.insert(TopicName::new("p/q/r").unwrap(), 9);
