@@ -88,7 +88,7 @@ fn next(queue: &mut VecDeque<QueuedBatch>, limits: &BatchLimits) -> Option<Commi
         bytes = Some(sum);
         let Some(next) = queue.pop_front() else { break };
         waiting.push((next.batch.commands.len(), next.reply));
-        batch.commands.extend(next.batch.commands);
+        Arc::make_mut(&mut batch.commands).extend(Arc::unwrap_or_clone(next.batch.commands));
     }
     Some(CommitGroup { batch, waiting })
 }

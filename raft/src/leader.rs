@@ -105,11 +105,13 @@ pub(crate) async fn ask(
     let deadline = Instant::now() + limit;
     let mut open = false;
     loop {
+        // The one before it may have been given up meanwhile.
+        let awaited = core.awaited.load(Ordering::Relaxed);
         if let LeaderRequest::Propose(batch) = &mut request
-            && let Some(Command::Numbered(of)) = batch.commands.first_mut()
+            && matches!(batch.commands.first(), Some(Command::Numbered(of)) if of.awaited < awaited)
+            && let Some(Command::Numbered(of)) = Arc::make_mut(&mut batch.commands).first_mut()
         {
-            // The one before it may have been given up meanwhile.
-            of.awaited = of.awaited.max(core.awaited.load(Ordering::Relaxed));
+            of.awaited = awaited;
         }
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {

@@ -158,7 +158,10 @@ fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
 
 /// Makes one entry of proposals, with a number once all members know such.
 fn number(core: &Core, proposals: Vec<Proposal>, order: &mut Order<Sent>) -> Sent {
-    let (mut commands, mut shares) = (Vec::new(), Vec::with_capacity(proposals.len()));
+    // Exactly, as the log keeps it.
+    let count = 1 + proposals.iter().map(|it| it.commands.len()).sum::<usize>();
+    let (mut commands, mut shares) =
+        (Vec::with_capacity(count), Vec::with_capacity(proposals.len()));
     let (node, incarnation) = (core.me, core.identity.lock().incarnation);
     let number = core.proposed.fetch_add(1, Ordering::Relaxed) + 1;
     let mut head = Numbered { node, incarnation, number, awaited: number };

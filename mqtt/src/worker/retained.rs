@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use spanmq_clock::Instant;
 use spanmq_session::codec::{decode_message, encode_message};
 use spanmq_session::{Limits, Message};
@@ -42,7 +43,8 @@ pub(super) fn command(
         .message_expiry
         .or(rules.expiry_s)
         .map(|seconds| message.timestamp_ms.saturating_add(u64::from(seconds) * 1_000));
-    let message = Opaque::new(bytes);
+    // A copy without the spare room, as this node's state keeps it.
+    let message = Opaque::new(Bytes::copy_from_slice(&bytes));
     Ok(Command::Retained(RetainedCommand::Set { topic, message, expiry_at_ms }))
 }
 

@@ -186,7 +186,7 @@ async fn an_entry_of_a_later_version_stops_the_node_and_changes_nothing() {
     };
     let loaded = load_newest(&dir.path().join("snapshots")).unwrap();
     let (mut machine, replica, _) = StateMachine::new(loaded, hook);
-    let batch = Batch { version: 99, commands: vec![] };
+    let batch = Batch { version: 99, ..Batch::new(vec![]) };
     let entry = Entry { log_id: log_id(1, 1, 1), payload: EntryPayload::Normal(batch) };
     assert!(machine.apply([entry]).await.is_err());
     assert!(stopped.lock().is_some());

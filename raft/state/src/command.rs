@@ -4,6 +4,8 @@
 //! neither. A command names one filter, one client id or one link, so that the state can later be
 //! split into several groups.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{CodecError, decode, encode};
@@ -53,15 +55,15 @@ pub const SITES_LEVEL: u32 = 7;
 pub struct Batch {
     /// Format of the commands, [`COMMAND_VERSION`].
     pub version: u16,
-    /// Applied in this order at one index.
-    pub commands: Vec<Command>,
+    /// Applied in this order at one index. Shared by the proposer, the log and all who read that.
+    pub commands: Arc<Vec<Command>>,
 }
 
 impl Batch {
     /// A batch of the present version.
     #[must_use]
     pub fn new(commands: Vec<Command>) -> Self {
-        Self { version: COMMAND_VERSION, commands }
+        Self { version: COMMAND_VERSION, commands: Arc::new(commands) }
     }
 
     /// The numbered batches in it, each with its number in front.

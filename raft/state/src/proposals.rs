@@ -189,7 +189,7 @@ mod tests {
         let delete = LinkCommand::Delete { name: "x".into(), expected: None };
         let of = Numbered { node: 2, incarnation: 1, number: 1, awaited: 1 };
         let others = vec![Command::Numbered(of), Command::Link(delete)];
-        let joint = [old.commands, others, setting(1, 2, 1, "b").commands].concat();
+        let joint = [&old.commands[..], &others, &setting(1, 2, 1, "b").commands].concat();
         let gone = Reply::Link(LinkReply::NotFound { name: "x".into() });
         let replies = [done(2), vec![Reply::Numbered { index: 3 }, gone], done(3)].concat();
         assert_eq!(state.apply(3, &Batch::new(joint), changes), replies);

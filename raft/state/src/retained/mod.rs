@@ -261,18 +261,20 @@ impl Retained {
         if message.message.len() as u64 > limits.retained_message_max {
             return RetainedReply::TooLarge { limit: limits.retained_message_max };
         }
-        let old = self.get(topic).map(|old| size(topic, old));
-        let bytes = self.bytes - old.unwrap_or(0) + size(topic, &message);
-        let count = self.count + u64::from(old.is_none());
-        let grows = old.is_none_or(|old| size(topic, &message) > old);
-        if count > limits.retained_count_max && old.is_none()
-            || bytes > limits.retained_bytes_max && grows
-        {
+        if !self.has_room(limits, topic, size(topic, &message)) {
             return RetainedReply::Full { count: self.count, bytes: self.bytes };
         }
         let revision = message.revision;
         let replaced = u32::from(self.put(topic, message).is_some());
         RetainedReply::Done { revision, replaced }
+    }
+
+    /// Only near a cap does it matter what the message replaces. One that adds nothing always fits.
+    fn has_room(&self, limits: &Limits, topic: &str, bytes: u64) -> bool {
+        let fits = |freed: u64| self.bytes - freed + bytes <= limits.retained_bytes_max;
+        let replaced = || self.get(topic).map(|old| size(topic, old));
+        (self.count < limits.retained_count_max && fits(0))
+            || replaced().is_some_and(|old| bytes <= old || fits(old))
     }
 }
 
