@@ -25,7 +25,9 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("dur", "q1 to persistent sessions, by what an acknowledgement survives"),
     ("x0", "q0 with publisher and subscriber on different nodes of three"),
     ("x1", "q1 the same way"),
-    ("xlat0", "lat at QoS 0 the same way"),
+    ("xmix0", "x0 with another topic for each message of a write, as from a gateway"),
+    ("xmix1", "x1 the same way"),
+    ("xlat0", "lat at QoS 0 between nodes"),
     ("xlat1", "lat the same way"),
     ("xrest", "GET /cluster/links with 100 links, through each node of three"),
     ("l0", "q0 across a link: publishers in one cluster, subscribers in the other"),
@@ -88,7 +90,8 @@ pub(crate) fn setups(
         _ if workload.starts_with('x') => {
             let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
             let older = options.older.clone().map(|binary| cluster(binary, true));
-            let has_single = matches!(workload, "x0" | "x1" | "xlat0" | "xlat1");
+            let has_single =
+                matches!(workload, "x0" | "x1" | "xmix0" | "xmix1" | "xlat0" | "xlat1");
             let single = has_single.then(|| Setup::Single(Recipe::spanmq(&binary)));
             return [cluster(binary, false)].into_iter().chain(older).chain(single).collect();
         }
@@ -172,7 +175,8 @@ fn throughput(
     let single = if workload.starts_with("xlat") { "lat" } else { "q1" };
     let shape = shape(single).context("lat and q1 have a shape")?;
     let qos = if workload.ends_with('0') { 0 } else { 1 };
-    let shape = Shape { qos, keep: workload == "dur", ..shape };
+    let has_subtopics = workload.starts_with("xmix");
+    let shape = Shape { qos, has_subtopics, keep: workload == "dur", ..shape };
     let pair = Pair::start(setup, FILTER, false)?;
     let mut clients = Clients::connect(&pair.from, &pair.to, "bench", version, shape)?;
     clients.run(Duration::from_secs(1))?;

@@ -39,7 +39,9 @@ impl Clients {
             false => format!("{prefix}/other/{i}"),
         };
         let topics: Vec<_> = (0..shape.publishers).map(topic).collect();
-        let filters = topics[..shape.subscribers].iter().map(|t| vec![t.clone()]).collect();
+        let below = if shape.has_subtopics { "/#" } else { "" };
+        let filters =
+            topics[..shape.subscribers].iter().map(|t| vec![format!("{t}{below}")]).collect();
         let mut subscribing = Subscribing::new(version, shape.publishers, filters, shape.qos);
         net.run(&mut subscribing, LIMIT)?;
         let mut probing = Probing::new(version, topics.clone(), shape.subscribers, shape.qos);

@@ -27,6 +27,8 @@ pub(crate) struct Shape {
     pub(crate) window: usize,
     /// Messages a publisher writes at once.
     pub(crate) burst: usize,
+    /// Each of them has a topic of its own, one level below the publisher's.
+    pub(crate) has_subtopics: bool,
     /// Deliveries that each message causes.
     pub(crate) copies: usize,
     /// The last so many publishers talk to nobody.
@@ -42,6 +44,8 @@ pub(crate) struct Messages {
     shape: Shape,
     version: Version,
     topics: Vec<String>,
+    /// By publisher: see [`Shape::has_subtopics`].
+    subtopics: Vec<Vec<String>>,
     payload: Vec<u8>,
     /// By publisher: deliveries still owed.
     owed: Vec<usize>,
@@ -67,7 +71,10 @@ impl Messages {
         length: Duration,
     ) -> Self {
         let start = Instant::now();
+        let subtopics = if shape.has_subtopics { shape.burst } else { 0 };
+        let below = |topic| (0..subtopics).map(|number| format!("{topic}/{number}")).collect();
         Self {
+            subtopics: topics.iter().map(below).collect(),
             owed: vec![0; shape.publishers],
             next_id: vec![PROBES_MAX; shape.publishers],
             payload: vec![b'x'; shape.payload_bytes.max(16)],
@@ -118,11 +125,12 @@ impl Messages {
         self.payload[..8].copy_from_slice(&micros.to_be_bytes());
         self.payload[8..16].copy_from_slice(&(publisher as u64).to_be_bytes());
         let out = net.out(publisher);
-        for _ in 0..count {
+        for number in 0..count {
+            let topic = self.subtopics[publisher].get(number).unwrap_or(&self.topics[publisher]);
             let id = &mut self.next_id[publisher];
             *id = id.checked_add(1).unwrap_or(PROBES_MAX + 1);
             let flags = (self.shape.qos, false);
-            wire::publish(out, self.version, &self.topics[publisher], flags, *id, &self.payload);
+            wire::publish(out, self.version, topic, flags, *id, &self.payload);
         }
         if publisher < self.shape.publishers - self.shape.unheard {
             self.owed[publisher] += count * self.shape.copies;

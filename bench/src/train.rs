@@ -12,8 +12,10 @@ use crate::{across, compare, workload};
 /// Single-broker workloads that `compare` leaves out.
 const SINGLE: [&str; 2] = ["q2", "wild"];
 /// Workloads of persistent sessions, clusters and links.
-const ACROSS: [&str; 12] =
-    ["dur", "x0", "x1", "xlat0", "xlat1", "xsub", "xconn", "xcopy", "l0", "l1", "llat", "lboot"];
+const ACROSS: [&str; 13] = [
+    "dur", "x0", "x1", "xmix1", "xlat0", "xlat1", "xsub", "xconn", "xcopy", "l0", "l1", "llat",
+    "lboot",
+];
 const LENGTH: Duration = Duration::from_secs(1);
 
 /// Runs each workload once with each MQTT version. The figures are of no interest.

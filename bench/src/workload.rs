@@ -50,6 +50,7 @@ pub(crate) fn shape(workload: &str) -> Option<Shape> {
         payload_bytes,
         window,
         burst,
+        has_subtopics: false,
         copies: 1,
         unheard: 0,
         keep: false,
