@@ -40,6 +40,36 @@ fn each_message_of_a_burst_keeps_its_own_topic_and_properties() -> anyhow::Resul
     subscriber.expect_silence()
 }
 
+#[test]
+fn a_series_reaches_the_subscribers_of_two_nodes_in_order_at_qos_0_and_1() -> anyhow::Result<()> {
+    let cluster = Cluster::start("series", 3)?;
+    let mut subscribers = Vec::new();
+    // On the last node they are likely to be on several workers.
+    for (number, node) in [1, 2, 2, 2].into_iter().enumerate() {
+        let mut subscriber =
+            Client::simple(cluster.nodes[node].mqtt_port(), &format!("s{number}"))?;
+        subscriber.subscribe("t", 1)?;
+        subscribers.push(subscriber);
+    }
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
+    for qos in [1, 0] {
+        let packet = |number: u16| {
+            let id = (qos > 0).then_some(number);
+            publish(Version::V5, 0x30 | qos << 1, b"t", id, &[], &number.to_be_bytes())
+        };
+        publisher.send(&(1..=600).flat_map(packet).collect::<Vec<_>>())?;
+        for number in 1..=600_u16 {
+            if qos > 0 {
+                assert_eq!(publisher.finish_publish(number, qos)?, 0);
+            }
+            for subscriber in &mut subscribers {
+                assert_eq!(subscriber.payload()?, number.to_be_bytes());
+            }
+        }
+    }
+    subscribers.iter_mut().try_for_each(Client::expect_silence)
+}
+
 /// A publisher on the leader, and on another node a persistent session that subscribes to `t`.
 struct Pair {
     cluster: Cluster,

@@ -10,7 +10,7 @@ use spanmq_mqtt::config::Minority;
 use spanmq_mqtt::ports::{
     BUSY, ControlKind, Done, Outcome, Outcomes, PeerMessage, UNREACHABLE, Verdict,
 };
-use spanmq_session::codec::{BurstRest, MessageWriter};
+use spanmq_session::codec::{BurstRest, BurstWriter};
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 use support::client::{Client, Connect};
 use support::{TestBroker, block_on, eventually};
@@ -253,11 +253,11 @@ fn each_message_of_a_burst_has_its_own_outcome_also_where_the_burst_is_cut_short
     client.subscribe("a", 1);
     let first = Message::clone(&message("a", Origin::Local));
     let later = ["b", "a"].map(|topic| Message { topic: topic.parse().unwrap(), ..first.clone() });
-    let mut bytes = Vec::new();
-    let (count, _) =
-        MessageWriter::new(first.received, &mut bytes).write_rest(&first, later.iter());
+    let mut rest = BurstWriter::default();
+    assert!(later.iter().all(|message| rest.push(&first, message)));
+    let BurstRest { count, bytes } = rest.into();
     let burst = |lane, count| PeerMessage {
-        rest: Some(Box::new(BurstRest { count, bytes: bytes.clone().into() })),
+        rest: Some(Box::new(BurstRest { count, bytes: bytes.clone() })),
         ..PeerMessage::plain(&first, lane).unwrap()
     };
     let batch = vec![burst(0, count + 2), burst(1, count)];

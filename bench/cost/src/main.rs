@@ -18,19 +18,19 @@ use spanmq_link_protocol::message::{
 };
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_session::codec::{
-    BurstRest, MessageReader, MessageWriter, decode_message, encode_message,
+    BurstRest, BurstWriter, MessageReader, MessageWriter, decode_message, encode_message,
 };
 use spanmq_session::{
     ConnectTerms, InboundDecision, Limits, MatchedOptions, Message, MessageId, Origin, Outgoing,
     Properties, ProtocolVersion, Publisher, QoS, Session, SessionExpiry, SessionMeta,
     SharedBalancer, SharedStrategy, SubscriptionOptions,
 };
-use spanmq_state::command::{RouteChange, RouteCommand};
+use spanmq_state::command::{RetainedCommand, RouteChange, RouteCommand};
 use spanmq_state::view::ViewWriter;
-use spanmq_state::{Batch, Changes, Command as StateCommand, State};
+use spanmq_state::{Batch, Changes, Command as StateCommand, Opaque, State};
 use spanmq_topic::{FilterTable, Subscription, TopicFilter};
 
-use codec::{PublishOut, Version, parse};
+use codec::{PublishHead, PublishOut, Version, parse};
 
 /// Valgrind cannot read the clock of the node.
 const NOW: Instant = Instant::BOOT;
@@ -41,6 +41,7 @@ type Step = (&'static str, fn(usize));
 const STEPS: &[Step] = &[
     ("topic-match", topic_match),
     ("publish-parse", publish_parse),
+    ("publish-series", publish_series),
     ("publish-encode", publish_encode),
     ("session-receive", session_receive),
     ("session-deliver", session_deliver),
@@ -50,6 +51,7 @@ const STEPS: &[Step] = &[
     ("peer-forward", peer_forward::<20>),
     ("peer-forward-singles", peer_forward::<1>),
     ("route-apply", route_apply),
+    ("retained-apply", retained_apply),
     ("link-encode", link_encode),
     ("link-decode", link_decode),
     ("link-compact", link_compact),
@@ -97,6 +99,23 @@ fn publish_parse(rounds: usize) {
     for _ in 0..rounds {
         // After the first byte and a remaining length of one byte.
         black_box(parse(Version::V5, bytes[0], black_box(&bytes[2..])).is_ok());
+    }
+}
+
+/// The same PUBLISH 100 times more in one read, from its bytes into a burst.
+fn publish_series(rounds: usize) {
+    let (mut bytes, first) = (Vec::new(), message());
+    publish().write_head(Version::V5, &mut bytes);
+    bytes.extend_from_slice(publish().payload);
+    let (flags, body) = (bytes[0], &bytes[2..]);
+    let head = PublishHead::of(flags, body, &parse(Version::V5, flags, body).expect("it is valid"));
+    for _ in 0..rounds {
+        let mut rest = BurstWriter::default();
+        for _ in 0..100 {
+            let (_, payload) = head.strip(flags, black_box(body)).expect("it is the same");
+            assert!(rest.push_like(&first, black_box(&first), first.id, payload));
+        }
+        black_box(rest);
     }
 }
 
@@ -243,7 +262,9 @@ fn peer_forward<const BURST: usize>(rounds: usize) {
         let mut writer = MessageWriter::new(NOW, &mut records);
         let write = |first| {
             let place = writer.write(black_box(first)).expect("it is short");
-            (place, writer.write_rest(first, std::iter::repeat_n(black_box(first), BURST - 1)))
+            let mut rest = BurstWriter::default();
+            assert!((1..BURST).all(|_| rest.push(first, black_box(first))));
+            (place, (rest.count(), writer.write_rest(&rest)))
         };
         let places: Vec<_> = publishers.iter().map(write).collect();
         let records = Bytes::from(records);
@@ -289,6 +310,22 @@ fn route_apply(rounds: usize) {
         apply(RouteCommand::RouteBatch { node: 1, incarnation: 1, changes });
         let changes = vec![RouteChange::Remove(filter.clone())];
         apply(RouteCommand::RouteBatch { node: 1, incarnation: 1, changes });
+    }
+}
+
+/// 20 retained messages that are stored and deleted again, among 10,000 others.
+fn retained_apply(rounds: usize) {
+    let topic = |i: usize| Arc::<str>::from(format!("site/{}/device/{i}/state", i % 100));
+    let message = Opaque::new(vec![b'x'; 128]);
+    let set =
+        |i| RetainedCommand::Set { topic: topic(i), message: message.clone(), expiry_at_ms: None };
+    let clear = |i| RetainedCommand::Clear { topic: topic(i) };
+    let others = Batch::new((20..10_020).map(set).map(StateCommand::Retained).collect());
+    let commands = (0..20).map(set).chain((0..20).map(clear));
+    let batch = Batch::new(commands.map(StateCommand::Retained).collect());
+    let mut state = State::default();
+    for (index, batch) in (1..).zip([&others].into_iter().chain(vec![&batch; rounds])) {
+        black_box(state.apply(index, batch, &mut Changes::default()));
     }
 }
 

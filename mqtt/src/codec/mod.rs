@@ -21,7 +21,7 @@ pub(crate) use check::greeting;
 pub(crate) use decode::{Frame, cut, decode};
 pub(crate) use encode::{ConnAck, Disconnect, Encoder};
 pub(crate) use packet::*;
-pub(crate) use publish::{PublishIn, PublishOut, parse as parse_publish, push_varint};
+pub(crate) use publish::{PublishHead, PublishIn, PublishOut, parse as parse_publish, push_varint};
 
 /// The protocol of one connection.
 pub(crate) use spanmq_session::ProtocolVersion as Version;

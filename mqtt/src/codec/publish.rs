@@ -111,6 +111,41 @@ fn read_properties<'a>(
     Ok(())
 }
 
+/// The bytes of a checked PUBLISH, without its packet ID and payload. Topic and properties begin with
+/// their lengths, so another packet with the same bytes means the same.
+#[derive(Debug)]
+pub(crate) struct PublishHead<'a> {
+    first: u8,
+    topic: &'a [u8],
+    has_id: bool,
+    properties: &'a [u8],
+}
+
+impl<'a> PublishHead<'a> {
+    /// `packet` is what [`parse`] made of `first` and `body`.
+    pub(crate) fn of(first: u8, body: &'a [u8], packet: &PublishIn<'_>) -> Self {
+        let head = &body[..body.len() - packet.payload.len()];
+        let (topic, rest) = head.split_at(2 + packet.topic.len());
+        let has_id = packet.packet_id.is_some();
+        Self { first, topic, has_id, properties: &rest[if has_id { 2 } else { 0 }..] }
+    }
+
+    /// The packet ID and payload of another packet, if it is a valid PUBLISH with this head.
+    #[inline]
+    pub(crate) fn strip<'b>(
+        &self,
+        first: u8,
+        body: &'b [u8],
+    ) -> Option<(Option<NonZeroU16>, &'b [u8])> {
+        if first != self.first {
+            return None;
+        }
+        let mut reader = Reader::new(body.strip_prefix(self.topic)?);
+        let packet_id = if self.has_id { Some(reader.packet_id().ok()?) } else { None };
+        Some((packet_id, reader.rest().strip_prefix(self.properties)?))
+    }
+}
+
 /// What one subscriber is sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PublishOut<'a> {
@@ -194,6 +229,29 @@ mod tests {
         assert_eq!((parsed.topic, parsed.qos, parsed.payload), ("a/b", 1, &b"hello"[..]));
         assert_eq!(parsed.properties.expiry_secs, Some(9));
         assert_eq!(parsed.packet_id, NonZeroU16::new(7));
+    }
+
+    #[test]
+    fn a_head_is_stripped_only_from_packets_that_mean_the_same() {
+        let original = *b"\x32\x00\x01a\x00\x01\x05\x02\x00\x00\x00\x09xy";
+        for version in [Version::V311, Version::V5] {
+            let first = parse(version, original[0], &original[1..]).unwrap();
+            let head = PublishHead::of(original[0], &original[1..], &first);
+            for (at, byte) in (0..original.len()).flat_map(|at| (0..=255).map(move |it| (at, it))) {
+                let mut bytes = original;
+                bytes[at] = byte;
+                for body in [&bytes[1..], &bytes[1..=at]] {
+                    let PublishIn { packet_id, payload, .. } = first;
+                    let parsed = parse(version, bytes[0], body).ok().filter(|it| {
+                        bytes[0] >> 4 == 3 && PublishIn { packet_id, payload, ..*it } == first
+                    });
+                    assert_eq!(
+                        head.strip(bytes[0], body),
+                        parsed.map(|it| (it.packet_id, it.payload))
+                    );
+                }
+            }
+        }
     }
 
     #[test]

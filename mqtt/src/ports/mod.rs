@@ -16,7 +16,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use spanmq_session::codec::{BurstRest, encode_message};
+use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId, Opaque, Reply};
@@ -123,6 +123,8 @@ impl RoutesReader for ViewReader {
 pub struct Forward {
     /// The message.
     pub message: Arc<Message>,
+    /// The messages that follow it in a burst. Each has an outcome of its own.
+    pub rest: BurstWriter,
     /// Whether the plain subscribers are meant too, or only the picked groups.
     pub plain: bool,
     /// Shared groups whose member is to be picked on that node: (group, filter).
@@ -135,13 +137,20 @@ pub struct Forward {
 }
 
 impl Forward {
-    /// Whether their routing lets them share a burst. Messages for shared groups stay apart, as each may
-    /// have to go to another member.
-    #[inline]
+    /// A message for members of these groups only.
     #[must_use]
-    pub fn may_travel_with(&self, other: &Self) -> bool {
-        let is_plain = |it: &Self| it.plain && it.groups.is_empty() && !it.elsewhere;
-        self.lane == other.lane && is_plain(self) && is_plain(other)
+    pub fn to_groups(
+        message: Arc<Message>,
+        groups: Vec<(Arc<str>, Arc<str>)>,
+        lane: u64,
+        elsewhere: bool,
+    ) -> Self {
+        Self { message, rest: BurstWriter::default(), plain: false, groups, lane, elsewhere }
+    }
+
+    /// A message for plain subscribers only.
+    pub(crate) fn plain(message: Arc<Message>, lane: u64) -> Self {
+        Self { plain: true, ..Self::to_groups(message, Vec::new(), lane, false) }
     }
 }
 
@@ -434,28 +443,5 @@ pub struct Ports {
 impl std::fmt::Debug for Ports {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Ports").field("identity", &self.identity).finish_non_exhaustive()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::MessageIds;
-    use crate::worker::sys_topics;
-
-    #[test]
-    fn only_plain_messages_of_one_lane_travel_together() {
-        let message = sys_topics::message("t".parse().unwrap(), "x".into(), &mut MessageIds::new());
-        let (message, groups) = (Arc::new(message), Vec::new());
-        let plain = Forward { message, plain: true, groups, lane: 1, elsewhere: false };
-        assert!(plain.may_travel_with(&plain));
-        for apart in [
-            Forward { lane: 2, ..plain.clone() },
-            Forward { plain: false, ..plain.clone() },
-            Forward { elsewhere: true, ..plain.clone() },
-            Forward { groups: vec![("g".into(), "t".into())], ..plain.clone() },
-        ] {
-            assert!(!plain.may_travel_with(&apart) && !apart.may_travel_with(&plain), "{apart:?}");
-        }
     }
 }

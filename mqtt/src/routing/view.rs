@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hashbrown::HashMap;
 use left_right::{Absorb, ReadHandle, ReadHandleFactory, WriteHandle};
 use spanmq_session::Share;
-use spanmq_topic::{FilterTable, SharedFilter, TopicFilter, TopicName};
+use spanmq_topic::{FilterTable, SharedFilter, TopicFilter};
 
 /// Workers as bits; more than 64 are never started.
 pub(crate) type WorkerSet = u64;
@@ -127,7 +127,7 @@ impl ViewReader {
     }
 
     /// The workers with plain subscribers of the topic.
-    pub(crate) fn workers(&self, topic: &TopicName) -> WorkerSet {
+    pub(crate) fn workers(&self, topic: &str) -> WorkerSet {
         let mut workers = 0;
         if let Some(view) = self.0.enter() {
             view.plain.for_each_match(topic, |set| workers |= set.all());
@@ -168,16 +168,16 @@ mod tests {
         let (mut writer, factory) = view();
         let reader = ViewReader::new(&factory);
         let on = |transient, persistent| Workers { transient, persistent };
-        let topic: TopicName = "a/b".parse().unwrap();
+        let topic = "a/b";
         writer.append(ViewOp::Plain { filter: "a/+".parse().unwrap(), workers: on(0b10, 0) });
         writer.append(ViewOp::Plain { filter: "a/b".parse().unwrap(), workers: on(0, 0b01) });
-        assert_eq!(reader.workers(&topic), 0);
+        assert_eq!(reader.workers(topic), 0);
         writer.publish();
-        assert_eq!(reader.workers(&topic), 0b11);
+        assert_eq!(reader.workers(topic), 0b11);
         writer.append(ViewOp::Plain { filter: "a/+".parse().unwrap(), workers: on(0, 0) });
         writer.publish();
-        assert_eq!(reader.workers(&topic), 0b01);
+        assert_eq!(reader.workers(topic), 0b01);
         writer.publish();
-        assert_eq!(reader.workers(&topic), 0b01, "both copies agree");
+        assert_eq!(reader.workers(topic), 0b01, "both copies agree");
     }
 }

@@ -25,9 +25,15 @@ const COPIED_FROM: usize = 8;
 impl Worker {
     /// A batch from another worker of this node.
     pub(super) fn on_deliveries(&mut self, batch: Vec<Delivery>) {
-        let bytes = batch.iter().map(|delivery| delivery.message.payload.len()).sum();
-        self.mailbox().release(batch.len(), bytes);
-        for Delivery { message, group, passed, ticket } in batch {
+        let (messages, bytes) = Delivery::measure(&batch);
+        self.mailbox().release(messages, bytes);
+        for delivery in batch {
+            if let Some(rest) = &delivery.rest {
+                let owners = delivery.tickets().map(Owner::Worker);
+                self.deliver_burst(&delivery.message, &rest.messages, owners);
+                continue;
+            }
+            let Delivery { message, group, passed, ticket, .. } = delivery;
             let ticket = ticket.map(|address| self.tickets.open(Owner::Worker(address)));
             let met = match &group {
                 None => Matched::of(self.deliver_plain(&message, ticket)),
@@ -36,18 +42,26 @@ impl Worker {
             if let Some(ticket) = ticket {
                 self.release(ticket, met.outcome());
             }
-            self.count_mail(message.payload.len());
+            self.count_mail(1, message.payload.len());
         }
     }
 
-    /// Gives the message to all sessions of this worker with plain subscriptions to its topic.
-    pub(super) fn deliver_plain(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
+    /// The sessions of this worker with plain subscriptions to a message's topic. The list goes back
+    /// into `scratch`.
+    #[inline]
+    pub(super) fn plain_matches(&mut self, message: &Message) -> Vec<(u32, MatchedOptions)> {
         let mut matches = std::mem::take(&mut self.scratch.matches);
         matches.clear();
         let slots = &mut self.slots;
         let is_own =
             |slot| slots.at_mut(slot).is_some_and(|slot| *slot.session.client_id() == message.from);
         self.table.matches(message, is_own, &mut matches);
+        matches
+    }
+
+    /// Gives the message to all of its [`Self::plain_matches`].
+    pub(super) fn deliver_plain(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
+        let matches = self.plain_matches(message);
         let copied = (matches.len() >= COPIED_FROM && Arc::strong_count(message) > 1)
             .then(|| Arc::new(Message::clone(message)));
         let message = copied.as_ref().unwrap_or(message);

@@ -13,11 +13,10 @@ use tokio::sync::oneshot;
 use super::Worker;
 use super::barrier::Barrier;
 use super::mail::{Delivery, Mail, SlotKey};
-use crate::ports::{BUSY, BoxFuture, Done, Forward, LinkForward, Outcome, ProposeError};
+use super::peer_batch::PeerBatch;
+use super::ticket::NO_TICKET;
+use crate::ports::{BUSY, BoxFuture, Done, LinkForward, Outcome, ProposeError};
 use crate::routing::node_routes::{RouteBatch, RouteOp};
-
-/// Stands for "nobody waits" in the list of a batch's tickets.
-const NO_TICKET: u32 = u32::MAX;
 
 /// CONNECTs in one proposal: of ids and names with 64 KiB each, no more than half of what it takes.
 const QUESTIONS_MAX: usize = 32;
@@ -63,12 +62,6 @@ pub(crate) struct Outbox {
 /// What a CONNECT asks of the directory, and who gets the reply.
 type Question = (Command, Asking);
 type Asking = oneshot::Sender<Result<Reply, ProposeError>>;
-
-struct PeerBatch {
-    node: NodeId,
-    batch: Vec<Forward>,
-    tickets: Vec<u32>,
-}
 
 /// Who waits for the reply to a proposed command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,18 +112,14 @@ impl Outbox {
         }
     }
 
-    pub(crate) fn forward(&mut self, node: NodeId, forward: Forward, ticket: Option<u32>) {
-        let ticket = ticket.unwrap_or(NO_TICKET);
+    /// The batch for a peer; the caller adds a message to it.
+    pub(super) fn peer(&mut self, node: NodeId) -> &mut PeerBatch {
         let peers = if self.only_when_stored { &mut self.peers_stored } else { &mut self.peers };
-        match peers.iter_mut().find(|batch| batch.node == node) {
-            Some(batch) => {
-                batch.batch.push(forward);
-                batch.tickets.push(ticket);
-            }
-            None => {
-                peers.push(PeerBatch { node, batch: vec![forward], tickets: vec![ticket] });
-            }
-        }
+        let at = peers.iter().position(|batch| batch.node == node).unwrap_or_else(|| {
+            peers.push(PeerBatch::new(node));
+            peers.len() - 1
+        });
+        &mut peers[at]
     }
 
     pub(crate) fn link(&mut self, forward: LinkForward, ticket: Option<u32>) {
@@ -165,19 +154,21 @@ impl Outbox {
 }
 
 impl Worker {
-    /// Called between two reads.
-    pub(crate) fn end_long_tick(&mut self) {
+    /// Called between two reads. True: the tick has ended.
+    pub(crate) fn end_long_tick(&mut self) -> bool {
         let (publishes, bytes) = self.outbox.read;
-        if publishes >= TICK_PUBLISHES_MAX || bytes >= TICK_BYTES_MAX {
+        let is_long = publishes >= TICK_PUBLISHES_MAX || bytes >= TICK_BYTES_MAX;
+        if is_long {
             self.catch_panic(Self::flush);
         }
+        is_long
     }
 
-    /// Called after each message from another worker or node, as thousands can come at once.
-    pub(super) fn count_mail(&mut self, bytes: usize) {
-        self.outbox.read.0 += 1;
+    /// The same after messages from another worker or node, as thousands can come at once.
+    pub(super) fn count_mail(&mut self, messages: u32, bytes: usize) -> bool {
+        self.outbox.read.0 += u64::from(messages);
         self.outbox.read.1 += bytes;
-        self.end_long_tick();
+        self.end_long_tick()
     }
 
     /// Ends the tick.
@@ -302,12 +293,13 @@ impl Worker {
             if batch.is_empty() {
                 continue;
             }
-            let bytes = batch.iter().map(|delivery| delivery.message.payload.len()).sum();
+            let (messages, bytes) = Delivery::measure(&batch);
             let mailbox = &self.shared.workers[worker];
-            if mailbox.reserve(batch.len(), bytes) {
+            if mailbox.reserve(messages, bytes) {
                 mailbox.send(Mail::Deliver(batch));
             } else {
-                self.refuse_deliveries(batch);
+                self.shared.metrics.worker_inbox_full.add(messages as u64);
+                self.refuse_deliveries(&batch);
             }
         }
     }
@@ -321,12 +313,9 @@ impl Worker {
     }
 
     /// That worker has more to do than it may have: QoS 0 is dropped, QoS 1/2 refused for now.
-    fn refuse_deliveries(&mut self, batch: Vec<Delivery>) {
-        self.shared.metrics.worker_inbox_full.add(batch.len() as u64);
-        for delivery in batch {
-            if let Some(address) = delivery.ticket {
-                self.outbox.answer(address.worker, address.ticket, Outcome::Refused(BUSY));
-            }
+    fn refuse_deliveries(&mut self, batch: &[Delivery]) {
+        for address in batch.iter().flat_map(Delivery::tickets) {
+            self.outbox.answer(address.worker, address.ticket, Outcome::Refused(BUSY));
         }
     }
 
@@ -354,10 +343,10 @@ impl Worker {
     }
 
     fn send_to_peers(&mut self, batches: Vec<PeerBatch>) {
-        for PeerBatch { node, batch, tickets } in batches {
-            self.shared.metrics.messages_forwarded.add(batch.len() as u64);
+        for PeerBatch { node, forwards, tickets } in batches {
+            self.shared.metrics.messages_forwarded.add(tickets.len() as u64);
             let done = self.external(tickets);
-            self.shared.ports.peers.forward(node, batch, done);
+            self.shared.ports.peers.forward(node, forwards, done);
         }
     }
 

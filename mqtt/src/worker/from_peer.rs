@@ -3,12 +3,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use spanmq_session::codec::{CodecError, MessageReader};
+use bytes::Bytes;
+use spanmq_session::codec::{BurstRest, CodecError, MessageReader};
 use spanmq_session::{Message, QoS};
 use spanmq_state::NodeId;
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::Worker;
+use super::mail::{Delivery, DeliveryRest, TicketAddress};
 use super::ticket::{Matched, Owner};
 use crate::ports::{Done, Outcome, Outcomes, PeerMessage};
 
@@ -42,8 +44,19 @@ impl Worker {
         let (first, end) = (Arc::new(first), arrival.index + arrival.forward.messages());
         // The whole burst is here already, so it is not for whoever subscribes meanwhile.
         let workers = self.workers_for(&first.topic);
+        let PeerMessage { rest, plain, groups, .. } = arrival.forward;
+        if let Some(rest) = rest
+            && workers.is_power_of_two()
+            && *plain
+            && groups.is_empty()
+            && !self.shared.late_messages.any()
+            && rest.all_topics(|topic| self.workers_for(topic) == workers)
+        {
+            let worker = workers.trailing_zeros() as u16;
+            return self.pass_burst(arrival, first, rest, worker);
+        }
         self.deliver_from_peer(arrival, &first, workers);
-        let Some(rest) = &arrival.forward.rest else { return };
+        let Some(rest) = rest else { return };
         for message in rest.messages(&first) {
             arrival.index += 1;
             let message = match message {
@@ -56,6 +69,72 @@ impl Worker {
         }
     }
 
+    /// Passes a burst to the only worker that may have subscribers. That one decodes it, so the memory
+    /// of its messages never changes threads.
+    fn pass_burst(
+        &mut self,
+        arrival: Arrival<'_>,
+        first: Arc<Message>,
+        rest: &BurstRest,
+        worker: u16,
+    ) {
+        let Arrival { forward, batch, index, .. } = arrival;
+        let all = index..index + forward.messages();
+        // QoS 0 has no tickets, as in `deliver_from_peer`.
+        let (awaited, others) = if first.qos.is_acknowledged() { (all, 0..0) } else { (0..0, all) };
+        let owners = awaited.map(|index| Owner::of_peer(batch, index));
+        if worker == self.id {
+            self.deliver_burst(&first, rest, owners);
+        } else {
+            let tickets = owners.map(|owner| self.tickets.open_matched(owner));
+            let mut tickets = tickets.map(|ticket| TicketAddress { worker: self.id, ticket });
+            let (ticket, tickets) = (tickets.next(), tickets.collect());
+            let (count, bytes) = (rest.count, first.payload.len() + rest.bytes.len());
+            // A copy: a part of the frame would keep all of it, which the mailbox does not count.
+            let messages = BurstRest { count, bytes: Bytes::copy_from_slice(&rest.bytes) };
+            let rest = Some(Box::new(DeliveryRest { messages, tickets }));
+            let delivery = Delivery { message: first, group: None, passed: 0, ticket, rest };
+            self.outbox.deliver(worker, delivery);
+            self.count_mail(1 + count, bytes);
+        }
+        others.for_each(|index| self.answer_outer(batch, Some((index, Outcome::Held))));
+    }
+
+    /// Gives a burst that is known to be readable to the plain subscribers of this worker. `owners` wait
+    /// for its messages, if anybody does.
+    pub(super) fn deliver_burst(
+        &mut self,
+        first: &Arc<Message>,
+        rest: &BurstRest,
+        mut owners: impl Iterator<Item = Owner>,
+    ) {
+        // The message whose topic `matches` are for.
+        let mut matched: Option<Arc<Message>> = None;
+        let mut matches = std::mem::take(&mut self.scratch.matches);
+        let later = rest.messages(first).map(|it| Arc::new(it.expect("`all_topics` has read it")));
+        for message in std::iter::once(first.clone()).chain(later) {
+            let is_new = matched.as_ref().is_none_or(|it| it.topic != message.topic);
+            if is_new {
+                self.scratch.matches = matches;
+                matches = self.plain_matches(&message);
+            }
+            let ticket = owners.next().map(|owner| self.tickets.open(owner));
+            for (slot, options) in &matches {
+                self.deliver_one(*slot, &message, options, ticket);
+            }
+            if let Some(ticket) = ticket {
+                self.release(ticket, Matched::of(!matches.is_empty()).outcome());
+            }
+            if self.count_mail(1, message.payload.len()) {
+                // The end of a tick can close sessions.
+                matched = None;
+            } else if is_new {
+                matched = Some(message);
+            }
+        }
+        self.scratch.matches = matches;
+    }
+
     fn deliver_from_peer(&mut self, arrival: Arrival<'_>, message: &Arc<Message>, workers: u64) {
         let Arrival { from, forward, batch, index } = arrival;
         // Without a ticket, as on the publisher's node: if one worker had no room, the peer would send it
@@ -63,10 +142,10 @@ impl Worker {
         if message.qos == QoS::AtMostOnce && forward.groups.is_empty() {
             let met = Matched::of(forward.plain && self.route_to_workers(message, workers, None));
             self.answer_outer(batch, Some((index, met.outcome())));
-            return self.count_mail(message.payload.len());
+            self.count_mail(1, message.payload.len());
+            return;
         }
-        let index = u32::try_from(index).unwrap_or(u32::MAX);
-        let ticket = self.tickets.open(Owner::Batch { batch, index, is_publisher: false });
+        let ticket = self.tickets.open(Owner::of_peer(batch, index));
         let is_taken = forward.plain && self.route_to_workers(message, workers, Some(ticket));
         let mut met = Matched::of(is_taken);
         if forward.plain && self.shared.late_messages.any() {
@@ -79,7 +158,7 @@ impl Worker {
             met = met.max(self.route_group_here(message, &filter, Some(ticket)));
         }
         self.release(ticket, met.outcome());
-        self.count_mail(message.payload.len());
+        self.count_mail(1, message.payload.len());
     }
 
     fn refuse_unread(&mut self, batch: u32, indexes: Range<usize>, error: &CodecError) {

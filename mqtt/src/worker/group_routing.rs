@@ -216,8 +216,8 @@ impl Worker {
             .is_none_or(|dispatch| dispatch.kept);
         let groups = vec![(filter.group.clone(), filter.filter.as_str().into())];
         let (message, elsewhere) = (message.clone(), !kept);
-        let forward = Forward { message, plain: false, groups, lane, elsewhere };
-        self.outbox.forward(node, forward, ticket);
+        let forward = Forward::to_groups(message, groups, lane, elsewhere);
+        self.outbox.peer(node).push(forward, ticket);
     }
 
     /// The chosen one answered. If its members have gone, are full or cannot be reached, others are
@@ -323,7 +323,7 @@ impl Worker {
         self.hold(ticket);
         let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
         let (message, group) = (message.clone(), Some(filter.clone()));
-        self.outbox.deliver(worker, Delivery { message, group, passed, ticket });
+        self.outbox.deliver(worker, Delivery { message, group, passed, ticket, rest: None });
         true
     }
 

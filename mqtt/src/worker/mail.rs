@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use spanmq_session::codec::BurstRest;
 use spanmq_session::{FlowId, Message, SessionExport};
 use spanmq_state::NodeId;
 use spanmq_topic::SharedFilter;
@@ -36,6 +37,32 @@ pub(crate) struct Delivery {
     pub(crate) passed: u64,
     /// `None` for QoS 0: nobody waits.
     pub(crate) ticket: Option<TicketAddress>,
+    /// What follows the message, if that begins a burst from a peer.
+    pub(crate) rest: Option<Box<DeliveryRest>>,
+}
+
+/// The messages of a burst after its first, still encoded.
+#[derive(Debug)]
+pub(crate) struct DeliveryRest {
+    pub(crate) messages: BurstRest,
+    /// One for each; none for QoS 0.
+    pub(crate) tickets: Vec<TicketAddress>,
+}
+
+impl Delivery {
+    /// The messages and bytes of a batch.
+    pub(super) fn measure(batch: &[Self]) -> (usize, usize) {
+        batch.iter().fold((batch.len(), 0), |(messages, bytes), it| {
+            let rest = it.rest.as_ref().map(|rest| &rest.messages);
+            let (count, more) = rest.map_or((0, 0), |it| (it.count as usize, it.bytes.len()));
+            (messages + count, bytes + it.message.payload.len() + more)
+        })
+    }
+
+    /// Who waits for its messages, in their order.
+    pub(super) fn tickets(&self) -> impl Iterator<Item = TicketAddress> {
+        self.ticket.iter().chain(self.rest.iter().flat_map(|rest| &rest.tickets)).copied()
+    }
 }
 
 /// Something to do on a worker's thread.

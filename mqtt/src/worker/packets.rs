@@ -14,10 +14,11 @@ use super::Worker;
 use super::bridge::is_notice;
 use super::close_reason::{Close, CloseReason};
 use super::mail::SlotKey;
+use super::publish::Reach;
 use super::slot::{ReadyAnswer, Step};
 use super::subscribe::SUBACKS_OWED_MAX;
 use super::ticket::Owner;
-use crate::codec::{self, Encoder, Frame, Packet, PublishIn, Version, kind};
+use crate::codec::{self, Encoder, Frame, Packet, PublishHead, PublishIn, Version, kind};
 use crate::config::DenyAction;
 use crate::ports::{Action, Outcome};
 
@@ -47,12 +48,17 @@ impl Worker {
             if self.waits_for_room(key, frame) {
                 break Step::Full;
             }
-            let (bytes, rest) = buf.split_at(frame.total);
+            let (bytes, mut rest) = buf.split_at(frame.total);
             if rulings_max.is_some_and(|max| self.needs_lookup(key, version, frame, bytes, max)) {
                 break Step::LookUp;
             }
-            publishes += u64::from(frame.kind() == kind::PUBLISH);
-            let handled = self.on_packet(key, version, frame, bytes);
+            let handled = if frame.kind() == kind::PUBLISH {
+                // An HTTP service may want to be asked about each packet.
+                let later = if rulings_max.is_none() { &mut rest } else { &mut &[][..] };
+                self.on_publish(key, version, frame, bytes, later, &mut publishes)
+            } else {
+                self.on_packet(key, version, frame, bytes)
+            };
             *buf = rest;
             if let Err(close) = handled {
                 break self.close(key, close);
@@ -74,7 +80,7 @@ impl Worker {
     }
 
     /// Whether a packet has to stay in the socket; the answer to an earlier one wakes the reader.
-    fn waits_for_room(&mut self, key: SlotKey, frame: Frame) -> bool {
+    pub(super) fn waits_for_room(&mut self, key: SlotKey, frame: Frame) -> bool {
         let is_publish = is_acknowledged_publish(frame);
         if !is_publish && frame.kind() != kind::SUBSCRIBE {
             return false;
@@ -98,11 +104,6 @@ impl Worker {
         frame: Frame,
         bytes: &[u8],
     ) -> Result<(), Close> {
-        if frame.kind() == kind::PUBLISH {
-            let body = bytes.get(frame.header..).unwrap_or_default();
-            let packet = codec::parse_publish(version, frame.first, body)?;
-            return self.on_publish(key, &packet);
-        }
         match codec::decode(version, frame, bytes)? {
             Packet::PubAck(ack) => self.on_puback(key, ack),
             Packet::PubRec(ack) => self.on_pubrec(key, ack),
@@ -136,7 +137,19 @@ impl Worker {
         }
     }
 
-    fn on_publish(&mut self, key: SlotKey, packet: &PublishIn<'_>) -> Result<(), Close> {
+    /// Handles and counts a PUBLISH, and perhaps its [series](super::series) at the start of `later`.
+    fn on_publish(
+        &mut self,
+        key: SlotKey,
+        version: Version,
+        frame: Frame,
+        bytes: &[u8],
+        later: &mut &[u8],
+        publishes: &mut u64,
+    ) -> Result<(), Close> {
+        *publishes += 1;
+        let body = bytes.get(frame.header..).unwrap_or_default();
+        let packet = &codec::parse_publish(version, frame.first, body)?;
         #[cfg(feature = "testing")]
         fail::fail_point!("connection::publish");
         let qos = QoS::from_u8(packet.qos).unwrap_or_default();
@@ -145,7 +158,7 @@ impl Worker {
         if offered.is_err() && !is_notice(&topic) {
             return offered;
         }
-        let Some(flow) = self.begin_flow(key, packet, qos)? else { return Ok(()) };
+        let Some(flow) = self.begin_flow(key, packet.packet_id, qos)? else { return Ok(()) };
         #[cfg(feature = "mutants")]
         fail::fail_point!("mutant::refused-without-need", |_| {
             self.refuse(key, flow, reason::QUOTA_EXCEEDED);
@@ -176,8 +189,13 @@ impl Worker {
             flow.is_some_and(|flow| self.begin_routing(key, flow, packet.dup, &mut message));
         let owner = flow.map(|flow| Owner::Flow { key, flow });
         self.outbox.only_when_stored = begun;
-        self.publish(&Arc::new(message), lane, owner);
+        let message = Arc::new(message);
+        let reach = self.publish(&message, lane, owner);
         self.outbox.only_when_stored = false;
+        if reach == Reach::OnlyPeers && !packet.retain && qos != QoS::ExactlyOnce {
+            let head = PublishHead::of(frame.first, body, packet);
+            self.forward_series(key, &message, &head, later, publishes)?;
+        }
         Ok(())
     }
 
@@ -255,13 +273,13 @@ impl Worker {
     }
 
     /// Begins the flow of a QoS 1/2 publish. Outer `None`: there is nothing to route.
-    fn begin_flow(
+    pub(super) fn begin_flow(
         &mut self,
         key: SlotKey,
-        packet: &PublishIn<'_>,
+        packet_id: Option<NonZeroU16>,
         qos: QoS,
     ) -> Result<Option<Option<FlowId>>, Close> {
-        let Some(id) = packet.packet_id.filter(|_| qos.is_acknowledged()) else {
+        let Some(id) = packet_id.filter(|_| qos.is_acknowledged()) else {
             return Ok(Some(None));
         };
         let Some(slot) = self.slots.get_mut(key) else { return Ok(None) };

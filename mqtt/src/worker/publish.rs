@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use spanmq_queue::{Gather, lane_of};
 use spanmq_session::{FlowId, Message, PublishAnswer, QoS};
-use spanmq_topic::{SharedFilter, TopicName};
+use spanmq_topic::SharedFilter;
 
 use super::flush::CommandWaiter;
 use super::mail::{Delivery, SlotKey, TicketAddress};
@@ -13,19 +13,34 @@ use super::slot::{Answer, ReadyAnswer};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
-use crate::ports::{Done, Forward, LinkForward, LinkOut, Outcome, Outcomes};
+use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes};
 
 /// A batch that came from outside of the workers and waits for its answers.
 pub(crate) type OuterBatch = Gather<Outcome, Done<Outcomes>>;
 
+/// Where a message has been routed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// To plain subscribers on other nodes, which are left in `scratch.targets`, and to nobody else.
+    OnlyPeers,
+    /// Anywhere else, nowhere, or not yet.
+    Other,
+}
+
 impl Worker {
     /// Publishes one message; `owner` is told when every destination holds it.
-    pub(crate) fn publish(&mut self, message: &Arc<Message>, lane: u64, owner: Option<Owner>) {
+    pub(crate) fn publish(
+        &mut self,
+        message: &Arc<Message>,
+        lane: u64,
+        owner: Option<Owner>,
+    ) -> Reach {
         let ticket = owner.map(|owner| self.tickets.open(owner));
         let links = &self.shared.ports.link_out;
         if !message.properties.user.is_empty() && links.has_returned(message) {
             self.shared.metrics.publishes_unmatched.inc();
-            return ticket.into_iter().for_each(|it| self.release(it, Outcome::NoSubscribers));
+            ticket.into_iter().for_each(|it| self.release(it, Outcome::NoSubscribers));
+            return Reach::Other;
         }
         // Unless the link syncs it, what is retained at a remote stays there: a later value would not
         // come here while nobody is subscribed, and the old one would be taken for the present one.
@@ -36,15 +51,15 @@ impl Worker {
                 if let Some(ticket) = ticket {
                     self.release(ticket, Outcome::NoSubscribers);
                 }
-                return;
+                return Reach::Other;
             }
         }
         if let Some(ticket) = ticket
             && self.wait_for_lease(message, lane, ticket)
         {
-            return;
+            return Reach::Other;
         }
-        self.route_and_release(message, lane, ticket);
+        self.route_and_release(message, lane, ticket)
     }
 
     pub(super) fn route_and_release(
@@ -52,18 +67,24 @@ impl Worker {
         message: &Arc<Message>,
         lane: u64,
         ticket: Option<u32>,
-    ) {
-        let met = self.route(message, lane, ticket);
+    ) -> Reach {
+        let (met, reach) = self.route(message, lane, ticket);
         if let Some(ticket) = ticket {
             self.release(ticket, met.outcome());
         }
         if met == Matched::Nobody {
             self.shared.metrics.publishes_unmatched.inc();
         }
+        reach
     }
 
     /// Finds all destinations.
-    fn route(&mut self, message: &Arc<Message>, lane: u64, ticket: Option<u32>) -> Matched {
+    fn route(
+        &mut self,
+        message: &Arc<Message>,
+        lane: u64,
+        ticket: Option<u32>,
+    ) -> (Matched, Reach) {
         let mut targets = std::mem::take(&mut self.scratch.targets);
         let known = self.routes.targets(&message.topic, &mut targets);
         if !known && let Some(ticket) = ticket {
@@ -76,25 +97,24 @@ impl Worker {
                 met = met.max(self.route_group(message, &filter, &group.members, lane, ticket));
             }
         }
-        let me = self.shared.ports.identity.node;
+        let has_no_others = known && met == Matched::Nobody && targets.groups.is_empty();
+        let (me, mut reach) = (self.shared.ports.identity.node, Reach::Other);
         for &node in targets.nodes.iter().filter(|node| **node != me) {
             met = Matched::Taken;
-            let message = message.clone();
+            reach = if has_no_others { Reach::OnlyPeers } else { Reach::Other };
             self.hold(ticket);
-            let (groups, elsewhere) = (Vec::new(), false);
-            let forward = Forward { message, plain: true, groups, lane, elsewhere };
-            self.outbox.forward(node, forward, ticket);
+            self.outbox.peer(node).push_plain(message, lane, ticket);
         }
         let links = &*self.shared.ports.link_out;
         links.choose(&message.topic, &mut *self.routes, &mut targets.links);
         if !targets.links.is_empty() && may_cross(message, links) {
-            met = Matched::Taken;
+            (met, reach) = (Matched::Taken, Reach::Other);
             self.hold(ticket);
             let links = targets.links.drain(..).collect();
             self.outbox.link(LinkForward { message: message.clone(), links, lane }, ticket);
         }
         self.scratch.targets = targets;
-        met
+        (met, reach)
     }
 
     /// Plain subscribers of this node, on this worker and the others.
@@ -104,7 +124,7 @@ impl Worker {
     }
 
     /// The workers that may have plain subscribers, as bits.
-    pub(super) fn workers_for(&mut self, topic: &TopicName) -> u64 {
+    pub(super) fn workers_for(&mut self, topic: &str) -> u64 {
         if self.shared.workers.len() == 1 { 1 << self.id } else { self.view.workers(topic) }
     }
 
@@ -139,7 +159,7 @@ impl Worker {
         self.hold(ticket);
         let ticket = ticket.map(|ticket| TicketAddress { worker: self.id, ticket });
         let message = message.clone();
-        self.outbox.deliver(worker, Delivery { message, group, passed: 0, ticket });
+        self.outbox.deliver(worker, Delivery { message, group, passed: 0, ticket, rest: None });
     }
 
     /// One more destination that will answer.

@@ -6,6 +6,9 @@ use spanmq_session::{FlowId, Overflow};
 use super::mail::{SlotKey, TicketAddress};
 use crate::ports::{NOT_RETAINED, Outcome};
 
+/// Stands for "nobody waits" in the list of a batch's tickets.
+pub(super) const NO_TICKET: u32 = u32::MAX;
+
 /// Who is told in the end.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Owner {
@@ -25,6 +28,11 @@ pub(crate) enum Owner {
 }
 
 impl Owner {
+    /// A message in a batch of another node.
+    pub(super) fn of_peer(batch: u32, index: usize) -> Self {
+        Self::Batch { batch, index: u32::try_from(index).unwrap_or(u32::MAX), is_publisher: false }
+    }
+
     /// The others may know somebody else who takes the message.
     fn is_publisher(self) -> bool {
         matches!(self, Self::Flow { .. } | Self::Batch { is_publisher: true, .. })
@@ -75,7 +83,15 @@ impl Tickets {
 
     /// A ticket that is held once, by the caller, until it has found all destinations.
     pub(crate) fn open(&mut self, owner: Owner) -> u32 {
-        let ticket = Ticket { owner, open: 1, outcome: Outcome::NoSubscribers };
+        self.insert(Ticket { owner, open: 1, outcome: Outcome::NoSubscribers })
+    }
+
+    /// A ticket for a message that is known to have a subscriber. Its first destination holds it.
+    pub(super) fn open_matched(&mut self, owner: Owner) -> u32 {
+        self.insert(Ticket { owner, open: 1, outcome: Outcome::Held })
+    }
+
+    fn insert(&mut self, ticket: Ticket) -> u32 {
         u32::try_from(self.entries.insert(ticket)).expect("fewer than 2^32 tickets")
     }
 

@@ -1,6 +1,7 @@
 //! What another node sends.
 
-use spanmq_mqtt::ports::PeerMessage;
+use spanmq_mqtt::ports::{Forward, PeerMessage};
+use spanmq_session::codec::BurstRest;
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 
 /// A message to `t` from another node, with its number.
@@ -23,4 +24,12 @@ pub fn numbered(number: u16) -> Message {
         origin: Origin::Local,
         repeated: false,
     }
+}
+
+/// Each message of a burst by itself.
+pub fn singles(mut first: Forward) -> Vec<Forward> {
+    let rest = BurstRest::from(std::mem::take(&mut first.rest));
+    let later = rest.messages(&first.message);
+    let later = later.map(|message| Forward { message: message.unwrap().into(), ..first.clone() });
+    [first.clone()].into_iter().chain(later).collect()
 }

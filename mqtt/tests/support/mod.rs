@@ -33,6 +33,8 @@ pub struct Outside {
     /// What other nodes answer next; then they hold everything.
     pub outcomes: Mutex<VecDeque<Outcome>>,
     pub forwards: Mutex<Vec<(NodeId, Forward)>>,
+    /// How many of them have travelled together.
+    pub bursts: Mutex<Vec<u32>>,
     pub linked: Mutex<Vec<LinkForward>>,
     pub control: Mutex<Vec<ControlPublish>>,
     pub closed: Mutex<Vec<u64>>,
@@ -89,6 +91,8 @@ impl HandoverPeers for OutsidePort {
 
 impl Peers for OutsidePort {
     fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>) {
+        self.0.bursts.lock().extend(batch.iter().map(|forward| 1 + forward.rest.count()));
+        let batch: Vec<_> = batch.into_iter().flat_map(forward::singles).collect();
         let mut next = self.0.outcomes.lock();
         let outcomes = batch.iter().map(|_| next.pop_front().unwrap_or(Outcome::Held)).collect();
         self.0.forwards.lock().extend(batch.into_iter().map(|forward| (node, forward)));

@@ -106,7 +106,15 @@ impl OneNode {
     /// Another node has a member of a shared group.
     pub fn add_member(&self, node: NodeId, group: &str, filter: &str) {
         let (group, filter) = (group.into(), filter.into());
-        let routes = vec![RouteChange::Shared { group, filter, members: 1 }];
+        self.announce(node, vec![RouteChange::Shared { group, filter, members: 1 }]);
+    }
+
+    /// Another node has a plain subscriber.
+    pub fn add_route(&self, node: NodeId, filter: &str) {
+        self.announce(node, vec![RouteChange::Add(filter.into())]);
+    }
+
+    fn announce(&self, node: NodeId, routes: Vec<RouteChange>) {
         let all = RouteCommand::ReplaceNode { node, incarnation: 1, part: 0, last: true, routes };
         self.apply(vec![Command::Route(all)]).unwrap();
     }

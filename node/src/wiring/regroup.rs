@@ -76,14 +76,8 @@ fn forward_of(item: &Item) -> Option<Forward> {
     let message = decode_message(&item.message, Instant::now(), Duration::ZERO)
         .inspect_err(|error| tracing::error!(%error, "a held message cannot be read"))
         .ok()?;
-    let groups = item.groups.iter();
-    Some(Forward {
-        message: Arc::new(message),
-        plain: false,
-        groups: groups.map(|(g, f)| (Arc::from(g.as_str()), Arc::from(f.as_str()))).collect(),
-        lane: item.lane,
-        elsewhere: true,
-    })
+    let groups = item.groups.iter().map(|(g, f)| (Arc::from(g.as_str()), Arc::from(f.as_str())));
+    Some(Forward::to_groups(Arc::new(message), groups.collect(), item.lane, true))
 }
 
 async fn ask(broker: &Slot<BrokerHandle>, left: &[Held<Forward>]) -> Outcomes {

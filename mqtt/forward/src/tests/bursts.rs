@@ -1,7 +1,7 @@
 //! Bursts change what travels, and nothing else.
 
 use proptest::prelude::*;
-use spanmq_session::codec::{BurstRest, MessageWriter, encode_message};
+use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_session::{Message, MessageId, Origin, ProtocolVersion, Publisher, QoS};
 
 use super::*;
@@ -32,11 +32,9 @@ fn burst_and_singles(numbers: std::ops::Range<u64>) -> (Item, Vec<Item>) {
         Item { message: record.into(), ..item(0) }
     };
     let singles: Vec<_> = messages.iter().map(single).collect();
-    let mut bytes = Vec::new();
-    let mut writer = MessageWriter::new(BOOT, &mut bytes);
-    let (count, _) = writer.write_rest(&messages[0], messages[1..].iter());
-    assert_eq!(count as usize, messages.len() - 1);
-    let rest = (count > 0).then(|| Box::new(BurstRest { count, bytes: bytes.into() }));
+    let mut rest = BurstWriter::default();
+    assert!(messages[1..].iter().all(|message| rest.push(&messages[0], message)));
+    let rest = (rest.count() > 0).then(|| Box::new(BurstRest::from(rest)));
     (Item { rest, ..singles[0].clone() }, singles)
 }
 

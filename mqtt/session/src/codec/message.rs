@@ -8,7 +8,7 @@
 
 mod burst;
 
-pub use burst::{BURST_REST_MAX, BurstRest};
+pub use burst::{BURST_MESSAGE_BYTES_MAX, BURST_REST_MAX, BurstRest, BurstWriter};
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

@@ -7,7 +7,8 @@
 mod message;
 
 pub use message::{
-    BURST_REST_MAX, BurstRest, MessageReader, MessageWriter, decode_message, encode_message,
+    BURST_MESSAGE_BYTES_MAX, BURST_REST_MAX, BurstRest, BurstWriter, MessageReader, MessageWriter,
+    decode_message, encode_message,
 };
 
 use std::sync::Arc;

@@ -2,15 +2,16 @@ use proptest::prelude::*;
 use spanmq_clock::Instant;
 
 use super::codec::rich;
-use crate::codec::{BURST_REST_MAX, BurstRest, MessageWriter, encode_message};
+use crate::codec::{BURST_REST_MAX, BurstRest, BurstWriter, encode_message};
 use crate::{Message, MessageId, QoS};
 
 const NOW: Instant = Instant::BOOT;
 
 fn rest(first: &Message, later: &[Message]) -> BurstRest {
-    let mut bytes = Vec::new();
-    let (count, _) = MessageWriter::new(NOW, &mut bytes).write_rest(first, later.iter());
-    BurstRest { count, bytes: bytes.into() }
+    let mut rest = BurstWriter::default();
+    let taken = later.iter().take_while(|message| rest.push(first, message)).count();
+    assert_eq!(rest.count() as usize, taken);
+    rest.into()
 }
 
 fn record(message: &Message) -> Vec<u8> {
@@ -80,5 +81,27 @@ proptest! {
         let (first, rest) = (rich(NOW), BurstRest { count, bytes: bytes.into() });
         prop_assert_eq!(rest.messages(&first).count(), count as usize);
         prop_assert_eq!(rest.records(&record(&first)).count(), count as usize);
+    }
+}
+
+#[test]
+fn all_topics_accepts_only_a_burst_whose_messages_can_all_be_read() {
+    let first = rich(NOW);
+    let topics = ["a", "a", first.topic.as_str(), "b/c"];
+    let rest = rest(&first, &topics.map(|topic| like(&first, 1, topic, vec![7])));
+    let mut asked = Vec::new();
+    assert!(rest.all_topics(|topic| {
+        asked.push(topic.to_owned());
+        true
+    }));
+    assert_eq!(asked, ["a", "b/c"]);
+    assert!(!rest.all_topics(|topic| topic == "a"));
+    for at in 0..rest.bytes.len() {
+        for byte in 0..=u8::MAX {
+            let mut bytes = rest.bytes.to_vec();
+            bytes[at] = byte;
+            let rest = BurstRest { bytes: bytes.into(), ..rest };
+            assert_eq!(rest.all_topics(|_| true), rest.messages(&first).all(|it| it.is_ok()));
+        }
     }
 }

@@ -243,7 +243,7 @@ fn nothing() -> Forward {
         repeated: false,
     };
     let (message, groups) = (Arc::new(message), Vec::new());
-    Forward { message, plain: false, groups, lane: 0, elsewhere: false }
+    Forward::to_groups(message, groups, 0, false)
 }
 
 /// The subscriptions alone, in the form of a hand-over.

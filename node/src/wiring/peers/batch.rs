@@ -31,24 +31,22 @@ impl Batch {
     /// processor's cache, and memory is cheapest to free on the thread that took it.
     pub(super) fn encode(forwards: Vec<Forward>, done: Done<Outcomes>) -> Self {
         let now = spanmq_clock::Instant::now();
-        let mut records = Vec::with_capacity(forwards.iter().map(|it| it.message.weight()).sum());
+        let bytes = |it: &Forward| it.message.weight() + it.rest.bytes().len();
+        let mut records = Vec::with_capacity(forwards.iter().map(bytes).sum());
         let mut writer = MessageWriter::new(now, &mut records);
-        let (mut written, mut later) = (Vec::new(), &forwards[..]);
-        while let Some((first, others)) = later.split_first() {
-            let place = writer.write(&first.message).unwrap_or_else(|error| {
+        let mut places = Vec::with_capacity(forwards.len());
+        for forward in &forwards {
+            let first = writer.write(&forward.message).unwrap_or_else(|error| {
                 tracing::error!(%error, "a message cannot be forwarded");
                 0..0
             });
-            let may_join = |other: &&Forward| !place.is_empty() && first.may_travel_with(other);
-            let candidates = others.iter().take_while(may_join).map(|other| &*other.message);
-            let rest = writer.write_rest(&first.message, candidates);
-            later = &others[rest.0 as usize..];
-            written.push((first, place, rest));
+            places.push((first, writer.write_rest(&forward.rest)));
         }
         let records = Bytes::from(records);
-        let entries = written.into_iter().map(|(first, place, (count, rest))| {
+        let entries = forwards.iter().zip(places).map(|(forward, (first, rest))| {
+            let count = forward.rest.count();
             let rest = (count > 0).then(|| BurstRest { count, bytes: records.slice(rest) });
-            Entry::new(first, records.slice(place), rest)
+            Entry::new(forward, records.slice(first), rest)
         });
         Self { entries: entries.collect(), done }
     }

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
+use spanmq_topic::check_name;
 
 use super::{Head, MessageWriter, has_same_tail, read_topic};
 use crate::codec::{CodecError, append, body, decode_first, encode_with};
@@ -16,7 +17,9 @@ use crate::{Message, MessageId};
 pub const BURST_REST_MAX: u32 = 255;
 /// A message with more bytes of topic, payload and properties travels alone. It has little to gain, and
 /// a split repeats the first record.
-const BYTES_MAX: usize = 2_048;
+pub const BURST_MESSAGE_BYTES_MAX: usize = 2_048;
+/// Room for the rest of a usual burst.
+const FIRST_BYTES: usize = 2_048;
 
 /// The messages of a burst after its first.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,43 +39,84 @@ struct Difference<'a> {
     payload: &'a [u8],
 }
 
-impl<'a> Difference<'a> {
-    fn between(first: &Message, message: &'a Message) -> Option<Self> {
-        let flags = |it: &Message| (it.qos, it.retain, it.repeated);
-        let is_alike = has_same_tail(message, first) && flags(message) == flags(first);
-        (is_alike && is_small(first) && is_small(message)).then(|| Self {
-            id: u128::from_be_bytes(message.id.0).wrapping_sub(u128::from_be_bytes(first.id.0)),
-            topic: if message.topic == first.topic { &[] } else { message.topic.as_bytes() },
-            payload: &message.payload,
-        })
-    }
-
+impl Difference<'_> {
     fn id(&self, first: [u8; 16]) -> [u8; 16] {
         u128::from_be_bytes(first).wrapping_add(self.id).to_be_bytes()
     }
 }
 
-fn is_small(message: &Message) -> bool {
-    message.topic.len() + message.payload.len() + message.properties.wire_len() <= BYTES_MAX
+fn is_small(message: &Message, payload: &[u8]) -> bool {
+    message.topic.len() + payload.len() + message.properties.wire_len() <= BURST_MESSAGE_BYTES_MAX
+}
+
+/// A [`BurstRest`] that still grows. It takes no memory while it is empty.
+#[derive(Debug, Clone, Default)]
+pub struct BurstWriter {
+    count: u32,
+    bytes: Vec<u8>,
+}
+
+impl BurstWriter {
+    /// Appends a message, if it makes a burst with `first` and there is room.
+    #[inline]
+    pub fn push(&mut self, first: &Message, message: &Message) -> bool {
+        let flags = |it: &Message| (it.qos, it.retain, it.repeated);
+        has_same_tail(message, first)
+            && flags(message) == flags(first)
+            && self.push_like(first, message, message.id, &message.payload)
+    }
+
+    /// Appends a message that differs from `like` only in ID and payload, if there is room. `like` is
+    /// in this burst, or could be.
+    #[inline]
+    pub fn push_like(
+        &mut self,
+        first: &Message,
+        like: &Message,
+        id: MessageId,
+        payload: &[u8],
+    ) -> bool {
+        if self.count == BURST_REST_MAX || !is_small(like, payload) {
+            return false;
+        }
+        if self.count == 0 {
+            if !is_small(first, &first.payload) {
+                return false;
+            }
+            self.bytes.reserve(FIRST_BYTES);
+        }
+        let id = u128::from_be_bytes(id.0).wrapping_sub(u128::from_be_bytes(first.id.0));
+        let topic = if like.topic == first.topic { &[] } else { like.topic.as_bytes() };
+        let is_written = append(&Difference { id, topic, payload }, &mut self.bytes).is_ok();
+        self.count += u32::from(is_written);
+        is_written
+    }
+
+    /// The messages that it has.
+    #[must_use]
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
+    /// As [`BurstRest::bytes`].
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl From<BurstWriter> for BurstRest {
+    fn from(BurstWriter { count, bytes }: BurstWriter) -> Self {
+        Self { count, bytes: bytes.into() }
+    }
 }
 
 impl MessageWriter<'_> {
-    /// Appends those at the start of `later` that make a burst with `first`. Yields how many they are,
-    /// and where.
-    pub fn write_rest<'m>(
-        &mut self,
-        first: &Message,
-        later: impl Iterator<Item = &'m Message>,
-    ) -> (u32, Range<usize>) {
-        let (start, mut count) = (self.out.len(), 0);
-        let later = later.take(BURST_REST_MAX as usize);
-        for difference in later.map_while(|it| Difference::between(first, it)) {
-            if append(&difference, self.out).is_err() {
-                break;
-            }
-            count += 1;
-        }
-        (count, start..self.out.len())
+    /// Appends the rest of a burst, and yields where it is.
+    pub fn write_rest(&mut self, rest: &BurstWriter) -> Range<usize> {
+        let start = self.out.len();
+        self.out.extend_from_slice(&rest.bytes);
+        start..self.out.len()
     }
 }
 
@@ -97,6 +141,18 @@ impl BurstRest {
                 origin: first.origin.clone(),
                 ..*first
             })
+        })
+    }
+
+    /// Whether all its messages can be read, and `accepts` their topics. It is not asked about the topic
+    /// of the first, nor twice in a row about another.
+    pub fn all_topics(&self, mut accepts: impl FnMut(&str) -> bool) -> bool {
+        let mut last = &[][..];
+        self.differences().all(|difference| {
+            let Ok(Difference { topic, .. }) = difference else { return false };
+            topic.is_empty()
+                || std::mem::replace(&mut last, topic) == topic
+                || str::from_utf8(topic).is_ok_and(|it| check_name(it).is_ok() && accepts(it))
         })
     }
 
