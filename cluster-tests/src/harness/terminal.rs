@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Child, ExitStatus};
 use std::sync::Arc;
 use std::sync::Mutex;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -29,6 +30,7 @@ pub struct Terminal {
     pty: Option<Arc<Pty>>,
     child: Child,
     seen: Arc<Mutex<Seen>>,
+    reading: JoinHandle<()>,
 }
 
 impl Terminal {
@@ -51,7 +53,7 @@ impl Terminal {
         let seen = Seen { parser: Parser::new(rows, columns, 1_000), bytes: Vec::new() };
         let (pty, seen) = (Arc::new(pty), Arc::new(Mutex::new(seen)));
         let (reader, writer) = (pty.clone(), seen.clone());
-        std::thread::spawn(move || {
+        let reading = std::thread::spawn(move || {
             let mut bytes = [0; 4_096];
             // The end of the command is an error here (EIO).
             while let Ok(count @ 1..) = (&*reader).read(&mut bytes) {
@@ -63,7 +65,7 @@ impl Terminal {
                 }
             }
         });
-        Ok(Self { pty: Some(pty), child, seen })
+        Ok(Self { pty: Some(pty), child, seen, reading })
     }
 
     /// Closes the terminal, as soon as the command writes to it: whoever sat there has gone.
@@ -152,7 +154,7 @@ impl Terminal {
         self.child.id()
     }
 
-    /// Waits until the command has ended by itself.
+    /// Waits until the command has ended by itself, and the screen shows all that it wrote.
     ///
     /// # Errors
     /// When it still runs after `limit`, with what it shows.
@@ -160,7 +162,10 @@ impl Terminal {
         let seen = self.seen.clone();
         eventually(limit, || {
             let text = || seen.lock().map(|seen| seen.parser.screen().contents());
-            self.child.try_wait()?.with_context(|| format!("it still runs:\n{:?}", text()))
+            let status =
+                self.child.try_wait()?.with_context(|| format!("it still runs:\n{:?}", text()))?;
+            anyhow::ensure!(self.reading.is_finished(), "another process holds the terminal open");
+            Ok(status)
         })
     }
 }
