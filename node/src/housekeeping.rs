@@ -17,7 +17,7 @@ use spanmq_raft::RaftNode;
 use spanmq_session::codec::decode_message;
 use spanmq_session::{Message, MessageId};
 use spanmq_state::command::{RetainedCommand, SessionCommand, WillFate};
-use spanmq_state::{Command, Epoch, NodeId};
+use spanmq_state::{Command, Epoch, NodeId, portions};
 use spanmq_supervisor::Supervisor;
 use tokio::sync::oneshot;
 
@@ -78,12 +78,14 @@ async fn clear_retained(raft: &RaftNode) {
     while raft.is_leader() {
         let messages = raft.state().retained().due(expiry_clock_ms(), PORTION);
         let count = messages.len();
-        if count == 0 {
-            return;
+        for messages in portions(messages) {
+            let command = Command::Retained(RetainedCommand::Expire { messages });
+            // Without a quorum they stay, hidden from readers, until the next look.
+            if raft.propose(vec![command]).await.is_err() {
+                return;
+            }
         }
-        let command = Command::Retained(RetainedCommand::Expire { messages });
-        // Without a quorum they stay, hidden from readers, until the next look.
-        if raft.propose(vec![command]).await.is_err() || count < PORTION {
+        if count < PORTION {
             return;
         }
     }
@@ -162,11 +164,11 @@ impl Housekeeping {
         let mut after: Option<Arc<str>> = None;
         loop {
             let (last, commands) = self.detachments(&members, &absent, after.as_deref());
-            if !commands.is_empty()
-                && !lost_clients::detach(&self.raft, &self.broker, commands).await
-            {
-                // Again at the next look.
-                return;
+            for commands in portions(commands) {
+                if !lost_clients::detach(&self.raft, &self.broker, commands).await {
+                    // Again at the next look.
+                    return;
+                }
             }
             let Some(last) = last else { break };
             after = Some(last);
@@ -347,11 +349,11 @@ impl Housekeeping {
     }
 
     async fn propose(&self, commands: Vec<Command>) {
-        if commands.is_empty() {
-            return;
-        }
-        if let Err(error) = self.raft.propose(commands).await {
-            tracing::debug!(%error, "what has expired stays until the next look");
+        for commands in portions(commands) {
+            if let Err(error) = self.raft.propose(commands).await {
+                tracing::debug!(%error, "what has expired stays until the next look");
+                return;
+            }
         }
     }
 }

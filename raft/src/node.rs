@@ -231,7 +231,9 @@ impl RaftNode {
         }
         let (reply, answer) = oneshot::channel();
         let proposal = Proposal { commands, reply };
-        self.0.proposals.send(proposal).await.map_err(|_| ProposeError::Stopping)?;
+        // The first poll fixes the order, so it must not yield when the task's budget is used up.
+        let handing_over = tokio::task::unconstrained(self.0.proposals.send(proposal));
+        handing_over.await.map_err(|_| ProposeError::Stopping)?;
         answer.await.unwrap_or(Err(ProposeError::Stopping))
     }
 

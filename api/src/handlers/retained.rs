@@ -22,7 +22,7 @@ use crate::time::rfc3339_ms;
 
 /// Messages read at a time where few of them may be wanted.
 const PORTION: usize = 10_000;
-/// Messages forgotten with one entry of the log.
+/// Messages read at a time in order to forget them.
 const FORGOTTEN_AT_ONCE: usize = 1_000;
 
 pub(crate) fn endpoints(table: &mut Table) {
@@ -161,13 +161,14 @@ async fn forget_of_link(
     while let Some(cursor) = next {
         let (found, after) = of_link(&shared, &query.link, ("#", cursor, FORGOTTEN_AT_ONCE)).await;
         next = after;
-        for part in found.chunks(FORGOTTEN_AT_ONCE) {
-            let clear = |message: &RetainedMessage| {
-                Command::Retained(RetainedCommand::Clear { topic: message.topic.as_str().into() })
-            };
-            shared.node.propose(part.iter().map(clear).collect()).await?;
-            removed += part.len() as u64;
+        let clear = |message: &RetainedMessage| {
+            Command::Retained(RetainedCommand::Clear { topic: message.topic.as_str().into() })
+        };
+        let commands = found.iter().map(clear).collect();
+        for commands in spanmq_state::portions(commands) {
+            shared.node.propose(commands).await?;
         }
+        removed += found.len() as u64;
     }
     Ok(HttpResponse::Ok().json(RemovedMessages { removed }))
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::Fuse;
-use spanmq_state::Command;
 use spanmq_state::command::{RouteChange, RouteCommand};
+use spanmq_state::{Command, portions};
 use spanmq_supervisor::Critical;
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,11 +16,8 @@ use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError, Waiter};
 
-/// Changes in one log entry at most.
-const CHANGES_PER_COMMAND: usize = 4_096;
-
-/// Routes in one part of the full set: about a millisecond of work for each member.
-const ROUTES_PER_PART: usize = 1_024;
+/// An announcement of more routes than this is a long one.
+const LONG_ANNOUNCEMENT: usize = 8_192;
 
 /// A long announcement waits so long for the clients that reconnect. The routes of the last run count meanwhile.
 const CLIENTS_FIRST: Duration = Duration::from_millis(200);
@@ -114,7 +111,7 @@ impl Announcer {
         let answering = answering.run(answers);
         tokio::task::spawn_local(Critical::of("the task that answers subscribers", answering));
         let mut needed = self.withhold();
-        let is_long = self.recovered_changes > 8 * ROUTES_PER_PART;
+        let is_long = self.recovered_changes > LONG_ANNOUNCEMENT;
         let mut announcing = if is_long { announce_after(CLIENTS_FIRST) } else { self.announce() };
         let recovered =
             Applied { waiting: std::mem::take(&mut self.recovered), ..Applied::default() };
@@ -127,7 +124,7 @@ impl Announcer {
                     let applied = Applied::sum(&mut news);
                     match announcing {
                         Announcing::InProgress(_) => waiting.late.push(applied),
-                        Announcing::Done => _ = answer.send(self.propose_applied(applied)),
+                        Announcing::Done => self.propose_applied(applied, &answer),
                     }
                 }
                 waiter = &mut needed => {
@@ -179,7 +176,7 @@ impl Announcer {
                     let _ = asker.send(());
                 }
                 for applied in late.drain(..) {
-                    let _ = answer.send(self.propose_applied(applied));
+                    self.propose_applied(applied, answer);
                 }
                 Announcing::Done
             }
@@ -196,18 +193,27 @@ impl Announcer {
         }
     }
 
-    fn propose_applied(&self, Applied { changes, keeps_order, waiting }: Applied) -> InFlight {
-        let replies = (keeps_order || !changes.is_empty()).then(|| self.propose_changes(&changes));
-        InFlight { replies, waiting, announced: self.announced }
+    /// Subscribers wait for the last portion, which fails if an earlier one does.
+    fn propose_applied(
+        &self,
+        Applied { changes, keeps_order, waiting }: Applied,
+        answer: &mpsc::UnboundedSender<InFlight>,
+    ) {
+        let mut earlier: Vec<_> = portions(changes).collect();
+        let last = earlier.pop().or_else(|| keeps_order.then(Vec::new));
+        let announced = self.announced;
+        for changes in earlier {
+            let replies = Some(self.propose_changes(changes));
+            let _ = answer.send(InFlight { replies, waiting: Vec::new(), announced });
+        }
+        let replies = last.map(|changes| self.propose_changes(changes));
+        let _ = answer.send(InFlight { replies, waiting, announced });
     }
 
-    fn propose_changes(&self, changes: &[RouteChange]) -> Replies {
+    fn propose_changes(&self, changes: Vec<RouteChange>) -> Replies {
         let Identity { node, incarnation, .. } = self.identity;
-        let parts = changes.chunks(CHANGES_PER_COMMAND).map(<[_]>::to_vec);
-        let commands = parts
-            .chain(changes.is_empty().then(Vec::new))
-            .map(|changes| Command::Route(RouteCommand::RouteBatch { node, incarnation, changes }));
-        self.propose.propose(commands.collect())
+        let batch = RouteCommand::RouteBatch { node, incarnation, changes };
+        self.propose.propose(vec![Command::Route(batch)])
     }
 
     /// Announces this run of the node with all its routes of now. The parts go one at a time, so that claims
@@ -231,20 +237,21 @@ impl Announcer {
 
     /// All routes of this node, in parts small enough for a log entry.
     fn replacement(&self) -> Vec<Command> {
-        let all = self.routes.all();
-        let parts = all.chunks(ROUTES_PER_PART).count().max(1);
-        let mut chunks = all.chunks(ROUTES_PER_PART);
-        let part = |part: usize| {
-            let routes = chunks.next().unwrap_or_default().to_vec();
+        let mut parts: Vec<_> = portions(self.routes.all()).collect();
+        if parts.is_empty() {
+            parts.push(Vec::new());
+        }
+        let count = parts.len();
+        let part = |(part, routes): (usize, _)| {
             Command::Route(RouteCommand::ReplaceNode {
                 node: self.identity.node,
                 incarnation: self.identity.incarnation,
                 part: u32::try_from(part).unwrap_or(u32::MAX),
-                last: part + 1 == parts,
+                last: part + 1 == count,
                 routes,
             })
         };
-        (0..parts).map(part).collect()
+        parts.into_iter().enumerate().map(part).collect()
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use futures_util::FutureExt as _;
 use spanmq_clock::Instant;
 use spanmq_state::command::SessionCommand;
-use spanmq_state::{Command, NodeId, Reply};
+use spanmq_state::{Command, NodeId, Reply, portions};
 use tokio::sync::oneshot;
 
 use super::Worker;
@@ -231,8 +231,14 @@ impl Worker {
         if self.outbox.commands.is_empty() {
             return;
         }
-        let commands = std::mem::take(&mut self.outbox.commands);
-        let waiters = std::mem::take(&mut self.outbox.waiters);
+        let mut waiters = std::mem::take(&mut self.outbox.waiters).into_iter();
+        for commands in portions(std::mem::take(&mut self.outbox.commands)) {
+            let waiters = waiters.by_ref().take(commands.len()).collect();
+            self.propose_commands(commands, waiters);
+        }
+    }
+
+    fn propose_commands(&self, commands: Vec<Command>, waiters: Vec<CommandWaiter>) {
         let mut replies = self.shared.ports.propose.propose(commands);
         // They are on their way when this returns.
         let known = (&mut replies).now_or_never();

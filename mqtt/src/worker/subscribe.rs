@@ -198,12 +198,12 @@ impl Worker {
             return;
         }
         let Some(slot) = self.slots.get(key) else { return };
-        let command = SessionCommand::Subscriptions {
-            client_id: slot.client.client_id.clone(),
-            epoch: slot.session.meta().epoch,
-            changes,
-        };
-        self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
+        let epoch = slot.session.meta().epoch;
+        for changes in spanmq_state::portions(changes) {
+            let client_id = slot.client.client_id.clone();
+            let command = SessionCommand::Subscriptions { client_id, epoch, changes };
+            self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
+        }
     }
 
     /// Route changes have become visible, or have failed.

@@ -32,6 +32,14 @@ pub(crate) fn encode_into(value: &impl Serialize, out: &mut Vec<u8>) {
         .expect("writing to memory, and our types have no sequence of unknown length");
 }
 
+/// How many bytes [`encode`] would make.
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
+    let mut size = bincode::enc::write::SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard())
+        .expect("counting never fails");
+    size.bytes_written
+}
+
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, used) = decode_prefix(bytes)?;
     match bytes.len() - used {

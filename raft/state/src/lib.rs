@@ -21,6 +21,7 @@ mod digest;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod links;
+mod portions;
 mod proposals;
 mod remote;
 mod retained;
@@ -46,6 +47,7 @@ pub use command::{
 };
 pub use digest::Digest;
 pub use links::{Link, Links};
+pub use portions::portions;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, Peer};
 pub use retained::{Retained, RetainedMessage, Stamp};

@@ -15,8 +15,6 @@ const LOOK: Duration = Duration::from_millis(250);
 const LOOKS: u32 = 240;
 /// Clients told of at a time.
 const AT_ONCE: usize = 256;
-/// Ended connections in one proposal.
-const PORTION: usize = 1_000;
 
 /// Runs until the node stops. A node without its lease may be taken for dead: its routes are
 /// collected then, and in time its clients ended.
@@ -96,13 +94,13 @@ async fn call(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: b
     if !ended.is_empty() {
         tracing::info!(count = ended.len(), "connections of this node have ended unnoticed");
     }
-    for portion in ended.chunks(PORTION) {
+    for portion in spanmq_state::portions(ended) {
         // Without a quorum they stay until the next call.
         if after_start {
-            super::lost_clients::detach(raft, broker, portion.to_vec()).await;
+            super::lost_clients::detach(raft, broker, portion).await;
         } else {
             // Their workers have published the events.
-            let _ = raft.propose(portion.to_vec()).await;
+            let _ = raft.propose(portion).await;
         }
     }
 }
