@@ -10,6 +10,7 @@ use spanmq_state::{Command, portions};
 use spanmq_supervisor::Critical;
 use tokio::sync::{mpsc, oneshot};
 
+use super::gather::Gatherer;
 use super::node_routes::{Applied, NodeRoutes, Telling};
 use super::visibility::{Answering, InFlight, Replies, RouteOutcome, is_done};
 use crate::config::Visibility;
@@ -50,6 +51,7 @@ struct Deferred {
 /// Tells the cluster what the node wants, and the workers when it knows.
 pub(crate) struct Announcer {
     routes: Arc<NodeRoutes>,
+    gatherer: Gatherer,
     identity: Identity,
     propose: Arc<dyn Propose>,
     visibility: Visibility,
@@ -70,6 +72,7 @@ impl Announcer {
         workers: Vec<Recipient<(u64, RouteOutcome)>>,
     ) -> Self {
         Self {
+            gatherer: Gatherer::new(routes.applied.clone()),
             routes,
             identity: ports.identity.clone(),
             propose: ports.propose.clone(),
@@ -116,17 +119,12 @@ impl Announcer {
         let recovered =
             Applied { waiting: std::mem::take(&mut self.recovered), ..Applied::default() };
         let mut waiting = Deferred { late: vec![recovered], asking: Vec::new(), waiter: None };
-        let mut news = Vec::new();
         loop {
             tokio::select! {
-                () = self.routes.applied.arrived() => {
-                    self.routes.applied.take(&mut news);
-                    let applied = Applied::sum(&mut news);
-                    match announcing {
-                        Announcing::InProgress(_) => waiting.late.push(applied),
-                        Announcing::Done => self.propose_applied(applied, &answer),
-                    }
-                }
+                applied = self.gatherer.next() => match announcing {
+                    Announcing::InProgress(_) => waiting.late.push(applied),
+                    Announcing::Done => self.propose_applied(applied, &answer),
+                },
                 waiter = &mut needed => {
                     self.routes.set_telling(Telling::Announcing);
                     (waiting.waiter, announcing) = (Some(waiter), self.announce());
@@ -183,9 +181,9 @@ impl Announcer {
             Announced::No => {
                 asking.clear();
                 for Applied { waiting, .. } in late.drain(..) {
-                    let refused = Box::pin(async { Err(ProposeError::NoQuorum) });
-                    let announced = self.announced;
-                    let _ = answer.send(InFlight { replies: Some(refused), waiting, announced });
+                    let refused: Replies = Box::pin(async { Err(ProposeError::NoQuorum) });
+                    let (replies, announced) = (Some(refused), self.announced);
+                    let _ = answer.send(InFlight { replies, waiting, announced, turn: None });
                 }
                 announce_after(ANNOUNCE_RETRY)
             }
@@ -195,7 +193,7 @@ impl Announcer {
 
     /// Subscribers wait for the last portion, which fails if an earlier one does.
     fn propose_applied(
-        &self,
+        &mut self,
         Applied { changes, keeps_order, waiting }: Applied,
         answer: &mpsc::UnboundedSender<InFlight>,
     ) {
@@ -204,10 +202,11 @@ impl Announcer {
         let announced = self.announced;
         for changes in earlier {
             let replies = Some(self.propose_changes(changes));
-            let _ = answer.send(InFlight { replies, waiting: Vec::new(), announced });
+            let _ = answer.send(InFlight { replies, waiting: Vec::new(), announced, turn: None });
         }
         let replies = last.map(|changes| self.propose_changes(changes));
-        let _ = answer.send(InFlight { replies, waiting, announced });
+        let turn = replies.is_some().then(|| self.gatherer.begin_turn());
+        let _ = answer.send(InFlight { replies, waiting, announced, turn });
     }
 
     fn propose_changes(&self, changes: Vec<RouteChange>) -> Replies {

@@ -2,6 +2,7 @@
 
 pub(crate) mod announce;
 pub(crate) mod balancers;
+mod gather;
 pub(crate) mod interest;
 pub(crate) mod node_routes;
 pub(crate) mod table;

@@ -12,6 +12,7 @@ use spanmq_state::Reply;
 use spanmq_state::command::RouteReply;
 use tokio::sync::{mpsc, oneshot};
 
+use super::gather::Turn;
 use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Propose, ProposeError};
@@ -32,6 +33,7 @@ pub(crate) struct InFlight {
     pub(crate) waiting: Vec<Batch>,
     /// How many announcements of the full set had succeeded before it.
     pub(crate) announced: u64,
+    pub(crate) turn: Option<Turn>,
 }
 
 /// A proposal that has ended.
@@ -41,6 +43,7 @@ struct Ended {
     changes: bool,
     waiting: Vec<Batch>,
     announced: u64,
+    turn: Option<Turn>,
 }
 
 /// Only the first subscriber of a filter causes a change, and later ones count on it. So when a proposal
@@ -124,8 +127,7 @@ pub(crate) struct Answering {
 }
 
 impl Answering {
-    /// Each proposal is made when it comes, not when the one before it is answered: many subscribers
-    /// share a log entry.
+    /// Each proposal is made when it comes, also if the one before it has no answer yet.
     pub(crate) async fn run(self, mut proposals: mpsc::UnboundedReceiver<InFlight>) {
         let (mut under_way, mut questions) = (FuturesOrdered::new(), FuturesOrdered::new());
         let mut applied = Vec::new();
@@ -171,7 +173,7 @@ impl Answering {
     }
 
     fn answer(&self, all: Vec<Ended>) {
-        for Ended { outcome, waiting, .. } in all {
+        for Ended { outcome, waiting, turn, .. } in all {
             if outcome == RouteOutcome::Failed {
                 // Full means that an announcement is due already.
                 let _ = self.failed.try_send(());
@@ -181,16 +183,17 @@ impl Answering {
                     worker((batch, outcome));
                 }
             }
+            drop(turn);
         }
     }
 }
 
 async fn ended(
-    InFlight { replies, waiting, announced }: InFlight,
+    InFlight { replies, waiting, announced, turn }: InFlight,
     forgotten: mpsc::UnboundedSender<oneshot::Sender<()>>,
 ) -> Ended {
     let Some(replies) = replies else {
-        return Ended { outcome: RouteOutcome::Visible, changes: false, waiting, announced };
+        return Ended { outcome: RouteOutcome::Visible, changes: false, waiting, announced, turn };
     };
     let is_applied = match replies.await {
         Ok(replies) if replies.iter().all(is_done) => true,
@@ -203,7 +206,7 @@ async fn ended(
         Ok(_) | Err(_) => false,
     };
     let outcome = if is_applied { RouteOutcome::Visible } else { RouteOutcome::Failed };
-    Ended { outcome, changes: is_applied, waiting, announced }
+    Ended { outcome, changes: is_applied, waiting, announced, turn }
 }
 
 /// What became of a batch of route changes.
@@ -227,7 +230,8 @@ mod tests {
     fn a_failure_lasts_until_the_next_announcement_which_the_others_must_see() {
         let mut failure = Failure::default();
         let mut judge = |outcome, announced| {
-            let mut ended = Ended { outcome, changes: false, waiting: Vec::new(), announced };
+            let mut ended =
+                Ended { outcome, changes: false, waiting: Vec::new(), announced, turn: None };
             failure.judge(&mut ended);
             (ended.outcome, ended.changes)
         };
