@@ -27,6 +27,7 @@ mod report;
 mod retained;
 mod scale;
 mod scenario;
+mod steal;
 mod tls;
 mod train;
 mod wire;
@@ -145,7 +146,7 @@ impl CompareArgs {
         let length = Duration::from_secs(self.seconds);
         let (table, failures) =
             compare::run(&chosen, &recipes, self.rounds, version(&self.mqtt), length);
-        println!("{table}\n{}", conditions.0);
+        println!("{table}\n{conditions}");
         anyhow::ensure!(failures.is_empty(), "these runs failed:\n{}", failures.join("\n"));
         let write = |path| page::write(path, &conditions, &[("compare".to_owned(), table)]);
         self.report.as_deref().map_or(Ok(()), write)

@@ -1,15 +1,20 @@
 //! The published page: text that people wrote, and a section for each workload, which alone is
 //! replaced when that workload has run again. Each tells what it was measured on.
 
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 use std::path::Path;
 use std::process::Command;
 use std::time::SystemTime;
 
 use crate::broker::Recipe;
+use crate::steal::Ticks;
 
 /// What the numbers of one call hold for.
-pub(crate) struct Conditions(pub(crate) String);
+pub(crate) struct Conditions {
+    text: String,
+    command: String,
+    start: Option<Ticks>,
+}
 
 impl Conditions {
     /// Machine, versions and command. Taken before the first run, so that the load is not our own.
@@ -34,9 +39,17 @@ impl Conditions {
         let revision = revision.map(|output| output.stdout).unwrap_or_default();
         let _ = write!(text, "; revision {}", String::from_utf8_lossy(&revision).trim());
         let arguments: Vec<String> = std::env::args().skip(1).collect();
-        let command = arguments.join(" ");
-        let _ = write!(text, ". `cargo run --release -p spanmq-bench -- {command}`");
-        Self(text)
+        Self { text, command: arguments.join(" "), start: Ticks::now() }
+    }
+}
+
+impl fmt::Display for Conditions {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.text)?;
+        if let Some((now, start)) = Ticks::now().zip(self.start) {
+            write!(out, "; steal time {:.1} %", now.percent_stolen_since(start))?;
+        }
+        write!(out, ". `cargo run --release -p spanmq-bench -- {}`", self.command)
     }
 }
 
@@ -56,7 +69,7 @@ pub(crate) fn write(
             .chain(crate::SECTIONS)
             .find(|(name, _)| name == workload)
             .map_or("", |(_, meaning)| meaning);
-        let body = format!("### {workload}\n{meaning}.\n\n{table}\n{}\n", conditions.0);
+        let body = format!("### {workload}\n{meaning}.\n\n{table}\n{conditions}\n");
         page = merge(&page, workload, &body);
     }
     Ok(std::fs::write(path, page)?)

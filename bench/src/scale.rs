@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         }
     }
     let table = curves::table(&points);
-    println!("{table}\n{}", conditions.0);
+    println!("{table}\n{conditions}");
     let Some(path) = &args.report else { return Ok(()) };
     std::fs::write(path.with_file_name("scale.svg"), curves::svg(&points))?;
     let section = table + "\n![The same figures as curves](scale.svg)\n";
