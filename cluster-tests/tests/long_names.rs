@@ -61,6 +61,26 @@ fn a_client_that_leaves_with_long_filters_does_not_disturb_those_who_stay() -> a
 }
 
 #[test]
+fn a_session_with_long_filters_keeps_its_routes_while_it_resumes() -> anyhow::Result<()> {
+    let cluster = Cluster::start("long", 2)?;
+    let (here, there) = (cluster.nodes[0].mqtt_port(), cluster.nodes[1].mqtt_port());
+    let keeper = Connect::new("keeper").persistent();
+    let (mut client, _) = Client::connect(here, &keeper)?;
+    client.subscribe("short", 0)?;
+    (0..40).try_for_each(|number| client.subscribe(&name(number), 0))?;
+    let mut publisher = Client::simple(there, "pub")?;
+    for round in 0..10 {
+        client.disconnect()?;
+        client = Client::connect(here, &keeper)?.0;
+        for number in 0..50 {
+            publisher.publish("short", &[round, number], 1)?;
+            assert_eq!(client.payload()?, [round, number]);
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn retained_messages_with_long_topics_expire() -> anyhow::Result<()> {
     let clearing = |interval: &str| format!("retainer.msg_clear_interval = {interval}");
     let options = NodeOptions { config: Some(clearing("1h")), ..NodeOptions::default() };

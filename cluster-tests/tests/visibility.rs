@@ -46,3 +46,27 @@ fn a_node_that_applies_late_acknowledges_nothing_by_its_old_view() -> anyhow::Re
     }
     Ok(())
 }
+
+/// With others subscribing meanwhile, a route's removal and its return often share a proposal.
+#[test]
+fn clients_that_unsubscribe_and_subscribe_again_at_once_keep_their_routes() -> anyhow::Result<()> {
+    let cluster = Cluster::start("again", 3)?;
+    let ports: Vec<u16> = cluster.nodes.iter().map(Node::mqtt_port).collect();
+    let change_mind = |client: usize| {
+        let topic = format!("t/{client}");
+        let filter = if client < 3 { format!("$share/g/{topic}") } else { topic.clone() };
+        let mut subscriber = Client::simple(ports[client % 3], &format!("sub{client}"))?;
+        let mut publisher = Client::simple(ports[(client + 1) % 3], &format!("pub{client}"))?;
+        for round in 0..20 {
+            subscriber.subscribe(&filter, 1)?;
+            assert_eq!(publisher.publish(&topic, &[round], 1)?, 0, "{filter}, round {round}");
+            assert_eq!(subscriber.payload()?, [round]);
+            subscriber.unsubscribe(&filter)?;
+        }
+        anyhow::Ok(())
+    };
+    std::thread::scope(|scope| {
+        let all: Vec<_> = (0..9).map(|client| scope.spawn(move || change_mind(client))).collect();
+        all.into_iter().try_for_each(|client| client.join().expect("no assertion fails"))
+    })
+}

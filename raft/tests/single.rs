@@ -6,6 +6,7 @@ mod common;
 use std::time::Duration;
 
 use common::{Site, holds, join, put_once, ready, route, setting, value};
+use futures_util::FutureExt as _;
 use spanmq_raft::{IdentityError, Phase, ProposeError, RaftNode, Role, StartError, StartMode};
 use spanmq_state::{Reply, command::ClusterReply, view::Targets};
 
@@ -60,6 +61,21 @@ async fn many_callers_share_entries_and_each_gets_its_own_replies() {
         assert!(done && replies[1] == Reply::Cluster(ClusterReply::Unchanged), "{replies:?}");
     }
     assert!(node.status().applied.unwrap() - before < 400, "entries are shared");
+}
+
+/// More than tokio lets a task do before it has to yield.
+#[tokio::test]
+async fn proposals_that_one_task_makes_at_once_keep_their_order() {
+    let site = Site::new("n1");
+    let node = site.init();
+    ready(&[&node]).await;
+    let mut calls: Vec<_> =
+        (0..500).map(|n| Box::pin(node.propose(vec![setting("k", &n.to_string())]))).collect();
+    calls.retain_mut(|call| call.now_or_never().is_none());
+    for call in calls.into_iter().rev() {
+        call.await.unwrap();
+    }
+    assert_eq!(value(&node, "k").as_deref(), Some("499"));
 }
 
 #[tokio::test]

@@ -66,7 +66,8 @@ pub(crate) struct Applied {
 }
 
 impl Applied {
-    /// Several as one proposal, in their order.
+    /// Several as one, with only the last change of each route. A session that resumes removes its
+    /// routes and adds them again, and no other node may see the gap, however the sum is cut into entries.
     pub(super) fn sum(news: &mut Vec<Self>) -> Self {
         let mut all = Self::default();
         for Self { changes, keeps_order, waiting } in news.drain(..) {
@@ -74,7 +75,19 @@ impl Applied {
             all.changes.extend(changes);
             all.waiting.extend(waiting);
         }
+        let mut seen = HashSet::with_capacity(all.changes.len());
+        all.changes.reverse();
+        all.changes.retain(|change| seen.insert(route_of(change)));
+        all.changes.reverse();
         all
+    }
+}
+
+/// The group, if any, and the filter.
+fn route_of(change: &RouteChange) -> (Option<Arc<str>>, Arc<str>) {
+    match change {
+        RouteChange::Add(filter) | RouteChange::Remove(filter) => (None, filter.clone()),
+        RouteChange::Shared { group, filter, .. } => (Some(group.clone()), filter.clone()),
     }
 }
 

@@ -19,7 +19,7 @@ fn report(routes: &NodeRoutes, worker: u16, ops: Vec<RouteOp>) -> Vec<RouteChang
     routes.report(RouteBatch { worker, batch: 1, ops }, &AtomicU64::new(0));
     let mut news = Vec::new();
     routes.applied.take(&mut news);
-    Applied::sum(&mut news).changes
+    news.into_iter().flat_map(|applied| applied.changes).collect()
 }
 
 fn add(filter: &str) -> RouteChange {
@@ -83,4 +83,20 @@ fn the_interest_is_the_sum_of_what_transient_sessions_want_in_all_homes() {
     told("$share/g/b", false);
     report(&homes[1], 0, vec![op("a", PERSISTENT)]);
     told("a", false);
+}
+
+#[test]
+fn a_sum_has_only_the_last_change_of_each_route() {
+    let of = |group: &str, members| RouteChange::Shared {
+        group: group.into(),
+        filter: "a".into(),
+        members,
+    };
+    let first = vec![remove("a"), of("g", 0), of("h", 0), add("b")];
+    let second = vec![add("a"), of("g", 1), remove("b")];
+    let news = [first, second].map(|changes| Applied { changes, ..Applied::default() });
+    assert_eq!(
+        Applied::sum(&mut news.into()).changes,
+        [of("h", 0), add("a"), of("g", 1), remove("b")]
+    );
 }
