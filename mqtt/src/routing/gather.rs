@@ -7,13 +7,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::node_routes::Applied;
+use super::visibility::Turn;
 use crate::mailbox::Mailbox;
 
 /// The longest wait for the last proposal. That one can take seconds when a node has died.
 const GATHER_MAX: Duration = Duration::from_millis(30);
-
-/// Travels with a proposal, and is dropped when its subscribers have their answer.
-pub(crate) type Turn = oneshot::Sender<()>;
 
 /// Reads what the workers have changed.
 pub(super) struct Gatherer {

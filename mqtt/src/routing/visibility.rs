@@ -12,7 +12,6 @@ use spanmq_state::Reply;
 use spanmq_state::command::RouteReply;
 use tokio::sync::{mpsc, oneshot};
 
-use super::gather::Turn;
 use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Propose, ProposeError};
@@ -22,6 +21,9 @@ use crate::ports::{BoxFuture, Propose, ProposeError};
 const QUESTIONS_MAX: usize = 2;
 
 pub(crate) type Replies = BoxFuture<Result<Vec<Reply>, ProposeError>>;
+
+/// Travels with a proposal, and is dropped when its subscribers have their answer.
+pub(crate) type Turn = oneshot::Sender<()>;
 
 /// A batch of a worker, by its number there.
 type Batch = (u16, u64);
