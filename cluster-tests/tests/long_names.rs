@@ -81,6 +81,25 @@ fn a_session_with_long_filters_keeps_its_routes_while_it_resumes() -> anyhow::Re
 }
 
 #[test]
+fn a_node_that_dies_with_long_filters_does_not_stop_the_cluster() -> anyhow::Result<()> {
+    // More than a frame between nodes can hold.
+    const KEPT: u32 = 2 * COUNT;
+    let mut cluster = Cluster::start_with("long", 3, &NodeOptions::without_copies())?;
+    let dying = cluster.nodes[2].mqtt_port();
+    let (mut keeper, _) = Client::connect(dying, &Connect::new("keeper").persistent())?;
+    (0..KEPT).try_for_each(|number| keeper.subscribe(&name(number), 1))?;
+    let mut clean = Client::simple(dying, "clean")?;
+    clean.subscribe("short", 1)?;
+    wait_for_gauge(&cluster.nodes[0], "spanmq_routes", KEPT + 1)?;
+    cluster.nodes[2].kill();
+
+    wait_for_gauge(&cluster.nodes[0], "spanmq_routes", KEPT)?;
+    eventually(SETTLE, || {
+        Client::simple(cluster.nodes[1].mqtt_port(), "other")?.subscribe("new", 1)
+    })
+}
+
+#[test]
 fn retained_messages_with_long_topics_expire() -> anyhow::Result<()> {
     let clearing = |interval: &str| format!("retainer.msg_clear_interval = {interval}");
     let options = NodeOptions { config: Some(clearing("1h")), ..NodeOptions::default() };

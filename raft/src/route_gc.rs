@@ -16,6 +16,7 @@ use std::{
 use spanmq_state::{
     Batch, Command,
     command::{RouteChange, RouteCommand},
+    portions,
 };
 
 use crate::core::Core;
@@ -23,9 +24,6 @@ use crate::leader_log;
 use crate::lease::LeaseTime;
 use crate::lease_tasks::without_lease;
 use crate::types::NodeId;
-
-/// Routes in one log entry at most.
-const ROUTES_PER_ENTRY: usize = 4_096;
 
 /// What was left of a member's routes when it was looked at last.
 struct RemainingRoutes {
@@ -111,16 +109,16 @@ fn commands(node: NodeId, incarnation: u64, needed: Vec<RouteChange>) -> Vec<Rou
     if needed.is_empty() {
         return vec![RouteCommand::NodeGone { node, incarnation }];
     }
-    let parts = needed.chunks(ROUTES_PER_ENTRY);
+    let parts: Vec<_> = portions(needed).collect();
     let count = parts.len();
-    let part = |(part, routes): (usize, &[RouteChange])| RouteCommand::ReplaceNode {
+    let part = |(part, routes): (usize, Vec<RouteChange>)| RouteCommand::ReplaceNode {
         node,
         incarnation,
         part: u32::try_from(part).unwrap_or(u32::MAX),
         last: part + 1 == count,
-        routes: routes.to_vec(),
+        routes,
     };
-    parts.enumerate().map(part).collect()
+    parts.into_iter().enumerate().map(part).collect()
 }
 
 fn digest(routes: &[RouteChange]) -> u64 {
