@@ -102,7 +102,7 @@ pub(crate) async fn tell(core: &Arc<Core>) -> bool {
         }
     }
     // Alone there is nobody else to tell.
-    leader::ask(core, LeaderRequest::Admit(request), core.options.propose_timeout).await.is_ok()
+    leader::ask(core, LeaderRequest::Move(request), core.options.propose_timeout).await.is_ok()
 }
 
 /// A node that is taken for a copy may open no other connection than to join.

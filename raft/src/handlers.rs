@@ -126,19 +126,22 @@ impl RequestHandler for Joins {
     async fn handle(&self, from: PeerId, kind: u16, body: Bytes) -> Result<Bytes, RequestError> {
         let core = core_of(&self.0)?;
         match kind {
-            kinds::JOIN => admit(&core, &from, &body, core.options.propose_timeout).await,
+            kinds::JOIN => {
+                let request = LeaderRequest::Admit(own_request(&from, &body)?);
+                ask_leader(&core, request, core.options.propose_timeout).await
+            }
             kinds::MOVED => moved(&core, &from, &body).await,
             kind => Err(RequestError::UnknownKind { kind }),
         }
     }
 }
 
-/// A member that was removed meanwhile does not come in again this way.
+/// A removed member does not come in again this way: if we do not know of it yet, the leader does.
 async fn moved(core: &Arc<Core>, from: &PeerId, body: &[u8]) -> Result<Bytes, RequestError> {
     // The leader may have to wait until it knows that nobody answers at the old address.
     let limit = core.options.propose_timeout + leader::left_after(core);
     match core.members().contains_key(&from.node_id.0) {
-        true => admit(core, from, body, limit).await,
+        true => ask_leader(core, LeaderRequest::Move(own_request(from, body)?), limit).await,
         false => Err(RequestError::failed(
             kinds::NOT_LEADER,
             "the node is no member, as far as is known here",
@@ -146,25 +149,26 @@ async fn moved(core: &Arc<Core>, from: &PeerId, body: &[u8]) -> Result<Bytes, Re
     }
 }
 
-/// Hands a request for membership on to the leader.
-async fn admit(
-    core: &Arc<Core>,
-    from: &PeerId,
-    body: &[u8],
-    limit: Duration,
-) -> Result<Bytes, RequestError> {
+fn own_request(from: &PeerId, body: &[u8]) -> Result<JoinRequest, RequestError> {
     let request: JoinRequest = body_of(body)?;
     // A certificate of the cluster lets a node speak for itself, not for another.
     if request.node != from.node_id.0 || request.info.instance != from.instance.0 {
         return Err(RequestError::failed(kinds::REFUSED, "a node can only join as itself"));
     }
-    leader::ask(core, LeaderRequest::Admit(request), limit).await.map(|_| Bytes::new()).map_err(
-        |error| {
-            let refused = matches!(error, LeaderError::Refused(_));
-            let code = if refused { kinds::REFUSED } else { kinds::NOT_LEADER };
-            RequestError::failed(code, error.to_string())
-        },
-    )
+    Ok(request)
+}
+
+/// Hands a request for membership on to the leader.
+async fn ask_leader(
+    core: &Arc<Core>,
+    request: LeaderRequest,
+    limit: Duration,
+) -> Result<Bytes, RequestError> {
+    leader::ask(core, request, limit).await.map(|_| Bytes::new()).map_err(|error| {
+        let refused = matches!(error, LeaderError::Refused(_));
+        let code = if refused { kinds::REFUSED } else { kinds::NOT_LEADER };
+        RequestError::failed(code, error.to_string())
+    })
 }
 
 /// Wires go to whoever registered for them.

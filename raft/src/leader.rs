@@ -45,6 +45,8 @@ pub(crate) enum LeaderRequest {
         index: u64,
         without: NodeId,
     },
+    /// A member tells its address. It may have been removed by the time this arrives.
+    Move(JoinRequest),
 }
 
 /// The feature level of members that know [`LeaderRequest::AwaitVisibleWithout`].
@@ -72,7 +74,10 @@ impl LeaderRequest {
     /// Whether the next leader can answer it as well, while this one is silent.
     fn may_move(&self) -> bool {
         self.may_repeat()
-            && !matches!(self, Self::Admit(_) | Self::Remove { .. } | Self::Transfer { .. })
+            && !matches!(
+                self,
+                Self::Admit(_) | Self::Move(_) | Self::Remove { .. } | Self::Transfer { .. }
+            )
     }
 }
 
@@ -172,8 +177,15 @@ async fn ask_remote(
     let peer = core.pool.get(PortNodeId(leader)).ok_or_else(|| RequestError::NotConnected {
         reason: "the leader is not among the peers yet".into(),
     })?;
-    let body = codec::encode(request).into();
-    let answer = peer.query(kinds::LEADER, body, limit).await?;
+    let ask =
+        |request: &LeaderRequest| peer.query(kinds::LEADER, codec::encode(request).into(), limit);
+    let answer = match (ask(request).await, request) {
+        // An older leader has one request for joins and moves.
+        (Err(RequestError::Failed { code: kinds::BAD_BODY, .. }), LeaderRequest::Move(moved)) => {
+            ask(&LeaderRequest::Admit(moved.clone())).await?
+        }
+        (answer, _) => answer?,
+    };
     codec::decode(&answer).map_err(|_| RequestError::Disconnected)
 }
 
@@ -200,13 +212,24 @@ pub(crate) async fn answer(
             visible.map(|()| LeaderAnswer::Done).map_err(|_| not_leader())
         }
         LeaderRequest::ReadIndex => read_index(core).await.map(LeaderAnswer::Index),
-        LeaderRequest::Admit(request) => admit(core, request).await,
+        LeaderRequest::Admit(request) => {
+            let goal = Goal::Member { node: request.node, info: request.info.clone() };
+            admit(core, request, goal).await
+        }
+        LeaderRequest::Move(request) => {
+            let goal = Goal::Moved { node: request.node, info: request.info.clone() };
+            admit(core, request, goal).await
+        }
         LeaderRequest::Remove { node } => remove(core, node).await,
         LeaderRequest::Transfer { to } => transfer(core, to).await,
     }
 }
 
-async fn admit(core: &Core, request: JoinRequest) -> Result<LeaderAnswer, RequestError> {
+async fn admit(
+    core: &Core,
+    request: JoinRequest,
+    goal: Goal,
+) -> Result<LeaderAnswer, RequestError> {
     check_left(core, &request).await.map_err(|refusal| refused(&refusal))?;
     let _one = core.changing.lock().await;
     read_index(core).await?;
@@ -218,7 +241,6 @@ async fn admit(core: &Core, request: JoinRequest) -> Result<LeaderAnswer, Reques
         core.await_routes().await;
     }
     fail_point("join::asked").await;
-    let goal = Goal::Member { node: request.node, info: request.info };
     reconfigure(core, &goal).await?;
     fail_point("join::added").await;
     Ok(LeaderAnswer::Done)

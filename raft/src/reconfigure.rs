@@ -30,6 +30,7 @@ use crate::types::{Metrics, NodeId, NodeInfo};
 
 /// Between two looks what is due.
 const PAUSE: Duration = Duration::from_millis(200);
+const FORGET_PAUSE: Duration = Duration::from_secs(1);
 
 /// While we lead: ends the change of voters that a leader before us, or an asker who has given up, left
 /// half done, and lets learners vote that have caught up.
@@ -51,6 +52,32 @@ pub(crate) async fn settle_voters(core: Arc<Core>) {
             Err(error) => tracing::debug!(?goal, %error, "tried again later"),
         }
     }
+}
+
+/// While we lead: forgets a removed node again if its announcement reached the log after [`forget`].
+/// It would keep its name from a new member, and hold back the feature level.
+pub(crate) async fn forget_removed(core: Arc<Core>) {
+    loop {
+        tokio::time::sleep(FORGET_PAUSE).await;
+        if !core.is_leader() || removed_but_announced(&core).is_none() {
+            continue;
+        }
+        let _one = core.changing.lock().await;
+        if read_index(&core).await.is_ok()
+            && let Some(node) = removed_but_announced(&core)
+            && let Err(error) = forget(&core, node).await
+        {
+            tracing::debug!(node, %error, "tried again later");
+        }
+    }
+}
+
+fn removed_but_announced(core: &Core) -> Option<NodeId> {
+    // In this order, because a node is a member before it announces itself.
+    let announced: Vec<_> =
+        core.replica.read().cluster().members().map(|member| member.id).collect();
+    let members = member_set(&core.metrics.borrow());
+    announced.into_iter().find(|node| members.is_committed && !members.nodes.contains_key(node))
 }
 
 fn goal(core: &Core) -> Option<Goal> {
@@ -154,8 +181,12 @@ async fn forget(core: &Core, node: NodeId) -> Result<(), RequestError> {
 
 #[cfg(test)]
 mod tests {
+    use spanmq_membership::JoinRequest;
+    use spanmq_port::Purpose;
+    use spanmq_state::command::Member;
+
     use super::*;
-    use crate::{PortSecurity, RaftNode, RaftOptions, StartMode};
+    use crate::{PortSecurity, RaftNode, RaftOptions, StartMode, codec};
 
     /// Longest wait for anything; generous, because the machine may be shared.
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -212,6 +243,43 @@ mod tests {
         })
         .await;
         assert!(core.replica.read().cluster().member(gone).is_none(), "also from the state");
+    }
+
+    #[tokio::test]
+    async fn a_member_that_tells_its_address_while_it_is_removed_stays_out() {
+        let all = nodes(3, |_| ()).await;
+        let (core, gone) = (all.nodes[0].core(), all.nodes[2].core());
+        holds(core, "all vote", voters(&[3])).await;
+        let one = core.changing.lock().await;
+        let body = codec::encode(&JoinRequest { node: gone.me, info: gone.info() }).into();
+        let follower = all.nodes[1].cluster_addr();
+        let mut told = pin!(gone.pool.ask(&follower, Purpose::Join, kinds::MOVED, body, PATIENCE));
+        let early = tokio::time::timeout(Duration::from_secs(1), &mut told).await;
+        assert!(early.is_err(), "it waits at the leader");
+        reconfigure(core, &Goal::Gone(gone.me)).await.unwrap();
+        drop(one);
+        let answer = told.await.map(drop);
+        assert!(!core.members().contains_key(&gone.me), "{answer:?}");
+    }
+
+    #[tokio::test]
+    async fn an_announcement_that_comes_after_the_removal_is_forgotten() {
+        let all = nodes(2, |_| ()).await;
+        let (core, gone) = (all.nodes[0].core(), all.nodes[1].id());
+        let announced = |node| core.replica.read().cluster().member(node).cloned();
+        let until = async |is_announced: bool| {
+            while announced(gone).is_some() != is_announced || announced(core.me).is_none() {
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, until(true)).await.unwrap();
+        let late = ClusterCommand::PutMember(Member::clone(&announced(gone).unwrap()));
+        all.nodes[0].remove(gone).await.unwrap();
+        let one = core.changing.lock().await;
+        write(core, Batch::from(Command::Cluster(late))).await.unwrap();
+        assert!(announced(gone).is_some());
+        drop(one);
+        tokio::time::timeout(PATIENCE, until(false)).await.unwrap();
     }
 
     #[tokio::test]

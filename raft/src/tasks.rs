@@ -29,6 +29,7 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) {
     spawn(runtime, core, "entries", group_commit::write_entries);
     spawn(runtime, core, "members", members::follow_members);
     spawn(runtime, core, "voters", reconfigure::settle_voters);
+    spawn(runtime, core, "removed members", reconfigure::forget_removed);
     spawn(runtime, core, "removal", members::notice_removal);
     spawn(runtime, core, "older cluster", bootstrap::detect_duplicate);
     spawn(runtime, core, "place", address::hold);

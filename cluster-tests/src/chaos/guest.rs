@@ -57,7 +57,11 @@ impl Guest {
             let members = state["members"].as_array().map_or(0, Vec::len);
             // Until then it is missing as a voter.
             anyhow::ensure!(state["changing"] == false, "the voters are still changing");
-            anyhow::ensure!(members == grid.in_cluster("a").len(), "{members} members");
+            anyhow::ensure!(
+                members == grid.in_cluster("a").len(),
+                "the members are {}",
+                state["members"]
+            );
             Ok(())
         })?;
         self.node.kill();

@@ -24,6 +24,11 @@ pub enum Goal {
         node: NodeId,
         info: NodeInfo,
     },
+    /// A member is at this address. Unlike [`Goal::Member`], this does not undo a removal.
+    Moved {
+        node: NodeId,
+        info: NodeInfo,
+    },
     Voter(NodeId),
     /// It is no member any more.
     Gone(NodeId),
@@ -66,6 +71,7 @@ pub fn next_step(member_set: &MemberSet, goal: &Goal) -> Result<Step, Membership
     let has_come = match goal {
         Goal::Settled => member_set.voters.len() <= 1,
         Goal::Member { node, info } => member_set.nodes.get(node) == Some(info),
+        Goal::Moved { node, info } => member_set.nodes.get(node).is_none_or(|known| known == info),
         // Who was removed meanwhile needs no vote.
         Goal::Voter(node) => {
             !member_set.nodes.contains_key(node)
@@ -84,7 +90,9 @@ pub fn next_step(member_set: &MemberSet, goal: &Goal) -> Result<Step, Membership
     }
     Ok(match goal {
         Goal::Settled => Step::Done,
-        Goal::Member { node, info } => Step::Put { node: *node, info: info.clone() },
+        Goal::Member { node, info } | Goal::Moved { node, info } => {
+            Step::Put { node: *node, info: info.clone() }
+        }
         Goal::Voter(node) => Step::Promote(*node),
         Goal::Gone(node) if !member_set.voters.iter().any(|set| set.contains(node)) => {
             Step::Drop(*node)
@@ -215,6 +223,17 @@ mod tests {
         }
         assert_eq!(steps(&mut members, &Goal::Gone(2)), [Step::Drop(2)]);
         assert_eq!(steps(&mut members, &Goal::Voter(2)), [], "it went before it could vote");
+    }
+
+    #[test]
+    fn a_move_does_not_undo_a_removal_that_is_done_or_half_done() {
+        let info = NodeInfo { addr: "b:1".into(), ..info(3) };
+        let goal = Goal::Moved { node: 3, info: info.clone() };
+        let mut members = member_set(&[1, 2, 3], &[&[1, 2, 3]]);
+        assert_eq!(steps(&mut members, &goal), [Step::Put { node: 3, info }]);
+        let mut members = member_set(&[1, 2, 3], &[&[1, 2, 3], &[1, 2]]);
+        assert_eq!(steps(&mut members, &goal), [Step::Finish { leaving: vec![3] }]);
+        assert_eq!(steps(&mut members, &goal), []);
     }
 
     #[test]
