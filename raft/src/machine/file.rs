@@ -16,13 +16,13 @@ use std::{
     sync::Arc,
 };
 
+use spanmq_state::SNAPSHOT_CHUNK_MAX;
+
 use crate::types::SnapshotFile;
 use crate::{codec, types::SnapshotMeta};
 
 const MAGIC: &[u8; 8] = b"SPANMQSS";
 const VERSION: u32 = 1;
-/// No chunk is longer; checked before memory is set aside for it.
-const CHUNK_BYTES_MAX: u32 = 32 << 20;
 
 const KIND_META: u8 = 1;
 const KIND_CHUNK: u8 = 2;
@@ -46,6 +46,11 @@ pub(crate) enum SnapshotError {
         file.display()
     )]
     Version { file: PathBuf, version: u32 },
+    #[error(
+        "one session's filters or one filter's groups take {bytes} bytes, and a snapshot holds \
+         {SNAPSHOT_CHUNK_MAX}; end those sessions, then restart the node"
+    )]
+    ChunkTooLarge { bytes: usize },
 }
 
 impl SnapshotError {
@@ -90,6 +95,9 @@ impl SnapshotWriter {
     }
 
     pub(crate) fn chunk(&mut self, body: &[u8]) -> Result<(), SnapshotError> {
+        if body.len() > SNAPSHOT_CHUNK_MAX {
+            return Err(SnapshotError::ChunkTooLarge { bytes: body.len() });
+        }
         self.chunks += 1;
         self.record(KIND_CHUNK, body)
     }
@@ -160,13 +168,16 @@ pub(crate) fn read(
 struct Reader {
     path: PathBuf,
     input: BufReader<File>,
+    file_bytes: u64,
     offset: u64,
 }
 
 impl Reader {
     fn open(path: &Path) -> Result<Self, SnapshotError> {
         let file = File::open(path).map_err(io_error("open", path))?;
-        let mut reader = Self { path: path.to_owned(), input: BufReader::new(file), offset: 0 };
+        let file_bytes = file.metadata().map_err(io_error("stat", path))?.len();
+        let mut reader =
+            Self { path: path.to_owned(), input: BufReader::new(file), file_bytes, offset: 0 };
         let magic: [u8; 8] = reader.take()?;
         let version = u32::from_le_bytes(reader.take()?);
         if &magic != MAGIC {
@@ -182,8 +193,11 @@ impl Reader {
         let [kind] = self.take()?;
         let length = u32::from_le_bytes(self.take()?);
         let crc = u32::from_le_bytes(self.take()?);
-        if length > CHUNK_BYTES_MAX {
+        if length as usize > SNAPSHOT_CHUNK_MAX {
             return Err(self.damaged("a record is longer than any can be"));
+        }
+        if self.offset + u64::from(length) > self.file_bytes {
+            return Err(self.damaged("it is cut off"));
         }
         let mut body = vec![0; length as usize];
         self.fill(&mut body)?;
@@ -254,6 +268,19 @@ mod tests {
         let (meta, chunks) = read_all(&write(dir.path())).unwrap();
         assert_eq!(meta.snapshot_id, "1-1-7");
         assert_eq!(chunks, [b"first".to_vec(), b"second".to_vec()]);
+    }
+
+    #[test]
+    fn a_chunk_is_either_read_back_or_not_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let temporary = dir.path().join("s.tmp");
+        let mut writer = SnapshotWriter::create(&temporary, &SnapshotMeta::default()).unwrap();
+        let refused = writer.chunk(&vec![0; SNAPSHOT_CHUNK_MAX + 1]);
+        assert!(matches!(refused, Err(SnapshotError::ChunkTooLarge { .. })));
+        let large = vec![7; 40 << 20];
+        writer.chunk(&large).unwrap();
+        let file = writer.finish(&dir.path().join("s.snap")).unwrap();
+        assert!(read_all(&file.path).unwrap().1 == [large]);
     }
 
     #[test]

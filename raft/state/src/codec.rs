@@ -4,7 +4,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Largest encoded batch or snapshot record accepted (the frame cap of C3).
+/// Largest encoded batch accepted (the frame cap of C3).
 pub const ENCODED_MAX: usize = 16 << 20;
 
 /// Why bytes are no batch, reply or record.
@@ -41,15 +41,17 @@ pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let (value, used) = decode_prefix(bytes)?;
+    let (value, used) = decode_prefix::<T, ENCODED_MAX>(bytes)?;
     match bytes.len() - used {
         0 => Ok(value),
         extra => Err(CodecError::Trailing { extra }),
     }
 }
 
-/// A value at the start of `bytes`, and how long it was.
-pub(crate) fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
-    let config = bincode::config::standard().with_limit::<ENCODED_MAX>();
+/// A value at the start of `bytes`, and how long it was. It may take `LIMIT` bytes of memory.
+pub(crate) fn decode_prefix<T: DeserializeOwned, const LIMIT: usize>(
+    bytes: &[u8],
+) -> Result<(T, usize), CodecError> {
+    let config = bincode::config::standard().with_limit::<LIMIT>();
     bincode::serde::decode_from_slice(bytes, config).map_err(CodecError::Malformed)
 }

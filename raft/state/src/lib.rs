@@ -56,6 +56,8 @@ pub use routes::Routes;
 pub use routes::replace::NodeRun;
 pub use sessions::Sessions;
 pub use sessions::session::{NEVER_EXPIRES, PendingClaim, PendingWill, Session};
-pub use snapshot::{SNAPSHOT_VERSION, Snapshot, SnapshotDecoder, SnapshotError};
+pub use snapshot::{
+    SNAPSHOT_CHUNK_MAX, SNAPSHOT_VERSION, Snapshot, SnapshotDecoder, SnapshotError,
+};
 pub use state::State;
 pub use types::{AccessKind, Epoch, Incarnation, Millis, NodeId, Opaque, Revision, SecretText};

@@ -1,10 +1,11 @@
 //! Reads a snapshot from bytes that may be cut anywhere and come from anyone (C3).
 
-use crate::codec::{self, CodecError};
+use crate::codec::{self, CodecError, ENCODED_MAX};
 use crate::digest::Digest;
 use crate::snapshot::record::Record;
 use crate::snapshot::{
-    BODY_MAX, CHUNK_HEAD, KIND_END, KIND_HEADER, KIND_RECORDS, MAGIC, SNAPSHOT_VERSION, checksum,
+    CHUNK_HEAD, KIND_END, KIND_HEADER, KIND_RECORDS, MAGIC, SNAPSHOT_CHUNK_MAX, SNAPSHOT_VERSION,
+    checksum,
 };
 use crate::state::State;
 
@@ -170,7 +171,7 @@ impl SnapshotDecoder {
         if number == 0 && kind != KIND_HEADER {
             return Err(SnapshotError::NotASnapshot);
         }
-        if length as usize > BODY_MAX {
+        if length as usize > SNAPSHOT_CHUNK_MAX {
             return Err(SnapshotError::ChunkTooLarge { number, bytes: u64::from(length) });
         }
         let Some((body, rest)) = rest.split_at_checked(length as usize) else { return Ok(None) };
@@ -205,8 +206,8 @@ impl SnapshotDecoder {
     fn records(&mut self, mut body: &[u8]) -> Result<(), SnapshotError> {
         let number = self.number;
         while !body.is_empty() {
-            let (record, used) = codec::decode_prefix::<Record>(body)
-                .map_err(|source| SnapshotError::Record { number, source })?;
+            let (record, used) =
+                record(body).map_err(|source| SnapshotError::Record { number, source })?;
             self.restore
                 .record(record)
                 .map_err(|what| SnapshotError::Inconsistent { number, what })?;
@@ -219,6 +220,17 @@ impl SnapshotDecoder {
 
 /// Kind, body, what follows.
 type Chunk<'a> = (u8, &'a [u8], &'a [u8]);
+
+/// The first record of `body`, and its length. Only a long body may ask for much memory.
+fn record(body: &[u8]) -> Result<(Record, usize), CodecError> {
+    /// bincode counts a number at its size in memory, even if it is stored in one byte.
+    const GROWTH: usize = size_of::<u64>();
+    if body.len() <= ENCODED_MAX / GROWTH {
+        codec::decode_prefix::<_, ENCODED_MAX>(body)
+    } else {
+        codec::decode_prefix::<_, { SNAPSHOT_CHUNK_MAX.saturating_mul(GROWTH) }>(body)
+    }
+}
 
 fn header(body: &[u8]) -> Result<u64, SnapshotError> {
     let rest = body.strip_prefix(MAGIC).ok_or(SnapshotError::NotASnapshot)?;

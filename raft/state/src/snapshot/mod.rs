@@ -6,8 +6,9 @@
 //! part   = records, one after another                                            kind 2, any number
 //! end    = number of records u64 | digest                                        kind 3, last
 //! ```
-//! A record is one entity, so no record outgrows what its commands allow. Records that belong to an
-//! entity (subscriptions of a session) follow it.
+//! A record is one entity. Records that belong to an entity (subscriptions of a session) follow it.
+//! Two kinds can outgrow any command: a route with all its groups, and the reply to a claim, which has
+//! all subscriptions of its session.
 
 mod decoder;
 mod encode;
@@ -26,9 +27,8 @@ pub(crate) const MAGIC: &[u8; 8] = b"SPANMQST";
 pub(crate) const CHUNK_HEAD: usize = 9;
 /// A body is closed when it has reached this size.
 pub(crate) const BODY_TARGET: usize = 256 << 10;
-/// A body announced larger than this is refused before anything is allocated: one record of the
-/// largest size after an almost full body.
-pub(crate) const BODY_MAX: usize = BODY_TARGET + crate::codec::ENCODED_MAX;
+/// The largest chunk that can be read. A snapshot with a larger one must not replace the log.
+pub const SNAPSHOT_CHUNK_MAX: usize = 1 << 30;
 
 pub(crate) const KIND_HEADER: u8 = 1;
 pub(crate) const KIND_RECORDS: u8 = 2;

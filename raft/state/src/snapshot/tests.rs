@@ -51,6 +51,23 @@ fn a_large_state_is_cut_into_chunks_near_the_target() {
 }
 
 #[test]
+fn a_route_with_more_group_names_than_fit_a_frame_reads_back() {
+    let mut state = state(0);
+    // A few very long names are quicker to apply than the 300 that clients would need.
+    let shared = |name: &str| RouteChange::Shared {
+        group: name.repeat(6 << 20).into(),
+        filter: "t".into(),
+        members: 1,
+    };
+    let routes = ["a", "b", "c"].map(shared).to_vec();
+    let routes = RouteCommand::ReplaceNode { node: 1, incarnation: 1, part: 0, last: true, routes };
+    state.apply(259, &Batch::from(Command::Route(routes)), &mut Changes::default());
+    let chunks = chunks(&state);
+    assert!(chunks.iter().any(|chunk| chunk.len() > BODY_TARGET + crate::ENCODED_MAX));
+    assert!(read(chunks).unwrap() == state);
+}
+
+#[test]
 fn a_cut_or_damaged_or_foreign_stream_is_refused() {
     let mut all = chunks(&state(10));
     let last = all.pop().unwrap();
