@@ -31,3 +31,5 @@ pub(crate) const OUT_OF_PLACE: u16 = 6;
 pub(crate) const REMOVED: u16 = 7;
 /// The leader's disk has no room for another entry.
 pub(crate) const DISK_FULL: u16 = 8;
+/// Set by the port, as when an answer does not fit a frame.
+pub(crate) const UNSPECIFIED: u16 = 0;

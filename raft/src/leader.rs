@@ -154,7 +154,18 @@ pub(crate) async fn ask(
         }
         let wait = PAUSE.min(deadline.saturating_duration_since(Instant::now()));
         tokio::time::sleep(wait).await;
+        if let Some(applied) = applied_already(core, &request) {
+            return Ok(LeaderAnswer::Applied(applied));
+        }
     }
+}
+
+/// Our own state keeps the replies to our batches. That is the only way to get those that do not fit
+/// a frame, such as the subscriptions of many sessions that resume at once.
+fn applied_already(core: &Core, request: &LeaderRequest) -> Option<Applied> {
+    let LeaderRequest::Propose(batch) = request else { return None };
+    let state = core.replica.read();
+    Some(Applied { index: state.applied(), replies: state.replies_to(batch)? })
 }
 
 /// Whether the request may have been carried out.
@@ -164,7 +175,10 @@ fn is_open(error: &RequestError) -> bool {
         RequestError::Deadline
             | RequestError::Disconnected
             | RequestError::HandlerPanicked
-            | RequestError::Failed { code: kinds::UNKNOWN_OUTCOME | kinds::STOPPING, .. }
+            | RequestError::Failed {
+                code: kinds::UNSPECIFIED | kinds::UNKNOWN_OUTCOME | kinds::STOPPING,
+                ..
+            }
     )
 }
 

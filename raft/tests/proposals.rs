@@ -9,7 +9,9 @@ use common::{PATIENCE, Site, agree, eventually, holds, put, put_once, setting, t
 use spanmq_raft::{RaftNode, Role, StartMode};
 use spanmq_state::{
     AccessKind, Command, Reply, SecretText,
-    command::{AccessCommand, AccessReply},
+    command::{
+        AccessCommand, AccessReply, SessionCommand, SessionReply, Subscription, SubscriptionChange,
+    },
 };
 
 fn leader_of(nodes: &[RaftNode]) -> Option<usize> {
@@ -112,4 +114,41 @@ async fn changes_that_were_given_up_hold_up_none_that_come_after_them() {
         _ = load => panic!("it goes on for ever"),
         () = outage => {}
     }
+}
+
+#[tokio::test]
+async fn a_follower_gets_replies_that_do_not_fit_a_frame() {
+    let patient = |site| Site { tune: |options| options.propose_timeout = PATIENCE, ..site };
+    let sites = ["n1", "n2", "n3"].map(Site::new).map(patient);
+    let nodes = three(&sites).await;
+    let leader = eventually("somebody leads", async || leader_of(&nodes)).await;
+    let follower = &nodes[(leader + 1) % 3];
+    holds("it numbers its batches", || follower.state().cluster().features() >= 3).await;
+    holds("it is announced", || follower.state().cluster().member(follower.id()).is_some()).await;
+    let claim = Command::Session(SessionCommand::Claim {
+        client_id: "c".into(),
+        node: follower.id(),
+        clean_start: false,
+        principal: "".into(),
+        expiry_s: 3_600,
+        persistent: true,
+        will: None,
+        at_ms: 0,
+    });
+    let claimed = |reply: &Reply| match reply {
+        Reply::Session(SessionReply::Claimed { epoch, subscriptions, .. }) => {
+            (*epoch, subscriptions.len())
+        }
+        other => panic!("{other:?}"),
+    };
+    let (epoch, _) = claimed(&follower.propose(vec![claim.clone()]).await.unwrap()[0]);
+    let long = Subscription { filter: "x".repeat(64_000).into(), options: 1, id: None };
+    let changes = vec![SubscriptionChange::Put(long)];
+    let subscribe = SessionCommand::Subscriptions { client_id: "c".into(), epoch, changes };
+    follower.propose(vec![Command::Session(subscribe)]).await.unwrap();
+
+    // 19 MB, as each reply has the filter.
+    let replies = follower.propose(vec![claim; 300]).await.unwrap();
+    let once_each: Vec<_> = (1..=300).map(|number| (epoch + number, 1)).collect();
+    assert_eq!(replies.iter().map(claimed).collect::<Vec<_>>(), once_each);
 }

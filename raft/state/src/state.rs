@@ -183,6 +183,13 @@ impl State {
         self.proposals.last(node)
     }
 
+    /// The replies that a numbered batch would get if it came again. None: it would be applied.
+    #[must_use]
+    pub fn replies_to(&self, batch: &Batch) -> Option<Vec<Reply>> {
+        let (Command::Numbered(of), commands) = batch.commands.split_first()? else { return None };
+        self.proposals.answer(of, commands.len())
+    }
+
     /// Identity, members, settings, caps.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
