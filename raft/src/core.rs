@@ -12,6 +12,7 @@ use std::{
 use arc_swap::ArcSwap;
 use openraft::ServerState;
 use parking_lot::Mutex;
+use spanmq_membership::MemberSet;
 use spanmq_port::{
     Hello, InstanceId, Known, Membership, NodeId as PortNodeId, PeerPool, Port, PortContext,
 };
@@ -219,7 +220,8 @@ impl Core {
 /// The port asks at each handshake who is who.
 pub(crate) struct KnownMembers {
     members: ArcSwap<BTreeMap<NodeId, [u8; 16]>>,
-    removed: Mutex<BTreeSet<NodeId>>,
+    /// All whose admission is known to be committed, including those who have left since.
+    admitted: Mutex<BTreeSet<NodeId>>,
     complete_since: Mutex<LeaseTime>,
     metrics: OnceLock<watch::Receiver<Metrics>>,
     /// The last one that expected to find a member of another cluster here.
@@ -230,7 +232,7 @@ impl KnownMembers {
     pub(crate) fn new() -> Self {
         Self {
             members: ArcSwap::default(),
-            removed: Mutex::default(),
+            admitted: Mutex::default(),
             complete_since: Mutex::new(LeaseTime::now()),
             metrics: OnceLock::new(),
             sought: watch::Sender::default(),
@@ -260,19 +262,21 @@ impl KnownMembers {
 
     /// Whether `node` was a member and is none any more.
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {
-        self.removed.lock().contains(&node)
+        let admitted = self.admitted.lock();
+        admitted.contains(&node) && !self.members.load().contains_key(&node)
     }
 
-    /// Takes the present members; whoever is missing was removed.
-    pub(crate) fn set(&self, members: &BTreeMap<NodeId, NodeInfo>) {
-        let fresh: BTreeMap<_, _> = members.iter().map(|(id, info)| (*id, info.instance)).collect();
+    /// Takes the present members. An admission that is taken back is no removal: the node may have
+    /// joined under the next leader, and may be the one that has to bring us up to date.
+    pub(crate) fn set(&self, members: &MemberSet) {
+        let fresh: BTreeMap<_, _> =
+            members.nodes.iter().map(|(id, info)| (*id, info.instance)).collect();
         let before = self.members.load_full();
         if before.keys().any(|id| !fresh.contains_key(id)) {
             *self.complete_since.lock() = LeaseTime::now();
         }
-        let mut removed = self.removed.lock();
-        removed.extend(before.keys().filter(|id| !fresh.contains_key(id)));
-        removed.retain(|id| !fresh.contains_key(id));
+        let mut admitted = self.admitted.lock();
+        admitted.extend(members.admitted());
         self.members.store(Arc::new(fresh));
     }
 }
@@ -307,4 +311,27 @@ impl Membership for PortMembership {
 pub(crate) struct LeaderState {
     pub(crate) term: u64,
     pub(crate) grantor: Grantor,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether node 2 counts as removed when it is gone from these members.
+    fn is_removed_after(voters: &[NodeId], is_committed: bool) -> bool {
+        let known = KnownMembers::new();
+        let nodes = |ids: &[NodeId]| ids.iter().map(|id| (*id, NodeInfo::default())).collect();
+        let voters = vec![voters.iter().copied().collect()];
+        known.set(&MemberSet { voters, nodes: nodes(&[1, 2]), is_committed });
+        assert!(!known.is_removed(2));
+        known.set(&MemberSet { voters: vec![[1].into()], nodes: nodes(&[1]), is_committed: true });
+        known.is_removed(2)
+    }
+
+    #[test]
+    fn an_admission_that_is_taken_back_is_no_removal() {
+        assert!(!is_removed_after(&[1], false));
+        assert!(is_removed_after(&[1], true));
+        assert!(is_removed_after(&[1, 2], false), "a voter was admitted by an earlier entry");
+    }
 }

@@ -29,6 +29,8 @@ use crate::{address, codec, kinds};
 
 /// Pause between two rounds of asking all seeds.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// Pause before a node announces itself again whose name was taken.
+const NAME_PAUSE: Duration = Duration::from_secs(2);
 const ASK_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the log of a cluster that let us in may take to begin.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
@@ -232,6 +234,12 @@ async fn tell_member(core: &Arc<Core>) -> bool {
                 Some(Reply::Cluster(ClusterReply::MemberTooOld { .. })) => {
                     let level = core.replica.read().cluster().features();
                     fail(core, &JoinError::TooOld { level });
+                }
+                // A removed node of that name, which the leader is about to forget.
+                Some(Reply::Cluster(ClusterReply::NameTaken { by })) => {
+                    tracing::warn!(by, "a removed member still has this node's name; trying again");
+                    tokio::time::sleep(NAME_PAUSE).await;
+                    return false;
                 }
                 reply => {
                     tracing::error!(?reply, "the cluster did not take this node's announcement");

@@ -1,13 +1,13 @@
 //! Whom this node knows and dials, and how it learns that it was removed.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use spanmq_membership::Stage;
 use spanmq_port::{NodeId as PortNodeId, PeerState, RequestError};
 
 use crate::core::{Core, Phase};
 use crate::stage::set_stage;
-use crate::standing::{Standing, membership};
+use crate::standing::{Standing, member_set, membership};
 use crate::types::NodeId;
 use crate::{kinds, lease_tasks};
 
@@ -17,30 +17,26 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Follows the membership: whom the port knows and dials, and whether we still belong to it.
 pub(crate) async fn follow_members(core: Arc<Core>) {
     let mut standing = core.standing.clone();
-    let (mut was_member, mut followed) = (false, None);
+    let mut followed = None;
     loop {
         let has_changed = |_: &Standing| followed != Some(membership(&core.metrics.borrow()));
         if standing.wait_for(has_changed).await.is_err() {
             return;
         }
-        let (members, committed) = {
+        let members = {
             let metrics = core.metrics.borrow();
             followed = Some(membership(&metrics));
-            let nodes = metrics.membership_config.nodes();
-            let members: BTreeMap<_, _> = nodes.map(|(id, info)| (*id, info.clone())).collect();
-            (members, membership(&metrics).1)
+            member_set(&metrics)
         };
         #[cfg(feature = "testing")]
         fail::fail_point!("raft::members");
-        if !members.is_empty() {
+        if !members.nodes.is_empty() {
             core.known.set(&members);
-            let others = members.iter().filter(|(id, _)| **id != core.me);
+            let others = members.nodes.iter().filter(|(id, _)| **id != core.me);
             core.pool.set(others.map(|(id, info)| (PortNodeId(*id), &*info.name, &*info.addr)));
-            let is_member = members.contains_key(&core.me);
-            if was_member && !is_member && committed {
+            if members.is_committed && core.known.is_removed(core.me) {
                 removed(&core);
             }
-            was_member |= is_member;
         }
     }
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use openraft::ChangeMembers;
-use spanmq_membership::{Goal, Learner, MemberSet, Step, due, next_step};
+use spanmq_membership::{Goal, Learner, Step, due, next_step};
 use spanmq_port::RequestError;
 use spanmq_state::{
     Batch, Command,
@@ -24,7 +24,7 @@ use crate::blocking::fail_point;
 use crate::core::Core;
 use crate::kinds;
 use crate::leader_log::{not_leader, read_index, refused, stopping, write};
-use crate::standing::membership;
+use crate::standing::{member_set, membership};
 use crate::status::is_reachable;
 use crate::types::{Metrics, NodeId, NodeInfo};
 
@@ -95,15 +95,6 @@ fn goal(core: &Core) -> Option<Goal> {
     let learners: Vec<_> =
         metrics.membership_config.membership().learner_ids().map(learner).collect();
     due(&member_set(&metrics), core.options.voters_max, &learners)
-}
-
-fn member_set(metrics: &Metrics) -> MemberSet {
-    let members = metrics.membership_config.membership();
-    MemberSet {
-        voters: members.get_joint_config().clone(),
-        nodes: members.nodes().map(|(id, info)| (*id, info.clone())).collect(),
-        is_committed: membership(metrics).1,
-    }
 }
 
 /// Changes the membership until `goal` has come about, not longer than a proposal may take. Given up at
@@ -181,7 +172,7 @@ async fn forget(core: &Core, node: NodeId) -> Result<(), RequestError> {
 
 #[cfg(test)]
 mod tests {
-    use spanmq_membership::JoinRequest;
+    use spanmq_membership::{JoinRequest, MemberSet};
     use spanmq_port::Purpose;
     use spanmq_state::command::Member;
 

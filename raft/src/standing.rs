@@ -2,6 +2,7 @@
 //! who wait for these two wait here.
 
 use openraft::ServerState;
+use spanmq_membership::MemberSet;
 use tokio::sync::watch;
 
 use crate::types::{LogId, Metrics, NodeId};
@@ -41,4 +42,14 @@ impl Standing {
 pub(crate) fn membership(metrics: &Metrics) -> (Option<LogId>, bool) {
     let at = *metrics.membership_config.log_id();
     (at, at.map(|id| id.index) <= metrics.last_applied.map(|id| id.index))
+}
+
+/// The members by the last entry in the log, committed or not.
+pub(crate) fn member_set(metrics: &Metrics) -> MemberSet {
+    let members = metrics.membership_config.membership();
+    MemberSet {
+        voters: members.get_joint_config().clone(),
+        nodes: members.nodes().map(|(id, info)| (*id, info.clone())).collect(),
+        is_committed: membership(metrics).1,
+    }
 }

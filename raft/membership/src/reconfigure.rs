@@ -15,6 +15,14 @@ pub struct MemberSet {
     pub is_committed: bool,
 }
 
+impl MemberSet {
+    /// The members whose admission can no longer be taken back. A voter was a committed learner first.
+    pub fn admitted(&self) -> impl Iterator<Item = NodeId> {
+        let votes = |node: &NodeId| self.voters.iter().any(|set| set.contains(node));
+        self.nodes.keys().copied().filter(move |node| self.is_committed || votes(node))
+    }
+}
+
 /// What is to come about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Goal {
