@@ -116,7 +116,7 @@ impl SnapshotDecoder {
         }
     }
 
-    /// Takes the next bytes. Memory grows with what has come, never with what is announced.
+    /// Takes the next bytes. A chunk takes memory as it comes, whatever length it announces.
     ///
     /// # Errors
     /// [`SnapshotError`]; the decoder is of no use afterwards.
