@@ -371,8 +371,8 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
                 .then(|| (read.of(state.links().list(), &cluster), version))
         };
         if let Some((entries, version)) = found {
-            if !entries.is_empty() {
-                // An MQTT link subscribes to what the state has.
+            if entries.iter().any(|entry| entry.config.mqtt.is_some()) {
+                // An MQTT link subscribes to what the state has; a cluster link asks the broker.
                 raft.need_routes();
             }
             port.policy.follow_links(&entries);

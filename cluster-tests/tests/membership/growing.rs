@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::links::{Setup, create_link, link_body, routes_learnt};
 use cluster_tests::harness::{Cluster, Node, eventually};
 use serde_json::{Value, json};
 
@@ -56,6 +57,25 @@ fn the_routes_of_a_single_node_are_listed_and_counted_without_an_entry_in_the_lo
         anyhow::ensure!(left == (json!([["both", 1, 0]]), json!(1)), "{left:?}");
         Ok(())
     })
+}
+
+#[test]
+fn a_cluster_link_tells_and_lists_routes_that_are_not_in_the_log() -> Result<()> {
+    let setup = Setup::default();
+    let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
+    create_link(&a, &link_body("a", &b, &[]))?;
+    create_link(&b, &link_body("b", &a, &["t/#"]))?;
+    let single = &b.nodes[0];
+    let mut subscriber = Client::simple(single.mqtt_port(), "sub")?;
+    let applied = || anyhow::Ok(debug_state(single)?["applied"].as_u64().unwrap_or(0));
+    let before = applied()?;
+    (0..200).try_for_each(|number| subscriber.subscribe(&format!("t/{number}"), 0))?;
+    // The node and its link write a few entries of their own.
+    assert!(before > 0 && applied()? < before + 100, "{before}, then {}", applied()?);
+    routes_learnt(&a.nodes[0], "b", 200)?;
+    let sent = single.rest().get("/cluster/links/link/a/routes")?.expect(200)?;
+    assert_eq!(sent["sent"][0]["topic"], "t/0", "{sent}");
+    Ok(())
 }
 
 /// One client goes on subscribing while the node joins.

@@ -7,12 +7,13 @@ use spanmq_api_model::{
     LearntRouteView, LinkRoutes, LinkRoutesMeta, LinkRoutesQuery, RemoteActor, SentRouteView,
 };
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_state::{LearntRoute, Peer, State};
+use spanmq_state::{LearntRoute, Peer};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
 use crate::handlers::clients::node_name;
 use crate::paging::limit_of;
+use crate::route_table::RouteTable;
 use crate::shared::Shared;
 use crate::time::rfc3339_ms;
 
@@ -31,12 +32,13 @@ pub(super) async fn routes(
     let skip = skip.ok_or_else(|| ApiError::bad_request("page: use 1 and up"))?;
     let link = read::get(&shared, &name).ok_or_else(|| ApiError::not_found(read::NOT_FOUND))?;
     let config = read::parsed(&shared, &link)?;
-    let state = shared.node.get(State::clone);
+    let node = shared.node.clone();
     let (part, window) = (query.filter.clone(), Window { skip, limit });
     let answer = web::block(move || {
-        let peer = state.remotes().peer(&link.name).cloned();
+        let table = RouteTable::of(&*node);
+        let peer = table.state.remotes().peer(&link.name).cloned();
         let part = part.as_deref().unwrap_or_default();
-        let (sent, sent_more) = sent(&state, &config, part, window);
+        let (sent, sent_more) = sent(&table, &config, part, window);
         let (learnt, learnt_more) =
             peer.as_deref().map(|peer| learnt(peer, part, window)).unwrap_or_default();
         let count = peer.as_ref().map_or(0, |peer| peer.routes());
@@ -107,13 +109,13 @@ fn learnt(peer: &Peer, part: &str, window: Window) -> (Vec<LearntRouteView>, boo
 
 /// What our nodes have to tell the remote, by the present routes and the link's topics.
 fn sent(
-    state: &State,
+    table: &RouteTable,
     link: &LinkConfig,
     part: &str,
     window: Window,
 ) -> (Vec<SentRouteView>, bool) {
-    let mut routes: Vec<_> = state
-        .routes()
+    let state = &table.state;
+    let mut routes: Vec<_> = table
         .iter()
         .map(|(filter, entry)| (filter, entry, link.prefixes.asked(&link.topics, filter)))
         .filter(|(_, _, common)| common.iter().any(|common| common.contains(part)))
