@@ -23,7 +23,9 @@ const ROWS: &[(&str, &str, Best, &str)] = &[
     ("sub", "cpu", Low, "100,000 subscriptions, µs"),
     ("ret", "stored/s", High, "10,000 retained from 100 clients, stored per second"),
     ("ret", "replayed/s", High, "replayed per second"),
+    ("ret1k", "stored/s", High, "stored from 1,000 clients, per second"),
     ("load", "stored/s", High, "10,000 retained from one client, 100 in flight, per second"),
+    ("load1k", "stored/s", High, "the same with 1,000 in flight, per second"),
     ("hs", "rate", High, "2,000 full handshakes, per second"),
     ("hs", "cpu", Low, "full handshake, µs"),
     ("hs", "resumed rate", High, "2,000 resumptions, per second"),
@@ -93,11 +95,13 @@ fn once(
     version: Version,
     length: Duration,
 ) -> anyhow::Result<Numbers> {
+    let store =
+        |publishers| retained::run(&Broker::start_with(recipe, is_tls)?, version, publishers);
     let outcome = match workload {
-        "ret" | "load" => {
-            let publishers = if workload == "ret" { retained::DEVICES } else { retained::LOADER };
-            return retained::run(&Broker::start_with(recipe, is_tls)?, version, publishers);
-        }
+        "ret" => return store(retained::DEVICES),
+        "ret1k" => return store(retained::DEVICES_1K),
+        "load" => return store(retained::LOADER),
+        "load1k" => return store(retained::LOADER_1K),
         "hs" => return handshakes::run(&Broker::start_with(recipe, is_tls)?, version),
         _ => workload::run(workload, recipe, is_tls, version, length)?,
     };
@@ -116,7 +120,7 @@ mod tests {
         let of = |text: &str| {
             select(&text.split_whitespace().map(String::from).collect::<Vec<_>>()).ok()
         };
-        assert_eq!(of("").map(|all| all.len()), Some(23));
+        assert_eq!(of("").map(|all| all.len()), Some(27));
         assert_eq!(of("hs q0"), Some(vec![("q0", false), ("q0", true), ("hs", true)]));
         assert_eq!(of("lat plain"), Some(vec![("lat", false)]));
         assert_eq!(of("hs plain"), None);

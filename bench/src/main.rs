@@ -119,7 +119,8 @@ impl Brokers {
 
 #[derive(clap::Args)]
 struct CompareArgs {
-    /// Only these of q0, q1, pp, fan, fanin, lat, big, conn, sub, ret, load, hs; only `plain` or `tls`.
+    /// Only these of q0, q1, pp, fan, fanin, lat, big, conn, sub, ret, ret1k, load, load1k, hs;
+    /// only `plain` or `tls`.
     rows: Vec<String>,
     #[command(flatten)]
     brokers: Brokers,

@@ -25,6 +25,9 @@ pub(crate) struct Publishers {
 pub(crate) const DEVICES: Publishers = Publishers { count: 100, window: 1 };
 /// One client that stores them all.
 pub(crate) const LOADER: Publishers = Publishers { count: 1, window: 100 };
+/// The same two with 1,000 messages in flight, so that more of them share a sync.
+pub(crate) const DEVICES_1K: Publishers = Publishers { count: 1_000, window: 1 };
+pub(crate) const LOADER_1K: Publishers = Publishers { count: 1, window: 1_000 };
 
 /// The publishers store the messages; the last connection reads them all.
 struct Keeping {
