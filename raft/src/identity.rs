@@ -37,7 +37,7 @@ pub enum IdentityError {
         .0.display()
     )]
     InUse(PathBuf),
-    #[error("cannot lock the data directory {}", .0.display())]
+    #[error("cannot lock {}", .0.display())]
     Lock(PathBuf, #[source] io::Error),
     #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] io::Error),
@@ -62,7 +62,7 @@ pub enum IdentityError {
     )]
     WrongCluster { found: String, wanted: String },
     #[error(
-        "the data directory {} holds Raft data but no identity file; restore the file from a \
+        "the data directory {} holds Raft data but no raft/identity; restore the file from a \
          backup, or empty the directory and join the cluster anew",
         .0.display()
     )]
@@ -89,7 +89,10 @@ pub enum IdentityError {
     IsSecond { node: String, dir: PathBuf },
 }
 
-/// The data directory, locked while this lives.
+/// The folder of the data directory that has this crate's files.
+pub(crate) const FOLDER: &str = "raft";
+
+/// The node's data directory, locked while this lives.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -99,8 +102,9 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Creates (0700) and locks the directory.
     pub(crate) fn lock(path: &Path) -> Result<Self, IdentityError> {
-        spanmq_segment::create_private_dir(path)?;
-        let file = path.join("lock");
+        let folder = path.join(FOLDER);
+        spanmq_segment::create_private_dir(&folder)?;
+        let file = folder.join("lock");
         let lock = OpenOptions::new()
             .write(true)
             .create(true)
@@ -115,12 +119,14 @@ impl DataDir {
         }
     }
 
+    /// What the operator gave as `--data-dir`, and so what advice must name.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
+    /// A file or folder in [`FOLDER`].
     pub(crate) fn join(&self, name: &str) -> PathBuf {
-        self.path.join(name)
+        self.path.join(FOLDER).join(name)
     }
 
     /// Reads the identity, or makes one; counts the start either way.

@@ -67,6 +67,7 @@ impl Default for Announcement {
 /// What a node is started with.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
+    /// The node's data directory; Raft's files are in its folder `raft`.
     pub data_dir: PathBuf,
     /// `NAME@HOST`.
     pub node_name: String,

@@ -23,7 +23,7 @@ use spanmq_state::{
 use crate::{
     IdentityError,
     fatal::FatalHook,
-    identity::{DataDir, NodeIdentity},
+    identity::{DataDir, FOLDER, NodeIdentity},
     log::LogStore,
     start::{self, StartError},
     types::{Entry, LogId, NodeId, NodeInfo, Vote},
@@ -63,7 +63,7 @@ impl Stopped {
     /// # Errors
     /// [`RecoverError`], also when its log is damaged: then another member has to go on.
     pub async fn open(path: &Path) -> Result<Self, RecoverError> {
-        if !path.is_dir() {
+        if !path.join(FOLDER).is_dir() {
             return Err(RecoverError::NotAMember(path.to_owned()));
         }
         let dir = DataDir::lock(path)?;

@@ -283,7 +283,7 @@ async fn a_node_with_a_damaged_log_does_not_start_and_the_others_go_on() {
     third.read_barrier().await.unwrap();
     third.shutdown().await;
     drop(third);
-    let segment = sites[2].data_dir().join("raft/log/00000000000000000000.seg");
+    let segment = sites[2].data_dir().join("raft/raft/log/00000000000000000000.seg");
     let mut bytes = std::fs::read(&segment).unwrap();
     bytes[200] ^= 1;
     std::fs::write(&segment, bytes).unwrap();

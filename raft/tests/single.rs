@@ -191,7 +191,7 @@ async fn a_member_that_lost_its_raft_data_does_not_start() {
     ready(&[&node]).await;
     node.shutdown().await;
     drop(node);
-    std::fs::remove_dir_all(site.data_dir().join("raft")).unwrap();
+    std::fs::remove_dir_all(site.data_dir().join("raft/raft")).unwrap();
     common::eventually("the lock is free", async || {
         let refused = RaftNode::start(site.options(StartMode::Init)).err().unwrap();
         matches!(refused, StartError::Identity(IdentityError::RaftDataGone { .. })).then_some(())

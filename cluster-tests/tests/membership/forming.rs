@@ -168,8 +168,10 @@ fn one_of_two_that_lost_its_disk_hears_so_from_the_other_which_decides_nothing_a
     wipe(&nodes[0])?;
     nodes[0].spawn()?;
     refused(&mut nodes[0], "founded a second cluster and serves nobody")?;
-    // The operator keeps the new one.
+    // The operator keeps the new one, with the command that the next start prints.
     let folder = nodes[0].data_dir().display().to_string();
+    nodes[0].spawn()?;
+    refused(&mut nodes[0], &format!("`spanmq cluster recover --data-dir {folder}`"))?;
     command(&["cluster", "recover", "--data-dir", &folder, "--yes"], &[], b"", 0)?;
     nodes[0].start()?;
     eventually(SETTLE, || {

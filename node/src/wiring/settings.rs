@@ -35,7 +35,7 @@ const DESCRIPTORS_RESERVED: u64 = 256;
 pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
     let cluster = &config.cluster;
     let mut options = RaftOptions::new(
-        config.node.data_dir.join("raft"),
+        &config.node.data_dir,
         config.node.name.as_str(),
         cluster.name.as_str(),
         cluster.listen.0,

@@ -166,7 +166,7 @@ pub(crate) fn run_secret() -> Exit {
 pub(crate) fn run_recover(args: &RecoverArgs, format: Format) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| failed(&error.into()))?;
-    let stopped = runtime.block_on(Stopped::open(&args.data_dir.join("raft")));
+    let stopped = runtime.block_on(Stopped::open(&args.data_dir));
     let stopped = stopped.map_err(|error| failed(&error.into()))?;
     let exit = show(&stopped, format);
     if !args.yes {
