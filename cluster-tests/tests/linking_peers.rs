@@ -175,6 +175,31 @@ fn each_release_as_downstream_is_understood() -> anyhow::Result<()> {
     subscriber.expect_silence()
 }
 
+// EMQX limits a batch only by its number of routes, and long filters compress well.
+#[test]
+fn a_route_batch_larger_than_a_raft_entry_is_applied_in_order() -> anyhow::Result<()> {
+    let setup = Setup { config: "links.routes_max = 1500".into(), ..Setup::default() };
+    let (us, _remotes) = ours(&setup)?;
+    let (node, profile) = (&us.nodes[0], Profile::P1);
+    let mut peer = Downstream::connect(profile, node.mqtt_port(), profile.name(), "us")?;
+    peer.handshake(1_000)?;
+    let filters: Vec<_> = (0..1_000).map(|n| format!("{n}/{}", "x".repeat(4_500))).collect();
+    let mut ops: Vec<_> = filters.iter().map(|filter| RouteOp::add(filter, filter)).collect();
+    ops.push(RouteOp::delete(&filters[0], &filters[0]));
+    assert!(peer.compressed_routes(ops)? < 0x80);
+    routes_learnt(node, profile.name(), 999)?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    assert_eq!(publisher.publish(&filters[0], b"deleted", 1)?, 0x10);
+    assert_eq!(publisher.publish(&filters[999], b"wanted", 1)?, 0);
+
+    // At the cap, the first parts stay.
+    let more: Vec<_> = filters.iter().map(|filter| format!("more/{filter}")).collect();
+    assert_eq!(peer.compressed_routes(more.iter().map(|it| RouteOp::add(it, it)).collect())?, 0x97);
+    assert_eq!(publisher.publish(&more[0], b"stored", 1)?, 0);
+    assert_eq!(publisher.publish(&more[999], b"refused", 1)?, 0x10);
+    Ok(())
+}
+
 // What our clusters say to each other is shorter than what EMQX reads (`message::COMPACT_OFFER`).
 #[test]
 fn what_waits_for_one_of_ours_can_go_to_an_emqx_instead() -> anyhow::Result<()> {

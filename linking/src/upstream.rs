@@ -15,7 +15,7 @@ use spanmq_link_protocol::upstream::{
     RoutesOutcome, UpstreamConnection, code,
 };
 use spanmq_state::command::{RemoteCommand, RemoteOp, RemoteReply};
-use spanmq_state::{Command as StateCommand, Reply};
+use spanmq_state::{Command as StateCommand, Reply, portions};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
@@ -30,6 +30,9 @@ use crate::registry::{LinkState, Registry};
 /// Batches of one connection that may wait; a batch is what one tick of its worker read, so the
 /// remote's own window bounds it further.
 const BATCHES_WAITING_MAX: usize = 64;
+
+/// A route batch with more bytes of filters and IDs may not fit a log entry of 8 MiB.
+const WHOLE_BATCH_BYTES_MAX: usize = 7 << 20;
 
 struct Batch {
     publishes: Vec<ControlPublish>,
@@ -328,18 +331,38 @@ impl Connection {
         incarnation: u64,
         ops: Vec<RouteOp>,
     ) -> RoutesOutcome {
-        let (peer, actor) = (key.cluster.as_str().into(), key.actor.as_str().into());
-        let ops = ops.into_iter().map(remote_op).collect();
         self.shared.heartbeats.note(key, incarnation, Sign::BatchReceived);
-        let reply = self.propose(RemoteCommand::RouteOps { peer, actor, incarnation, ops }).await;
+        let outcome = self.store_routes(key, incarnation, ops).await;
         self.shared.heartbeats.note(key, incarnation, Sign::BatchDone);
-        match reply {
-            Some(RemoteReply::Done { invalid, .. }) => RoutesOutcome::Applied { invalid },
-            Some(RemoteReply::TooManyRoutes { .. }) => RoutesOutcome::OverCap,
-            Some(_) => RoutesOutcome::Stale,
-            None => RoutesOutcome::NoQuorum,
-        }
+        outcome
     }
+
+    /// Ends at the first entry that fails. Repeating the whole batch is safe.
+    async fn store_routes(
+        &self,
+        key: &ActorKey,
+        incarnation: u64,
+        ops: Vec<RouteOp>,
+    ) -> RoutesOutcome {
+        let mut invalid = 0;
+        for ops in entries(ops) {
+            let (peer, actor) = (key.cluster.as_str().into(), key.actor.as_str().into());
+            match self.propose(RemoteCommand::RouteOps { peer, actor, incarnation, ops }).await {
+                Some(RemoteReply::Done { invalid: more, .. }) => invalid += more,
+                Some(RemoteReply::TooManyRoutes { .. }) => return RoutesOutcome::OverCap,
+                Some(_) => return RoutesOutcome::Stale,
+                None => return RoutesOutcome::NoQuorum,
+            }
+        }
+        RoutesOutcome::Applied { invalid }
+    }
+}
+
+/// The log entries of a route batch: one if it fits, so that a cap refuses all of it or nothing (K6).
+fn entries(ops: Vec<RouteOp>) -> Vec<Vec<RemoteOp>> {
+    let bytes: usize = ops.iter().map(|op| op.key.filter.len() + op.key.id.len()).sum();
+    let ops = ops.into_iter().map(remote_op).collect();
+    if bytes <= WHOLE_BATCH_BYTES_MAX { vec![ops] } else { portions(ops).collect() }
 }
 
 fn remote_op(op: RouteOp) -> RemoteOp {

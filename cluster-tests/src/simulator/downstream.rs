@@ -8,7 +8,7 @@ use spanmq_link_protocol::message::{
     ActorInit, ControlOp, Heartbeat, InitResult, MessageRecord, PROTOCOL_VERSION, RouteBatch,
     RouteKey, RouteOp,
 };
-use spanmq_link_protocol::term::DecodeLimits;
+use spanmq_link_protocol::term::{DecodeLimits, compress_when_smaller};
 use spanmq_link_protocol::topics;
 
 use super::Profile;
@@ -135,6 +135,16 @@ impl Downstream {
     pub fn routes(&mut self, ops: Vec<RouteOp>) -> anyhow::Result<u8> {
         let batch = RouteBatch { actor: self.actor.clone(), incarnation: self.incarnation, ops };
         let payload = ControlOp::Route(batch).encode();
+        self.client.publish(&topics::route(&self.cluster), &payload, 1)
+    }
+
+    /// The same compressed, as newer releases send it (W-50).
+    ///
+    /// # Errors
+    /// When no PUBACK comes.
+    pub fn compressed_routes(&mut self, ops: Vec<RouteOp>) -> anyhow::Result<u8> {
+        let batch = RouteBatch { actor: self.actor.clone(), incarnation: self.incarnation, ops };
+        let payload = compress_when_smaller(ControlOp::Route(batch).encode());
         self.client.publish(&topics::route(&self.cluster), &payload, 1)
     }
 
