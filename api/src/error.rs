@@ -66,6 +66,14 @@ impl From<NotMade> for ApiError {
                 "The disk of the cluster's leader is full; nothing was changed. Free some space \
                  there; reads and traffic go on meanwhile.",
             ),
+            NotMade::TooLarge { bytes, limit } => Self::new(
+                413,
+                "PAYLOAD_TOO_LARGE",
+                format!(
+                    "The change has {bytes} bytes, and the cluster takes at most {limit} at once; \
+                     nothing was changed. Send it in smaller requests."
+                ),
+            ),
             NotMade::Open => Self::unavailable(
                 "The leader was lost before it answered; whether the change was made is open. Read \
                  it, and try again if it is not there.",

@@ -29,6 +29,13 @@ pub enum NotMade {
     NoQuorum,
     /// The leader's disk is full.
     DiskFull,
+    /// It does not fit a log entry.
+    TooLarge {
+        /// Its encoded size.
+        bytes: usize,
+        /// What an entry takes.
+        limit: usize,
+    },
     /// The leader was lost in between: it may be made or not.
     Open,
 }

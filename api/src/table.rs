@@ -316,7 +316,9 @@ fn response(status: u16, contents: Vec<(&'static str, Content)>) -> Response {
         404 => "It does not exist.",
         409 => "It conflicts with the current state.",
         412 => "It was changed meanwhile; read it again.",
-        413 => "The body is larger than `dashboard.max_body_size` allows.",
+        413 => {
+            "The body is larger than `dashboard.max_body_size` allows, or a change exceeds 8 MiB."
+        }
         415 => "The body is not JSON.",
         429 => "Too many requests or failures; wait as Retry-After says.",
         503 => "The cluster, or the node in question, cannot answer now; Retry-After says when.",

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::Context;
-use cluster_tests::client::{Client, Connect, Packet, Property};
+use cluster_tests::client::{Client, Connect, Packet, Property, Will};
 use cluster_tests::harness::{Answer, Cluster, Node, NodeOptions, eventually};
 use serde_json::json;
 
@@ -75,6 +75,54 @@ fn the_retained_store_is_bounded_in_messages_and_in_the_size_of_each() -> anyhow
     assert_eq!(client.payload()?, b"replaced", "the refused one is not kept");
     assert!(node.metric("spanmq_retained_refused_total")? >= 2.0);
     Ok(())
+}
+
+// An MQTT 3.1.1 client that got no PUBACK would reconnect and send it again, for ever.
+#[test]
+fn a_message_too_large_for_the_raft_log_is_delivered_but_not_retained() -> anyhow::Result<()> {
+    let config = "retainer.max_payload_size = 0, mqtt.max_packet_size = 16MB\n\
+                  limits { session_memory_bytes = 64MB, output_buffer_bytes = 64MB }";
+    let cluster = node_with("retained-huge", config)?;
+    let node = &cluster.nodes[0];
+    let mut subscriber = Client::simple(node.mqtt_port(), "sub")?;
+    subscriber.subscribe("image", 1)?;
+    let image = vec![b'x'; 9 << 20];
+    for (connect, code) in [(Connect::new("v3").v311(), 0), (Connect::new("v5"), QUOTA_EXCEEDED)] {
+        let (mut client, _) = Client::connect(node.mqtt_port(), &connect)?;
+        assert_eq!(client.publish_retained("image", &image, 1)?, code);
+        assert_eq!(subscriber.payload()?.len(), image.len());
+    }
+    assert!(node.metric("spanmq_retained_refused_total")? >= 2.0);
+    subscriber.subscribe("image", 1)?;
+    subscriber.expect_silence()
+}
+
+#[test]
+fn a_will_too_large_for_the_raft_log_exceeds_the_quota() -> anyhow::Result<()> {
+    let cluster = node_with("will-huge", "mqtt.max_packet_size = 16MB")?;
+    let properties = vec![Property::User("k".into(), "x".repeat(65_000)); 140];
+    let will = Some(Will { topic: "gone".into(), properties, ..Will::default() });
+    let connect = Connect { will, ..Connect::new("c") };
+    let (_, answer) = Client::try_connect(cluster.nodes[0].mqtt_port(), &connect)?;
+    assert!(matches!(answer, Packet::ConnAck { code: QUOTA_EXCEEDED, .. }), "{answer:?}");
+    Ok(())
+}
+
+#[test]
+fn a_request_too_large_for_the_raft_log_is_told_to_come_in_parts() -> anyhow::Result<()> {
+    let config = "dashboard { max_body_size = 16MB, default_password = \"a long password\" }";
+    let cluster = node_with("restore-huge", config)?;
+    let node = &cluster.nodes[0];
+    let mut client = Client::simple(node.mqtt_port(), "keeper")?;
+    client.publish_retained("image", &vec![b'x'; 1_000_000], 1)?;
+    let admin = node.rest().login("admin", "a long password")?;
+    let backup = admin.post("/backup/retained", &json!({}))?.expect(200)?;
+    let restore = |count| {
+        let retained = vec![&backup["retained"][0]; count];
+        admin.post("/backup/import", &json!({ "version": 1, "retained": retained }))
+    };
+    restore(9)?.expect_text(413, "smaller requests")?;
+    restore(2)?.expect(204).map(drop)
 }
 
 // L8

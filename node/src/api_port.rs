@@ -136,6 +136,7 @@ impl Node for ApiPort {
         let raft = self.raft.clone();
         Box::pin(async move {
             raft.propose_at(commands).await.map_err(|error| match error {
+                ProposeError::TooLarge { bytes, limit } => NotMade::TooLarge { bytes, limit },
                 ProposeError::DiskFull => NotMade::DiskFull,
                 ProposeError::Unknown | ProposeError::NotVisible => NotMade::Open,
                 _ => NotMade::NoQuorum,

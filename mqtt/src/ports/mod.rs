@@ -52,6 +52,9 @@ pub enum ProposeError {
     /// The leader's disk has no room (0x97).
     #[error("the disk is full")]
     DiskFull,
+    /// It does not fit a log entry, so trying again does not help.
+    #[error("the change is too large for an entry of the Raft log")]
+    TooLarge,
     /// More proposals wait than are allowed.
     #[error("too many proposals wait")]
     Busy,

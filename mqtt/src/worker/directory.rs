@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use spanmq_session::codec::encode_message;
-use spanmq_session::reason::{NOT_AUTHORIZED, SERVER_UNAVAILABLE};
+use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
 use spanmq_session::{ConnectTerms, MessageId, Publisher, SessionExpiry, Will};
 use spanmq_state::command::{
     Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
@@ -31,7 +31,7 @@ pub(crate) struct Claimed {
 /// write it to disk. When a second node joins, the presence sync tells it.
 ///
 /// # Errors
-/// The code for CONNACK: another principal's, or no quorum.
+/// The code for CONNACK: another principal's, a will too large for the log, or no quorum.
 pub(crate) async fn claim_session(
     worker: &WorkerCell,
     shared: &Shared,
@@ -122,6 +122,7 @@ pub(crate) fn session_reply(reply: Result<Reply, ProposeError>) -> Result<Sessio
             tracing::error!(?other, "the directory gave no answer");
             Err(SERVER_UNAVAILABLE)
         }
+        Err(ProposeError::TooLarge) => Err(QUOTA_EXCEEDED),
         Err(error) => {
             tracing::debug!(%error, "CONNECT without the directory");
             Err(SERVER_UNAVAILABLE)

@@ -77,7 +77,8 @@ impl Worker {
             Ok(Reply::Retained(RetainedReply::Done { .. }))
             // It is in the log; a view that lags shows it later.
             | Err(Some(ProposeError::NotVisible)) => Outcome::NoSubscribers,
-            Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. })) => {
+            Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. }))
+            | Err(Some(ProposeError::TooLarge)) => {
                 self.shared.metrics.retained_refused.inc();
                 Outcome::Refused(NOT_RETAINED)
             }

@@ -24,6 +24,7 @@ fn refusal(error: &spanmq_raft::ProposeError) -> ProposeError {
     match error {
         spanmq_raft::ProposeError::Stopping => ProposeError::Stopping,
         spanmq_raft::ProposeError::DiskFull => ProposeError::DiskFull,
+        spanmq_raft::ProposeError::TooLarge { .. } => ProposeError::TooLarge,
         spanmq_raft::ProposeError::Busy => ProposeError::Busy,
         spanmq_raft::ProposeError::Unknown => ProposeError::Open,
         spanmq_raft::ProposeError::NotVisible => ProposeError::NotVisible,

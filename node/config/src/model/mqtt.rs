@@ -121,7 +121,7 @@ settings! {
         /// Pause between two clean-ups of expired messages.
         "msg_clear_interval" => msg_clear_interval: Duration = Duration::from_secs(60)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),
-        /// Largest payload that is retained; 0 = any.
+        /// Largest payload that is retained; 0 = any. A message above 8 MiB is never retained.
         "max_payload_size" => max_payload_size: ByteSize = ByteSize(1 << 20),
         /// Whether the empty message that deletes a retained one is hidden from subscribers.
         "stop_publish_clear_msg" => stop_publish_clear_msg: bool = false,
