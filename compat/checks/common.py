@@ -1,0 +1,131 @@
+"""Checks that apply to the archives of every release."""
+
+import json
+import urllib.parse
+from collections.abc import Sequence
+from typing import Any
+
+from checks.report import Report
+from harness import packets
+from harness.client import Client
+from harness.nodes import Nodes
+from harness.packets import fingerprint_key
+
+# An object from expected.json.
+Record = dict[str, Any]
+
+
+def matches(expected: Any, found: Any) -> bool:
+    """Whether every recorded field still has its value. Objects may have gained fields."""
+    if not isinstance(expected, dict):
+        return expected == found
+    return isinstance(found, dict) and all(
+        name in found and matches(value, found[name]) for name, value in expected.items()
+    )
+
+
+def describe_difference(found: Sequence[str], expected: Sequence[str]) -> str:
+    """Summarises how two lists of fingerprint keys differ."""
+    missing = sorted(set(expected) - set(found))
+    unexpected = sorted(set(found) - set(expected))
+    return f"received {len(found)} of {len(expected)}; missing {missing[:2]}, unexpected {unexpected[:2]}"
+
+
+def repeat_qos2_publish(client: Client, topic: str, payload: bytes, packet_id: int) -> list[tuple[int, bytes]]:
+    """Retransmits a QoS 2 PUBLISH and releases it. Returns the broker's two responses."""
+    client.send_publish(topic, payload, 2, packet_id=packet_id, dup=True)
+    first = client.read_packet()
+    client.send_packet(packets.PUBREL, first[1][:2])
+    return [first, client.read_packet()]
+
+
+class ArchiveChecks:
+    """The nodes of an unpacked archive, its `expected.json` and the report."""
+
+    def __init__(self, nodes: Nodes, expected: Record, report: Report) -> None:
+        self.nodes = nodes
+        self.expected = expected
+        self.report = report
+        self.members: list[str] = expected["members"]
+
+    def check_replicated_state(self, members: Sequence[str]) -> None:
+        """Checks the state that Raft replicates, at each of the given members."""
+        for node in members:
+            self._check_cluster(node)
+            self._check_links(node)
+            self._check_credentials(node)
+            self._check_authorization(node)
+            self._check_retained(node)
+
+    def check_resumed(self, client: Client, name: str) -> None:
+        detail = f"CONNACK code {client.connack_code}, session present: {client.session_present}"
+        self.report.check(client.resumed, f"{name}: session is present", detail)
+
+    def write_new_data(self, retain: bool) -> None:
+        """Creates the session `new-session` and queues one message for it, to be read after a restart."""
+        subscriber = self.nodes.connect(self.members[-1], "new-session")
+        self.report.equal(subscriber.subscribe([("new/#", 1)]), [1], "a new subscription is accepted")
+        subscriber.disconnect()
+        publisher = self.nodes.connect(self.members[0], "new-publisher", clean=True)
+        self.report.equal(publisher.publish("new/1", b"new", retain=retain), 0, "a new message is accepted")
+        publisher.disconnect()
+
+    def read_new_session(self) -> Client:
+        """Resumes the session of `write_new_data` and receives its queue."""
+        client = self.nodes.connect(self.members[0], "new-session")
+        if client.resumed:
+            client.receive_count(1)
+        client.disconnect()
+        return client
+
+    def _check_cluster(self, node: str) -> None:
+        status, cluster = self.nodes.api(node, "/cluster")
+        unchanged = (
+            status == 200
+            and cluster["name"] == self.expected["cluster"]
+            and sorted(cluster["nodes"]) == sorted(self.expected["nodes"])
+            and cluster.get("description") == self.expected["description"]
+        )
+        self.report.check(unchanged, f"{node}: cluster name, members and description", cluster)
+
+    def _check_links(self, node: str) -> None:
+        status, body = self.nodes.api(node, "/cluster/links")
+        links = {link["name"]: link for link in body} if status == 200 else {}
+        for name, recorded in self.expected["links"].items():
+            found = links.get(name, {})
+            changed = [
+                (field, value, found.get(field))
+                for field, value in recorded.items()
+                if not matches(value, found.get(field))
+            ]
+            self.report.check(matches(recorded, links.get(name)), f"{node}: link {name}", changed)
+        self.report.equal(len(links), len(self.expected["links"]), f"{node}: number of links")
+
+    def _check_credentials(self, node: str) -> None:
+        for client_id, username, password, code in self.expected["logins"]:
+            client = self.nodes.connect(node, client_id, version=4, clean=True, username=username, password=password)
+            client.close()
+            self.report.equal(client.connack_code, code, f"{node}: MQTT login of {username}")
+        for key, method, path, status in self.expected["keys"]:
+            response = self.nodes.api(node, path, method, None if method == "GET" else {}, key=key)
+            self.report.equal(response.status, status, f"{node}: API key {key.split(':')[0]}, {method} {path}")
+        for username, password, status in self.expected["web"]:
+            response = self.nodes.api(node, "/login", "POST", {"username": username, "password": password})
+            self.report.equal(response.status, status, f"{node}: web login of {username}")
+
+    def _check_authorization(self, node: str) -> None:
+        for query, result in self.expected["access"]:
+            status, body = self.nodes.api(node, "/authorization/check?" + urllib.parse.urlencode(query))
+            self.report.check(status == 200 and body["result"] == result, f"{node}: authorization of {query}", body)
+        status, body = self.nodes.api(node, "/authorization/rules")
+        present = status == 200 and self.expected["rules"] in json.dumps(body, ensure_ascii=False)
+        self.report.check(present, f"{node}: authorization rules", body)
+
+    def _check_retained(self, node: str) -> None:
+        wanted = sorted(map(fingerprint_key, self.expected["retained"]))
+        client = self.nodes.connect(node, f"retained-{node}", clean=True)
+        client.subscribe([("r/#", 2), ("büro/#", 2)])
+        client.receive_count(len(wanted))
+        client.disconnect()
+        found = sorted(client.message_keys())
+        self.report.check(found == wanted, f"{node}: retained messages", describe_difference(found, wanted))

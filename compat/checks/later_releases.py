@@ -1,0 +1,148 @@
+"""Checks of the archives from 0.2.0 on, which record_data.py writes.
+
+Each recorded session has a turn. Turn 0 is read after the first start, turn 1 after a restart, and turn 2 after one
+of three members has been killed. This shows that migrated data can be read again and that it is replicated.
+"""
+
+import time
+
+from checks.common import matches
+from checks.deliveries import DeliveryChecks
+from harness.rest import Response, quote
+from harness.waiting import concurrently, poll
+
+
+def all_homes_ok(response: Response) -> bool:
+    return response.status == 200 and all(home["state"] == "ok" for home in response.body["homes"])
+
+
+class LaterReleaseChecks(DeliveryChecks):
+    def run(self) -> None:
+        can_lose_member = len(self.members) == 3
+
+        self._start(*self.members)
+        self.report.progress("started")
+        # After a restart the leader publishes wills with a delay of about 15 s, so they are checked last.
+        early_wills = self.trigger_delayed_wills()
+        self.check_replicated_state(self.members)
+        self._check_records()
+        self.report.progress("replicated state checked")
+        emptied_sessions = self.check_queues([0], self.members)
+        self.check_shared_group()
+        self.check_unreleased_publishes()
+        self.check_ended_sessions()
+        self.check_load()
+        self.check_wills(early_wills)
+        self.report.progress("sessions and wills checked")
+        self.write_new_data(retain=True)
+
+        self.nodes.stop(*self.members)
+        self._start(*self.members, *self.expected["remotes"])
+        self.report.progress("restarted, with the remotes")
+        self.check_replicated_state(self.members[:1])
+        self.check_queues([1] if can_lose_member else [1, 2], self.members)
+        self.check_queues_are_empty(emptied_sessions)
+        self._check_new_data()
+        self._check_link_buffers()
+        self._check_retained_sync()
+        self._check_invitation()
+        self.report.progress("links checked")
+
+        if can_lose_member:
+            self._check_failover()
+
+    def _start(self, *names: str) -> None:
+        self.nodes.start(*names)
+        for member in self.members:
+            poll(lambda member=member: self._sees_all_members(member))
+
+    def _sees_all_members(self, node: str) -> bool:
+        status, body = self.nodes.api(node, "/nodes")
+        return status == 200 and sum(item.get("node_status") == "running" for item in body) == len(self.members)
+
+    def _check_records(self) -> None:
+        """Checks the REST view of users, administrators, API keys, sites, retained messages and the audit log."""
+        node = self.members[-1]
+        credentials = {"username": "admin", "password": self.expected["web"][0][1]}
+        status, body = self.nodes.api(node, "/login", "POST", credentials)
+        token = body["token"] if status == 200 else None
+
+        for path, name_field, records in self.expected["lists"]:
+            status, body = self.nodes.api(node, path, token=token)
+            found = {}
+            if status == 200:
+                items = body["data"] if isinstance(body, dict) else body
+                found = {item[name_field]: item for item in items}
+            self.report.check(sorted(found) == sorted(record[name_field] for record in records), f"{path}: names", body)
+            for record in records:
+                name = record[name_field]
+                self.report.check(matches(record, found.get(name)), f"{path}: {name}", (record, found.get(name)))
+
+        for record in self.expected["retained_records"]:
+            status, body = self.nodes.api(node, f"/retainer/message/{quote(record['topic'])}")
+            name = f"retained {record['topic']}: publisher, times and link"
+            self.report.check(status == 200 and matches(record, body), name, (record, body))
+
+        status, body = self.nodes.api(node, "/audit?limit=1000", token=token)
+        entries = body if status == 200 else []
+        audit = self.expected["audit"]
+        lost = [record for record in audit if not any(matches(record, entry) for entry in entries)]
+        self.report.check(not lost, f"audit log: {len(audit)} records", f"{len(lost)} lost, such as {lost[:1]}")
+
+    def _check_new_data(self) -> None:
+        client = self.read_new_session()
+        self.report.equal(
+            (client.session_present, client.payloads(), self.nodes.retained_values(self.members[-1], "new/")),
+            (True, [b"new"], {"1": "new"}),
+            "the new session, message and retained value survive a restart",
+        )
+
+    def _node_or_member(self, node: str | None) -> str:
+        """In expected.json, a node of `null` means any member of the cluster."""
+        return node or self.members[0]
+
+    def _check_link_buffers(self) -> None:
+        """With the remotes running again, the buffered messages must arrive in both directions."""
+        for link in self.expected["paused"]:
+            response = self.nodes.api(self.members[0], f"/cluster/links/link/{link}/resume", "POST")
+            self.report.check(response.status in (200, 204), f"link {link} can be resumed", response)
+        sinks = self.expected["sinks"]
+        clients = concurrently(
+            lambda sink: self.resume(self._node_or_member(sink["at"]), sink, sink["messages"]), sinks
+        )
+        for sink, client in zip(sinks, clients, strict=True):
+            self.check_delivery(sink["what"], client, sink["messages"], allow_duplicates=True)
+
+    def _check_retained_sync(self) -> None:
+        """Both sides changed retained values while the link was down. The later write must win."""
+        for side in self.expected["synced"]:
+            node = self._node_or_member(side["at"])
+            found = self._wait_for_retained(node, side["prefix"], side["values"])
+            for topic in sorted({*side["values"], *side["deleted"], *found}):
+                name = f"retained sync: {side['prefix']}{topic} at {node}"
+                self.report.equal(found.get(topic), side["values"].get(topic), name)
+
+    def _wait_for_retained(self, node: str, prefix: str, values: dict[str, str]) -> dict[str, str]:
+        return poll(lambda: self.nodes.retained_values(node, prefix), lambda found: found == values)
+
+    def _check_invitation(self) -> None:
+        invitation = self.expected["invitation"]
+        if time.time() >= invitation["expires"] - 86400:
+            self.report.skip("the open invitation has reached the end of its ten years")
+            return
+        response = self.nodes.api(invitation["at"], "/cluster/invitation", "POST", {"token": invitation["token"]})
+        self.report.check(response.status in (200, 201), "the open invitation can be accepted", response)
+
+    def _check_failover(self) -> None:
+        """Kills the first member and reads the remaining sessions from the other two."""
+        victim, *survivors = self.members
+        homes = poll(lambda: self.nodes.api(survivors[0], "/cluster/homes"), all_homes_ok)
+        self.report.check(all_homes_ok(homes), "all sessions are fully replicated", homes)
+        self.nodes.kill(victim)
+
+        def has_new_leader() -> bool:
+            status, cluster = self.nodes.api(survivors[0], "/cluster")
+            return status == 200 and cluster["quorum"] and cluster["leader"] not in (None, self.expected["nodes"][0])
+
+        poll(has_new_leader)
+        self.check_queues([2], survivors)

@@ -1,0 +1,52 @@
+"""Counts checks and prints their results."""
+
+import sys
+import time
+
+
+def print_line(text: str) -> None:
+    """Prints with a single write, so that the lines of concurrent archives do not mix."""
+    sys.stdout.write(text + "\n")
+    sys.stdout.flush()
+
+
+class Report:
+    """The results for one archive."""
+
+    def __init__(self, archive: str, verbose: bool) -> None:
+        self.archive = archive
+        self.total = 0
+        self.failed = 0
+        self._verbose = verbose
+        self._started = time.monotonic()
+
+    def check(self, passed: object, name: str, detail: object = "") -> None:
+        """Counts one check. `detail` is printed only if it fails."""
+        if not passed:
+            self.fail(name, str(detail)[:600])
+            return
+        self.total += 1
+        if self._verbose:
+            print_line(f"  ok   {self.archive}: {name}")
+
+    def equal(self, found: object, expected: object, name: str) -> None:
+        self.check(found == expected, name, f"found {str(found)[:280]}, expected {expected}")
+
+    def fail(self, name: str, detail: str) -> None:
+        self.total += 1
+        self.failed += 1
+        print_line(f"  FAIL {self.archive}: {name}: {detail}")
+
+    def skip(self, reason: str) -> None:
+        print_line(f"  skip {self.archive}: {reason}")
+
+    def progress(self, text: str) -> None:
+        if self._verbose:
+            print_line(f"       {self.archive}: {self._seconds()} s: {text}")
+
+    def summary(self) -> str:
+        result = "FAIL" if self.failed else "ok  "
+        return f"{result} {self.archive}: {self.total - self.failed} of {self.total} checks, {self._seconds()} s"
+
+    def _seconds(self) -> int:
+        return round(time.monotonic() - self._started)
