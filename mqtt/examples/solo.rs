@@ -4,7 +4,7 @@
 //! `cargo run -p spanmq-mqtt --example solo -- 1883 [workers]`
 #![allow(clippy::print_stdout, clippy::unwrap_used, clippy::panic, unreachable_pub)]
 
-#[path = "../tests/support/mod.rs"]
+#[path = "../tests/broker/support/mod.rs"]
 mod support;
 
 fn main() {

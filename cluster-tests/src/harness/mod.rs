@@ -8,6 +8,7 @@ mod reserved;
 mod rest;
 mod shared;
 mod terminal;
+pub mod tools;
 mod trio;
 mod typed;
 
@@ -26,6 +27,8 @@ use std::time::{Duration, Instant};
 /// How long tests wait at least before they give up. Only a failure takes so long: this is no statement
 /// about speed, as a machine that is busy with other things needs many times what a free one does.
 pub const PATIENCE: Duration = Duration::from_secs(120);
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Asks again until `probe` gives a value, for `limit` or, if that is longer, for [`PATIENCE`].
 ///
@@ -38,7 +41,8 @@ pub fn eventually<T>(
     within(limit.max(PATIENCE), probe)
 }
 
-/// Asks again every 20 ms until `probe` gives a value; after `limit` the last refusal is the error.
+/// Asks again until `probe` gives a value; after `limit` the last refusal is the error. The pause grows
+/// with the wait, from 20 to 200 ms, because each question takes CPU from the nodes.
 ///
 /// # Errors
 /// The text of the last failed probe, with how long we waited.
@@ -53,7 +57,7 @@ pub fn within<T>(
             Err(error) if start.elapsed() > limit => {
                 return Err(error.context(format!("still so after {limit:?}")));
             }
-            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+            Err(_) => std::thread::sleep((start.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX)),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Forming, changing and saving a cluster of real nodes: the scenarios J and R of docs/chaos.md that are
-//! about members. J6 is in `cluster.rs`.
+//! about members. J6 is in `cluster/basics.rs`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,6 +13,7 @@ mod copied;
 mod forming;
 mod growing;
 mod joining;
+mod recovery;
 mod shrinking;
 mod upgrade;
 

@@ -10,7 +10,7 @@ use cluster_tests::harness::{Cluster, PATIENCE, eventually, free_port};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
-use crate::tools::{Running, missing, program};
+use cluster_tests::harness::tools::{Running, missing, program};
 
 /// Debian's script in `/usr/sbin` would switch to the system's user and folders.
 const RABBITMQ: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";

@@ -8,9 +8,6 @@ mod operating;
 mod outages;
 mod retained;
 mod subscriptions;
-#[expect(dead_code, reason = "shared with the tests of real clients")]
-#[path = "../real_clients/tools.rs"]
-mod tools;
 mod transit;
 mod transports;
 

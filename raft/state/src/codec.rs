@@ -1,5 +1,5 @@
 //! The one place that knows how commands and snapshot records become bytes: bincode 2, standard
-//! configuration, with a limit on reading. Golden bytes in `tests/golden.rs` pin it.
+//! configuration, with a limit on reading. Golden bytes in `tests/state/golden.rs` pin it.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

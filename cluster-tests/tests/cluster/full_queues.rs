@@ -1,0 +1,146 @@
+//! Queues that are full: of one session, and of a node that is away. Publishers go on.
+
+use std::time::Duration;
+
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually, on_node};
+use serde_json::Value;
+
+const SETTLE: Duration = Duration::from_secs(30);
+
+fn options(config: &str) -> NodeOptions {
+    NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() }
+}
+
+fn leave(node: &Node, id: &str, filter: &str) -> anyhow::Result<()> {
+    let (mut client, _) = Client::connect(node.mqtt_port(), &Connect::new(id).persistent())?;
+    client.subscribe(filter, 1)?;
+    client.send_packet(0xe0, &[])?;
+    // Until the node has seen it, the next message goes to the connection and not into the queue.
+    client.expect_close(SETTLE)?;
+    Ok(())
+}
+
+/// The alarm of this name, once it says `text`; none: once it has ended.
+fn alarm(node: &Node, name: &str, text: Option<&str>) -> anyhow::Result<()> {
+    eventually(SETTLE, || {
+        let alarms = node.rest().get("/alarms")?.expect(200)?;
+        let found = alarms.as_array().into_iter().flatten().find(|alarm| alarm["name"] == name);
+        let said = found.and_then(|alarm| alarm["message"].as_str());
+        let is_so = match (said, text) {
+            (Some(said), Some(text)) => said.contains(text),
+            (said, text) => said.is_none() && text.is_none(),
+        };
+        anyhow::ensure!(is_so, "{alarms}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_session_that_never_returns_costs_nobody_anything_but_itself() -> anyhow::Result<()> {
+    let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
+    let cluster = Cluster::start_with("full", 1, &options(config))?;
+    let node = &cluster.nodes[0];
+    leave(node, "away", "#")?;
+    let mut here = Client::simple(node.mqtt_port(), "here")?;
+    here.subscribe("t", 1)?;
+    let (mut publisher, _) = Client::connect(node.mqtt_port(), &Connect::new("old").v311())?;
+    for number in 0..100 {
+        let payload = number.to_string().into_bytes();
+        assert_eq!(publisher.publish("t", &payload, 1)?, 0);
+        assert_eq!(here.payload()?, payload);
+    }
+    here.expect_silence()?;
+    alarm(node, "session_queue_full", Some("(\"away\" on n1@127.0.0.1)"))?;
+    let metrics = node.rest().get("/metrics")?.expect(200)?;
+    assert_eq!(metrics[0]["messages_dropped_evicted"], 90, "{metrics}");
+    let (mut away, _) = Client::connect(node.mqtt_port(), &Connect::new("away").persistent())?;
+    for number in 90..100 {
+        assert_eq!(away.payload()?, number.to_string().as_bytes());
+    }
+    alarm(node, "session_queue_full", None)
+}
+
+#[test]
+fn kicking_an_abandoned_session_ends_it_and_its_alarm() -> anyhow::Result<()> {
+    let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
+    let cluster = Cluster::start_with("full", 1, &options(config))?;
+    let node = &cluster.nodes[0];
+    leave(node, "away", "#")?;
+    let mut publisher = Client::simple(node.mqtt_port(), "publisher")?;
+    for _ in 0..20 {
+        assert_eq!(publisher.publish("t", b"waiting", 1)?, 0);
+    }
+    alarm(node, "session_queue_full", Some("away"))?;
+    on_node(node, &["clients", "kick", "away", "--yes"], 0)?;
+    alarm(node, "session_queue_full", None)?;
+    let (_, present) = Client::connect(node.mqtt_port(), &Connect::new("away").persistent())?;
+    assert!(!present);
+    Ok(())
+}
+
+#[test]
+fn a_full_spool_costs_the_session_with_the_most_in_it() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with(
+        "spool",
+        3,
+        &options("session.copies = 1\nlimits.peer_spool_bytes = 1MB\n"),
+    )?;
+    leave(&cluster.nodes[2], "everything", "#")?;
+    leave(&cluster.nodes[2], "alarms", "alarm")?;
+    let mut here = Client::simple(cluster.nodes[1].mqtt_port(), "here")?;
+    here.subscribe("+", 1)?;
+    cluster.nodes[2].kill();
+    let connect = Connect::new("publisher").v311();
+    let (mut publisher, _) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
+    let mut alarms = Vec::new();
+    // Three times what the spool holds.
+    for number in 0..200 {
+        let (topic, size) = if number % 10 == 0 { ("alarm", 10) } else { ("position", 16_000) };
+        let payload = format!("{number:0size$}").into_bytes();
+        assert_eq!(publisher.publish(topic, &payload, 1)?, 0, "{number}");
+        assert!(here.payload()? == payload, "{number}");
+        if topic == "alarm" {
+            alarms.push(payload);
+        }
+    }
+    here.expect_silence()?;
+    let told = "\"everything\" on n3@127.0.0.1";
+    alarm(&cluster.nodes[0], "peer_sessions_full", Some(told))?;
+    cluster.nodes[2].start()?;
+    let port = cluster.nodes[2].mqtt_port();
+    let (mut client, _) = Client::connect(port, &Connect::new("alarms").persistent())?;
+    for alarm in alarms {
+        assert!(client.payload()? == alarm, "all of them, in order");
+    }
+    let (mut client, _) = Client::connect(port, &Connect::new("everything").persistent())?;
+    let mut last = Value::Null;
+    while last != 199 {
+        last = serde_json::from_str(String::from_utf8(client.payload()?)?.trim_start_matches('0'))
+            .unwrap_or(Value::from(0));
+    }
+    alarm(&cluster.nodes[0], "peer_sessions_full", None)
+}
+
+#[test]
+fn where_full_queues_refuse_a_3_1_1_publisher_is_closed_and_the_log_says_why() -> anyhow::Result<()>
+{
+    let config = "mqtt.max_mqueue_len = 1\n\
+                  limits { session_stored_messages = 1, session_overflow = drop_newest }\n";
+    let cluster = Cluster::start_with("refuse", 1, &options(config))?;
+    let node = &cluster.nodes[0];
+    leave(node, "away", "t")?;
+    let (mut publisher, _) = Client::connect(node.mqtt_port(), &Connect::new("old").v311())?;
+    for _ in 0..2 {
+        assert_eq!(publisher.publish("t", b"x", 1)?, 0);
+    }
+    publisher.send_publish("t", b"x", 1, false, &[])?;
+    publisher.expect_close(SETTLE)?;
+    eventually(SETTLE, || {
+        let log = node.log();
+        let why = log.lines().find(|line| line.contains("MQTT 3.1.1 cannot tell its client"));
+        let named = why.is_some_and(|line| line.contains("old") && line.contains("is full"));
+        anyhow::ensure!(named, "{log}");
+        Ok(())
+    })
+}

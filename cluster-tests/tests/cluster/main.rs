@@ -1,0 +1,18 @@
+//! Several real nodes as one broker: routing, sessions, shared groups and the REST API, while nodes fail.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod basics;
+mod between_nodes;
+mod full_queues;
+mod kill9;
+mod long_names;
+mod lost_node;
+mod minority;
+mod relayed;
+mod rest;
+mod session_follows;
+mod shared_groups;
+mod shared_restart;
+mod takeover;
+mod visibility;
+mod wills;

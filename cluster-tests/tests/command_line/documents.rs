@@ -1,0 +1,185 @@
+//! The documents for newcomers keep their word: every command block works as it stands there, in
+//! the order of the page and in one shell, with free ports put in.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Context;
+use cluster_tests::harness::{binary, eventually, free_port};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+
+/// Longest time of one page on a busy machine.
+const PAGE_LIMIT: Duration = Duration::from_secs(120);
+/// Stands in for cargo, which would compile for minutes: it knows what the pages ask of it.
+const CARGO: &str = r#"#!/usr/bin/env bash
+case "$*" in
+  "run --release -- demo") exec spanmq demo --seconds 2 ;;
+  "build --release") ;;
+  # This is one of them.
+  "xtask test") ;;
+  *) echo "the test of the documents does not know: cargo $*"; exit 1 ;;
+esac
+"#;
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn read(path: &str) -> anyhow::Result<String> {
+    fs::read_to_string(repository().join(path)).with_context(|| path.to_owned())
+}
+
+/// The blocks marked `sh`, each with the number of its first line.
+fn blocks(page: &str) -> Vec<(usize, String)> {
+    let mut found = Vec::new();
+    let mut open: Option<(usize, String)> = None;
+    for (number, line) in (1..).zip(page.lines()) {
+        match &mut open {
+            None if line == "```sh" => open = Some((number + 1, String::new())),
+            Some(_) if line == "```" => found.extend(open.take()),
+            Some((_, text)) => *text += &format!("{line}\n"),
+            None => {}
+        }
+    }
+    found
+}
+
+/// Puts a free port in for each one that the commands name.
+fn with_free_ports(script: &str) -> anyhow::Result<String> {
+    const BEFORE: [&str; 2] = ["127.0.0.1:", "--port "];
+    let mut ports: BTreeMap<&str, u16> = BTreeMap::new();
+    let mut out = String::new();
+    let mut rest = script;
+    while let Some(at) = BEFORE.iter().filter_map(|b| Some(rest.find(b)? + b.len())).min() {
+        let (head, tail) = rest.split_at(at);
+        let digits = tail.find(|c: char| !c.is_ascii_digit()).unwrap_or(tail.len());
+        let (port, tail) = tail.split_at(digits);
+        out += head;
+        if !port.is_empty() {
+            if !ports.contains_key(port) {
+                ports.insert(port, free_port()?.port());
+            }
+            out += &ports[port].to_string();
+        }
+        rest = tail;
+    }
+    Ok(out + rest)
+}
+
+/// The link guide takes a running cluster for granted.
+const CLUSTER: &str = "
+echo 'me:my-first-secret' > keys
+export SPANMQ_API_KEY__BOOTSTRAP_FILE=keys SPANMQ_API_KEY=me SPANMQ_API_SECRET=my-first-secret
+export SPANMQ_API=http://127.0.0.1:18083
+spanmq start --dev --cluster-name us-east --listen-mqtt 127.0.0.1:1883 \\
+  --listen-api 127.0.0.1:18083 --listen-cluster 127.0.0.1:5370 > us-east.log 2>&1 &
+spanmq cluster status --wait healthy --timeout 30s
+";
+
+/// Runs all blocks of a page behind `before`; gives what they printed.
+fn run(page: &str, before: &str) -> anyhow::Result<String> {
+    let dir = tempfile::tempdir()?;
+    let bin = dir.path().join("bin");
+    fs::create_dir(&bin)?;
+    symlink(binary()?.canonicalize()?, bin.join("spanmq"))?;
+    fs::write(bin.join("cargo"), CARGO)?;
+    fs::set_permissions(bin.join("cargo"), fs::Permissions::from_mode(0o755))?;
+    let mut script = format!("set -euo pipefail\n{before}");
+    for (line, block) in blocks(&read(page)?) {
+        script += &format!("echo '== {page}:{line}'\n{block}");
+    }
+    let output = dir.path().join("output");
+    let log = File::create(&output)?;
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH")?);
+    let mut shell = Command::new("bash");
+    shell.arg("-c").arg(with_free_ports(&script)?).current_dir(dir.path()).env_clear();
+    shell.env("PATH", path).env("HOME", dir.path()).process_group(0);
+    let mut shell = shell.stdout(log.try_clone()?).stderr(log).spawn()?;
+    let group = Pid::from_raw(i32::try_from(shell.id())?);
+    let ended = eventually(PAGE_LIMIT, || shell.try_wait()?.context("the page still runs"));
+    // Nodes that the page left running.
+    let _ = killpg(group, Signal::SIGKILL);
+    let _ = shell.wait();
+    let printed = fs::read_to_string(&output)?;
+    let logs = fs::read_dir(dir.path())?.filter_map(|entry| Some(entry.ok()?.path()));
+    let logs = logs.filter(|path| path.extension().is_some_and(|e| e == "log"));
+    let logs: String = logs.filter_map(|path| fs::read_to_string(path).ok()).collect();
+    let ended = ended.with_context(|| format!("{printed}\n{logs}"))?;
+    anyhow::ensure!(ended.success(), "{page}: {ended}\n{printed}\n{logs}");
+    Ok(printed)
+}
+
+#[test]
+fn the_commands_of_the_readme_work() -> anyhow::Result<()> {
+    let printed = run("README.md", "")?;
+    assert!(printed.contains("nothing that was acknowledged got lost"), "{printed}");
+    assert!(printed.contains("fleet/7/position 52.5 13.4"), "{printed}");
+    Ok(())
+}
+
+#[test]
+fn the_commands_of_the_quick_start_work() -> anyhow::Result<()> {
+    let printed = run("docs/quick-start.md", "")?;
+    assert!(printed.contains("fleet/7/position 52.5 13.4"), "{printed}");
+    Ok(())
+}
+
+#[test]
+fn the_commands_of_the_link_guide_work() -> anyhow::Result<()> {
+    let printed = run("docs/linking.md", CLUSTER)?;
+    assert!(printed.contains("Link eu-west: disabled"), "{printed}");
+    Ok(())
+}
+
+/// The commands without their comments.
+fn commands(page: &str) -> anyhow::Result<Vec<String>> {
+    let bare = |line: &str| line.split("  # ").next().unwrap_or_default().trim_end().to_owned();
+    let lines = blocks(&read(page)?).into_iter().flat_map(|(_, block)| {
+        block.lines().map(bare).filter(|line| !line.is_empty()).collect::<Vec<_>>()
+    });
+    Ok(lines.collect())
+}
+
+#[test]
+fn translations_show_the_same_commands() -> anyhow::Result<()> {
+    for (page, translation) in
+        [("README.md", "README.zh-CN.md"), ("docs/linking.md", "docs/linking.zh-CN.md")]
+    {
+        let (ours, theirs) = (commands(page)?, commands(translation)?);
+        assert!(!ours.is_empty());
+        assert_eq!(ours, theirs, "{page} and {translation}");
+    }
+    Ok(())
+}
+
+#[test]
+fn links_between_the_documents_lead_somewhere() -> anyhow::Result<()> {
+    let mut pages: Vec<PathBuf> =
+        ["README.md", "README.zh-CN.md", "SECURITY.md", "CONTRIBUTING.md"]
+            .map(|page| repository().join(page))
+            .to_vec();
+    for entry in fs::read_dir(repository().join("docs"))? {
+        pages
+            .extend(Some(entry?.path()).filter(|path| path.extension().is_some_and(|e| e == "md")));
+    }
+    let mut broken = Vec::new();
+    for page in pages {
+        let text = fs::read_to_string(&page)?;
+        for part in text.split("](").skip(1) {
+            let target = part.split([')', '#', ' ']).next().unwrap_or_default();
+            let outside = target.is_empty() || target.contains("://");
+            let folder = page.parent().context("a page lies in a folder")?;
+            if !outside && !folder.join(target).exists() {
+                broken.push(format!("{}: {target}", page.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+    Ok(())
+}

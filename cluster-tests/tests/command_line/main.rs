@@ -1,0 +1,13 @@
+//! The programs as people and scripts call them: `spanmq`, its demo, and the chaos suite.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod backup;
+mod basics;
+mod demo;
+mod doctor;
+mod documents;
+mod links;
+mod mqtt;
+mod suite_command;
+mod suite_target;
+mod tools;

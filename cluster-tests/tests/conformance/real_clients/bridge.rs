@@ -1,0 +1,207 @@
+//! mosquitto as a broker with a bridge to us, set up by nothing but an address and its topics.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::{Node, NodeOptions, eventually, free_port};
+
+use super::node;
+use cluster_tests::harness::tools::{LIMIT, Running, missing, program};
+
+/// As the settings of a bridge name them.
+const VERSIONS: [&str; 3] = ["mqttv31", "mqttv311", "mqttv50"];
+
+/// A mosquitto whose bridge is called like its folder.
+struct Site {
+    name: String,
+    port: u16,
+    config: PathBuf,
+    running: Option<Running>,
+}
+
+impl Site {
+    /// None where mosquitto is not installed.
+    fn new(name: &str, version: &str, remote: u16) -> anyhow::Result<Option<Self>> {
+        if program("mosquitto").is_none() {
+            missing("mosquitto", "apt-get install mosquitto");
+            return Ok(None);
+        }
+        let address: SocketAddr = free_port()?;
+        let config = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}.conf"));
+        let text = format!(
+            "listener {} 127.0.0.1\nallow_anonymous true\n\
+             connection {name}\naddress 127.0.0.1:{remote}\nbridge_protocol_version {version}\n\
+             topic up/# out 2\ntopic down/# in 2\ntopic both/# both 2\nrestart_timeout 1\n",
+            address.port()
+        );
+        fs::write(&config, text)?;
+        let mut site = Self { name: name.to_owned(), port: address.port(), config, running: None };
+        site.start()?;
+        Ok(Some(site))
+    }
+
+    fn start(&mut self) -> anyhow::Result<()> {
+        let mut command = Command::new("mosquitto");
+        self.running = Some(Running::start(command.arg("-c").arg(&self.config))?);
+        Ok(())
+    }
+
+    /// Waits until the bridge has subscribed to what it wants of us.
+    fn wait_for(&self, node: &Node) -> anyhow::Result<()> {
+        eventually(LIMIT, || {
+            let path = format!("/clients?conn_state=connected&like_clientid={}", self.name);
+            let found = node.rest().get(&path)?.expect(200)?;
+            anyhow::ensure!(found["data"][0]["subscriptions_cnt"] == 2, "{found}");
+            Ok(())
+        })
+    }
+}
+
+/// Topic, QoS, retain flag, payload.
+type Came = (String, u8, bool, Vec<u8>);
+
+/// Everything that a subscriber gets until the message that ends it.
+fn until_the_end(client: &mut Client) -> anyhow::Result<Vec<Came>> {
+    let mut came = Vec::new();
+    loop {
+        let message = client.received()?;
+        if message.payload == b"end" {
+            return Ok(came);
+        }
+        came.push((message.topic, message.qos, message.retain, message.payload));
+    }
+}
+
+/// What a new subscriber is sent as retained.
+fn retained_at(port: u16, filter: &str) -> anyhow::Result<Vec<Vec<u8>>> {
+    let mut late = Client::simple(port, "late")?;
+    late.subscribe(filter, 1)?;
+    late.subscribe("end", 1)?;
+    late.publish("end", b"end", 1)?;
+    let came = until_the_end(&mut late)?;
+    Ok(came.into_iter().filter(|message| message.2).map(|message| message.3).collect())
+}
+
+#[test]
+fn messages_cross_the_bridge_of_a_mosquitto_once_at_every_qos() -> anyhow::Result<()> {
+    let node = node();
+    for version in VERSIONS {
+        let name = format!("bridge-{version}");
+        let Some(site) = Site::new(&name, version, node.mqtt_port())? else { return Ok(()) };
+        site.wait_for(&node)?;
+        let mut here = Client::simple(node.mqtt_port(), &format!("here-{version}"))?;
+        let mut there = Client::simple(site.port, &format!("there-{version}"))?;
+        let end = format!("both/end/{version}");
+        for client in [&mut here, &mut there] {
+            for topic in ["up", "down", "both"] {
+                client.subscribe(&format!("{topic}/{version}"), 2)?;
+            }
+            client.subscribe(&end, 2)?;
+        }
+        for (client, one_way) in [(&mut there, "up"), (&mut here, "down")] {
+            for topic in [one_way, "both"] {
+                for qos in 0..3 {
+                    client.publish(&format!("{topic}/{version}"), one_way.as_bytes(), qos)?;
+                }
+            }
+            // Behind everything that may have come back.
+            client.publish(&end, b"end", 2)?;
+        }
+        for client in [&mut here, &mut there] {
+            let mut came = until_the_end(client)?;
+            came.extend(until_the_end(client)?);
+            came.sort();
+            let mut all = Vec::new();
+            for (topic, payload) in
+                [("both", "down"), ("both", "up"), ("down", "down"), ("up", "up")]
+            {
+                let message = |qos| (format!("{topic}/{version}"), qos, false, payload.into());
+                all.extend((0..3).map(message));
+            }
+            all.sort();
+            assert_eq!(came, all, "{version}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn what_is_retained_is_retained_behind_the_bridge_and_its_state_can_be_read() -> anyhow::Result<()>
+{
+    let node = node();
+    for version in VERSIONS {
+        let name = format!("keeping-{version}");
+        let mut here = Client::simple(node.mqtt_port(), &format!("keeper-{version}"))?;
+        here.subscribe("$SYS/broker/connection/#", 1)?;
+        let Some(site) = Site::new(&name, version, node.mqtt_port())? else { return Ok(()) };
+        site.wait_for(&node)?;
+        let topic = format!("down/kept/{version}");
+        assert_eq!(here.publish_retained(&topic, b"on", 1)?, 0);
+        eventually(LIMIT, || {
+            let retained = retained_at(site.port, &topic)?;
+            anyhow::ensure!(retained == [b"on"], "{topic} there: {retained:?}");
+            Ok(())
+        })?;
+        let state = |client: &mut Client, payload: &[u8]| loop {
+            let message = client.received()?;
+            if message.topic.contains(&name) && message.payload == payload {
+                return anyhow::Ok(());
+            }
+        };
+        state(&mut here, b"1")?;
+        drop(site);
+        state(&mut here, b"0")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn what_a_bridge_missed_crosses_when_it_is_back() -> anyhow::Result<()> {
+    let dir =
+        PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("away-{}", std::process::id()));
+    let options = NodeOptions {
+        name: "n1@127.0.0.1".to_owned(),
+        cluster: "away".to_owned(),
+        flags: vec!["--dev".to_owned()],
+        ..NodeOptions::default()
+    };
+    let mut node = Node::new(&dir, options)?;
+    node.start()?;
+    for version in VERSIONS {
+        let name = format!("away-{version}");
+        let Some(mut site) = Site::new(&name, version, node.mqtt_port())? else { return Ok(()) };
+        site.wait_for(&node)?;
+        // The node is away: mosquitto keeps what is to go up.
+        let mut there = Client::simple(site.port, "there")?;
+        let keeper = Connect::new(&format!("keeper-{version}")).persistent();
+        let (mut here, _) = Client::connect(node.mqtt_port(), &keeper)?;
+        here.subscribe(&format!("up/{version}"), 1)?;
+        node.kill();
+        for number in 0..10_u8 {
+            there.publish(&format!("up/{version}"), &[number], 1)?;
+        }
+        node.start()?;
+        let (mut here, _) = Client::connect(node.mqtt_port(), &keeper)?;
+        for number in 0..10_u8 {
+            assert_eq!(here.payload()?, [number], "{version}");
+        }
+        site.wait_for(&node)?;
+        // The bridge is away: the node keeps what is to go down.
+        site.running = None;
+        for number in 0..10_u8 {
+            here.publish_retained(&format!("down/{version}/{number}"), &[number], 1)?;
+        }
+        site.start()?;
+        eventually(LIMIT, || {
+            let mut came = retained_at(site.port, &format!("down/{version}/#"))?;
+            came.sort();
+            let all: Vec<_> = (0..10_u8).map(|number| vec![number]).collect();
+            anyhow::ensure!(came == all, "{version}: {came:?}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,18 @@
+//! Cluster links and sites between real clusters.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod access;
+mod basics;
+mod halves;
+mod large;
+mod many;
+mod outage;
+mod peers;
+mod persistent;
+mod probe;
+mod restart;
+mod sites;
+mod status;
+mod switch;
+mod user_guide;
+mod values;

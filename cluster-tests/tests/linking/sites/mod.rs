@@ -1,0 +1,82 @@
+//! A hub and the sites that it invites, with real nodes and TLS.
+
+mod environment;
+mod lifecycle;
+mod refusals;
+
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::links::link_becomes;
+use cluster_tests::harness::{Cluster, NodeOptions, PATIENCE, Rest, eventually, on_node};
+use cluster_tests::sites::Hub;
+use serde_json::{Value, json};
+
+fn hub(size: usize) -> Result<Hub> {
+    Hub::start(size, Ipv4Addr::LOCALHOST)
+}
+
+fn site() -> Result<Cluster> {
+    let config = Some("dashboard.default_password = \"correct horse\"".to_owned());
+    Cluster::start_with("plant", 1, &NodeOptions { config, ..NodeOptions::default() })
+}
+
+/// A busy node may have no time for the password at first.
+fn admin(at: &Cluster) -> Result<Rest> {
+    eventually(PATIENCE, || at.nodes[0].rest().login("admin", "correct horse"))
+}
+
+fn backup(of: &Cluster) -> Result<Value> {
+    admin(of)?.post("/backup/export", &json!({}))?.expect(200)
+}
+
+fn password(site: &Cluster) -> Result<String> {
+    Ok(backup(site)?["links"][0]["password"].as_str().context("no password")?.to_owned())
+}
+
+/// Runs `spanmq link WORDS`, which must end with `code` and print `part`.
+fn link(at: &Cluster, words: &str, code: i32, part: &str) -> Result<()> {
+    let words: Vec<_> = ["link"].into_iter().chain(words.split(' ')).collect();
+    let (out, err) = on_node(&at.nodes[0], &words, code)?;
+    anyhow::ensure!(out.contains(part) || err.contains(part), "no {part:?} in\n{out}\n{err}");
+    Ok(())
+}
+
+fn accept(site: &Cluster, token: &str) -> Result<()> {
+    link(site, &format!("accept {token}"), 0, "Link hub")
+}
+
+fn refused(site: &Cluster, token: &str, why: &str) -> Result<()> {
+    link(site, &format!("accept {token}"), 1, why)
+}
+
+fn has_reason(site: &Cluster, code: &str) -> Result<()> {
+    link_becomes(site, "hub", |link| link["reason"]["code"] == code).map(drop)
+}
+
+fn listed(hub: &Hub, status: &str) -> Result<Value> {
+    eventually(PATIENCE, || hub.sites(status)?.pop().with_context(|| format!("none is {status}")))
+}
+
+fn routed(hub: &Hub, filter: &str) -> Result<()> {
+    eventually(PATIENCE, || hub.cluster.nodes[0].rest().get("/routes")?.expect_text(200, filter))
+}
+
+fn subscriber(at: &Cluster, filter: &str) -> Result<Client> {
+    let mut client = Client::simple(at.nodes[0].mqtt_port(), "")?;
+    client.subscribe(filter, 1)?;
+    Ok(client)
+}
+
+/// The topic is also the payload.
+fn publish(at: &Cluster, topic: &str) -> Result<()> {
+    Client::simple(at.nodes[0].mqtt_port(), "")?.publish(topic, topic.as_bytes(), 1).map(drop)
+}
+
+/// The small form of `cluster-tests sites`.
+#[test]
+fn sites_lose_nothing_over_a_cut_and_a_restart_of_their_hub() -> Result<()> {
+    cluster_tests::sites::run(3, Duration::from_secs(3), &|_| {}).map(drop)
+}

@@ -1,0 +1,496 @@
+//! Damaged files of a node: named with the file, the place and the command that helps; never
+//! emptied in silence (N13). A full disk: writes are refused, reads go on (P11).
+
+use std::fs;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, binary, eventually, on_node};
+
+fn keeper() -> Connect {
+    Connect::new("keeper").persistent()
+}
+
+/// A stopped node whose session store holds `messages` for a client that is away, read back once,
+/// so that they count as synced.
+fn stored(messages: u16) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::start("single", 1)?;
+    let node = &mut cluster.nodes[0];
+    let (mut client, _) = Client::connect(node.mqtt_port(), &keeper())?;
+    client.subscribe("q", 1)?;
+    client.disconnect()?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    for number in 0..messages {
+        assert_eq!(publisher.publish("q", &number.to_be_bytes(), 1)?, 0);
+    }
+    publisher.disconnect()?;
+    node.stop()?;
+    node.start()?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    assert_eq!(publisher.publish("q", &messages.to_be_bytes(), 1)?, 0);
+    publisher.disconnect()?;
+    node.stop()?;
+    Ok(cluster)
+}
+
+/// The store's only file, with one byte changed in the body of message `number`, and what it was.
+fn damage(node: &Node, number: u16) -> anyhow::Result<(PathBuf, Vec<u8>)> {
+    let mut files: Vec<_> = fs::read_dir(node.data_dir().join("sessions"))?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<Result<_, _>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "seg"));
+    assert_eq!(files.len(), 1, "{files:?}");
+    let whole = fs::read(&files[0])?;
+    let mut bytes = whole.clone();
+    // A body begins with topic and payload behind each other: length 1, "q", length 2, number.
+    let body = [&[1, b'q', 2][..], &number.to_be_bytes()].concat();
+    let at = bytes.windows(body.len()).position(|window| window == body);
+    bytes[at.expect("the body is in the store") + 4] ^= 0xFF;
+    fs::write(&files[0], bytes)?;
+    Ok((files.remove(0), whole))
+}
+
+fn repair(node: &Node, more: &[&str]) -> anyhow::Result<(Option<i32>, String)> {
+    let out = Command::new(binary()?)
+        .args(["repair", "--data-dir"])
+        .arg(node.data_dir())
+        .args(more)
+        .output()?;
+    let text = [out.stdout, out.stderr].concat();
+    Ok((out.status.code(), String::from_utf8_lossy(&text).into_owned()))
+}
+
+#[test]
+fn a_damaged_session_store_is_named_and_repaired_but_for_what_is_lost() -> anyhow::Result<()> {
+    let mut cluster = stored(50)?;
+    let node = &mut cluster.nodes[0];
+    assert_eq!(repair(node, &[])?.0, Some(0), "nothing is damaged yet");
+    // The newest message, which nothing but the clean stop says to be whole; then one in the middle.
+    for number in [50, 20] {
+        let (file, whole) = damage(node, number)?;
+        node.spawn()?;
+        let (code, log) = node.wait_exit(Duration::from_secs(20))?;
+        assert_eq!(code, Some(1), "{log}");
+        for word in [&*file.to_string_lossy(), "offset", "spanmq repair"] {
+            assert!(log.contains(word), "{word} is not in:\n{log}");
+        }
+        if number == 50 {
+            fs::write(file, whole)?;
+        }
+    }
+
+    let (code, text) = repair(node, &[])?;
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("DAMAGED") && text.contains("1 records are lost"), "{text}");
+    let (code, text) = repair(node, &["--apply"])?;
+    assert_eq!(code, Some(0), "{text}");
+    assert!(text.contains(".damaged-"), "{text}");
+
+    node.start()?;
+    assert!(repair(node, &[])?.1.contains("is running"), "not under a running node");
+    let (mut client, present) = Client::connect(node.mqtt_port(), &keeper())?;
+    assert!(present);
+    for number in (0..=50u16).filter(|number| *number != 20) {
+        assert_eq!(client.payload()?, number.to_be_bytes());
+    }
+    Ok(())
+}
+
+#[test]
+fn a_damaged_raft_log_is_named_and_never_repaired() -> anyhow::Result<()> {
+    let mut cluster = stored(1)?;
+    let node = &mut cluster.nodes[0];
+    let file = node.data_dir().join("raft/raft/log/00000000000000000000.seg");
+    let mut bytes = fs::read(&file)?;
+    bytes[60] ^= 0xFF;
+    fs::write(&file, &bytes)?;
+    node.spawn()?;
+    let (code, text) = node.wait_exit(Duration::from_secs(20))?;
+    assert_eq!(code, Some(1));
+    assert!(text.contains(&*file.to_string_lossy()) && text.contains("spanmq repair"), "{text}");
+    let (code, text) = repair(node, &["--apply"])?;
+    assert_eq!(code, Some(1), "{text}");
+    assert!(text.contains("The Raft log is damaged"), "{text}");
+    assert_eq!(fs::read(&file)?, bytes, "nothing was changed");
+    Ok(())
+}
+
+/// A small file system of its own, unmounted when dropped. Needs root.
+struct SmallDisk(tempfile::TempDir);
+
+impl SmallDisk {
+    fn new(megabytes: u32) -> anyhow::Result<Option<Self>> {
+        let dir = tempfile::tempdir()?;
+        let options = format!("size={megabytes}m");
+        let mount = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &options, "tmpfs"])
+            .arg(dir.path())
+            .output()?;
+        if !mount.status.success() {
+            anyhow::ensure!(
+                std::env::var_os("CI").is_none(),
+                "CI must be able to mount: {}",
+                String::from_utf8_lossy(&mount.stderr)
+            );
+            told("NOT TESTED: full disks, because only root can mount a small file system");
+            return Ok(None);
+        }
+        Ok(Some(Self(dir)))
+    }
+
+    /// Takes all room that is left.
+    fn fill(&self) -> anyhow::Result<()> {
+        let mut file = fs::File::create(self.0.path().join("filler"))?;
+        let block = vec![1; 64 << 10];
+        while file.write_all(&block).is_ok() {}
+        while file.write_all(&block[..512]).is_ok() {}
+        Ok(())
+    }
+
+    fn free(&self) -> anyhow::Result<()> {
+        Ok(fs::remove_file(self.0.path().join("filler"))?)
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
+    }
+}
+
+#[expect(clippy::print_stderr, reason = "a test that does nothing must say so")]
+fn told(text: &str) {
+    eprintln!("{text}");
+}
+
+fn node_on(disk: &SmallDisk) -> anyhow::Result<Node> {
+    let options = NodeOptions {
+        name: "n1@127.0.0.1".into(),
+        cluster: "full".into(),
+        flags: ["--dev", "--init"].map(String::from).to_vec(),
+        ..NodeOptions::default()
+    };
+    Node::new(&disk.0.path().join("n1"), options)
+}
+
+/// Goes on until the disk is really full: room that files had taken ahead is used up first.
+fn until_refused(mut publish: impl FnMut() -> anyhow::Result<u8>) -> anyhow::Result<u8> {
+    for _ in 0..10_000 {
+        let code = publish()?;
+        if code != 0 {
+            return Ok(code);
+        }
+    }
+    anyhow::bail!("the disk is not full")
+}
+
+fn tells_of_a_full_disk(node: &Node) -> anyhow::Result<()> {
+    eventually(Duration::from_secs(10), || {
+        let ready = node.rest().get("/readyz")?;
+        anyhow::ensure!(ready.status == 503 && ready.text.contains("the disk is full"));
+        let alarms = node.rest().get("/alarms")?.expect(200)?;
+        anyhow::ensure!(alarms.to_string().contains("disk_full"), "{alarms}");
+        Ok(())
+    })
+}
+
+fn works_again(node: &mut Node, publisher: &mut Client, keeper: &mut Client) -> anyhow::Result<()> {
+    // A message that was refused may have come all the same: it is only not kept.
+    while keeper.payload()? != b"again" {}
+    let mut late = Client::simple(node.mqtt_port(), "late")?;
+    late.subscribe("late", 1)?;
+    assert_eq!(publisher.publish("late", b"control writes work, too", 1)?, 0);
+    assert_eq!(late.payload()?, b"control writes work, too");
+    node.stop()?;
+    node.start()
+}
+
+/// Yields who publishes.
+fn qos_0_flows(node: &Node) -> anyhow::Result<Client> {
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    let mut listener = Client::simple(node.mqtt_port(), "listener")?;
+    listener.subscribe("t", 0)?;
+    publisher.publish("t", b"qos 0 flows", 0)?;
+    assert_eq!(listener.payload()?, b"qos 0 flows");
+    Ok(publisher)
+}
+
+#[test]
+fn a_full_disk_refuses_what_must_be_kept_and_nothing_else_until_there_is_room() -> anyhow::Result<()>
+{
+    let Some(disk) = SmallDisk::new(64)? else { return Ok(()) };
+    let mut node = node_on(&disk)?;
+    node.start()?;
+    let (mut keeper, _) = Client::connect(node.mqtt_port(), &keeper())?;
+    keeper.subscribe("q", 1)?;
+    let mut listener = Client::simple(node.mqtt_port(), "listener")?;
+    listener.subscribe("t", 0)?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    assert_eq!(publisher.publish("q", b"kept", 1)?, 0);
+    assert_eq!(keeper.payload()?, b"kept");
+
+    disk.fill()?;
+    let body = vec![b'x'; 32 << 10];
+    let refused = until_refused(|| {
+        let code = publisher.publish("q", &body, 1)?;
+        if code == 0 {
+            assert!(keeper.payload()? == body, "another message came");
+        }
+        Ok(code)
+    })?;
+    assert_eq!(refused, 0x97, "quota exceeded");
+    publisher.publish("t", b"qos 0 flows", 0)?;
+    assert_eq!(listener.payload()?, b"qos 0 flows");
+    assert_eq!(node.rest().get("/nodes")?.status, 200, "reads go on");
+    // The Raft log has taken room ahead, too; the entry that finds none waits for it, the ones
+    // behind it are refused.
+    let mut stored = 0;
+    let refused = until_refused(|| {
+        stored += 1;
+        // Of that one entry nobody can say in time whether it will stand.
+        let code = publisher.publish_retained(&format!("kept/{stored}"), &body, 1)?;
+        Ok(if matches!(code, 0x10 | 0x80) { 0 } else { code })
+    })?;
+    assert_eq!(refused, 0x97, "quota exceeded");
+    tells_of_a_full_disk(&node)?;
+    let link = serde_json::json!({"name": "away", "server": "127.0.0.1:1", "topics": []});
+    let answer = node.rest().post("/cluster/links", &link)?;
+    assert_eq!(answer.status, 507, "{}", answer.text);
+    assert!(answer.text.contains("disk"), "{}", answer.text);
+
+    drop((keeper, listener, publisher));
+    node.stop()?;
+    node.start()?;
+    let mut publisher = qos_0_flows(&node)?;
+
+    disk.free()?;
+    let (mut keeper, present) =
+        eventually(Duration::from_secs(20), || Client::connect(node.mqtt_port(), &self::keeper()))?;
+    assert!(present);
+    eventually(Duration::from_secs(20), || {
+        anyhow::ensure!(node.rest().get("/readyz")?.status == 200, "not ready");
+        let code = publisher.publish("q", b"again", 1)?;
+        anyhow::ensure!(code == 0, "refused: {code:#x}");
+        Ok(())
+    })?;
+    works_again(&mut node, &mut publisher, &mut keeper)
+}
+
+/// The fail points of the parts that a node keeps alive.
+const PARTS: [&str; 6] = [
+    "raft::members",
+    "raft::lease",
+    "raft::propose",
+    "sessions::event",
+    "heartbeats::gather",
+    "housekeeping::look",
+];
+
+fn panics_at(node: &Node, point: &str) -> usize {
+    node.log().matches(&format!("failpoint {point} panic")).count()
+}
+
+fn panic_at(node: &Node, point: &str, times: u8) -> anyhow::Result<()> {
+    let actions = serde_json::json!({ "actions": format!("{times}*panic") });
+    node.rest().put(&format!("/debug/fail-points/{point}"), &actions)?.expect(204)?;
+    Ok(())
+}
+
+// The second panic of a part shows that it came back after the first.
+#[test]
+fn parts_of_a_node_that_panic_start_again() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("panics", 3)?;
+    cluster.nodes.iter_mut().for_each(Node::judge_log);
+    let node = &cluster.nodes[1];
+    for point in PARTS {
+        panic_at(node, point, 2)?;
+    }
+    // Whoever follows the members looks when they change.
+    on_node(&cluster.nodes[2], &["cluster", "leave", "--yes"], 0)?;
+    // One of them leads.
+    let others = &cluster.nodes[..2];
+    others.iter().try_for_each(|node| panic_at(node, "raft::entries", 1))?;
+    let try_it = || -> anyhow::Result<()> {
+        let mut client = Client::simple(node.mqtt_port(), "c")?;
+        client.subscribe("t", 1)
+    };
+    eventually(Duration::from_secs(40), || {
+        // Whoever meets a panic is refused; that is not what is asked here.
+        let _ = try_it();
+        let counts = PARTS.map(|point| panics_at(node, point));
+        anyhow::ensure!(counts == [2; PARTS.len()], "{PARTS:?}: {counts:?}");
+        let entries = others.iter().map(|node| panics_at(node, "raft::entries")).sum::<usize>();
+        anyhow::ensure!(entries > 0, "no entry was made");
+        Ok(())
+    })?;
+    eventually(Duration::from_secs(20), try_it)?;
+    let mut subscriber = Client::simple(node.mqtt_port(), "s")?;
+    subscriber.subscribe("t", 1)?;
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
+    assert_eq!(publisher.publish("t", b"x", 1)?, 0);
+    assert_eq!(subscriber.payload()?, b"x");
+    let alarms = eventually(Duration::from_secs(10), || {
+        let alarms = node.rest().get("/alarms")?.expect(200)?;
+        anyhow::ensure!(alarms.to_string().contains("part_restarted"), "{alarms}");
+        Ok(alarms)
+    })?;
+    assert!(!alarms.is_null());
+    Ok(())
+}
+
+#[test]
+fn a_queue_for_a_peer_that_panics_goes_on_with_its_spool() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_with("queue", 3, &NodeOptions::without_copies())?;
+    cluster.nodes.iter_mut().for_each(Node::judge_log);
+    let (mut client, _) = Client::connect(cluster.nodes[2].mqtt_port(), &keeper())?;
+    client.subscribe("q", 1)?;
+    cluster.nodes[2].kill();
+    let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
+    for number in 0..20u8 {
+        if number == 10 {
+            panic_at(&cluster.nodes[0], "peers::queue", 1)?;
+            assert_eq!(publisher.publish("q", b"met", 1)?, 0x80, "it was in memory only");
+            assert_eq!(panics_at(&cluster.nodes[0], "peers::queue"), 1);
+        }
+        assert_eq!(publisher.publish("q", &[number], 1)?, 0, "message {number}");
+    }
+    cluster.nodes[2].start()?;
+    let (mut client, present) = Client::connect(cluster.nodes[2].mqtt_port(), &keeper())?;
+    assert!(present);
+    for number in 0..20u8 {
+        assert_eq!(client.payload()?, [number]);
+    }
+    client.expect_silence()
+}
+
+/// What every write of a node to its disk comes to from now on.
+fn disk(node: &Node, actions: &str) -> anyhow::Result<()> {
+    let actions = serde_json::json!({ "actions": actions });
+    let answer = node.rest().put("/debug/fail-points/disk::write", &actions)?;
+    answer.expect(204).map(drop)
+}
+
+// Found by the chaos suite: each attempt of the other node left one more copy.
+#[test]
+fn what_a_full_disk_refused_comes_once_when_there_is_room() -> anyhow::Result<()> {
+    const MESSAGES: u8 = 10;
+    let cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
+    let leader = cluster.leader()?;
+    let (full, other) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]);
+    let connect = |name: &str| Connect::new(name).persistent();
+    let (mut stays, _) = Client::connect(full.mqtt_port(), &connect("stays"))?;
+    let (mut away, _) = Client::connect(full.mqtt_port(), &connect("away"))?;
+    for client in [&mut stays, &mut away] {
+        client.subscribe("q/#", 2)?;
+    }
+    away.disconnect()?;
+    disk(full, "return(full)")?;
+    let mut publisher = Client::simple(other.mqtt_port(), "pub")?;
+    for number in 0..MESSAGES {
+        for qos in [1, 2] {
+            publisher.publish(&format!("q/{qos}"), &[number, qos], qos)?;
+        }
+    }
+    // The other node tries again every half a second.
+    std::thread::sleep(Duration::from_secs(2));
+    disk(full, "off")?;
+    let mut away = eventually(Duration::from_secs(20), || {
+        Ok(Client::connect(full.mqtt_port(), &connect("away"))?.0)
+    })?;
+    let expected = |qos| (0..MESSAGES).map(|number| vec![number, qos]).collect::<Vec<_>>();
+    for (name, client) in [("stays", &mut stays), ("away", &mut away)] {
+        let mut got: Vec<Vec<u8>> = Vec::new();
+        while got.len() < 2 * usize::from(MESSAGES) {
+            got.push(client.payload()?);
+        }
+        got.extend(client.payloads_until_silence()?);
+        for qos in [1, 2] {
+            let of: Vec<_> = got.iter().filter(|payload| payload[1] == qos).cloned().collect();
+            assert_eq!(of, expected(qos), "{name}, QoS {qos}");
+        }
+    }
+    Ok(())
+}
+
+// Found by the chaos suite: the node ended instead.
+#[test]
+fn a_node_starts_also_when_the_leader_is_lost_meanwhile() -> anyhow::Result<()> {
+    let lost = ("FAILPOINTS".to_owned(), "node::seed=2*return->off".to_owned());
+    let options = NodeOptions { env: vec![lost], ..NodeOptions::default() };
+    let cluster = Cluster::start_with("single", 1, &options)?;
+    let log = cluster.nodes[0].log();
+    assert_eq!(log.matches("the leader was lost before it answered").count(), 2, "{log}");
+    Ok(())
+}
+
+#[test]
+fn a_node_whose_journal_has_no_writer_any_more_ends_and_loses_nothing() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("writer", 1)?;
+    let node = &mut cluster.nodes[0];
+    node.judge_log();
+    let (mut client, _) = Client::connect(node.mqtt_port(), &keeper())?;
+    client.subscribe("q", 1)?;
+    client.disconnect()?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    assert_eq!(publisher.publish("q", b"kept", 1)?, 0);
+    panic_at(node, "store::round", 1)?;
+    assert!(publisher.publish("q", b"met", 1).is_err(), "nobody keeps it");
+    let (code, log) = node.wait_exit(Duration::from_secs(20))?;
+    assert_eq!(code, Some(70), "{log}");
+    assert!(log.contains("the writer of the session journal has panicked; the node ends"), "{log}");
+    node.start()?;
+    let (mut client, present) = Client::connect(node.mqtt_port(), &keeper())?;
+    assert!(present);
+    assert_eq!(client.payload()?, b"kept");
+    Ok(())
+}
+
+#[test]
+fn a_node_whose_disk_stands_still_goes_on_taking_what_others_send() -> anyhow::Result<()> {
+    let cluster = Cluster::start("still", 3)?;
+    let nodes = &cluster.nodes;
+    for node in &nodes[1..] {
+        let keeper = Connect::new(&format!("keeper-{}", node.mqtt_port())).persistent();
+        let (mut client, _) = Client::connect(node.mqtt_port(), &keeper)?;
+        client.subscribe("q", 1)?;
+    }
+    let mut listener = Client::simple(nodes[0].mqtt_port(), "listener")?;
+    listener.subscribe("t", 0)?;
+    let mut sender = Client::simple(nodes[1].mqtt_port(), "sender")?;
+    let mut publisher = Client::simple(nodes[0].mqtt_port(), "pub")?;
+    nodes.iter().try_for_each(|node| disk(node, "pause"))?;
+    // Neither of the others can keep it, so both spools of the first node are to have it.
+    let kept = std::thread::spawn(move || publisher.publish("q", b"kept", 1));
+    let began = Instant::now();
+    let mut number = 0u32;
+    while began.elapsed() < Duration::from_secs(2) {
+        sender.publish("t", &number.to_be_bytes(), 0)?;
+        assert_eq!(listener.payload()?, number.to_be_bytes());
+        number += 1;
+    }
+    nodes.iter().try_for_each(|node| disk(node, "off"))?;
+    assert_eq!(kept.join().expect("the publisher does not panic")?, 0);
+    Ok(())
+}
+
+#[test]
+fn a_node_ends_when_its_data_folder_is_gone() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start("gone", 1)?;
+    let node = &mut cluster.nodes[0];
+    node.judge_log();
+    let (mut client, _) = Client::connect(node.mqtt_port(), &keeper())?;
+    client.subscribe("q", 1)?;
+    client.disconnect()?;
+    let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
+    assert_eq!(publisher.publish("q", b"kept", 1)?, 0);
+    fs::remove_dir_all(node.data_dir())?;
+    // Refused, or not answered any more.
+    assert!(!matches!(publisher.publish("q", b"lost", 1), Ok(0)), "nothing would keep it");
+    let (code, log) = node.wait_exit(Duration::from_secs(20))?;
+    assert_eq!(code, Some(70), "{log}");
+    assert!(log.contains("FATAL"), "{log}");
+    Ok(())
+}

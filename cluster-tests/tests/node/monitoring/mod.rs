@@ -1,0 +1,119 @@
+//! What operators load into Prometheus and Grafana names only what a real node answers, and
+//! docs/metrics.md lists all of it.
+#![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
+
+mod exposition;
+mod promql;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use cluster_tests::harness::{Cluster, eventually};
+use serde_json::{Value, json};
+use yaml_rust2::{Yaml, YamlLoader};
+
+use exposition::Exposition;
+
+fn repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+}
+
+fn read(path: &str) -> anyhow::Result<String> {
+    std::fs::read_to_string(repository(path)).with_context(|| path.to_owned())
+}
+
+/// What a node with a link exports. The remote is away: what is counted is of no matter here.
+fn exported() -> anyhow::Result<Exposition> {
+    let cluster = Cluster::start("monitored", 1)?;
+    let rest = cluster.nodes[0].rest();
+    let link = json!({ "name": "eu", "server": "127.0.0.1:1", "clientid": "c", "topics": ["t/#"] });
+    rest.post("/cluster/links", &link)?.expect(201)?;
+    eventually(Duration::from_secs(20), || {
+        let answer = rest.get("/prometheus/stats")?;
+        anyhow::ensure!(answer.status == 200, "{}", answer.text);
+        let found = Exposition::parse(&answer.text)?;
+        anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_reconnects_total"));
+        Ok(found)
+    })
+}
+
+/// All texts under a key, wherever in the document.
+fn texts<'a>(value: &'a Value, key: &str, found: &mut Vec<&'a str>) {
+    match value {
+        Value::Object(fields) => {
+            found.extend(fields.get(key).and_then(Value::as_str));
+            fields.values().for_each(|value| texts(value, key, found));
+        }
+        Value::Array(items) => items.iter().for_each(|value| texts(value, key, found)),
+        _ => {}
+    }
+}
+
+fn dashboard_names_what_is_there(exported: &Exposition) -> anyhow::Result<()> {
+    let dashboard: Value = serde_json::from_str(&read("deploy/grafana/spanmq.json")?)?;
+    let mut queries = Vec::new();
+    texts(&dashboard["panels"], "expr", &mut queries);
+    anyhow::ensure!(queries.len() > 50, "only {} queries", queries.len());
+    for query in queries {
+        promql::check(&query.replace("$__rate_interval", "5m"), exported)?;
+    }
+    let mut variables = Vec::new();
+    texts(&dashboard["templating"], "definition", &mut variables);
+    for variable in variables {
+        let inner = variable.strip_prefix("label_values(").and_then(|t| t.strip_suffix(')'));
+        let (metric, label) =
+            inner.and_then(|t| t.split_once(", ")).context(variable.to_owned())?;
+        promql::check(&format!("count by ({label}) ({metric})"), exported)?;
+    }
+    let panels = dashboard["panels"].as_array().context("panels")?;
+    let rows = panels.iter().filter(|panel| panel["type"] == "row");
+    let rows: Vec<&str> = rows.filter_map(|panel| panel["title"].as_str()).collect();
+    anyhow::ensure!(rows == ["Cluster", "Links", "Broker", "Process"], "{rows:?}");
+    Ok(())
+}
+
+fn alerts_name_what_is_there(exported: &Exposition) -> anyhow::Result<()> {
+    let documents = YamlLoader::load_from_str(&read("deploy/grafana/alerts.yml")?)?;
+    let groups = documents.first().context("no document")?["groups"].as_vec().context("groups")?;
+    let rules = groups.iter().filter_map(|group| group["rules"].as_vec()).flatten();
+    let mut names = Vec::new();
+    for rule in rules {
+        let text = |yaml: &Yaml| yaml.as_str().map(str::to_owned);
+        let name = text(&rule["alert"]).context("a rule without a name")?;
+        let query = text(&rule["expr"]).with_context(|| format!("{name} has no expr"))?;
+        promql::check(&query, exported).with_context(|| name.clone())?;
+        let severity = text(&rule["labels"]["severity"]).unwrap_or_default();
+        anyhow::ensure!(["warning", "critical"].contains(&&*severity), "{name}: {severity:?}");
+        for part in ["summary", "description"] {
+            let told = text(&rule["annotations"][part]).unwrap_or_default();
+            anyhow::ensure!(!told.is_empty(), "{name} has no {part}");
+        }
+        names.push(name);
+    }
+    anyhow::ensure!(names.len() > 10, "only {names:?}");
+    let all = names.len();
+    names.sort();
+    names.dedup();
+    anyhow::ensure!(names.len() == all, "two rules of one name");
+    Ok(())
+}
+
+#[test]
+fn dashboard_alerts_and_reference_name_what_a_node_exports() -> anyhow::Result<()> {
+    let exported = exported()?;
+    dashboard_names_what_is_there(&exported)?;
+    alerts_name_what_is_there(&exported)?;
+    let reference = exported.reference();
+    let path = repository("docs/metrics.md");
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(&path, &reference)?;
+    }
+    let there = std::fs::read_to_string(&path).unwrap_or_default();
+    anyhow::ensure!(
+        there == reference,
+        "docs/metrics.md differs from what a node exports; \
+         UPDATE=1 cargo test -p cluster-tests --test node monitoring writes it"
+    );
+    Ok(())
+}

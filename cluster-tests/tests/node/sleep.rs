@@ -1,0 +1,71 @@
+//! A machine that slept for two hours, with all that ran on it: time has gone on.
+
+use std::time::Duration;
+
+use cluster_tests::client::{Client, Connect, Packet, Property};
+use cluster_tests::harness::links::{Setup, linked, routes_learnt};
+use cluster_tests::harness::{Cluster, eventually};
+use serde_json::json;
+
+const SETTLE: Duration = Duration::from_secs(30);
+/// Message Expiry Interval: a minute.
+const A_MINUTE: Property = Property::Four(0x02, 60);
+
+fn sleep(cluster: &Cluster) -> anyhow::Result<()> {
+    for node in &cluster.nodes {
+        node.rest().post("/debug/sleep", &json!({ "seconds": 7_200 }))?.expect(204)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn what_is_published_after_it_has_its_time_here_and_over_a_link() -> anyhow::Result<()> {
+    let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
+    let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
+    subscriber.subscribe("g/#", 1)?;
+    routes_learnt(&a.nodes[0], "b", 1)?;
+    let mut publisher = Client::simple(a.nodes[0].mqtt_port(), "pub")?;
+    sleep(&a)?;
+    sleep(&b)?;
+    let id = publisher.send_publish("g/kept", b"fresh", 1, true, &[A_MINUTE])?;
+    assert_eq!(publisher.finish_publish(id, 1)?, 0, "its connection is not to blame");
+    assert_eq!(subscriber.payload()?, b"fresh");
+    let mut late = Client::simple(a.nodes[0].mqtt_port(), "late")?;
+    late.subscribe("g/kept", 0)?;
+    assert!(matches!(late.message()?, Packet::Publish { retain: true, .. }));
+    Ok(())
+}
+
+#[test]
+fn what_had_an_hour_is_over_and_what_had_a_day_is_not() -> anyhow::Result<()> {
+    let cluster = Cluster::start("slept", 1)?;
+    let port = cluster.nodes[0].mqtt_port();
+    let hour = Connect::new("hour").persistent();
+    let day =
+        Connect { resume: true, ..Connect::new("day") }.property(Property::Four(0x11, 86_400));
+    for connect in [&hour, &day] {
+        let (mut client, _) = Client::connect(port, connect)?;
+        client.subscribe("t/#", 1)?;
+        client.disconnect()?;
+    }
+    let mut publisher = Client::simple(port, "pub")?;
+    let id = publisher.send_publish("t/brief", b"brief", 1, false, &[A_MINUTE])?;
+    assert_eq!(publisher.finish_publish(id, 1)?, 0);
+    assert_eq!(publisher.publish("t/lasting", b"lasting", 1)?, 0);
+    let sessions_become = |count: u64| {
+        eventually(SETTLE, || {
+            let directory = cluster.nodes[0].rest().get("/debug/sessions")?.expect(200)?;
+            anyhow::ensure!(directory["sessions"] == count, "{directory}");
+            Ok(())
+        })
+    };
+    // The directory of a single node leaves out the publisher's clean session.
+    sessions_become(2)?;
+    sleep(&cluster)?;
+    sessions_become(1)?;
+    assert!(!Client::connect(port, &hour)?.1, "the session of an hour has expired");
+    let (mut client, present) = Client::connect(port, &day)?;
+    assert!(present);
+    assert_eq!(client.payload()?, b"lasting");
+    client.expect_silence()
+}

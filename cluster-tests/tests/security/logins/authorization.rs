@@ -1,0 +1,106 @@
+//! HTTP authorization.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use cluster_tests::client::{Client, Property};
+use cluster_tests::harness::{Cluster, PATIENCE};
+use serde_json::json;
+
+use super::server::{Server, respond};
+use super::{connack, connect, refused, reload, start, user};
+
+/// A service between two rule files, of which the last allows everything.
+fn setup(size: usize) -> Result<(Server, Cluster, Client)> {
+    let server = Server::start(|body, out| {
+        // Gives a client time to send more, or to leave.
+        std::thread::sleep(Duration::from_millis(20));
+        let first = body["topic"].as_str().and_then(|topic| topic.split('/').next());
+        respond(
+            out,
+            200,
+            json!({ "result": first.filter(|word| ["deny", "ignore"].contains(word)).unwrap_or("allow") }),
+        )
+    })?;
+    let first = server.file("first.conf", "{allow, {username, \"watch\"}, all, [\"#\"]}.")?;
+    let last =
+        server.file("last.conf", "{deny, all, all, [\"ok/#\", \"ignore/no\"]}. {allow, all}.")?;
+    let Server { url, settings, .. } = &server;
+    let config = format!(
+        r#"authorization.cache {{ ttl = 1h, max_size = 2, excludes = ["ok/fresh"] }}
+        authorization.sources = [{{ path = {first} }}, {{
+          type = http, url = "{url}/${{username}}/${{action}}/${{qos}}/${{retain}}", {settings}
+          body.topic = "${{topic}}"
+        }}, {{ path = {last} }}]"#
+    );
+    let cluster = start(size, &config)?;
+    let mut watch = connect(&cluster.nodes[0], &user("watch", ""))?;
+    watch.subscribe("#", 1)?;
+    Ok((server, cluster, watch))
+}
+
+#[test]
+fn a_service_decides_in_its_turn_also_for_a_carried_client() -> Result<()> {
+    let (server, cluster, mut watch) = setup(2)?;
+    let login = user("ann", "").persistent();
+    connect(&cluster.nodes[0], &login)?.disconnect()?;
+    let mut ann = connect(&cluster.nodes[1], &login.will("ok/will", b"gone", 0, false))?;
+    let filters = ["ok/in", "deny/x", "ignore/yes", "ignore/no", "$share/g/deny/y", "$LINK/#"];
+    assert_eq!(
+        ann.subscribe_with(&filters.map(|filter| (filter, 1)), &[])?,
+        [1, 0x87, 1, 0x87, 0x87, 0x87]
+    );
+    for topic in ["ok/a", "ok/a", "ok/fresh", "ok/fresh"] {
+        assert_eq!(ann.publish(topic, b"", 1)?, 0);
+        assert_eq!(watch.received()?.topic, topic);
+    }
+    assert_eq!(
+        ["ok/a", "ok/fresh", "/ann/publish/1/false", "watch"].map(|part| server.count(part)),
+        [1, 2, 3, 0]
+    );
+    for topic in ["deny/alias", ""] {
+        let id = ann.send_publish(topic, b"", 1, false, &[Property::Two(0x23, 1)])?;
+        assert_eq!(ann.finish_publish(id, 1)?, 0x87);
+    }
+    // What the service allowed outlasts a reload, though the last file denies it.
+    reload(&cluster.nodes[0])?;
+    watch.publish("ok/in", b"still", 1)?;
+    assert_eq!([ann.payload()?, watch.payload()?], [b"still"; 2]);
+    drop(ann);
+    assert_eq!(watch.payload()?, b"gone");
+    refused(&cluster.nodes[0], &user("bob", "").will("deny/will", b"", 0, false), 0x87, "denied it")
+}
+
+#[test]
+fn packets_keep_their_order_and_outlive_a_client_that_publishes_and_leaves() -> Result<()> {
+    let (_server, cluster, mut watch) = setup(1)?;
+    let mut ann = connect(&cluster.nodes[0], &user("ann", "").will("ok/will", b"gone", 0, false))?;
+    let payload = |number: u8| vec![number; 100 * usize::from(number)];
+    for number in 0..60 {
+        ann.send_publish(&format!("ok/{}", number / 3), &payload(number), 0, false, &[])?;
+    }
+    ann.send_packet(0xE0, &[])?;
+    drop(ann);
+    for number in 0..60 {
+        assert!(watch.payload()? == payload(number), "{number}");
+    }
+    watch.expect_silence()
+}
+
+// A3
+#[test]
+fn an_outage_neither_reaches_later_rules_nor_acknowledges_a_message() -> Result<()> {
+    let (server, cluster, mut watch) = setup(1)?;
+    let node = &cluster.nodes[0];
+    server.set_down(true);
+    let mut ann = connect(node, &user("ann", ""))?;
+    assert_eq!(ann.publish("x", b"", 1)?, 0x80);
+    assert_eq!(ann.subscribe_with(&[("x", 1), ("y", 1)], &[])?, [0x80; 2]);
+    assert_eq!(connack(node, &user("bob", "").will("x", b"", 0, false))?, 0x88);
+    let mut old = connect(node, &user("old", "").v311())?;
+    old.send_publish("x", b"", 1, false, &[])?;
+    assert_eq!(old.expect_close(PATIENCE)?, []);
+    watch.publish("x", b"undisturbed", 1)?;
+    assert_eq!(watch.payload()?, b"undisturbed");
+    Ok(())
+}

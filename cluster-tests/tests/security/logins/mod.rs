@@ -1,0 +1,63 @@
+//! HTTP and JWT logins, client events, and moving in from other brokers, with real nodes and servers.
+
+mod authorization;
+mod events;
+mod http;
+mod import;
+mod jwt;
+mod mosquitto;
+mod moving;
+mod quirks;
+mod server;
+
+use anyhow::{Result, ensure};
+use cluster_tests::client::{Client, Connect, Packet};
+use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually};
+use nix::sys::signal::Signal;
+
+fn start(size: usize, config: &str) -> Result<Cluster> {
+    Cluster::start_with(
+        "logins",
+        size,
+        &NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() },
+    )
+}
+
+fn user(name: &str, password: &str) -> Connect {
+    Connect::new(name).login(name, password)
+}
+
+fn connect(node: &Node, connect: &Connect) -> Result<Client> {
+    Ok(Client::connect(node.mqtt_port(), connect)?.0)
+}
+
+fn connack(node: &Node, connect: &Connect) -> Result<u8> {
+    match Client::try_connect(node.mqtt_port(), connect)?.1 {
+        Packet::ConnAck { code, .. } => Ok(code),
+        other => anyhow::bail!("{other:?}"),
+    }
+}
+
+/// The login is refused with this code, and the log has the cause. The log is rate-limited, so the
+/// client tries until its line is there.
+fn refused(node: &Node, connect: &Connect, code: u8, cause: &str) -> Result<()> {
+    eventually(PATIENCE, || {
+        assert_eq!(connack(node, connect)?, code, "{cause}\n{}", node.log());
+        ensure!(node.log().contains(cause), "{cause:?} is not in\n{}", node.log());
+        Ok(())
+    })
+}
+
+fn reports(node: &Node, path: &str, part: &str) -> Result<()> {
+    eventually(PATIENCE, || node.rest().get(path)?.expect_text(200, part))
+}
+
+fn reload(node: &Node) -> Result<()> {
+    let reloads = || node.log().matches("rules and users reloaded").count();
+    let before = reloads();
+    node.signal(Signal::SIGHUP)?;
+    eventually(PATIENCE, || {
+        ensure!(reloads() > before, "{}", node.log());
+        Ok(())
+    })
+}

@@ -1,0 +1,131 @@
+//! A real mosquitto, and whether a node with its imported files decides as it does.
+
+use std::net::TcpStream;
+use std::process::Command;
+
+use anyhow::Result;
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::{PATIENCE, eventually, free_port};
+
+use super::import::Etc;
+use super::{connect, reload, user};
+use cluster_tests::harness::tools::{Running, missing, program};
+
+/// A configuration and its port; everyone's password is `secret`. `None` without mosquitto.
+pub(crate) fn configure(users: &[String], acl: &str) -> Result<Option<(Etc, u16)>> {
+    if program("mosquitto").is_none() {
+        missing("mosquitto", "apt-get install mosquitto mosquitto-clients");
+        return Ok(None);
+    }
+    let port = free_port()?.port();
+    let config = format!(
+        "user root\nlog_dest none\npid_file pid\nset_tcp_nodelay true\nlistener {port} 127.0.0.1\n\
+         allow_anonymous true\npassword_file passwd\nacl_file acl\n"
+    );
+    let users: String = users.iter().map(|name| format!("{name}:secret\n")).collect();
+    let etc = Etc::with(&[("mosquitto.conf", &config), ("passwd", &users), ("acl", acl)])?;
+    Running::start(Command::new("mosquitto_passwd").arg("-U").arg(etc.path("passwd")))?.finish()?;
+    Ok(Some((etc, port)))
+}
+
+pub(crate) fn run(etc: &Etc, file: &str, port: u16) -> Result<Running> {
+    let running =
+        Running::start(Command::new("mosquitto").args(["-c", file]).current_dir(etc.path("")))?;
+    eventually(PATIENCE, || Ok(TcpStream::connect(("127.0.0.1", port))?))?;
+    Ok(running)
+}
+
+const ACL: &str = "\
+topic read public/#
+user root
+topic #
+user ann
+topic read #
+topic deny secret/#
+topic write with space
+pattern readwrite own/%u/#
+user bob smith
+topic public/+
+pattern deny own/%u/locked
+pattern write id/%c
+pattern read end
+";
+const TOPICS: [&str; 10] = [
+    "public/a",
+    "public/a/b",
+    "secret",
+    "secret/x",
+    "with space",
+    "own/ann/x",
+    "own/ann/locked",
+    "own/bob smith/x",
+    "own/bob smith/locked",
+    "id/ann",
+];
+
+/// Everything that clients can do at a broker.
+fn rights(port: u16) -> Result<Vec<String>> {
+    let (mut root, mut rights) = (Client::connect(port, &user("root", "secret"))?.0, Vec::new());
+    let unproved = |name| Connect { password: None, ..user(name, "") };
+    for login in [
+        user("ann", "secret"),
+        user("bob smith", "secret"),
+        Connect::new("guest"),
+        user("ann", "x"),
+        user("eve", "x"),
+        unproved("ann"),
+        unproved("eve"),
+    ] {
+        let Ok((mut client, _)) = Client::connect(port, &login) else { continue };
+        for topic in TOPICS {
+            if client.publish(topic, b"", 1)? < 0x80 {
+                rights.push(format!("{} writes {topic}", login.client_id));
+            }
+        }
+        root.publish_retained("secret/retained", b"x", 1)?;
+        client.subscribe("#", 1)?;
+        TOPICS
+            .iter()
+            .chain(&["end"])
+            .try_for_each(|topic| root.publish(topic, b"", 1).map(drop))?;
+        loop {
+            let topic = client.received()?.topic;
+            rights.push(format!("{} reads {topic}", login.client_id));
+            if topic == "end" {
+                break;
+            }
+        }
+    }
+    Ok(rights)
+}
+
+#[test]
+fn imported_users_have_exactly_the_rights_that_mosquitto_gave_them() -> Result<()> {
+    let Some((etc, port)) = configure(&["root", "ann", "bob smith"].map(String::from), ACL)? else {
+        return Ok(());
+    };
+    let _mosquitto = run(&etc, "mosquitto.conf", port)?;
+    etc.import("mosquitto.conf", None, 0)?;
+    let mut cluster = etc.start(1)?;
+    let node = &mut cluster.nodes[0];
+    assert_eq!(rights(node.mqtt_port())?, rights(port)?);
+    let groups = [("$share/g/#", 0), ("$share/g/public/#", 0)];
+    assert_eq!(connect(node, &Connect::new("guest"))?.subscribe_with(&groups, &[])?, [0x87, 0]);
+
+    // The guide's way to create a session without knowing its user's password.
+    let imported = node.options.config.clone().unwrap();
+    std::fs::write(etc.path("temporary.csv"), "user_id,password\nann,temporary\n")?;
+    let first =
+        format!("authentication = [{{ bootstrap_file = {:?} }}, ", etc.path("temporary.csv"));
+    node.write_config(&imported.replace("authentication = [", &first))?;
+    reload(node)?;
+    connect(node, &user("ann", "temporary").persistent())?.subscribe("#", 1)?;
+    node.write_config(&imported)?;
+    node.stop()?;
+    node.start()?;
+    let mut root = connect(node, &user("root", "secret"))?;
+    root.publish("secret/x", b"denied", 1)?;
+    root.publish("news", b"queued", 1)?;
+    assert_eq!(connect(node, &user("ann", "secret").persistent())?.payload()?, b"queued");
+    Ok(())
+}

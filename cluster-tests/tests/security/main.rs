@@ -1,0 +1,9 @@
+//! Logins, access rules and limits on real nodes (docs/security.md).
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod access;
+mod client_certificates;
+mod limits;
+mod logins;
+mod rest_login;
+mod stores;

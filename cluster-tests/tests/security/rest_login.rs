@@ -1,0 +1,100 @@
+//! Logins on a real cluster of three: what one node grants counts on all, and so does its end
+//! (A-2, D-4, A1).
+
+use anyhow::Context;
+use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually};
+use serde_json::{Value, json};
+
+/// Status and body of a call with a bearer token, or without any credentials.
+fn call(
+    node: &Node,
+    method: &str,
+    path: &str,
+    token: Option<&str>,
+    body: &Value,
+) -> anyhow::Result<(u16, Value)> {
+    let agent: ureq::Agent =
+        ureq::Agent::config_builder().http_status_as_error(false).build().into();
+    let mut request = ureq::http::Request::builder()
+        .method(method)
+        .uri(format!("http://{}/api/v5{path}", node.addresses().api))
+        .header("content-type", "application/json");
+    if let Some(token) = token {
+        request = request.header("authorization", format!("Bearer {token}"));
+    }
+    let mut answer = agent.run(request.body(body.to_string())?)?;
+    let text = answer.body_mut().read_to_string()?;
+    Ok((answer.status().as_u16(), serde_json::from_str(&text).unwrap_or_default()))
+}
+
+const PASSWORD: &str = "correct horse";
+
+fn cluster() -> anyhow::Result<Cluster> {
+    let config = Some(format!("dashboard.default_password = \"{PASSWORD}\""));
+    Cluster::start_with("rest-login", 3, &NodeOptions { config, ..NodeOptions::default() })
+}
+
+fn log_in(node: &Node, password: &str) -> anyhow::Result<(u16, Value)> {
+    call(node, "POST", "/login", None, &json!({ "username": "admin", "password": password }))
+}
+
+fn new_token(node: &Node) -> anyhow::Result<String> {
+    let (status, answer) = log_in(node, PASSWORD)?;
+    anyhow::ensure!(status == 200, "{answer}");
+    answer["token"].as_str().map(str::to_owned).context("token")
+}
+
+fn log_out(node: &Node, token: &str) -> anyhow::Result<()> {
+    let body = json!({ "username": "admin" });
+    let (status, answer) = call(node, "POST", "/logout", Some(token), &body)?;
+    anyhow::ensure!(status == 204, "{status}: {answer}");
+    Ok(())
+}
+
+fn accepts(node: &Node, token: &str) -> anyhow::Result<()> {
+    let (status, users) = call(node, "GET", "/users", Some(token), &json!({}))?;
+    anyhow::ensure!(status == 200 && users[0]["username"] == "admin", "{status}: {users}");
+    Ok(())
+}
+
+fn refuses(node: &Node, token: &str) -> anyhow::Result<()> {
+    let (status, answer) = call(node, "GET", "/users", Some(token), &json!({}))?;
+    anyhow::ensure!(status == 401 && answer["code"] == "BAD_TOKEN", "{status}: {answer}");
+    Ok(())
+}
+
+#[test]
+fn a_login_counts_on_every_node_and_so_does_its_end() -> anyhow::Result<()> {
+    let cluster = cluster()?;
+    for (n, node) in cluster.nodes.iter().enumerate() {
+        let (status, _) = call(node, "GET", "/nodes", None, &json!({}))?;
+        anyhow::ensure!(status == 401, "without credentials: {status}");
+        for guess in ["public", "admin", ""] {
+            let (status, answer) = log_in(node, guess)?;
+            anyhow::ensure!(status == 401, "{guess:?}: {answer}");
+        }
+        let token = new_token(node)?;
+        cluster.nodes.iter().try_for_each(|node| accepts(node, &token))?;
+        let next = &cluster.nodes[(n + 1) % 3];
+        log_out(next, &token)?;
+        refuses(next, &token)?;
+        // The others refuse it as soon as they have applied the logout.
+        cluster.nodes.iter().try_for_each(|node| eventually(PATIENCE, || refuses(node, &token)))?;
+    }
+    let logs: String = cluster.nodes.iter().map(Node::log).collect();
+    anyhow::ensure!(!logs.contains(PASSWORD), "the password is in a log");
+    Ok(())
+}
+
+#[test]
+fn a_node_that_was_down_during_a_logout_refuses_only_that_token() -> anyhow::Result<()> {
+    let mut cluster = cluster()?;
+    let leader = cluster.leader()?;
+    let away = (leader + 1) % 3;
+    let (ended, kept) = (new_token(&cluster.nodes[away])?, new_token(&cluster.nodes[away])?);
+    cluster.nodes[away].kill();
+    log_out(&cluster.nodes[leader], &ended)?;
+    cluster.nodes[away].start()?;
+    refuses(&cluster.nodes[away], &ended)?;
+    accepts(&cluster.nodes[away], &kept)
+}

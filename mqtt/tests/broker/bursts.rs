@@ -1,0 +1,257 @@
+//! What a client writes at once takes short ways to and from other nodes. Nobody may notice.
+
+use std::collections::HashSet;
+use std::io::Cursor;
+use std::sync::Arc;
+
+use spanmq_mqtt::config::BrokerConfig;
+use spanmq_mqtt::ports::{Done, Outcome, PeerMessage};
+use spanmq_session::codec::BurstWriter;
+use spanmq_session::{Message, Overflow, QoS};
+
+use crate::support::client::{Client, Connect};
+use crate::support::forward::numbered;
+use crate::support::{TestBroker, eventually};
+
+/// A broker whose peer, node 2, wants everything.
+fn broker(change: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
+    let broker = TestBroker::with(change);
+    broker.node.add_route(2, "#");
+    broker
+}
+
+/// Sends all that `write` makes with one system call.
+fn at_once(client: &mut Client, write: impl FnOnce(&mut Client<Cursor<Vec<u8>>>)) {
+    let mut packets = Client::over(Cursor::default(), true);
+    write(&mut packets);
+    client.send(packets.stream().get_ref());
+}
+
+/// Messages to `t`, with their packet IDs as payloads.
+fn series(client: &mut Client, flags: u8, ids: impl IntoIterator<Item = u16>) {
+    at_once(client, |it| {
+        ids.into_iter().for_each(|id| it.publish(flags, "t", id, &id.to_be_bytes()))
+    });
+}
+
+/// The messages for a node, which must be `count`.
+fn forwarded(broker: &TestBroker, node: u64, count: usize) -> Vec<Arc<Message>> {
+    let all = || -> Vec<_> {
+        let forwards = broker.outside.forwards.lock();
+        forwards.iter().filter(|it| it.0 == node).map(|it| it.1.message.clone()).collect()
+    };
+    eventually("the messages are forwarded", || all().len() >= count);
+    assert_eq!(all().len(), count);
+    all()
+}
+
+fn numbers(messages: &[Arc<Message>]) -> Vec<u16> {
+    messages.iter().map(|it| u16::from_be_bytes([it.payload[0], it.payload[1]])).collect()
+}
+
+#[test]
+fn a_series_longer_than_a_burst_reaches_each_peer_in_order_with_the_same_ids() {
+    let broker = broker(|_| {});
+    broker.node.add_route(3, "t");
+    let mut client = Client::v5(broker.address(), "c");
+    series(&mut client, 0, 1..=600);
+    let messages = forwarded(&broker, 2, 600);
+    assert_eq!(numbers(&messages), Vec::from_iter(1..=600));
+    assert_eq!(messages.iter().map(|it| it.id).collect::<HashSet<_>>().len(), 600);
+    assert_eq!(forwarded(&broker, 3, 600), messages);
+    assert_eq!(broker.outside.bursts.lock().iter().max(), Some(&256));
+    let metrics = broker.handle.metrics();
+    assert_eq!((metrics.publishes_received.get(), metrics.messages_forwarded.get()), (600, 1_200));
+}
+
+#[test]
+fn each_message_of_a_series_is_answered_in_order_by_what_all_its_peers_say() {
+    let broker = broker(|_| {});
+    broker.node.add_route(3, "t");
+    let (held, refused) = (Outcome::Held, Outcome::Refused(0x80));
+    let by_peer = [[held, refused, held, held], [held, held, refused, held]];
+    broker.outside.outcomes.lock().extend(by_peer.concat());
+    let mut client = Client::v5(broker.address(), "c");
+    series(&mut client, 2, [65_534, 65_535, 1, 2]);
+    let answers = [(); 4].map(|()| client.read_kind(4)).map(|it| (it.id(), it.code()));
+    assert_eq!(answers, [(65_534, 0), (65_535, 0x80), (1, 0x80), (2, 0)]);
+}
+
+#[test]
+fn a_series_waits_at_the_receive_maximum() {
+    let broker = broker(|config| config.limits.receive_max = 4);
+    let mut client = Client::v5(broker.address(), "c");
+    series(&mut client, 2, 1..=30);
+    (1..=30).for_each(|id| assert_eq!(client.read_kind(4).id(), id));
+    assert_eq!(numbers(&forwarded(&broker, 2, 30)), Vec::from_iter(1..=30));
+    assert_eq!(broker.outside.bursts.lock().iter().max(), Some(&4));
+}
+
+#[test]
+fn a_packet_id_that_is_still_in_flight_is_a_repeat_within_a_series_too() {
+    let broker = broker(|_| {});
+    let mut client = Client::v5(broker.address(), "c");
+    series(&mut client, 2, [1, 2, 2, 3]);
+    assert_eq!(numbers(&forwarded(&broker, 2, 3)), [1, 2, 3]);
+}
+
+#[test]
+fn an_alias_that_gets_another_topic_ends_its_series() {
+    let broker = broker(|_| {});
+    let mut client = Client::v5(broker.address(), "c");
+    let sent =
+        [("a", 1), ("b", 2), ("", 1), ("", 1), ("", 2), ("c", 1), ("c", 1), ("", 1), ("", 1)];
+    at_once(&mut client, |packets| {
+        for (topic, alias) in sent {
+            packets.publish_with(0, topic, 0, &[0x23, 0, alias], b"");
+        }
+    });
+    let topics: String = forwarded(&broker, 2, 9).iter().map(|it| it.topic.as_str()).collect();
+    assert_eq!(topics, "abaabcccc");
+}
+
+#[test]
+fn a_denied_topic_cannot_follow_one_that_it_begins_with() {
+    let broker = broker(|_| {});
+    let mut client = Client::v5(broker.address(), "c");
+    let topics = ["sec", "sec", "secret", "secret", "sec"];
+    at_once(&mut client, |it| {
+        (1..).zip(topics).for_each(|(id, topic)| it.publish(2, topic, id, b""))
+    });
+    assert_eq!(topics.map(|_| client.read_kind(4).code()), [0, 0, 0x87, 0x87, 0]);
+    assert!(forwarded(&broker, 2, 3).iter().all(|it| it.topic == "sec"));
+}
+
+#[test]
+fn a_bad_packet_ends_the_connection_and_the_series_before_it_goes_on() {
+    for (id, bytes, code) in [(0, 0, 0x82), (3, 300, 0x95)] {
+        let broker = broker(|config| config.listeners[0].packet_bytes_max = 200);
+        let mut client = Client::v5(broker.address(), "c");
+        at_once(&mut client, |packets| {
+            for (id, bytes) in [(1, 0), (2, 0), (id, bytes), (4, 0)] {
+                packets.publish(2, "t", id, &vec![0; bytes]);
+            }
+        });
+        assert_eq!(client.closed(), Some(code));
+        forwarded(&broker, 2, 2);
+    }
+}
+
+#[test]
+fn payloads_of_any_size_keep_their_places_in_a_series() {
+    let broker = broker(|_| {});
+    let mut client = Client::v5(broker.address(), "c");
+    let sizes = [3_000, 1, 0, 0, 2_040, 2_047, 2_048, 5, 70_000, 6, 7];
+    at_once(&mut client, |it| sizes.iter().for_each(|size| it.publish(0, "t", 0, &vec![7; *size])));
+    let messages = forwarded(&broker, 2, sizes.len());
+    assert_eq!(Vec::from_iter(messages.iter().map(|it| it.payload.len())), sizes);
+}
+
+#[test]
+fn the_last_of_a_retained_series_is_the_one_that_stays() {
+    let broker = broker(|_| {});
+    let mut client = Client::v5(broker.address(), "c");
+    series(&mut client, 3, 1..=5);
+    (1..=5).for_each(|id| assert_eq!(client.read_kind(4).id(), id));
+    client.subscribe("t", 0);
+    assert_eq!(client.read_publish().payload, [0, 5]);
+}
+
+#[test]
+fn subscribers_and_groups_here_get_all_of_a_series_that_a_peer_wants_too() {
+    for (filter, workers) in [("t", 1), ("t", 2), ("$share/g/t", 2)] {
+        let broker = broker(|config| config.workers = workers);
+        let mut subscriber = Client::v5(broker.address(), "s");
+        subscriber.subscribe(filter, 0);
+        let mut client = Client::v5(broker.address(), "c");
+        series(&mut client, 0, 1..=5);
+        (1..=5).for_each(|number| assert_eq!(subscriber.read_publish().payload, [0, number]));
+        assert_eq!(numbers(&forwarded(&broker, 2, 5)), [1, 2, 3, 4, 5]);
+    }
+}
+
+#[test]
+fn messages_for_a_group_on_a_peer_join_no_burst() {
+    let broker = broker(|_| {});
+    broker.node.add_member(3, "g", "t");
+    let mut client = Client::v5(broker.address(), "c");
+    series(&mut client, 2, 1..=3);
+    assert_eq!(forwarded(&broker, 2, 3), forwarded(&broker, 3, 3));
+    assert_eq!(*broker.outside.bursts.lock(), [1, 1, 1, 3]);
+}
+
+/// Hands bursts with these topics to the worker of a lane. The payloads count from 0.
+fn from_peer(broker: &TestBroker, lane: u64, qos: QoS, bursts: &[&[&str]]) -> Vec<Outcome> {
+    let (like, mut count) = (numbered(0), 0);
+    let mut message = |topic: &&str| {
+        let Message { id, payload, .. } = numbered(count);
+        count += 1;
+        Message { id, payload, qos, topic: topic.parse().unwrap(), ..like.clone() }
+    };
+    let burst = |topics: &&[&str]| {
+        let (first, mut rest) = (message(&topics[0]), BurstWriter::default());
+        assert!(topics[1..].iter().all(|topic| rest.push(&first, &message(topic))));
+        let rest = (rest.count() > 0).then(|| Box::new(rest.into()));
+        PeerMessage { rest, ..PeerMessage::plain(&first, lane).unwrap() }
+    };
+    let (reply, answer) = std::sync::mpsc::channel();
+    let done = Done::new(move |outcomes| reply.send(outcomes).unwrap());
+    broker.handle.receive_peer(2, bursts.iter().map(burst).collect(), done);
+    let outcomes = answer.recv_timeout(std::time::Duration::from_secs(10)).unwrap().unwrap();
+    (0..count.into()).map(|index| outcomes.get(index)).collect()
+}
+
+#[test]
+fn bursts_and_single_messages_from_a_peer_keep_their_order_through_either_worker() {
+    let bursts: [&[&str]; 5] =
+        [&["a"], &["a", "b", "b", "a"], &["b"], &["a", "x", "b"], &["b", "b"]];
+    for (workers, lane) in [(1, 0), (2, 0), (2, 1)] {
+        let broker = TestBroker::with(|config| config.workers = workers);
+        let mut client = Client::v5(broker.address(), "c");
+        client.subscribe("a", 0);
+        client.subscribe("b", 1);
+        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
+            let outcomes = from_peer(&broker, lane, qos, &bursts);
+            for ((number, topic), outcome) in (0..).zip(bursts.concat()).zip(outcomes) {
+                if topic == "x" {
+                    assert!(outcome == Outcome::NoSubscribers || qos == QoS::AtMostOnce);
+                    continue;
+                }
+                let got = client.read_publish();
+                let qos = if topic == "a" { 0 } else { qos.as_u8() };
+                assert_eq!((&*got.topic, got.payload[1], got.qos), (topic, number, qos));
+                assert_eq!(outcome, Outcome::Held);
+            }
+            client.assert_silent();
+        }
+    }
+}
+
+#[test]
+fn a_queue_that_fills_within_a_burst_refuses_only_the_rest_through_either_worker() {
+    for lane in [0, 1] {
+        let broker = TestBroker::with(|config| {
+            (config.limits.inbox_messages_max, config.limits.spill_messages_max) = (3, 0);
+            config.limits.overflow = Overflow::DropNewest;
+        });
+        let mut client = Client::dial(broker.address(), true);
+        client.connect(&Connect::resume("c", 600));
+        client.subscribe("t", 1);
+        client.packet(0xe0, &[]);
+        client.closed();
+        let (held, full) = (Outcome::Held, Outcome::Refused(0x97));
+        let outcomes = from_peer(&broker, lane, QoS::AtLeastOnce, &[&["t"; 5]]);
+        assert_eq!(outcomes, [held, held, held, full, full]);
+    }
+}
+
+#[test]
+fn a_tick_ends_within_a_burst_so_that_a_short_queue_does_not_overflow() {
+    for lane in [0, 1] {
+        let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 600);
+        let mut client = Client::v5(broker.address(), "c");
+        client.subscribe("t", 0);
+        from_peer(&broker, lane, QoS::AtMostOnce, &[&["t"; 250][..]; 3]);
+        (0..750_u16).for_each(|it| assert_eq!(client.read_publish().payload, it.to_be_bytes()));
+    }
+}

@@ -1,0 +1,187 @@
+//! What a node still has for sessions that other nodes have taken over (P1): it follows them,
+//! also when the node dies in between.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use spanmq_clock::Instant;
+use spanmq_mqtt::config::StoreConfig;
+use spanmq_mqtt::ports::{Done, Outcome, Outcomes};
+use spanmq_session::SessionExport;
+
+use crate::support::client::{Client, Connect};
+use crate::support::forward::forward;
+use crate::support::{OneNode, TestBroker, block_on, eventually};
+
+/// A claim of another node, newer than anything here.
+const CLAIM: u64 = 1_000;
+/// A node that may hold something for the session.
+const PENDING_SOURCE: u64 = 7;
+
+fn start(node: &Arc<OneNode>, dir: &std::path::Path) -> TestBroker {
+    let dir = Some(dir.to_owned());
+    TestBroker::on(node.clone(), |config| {
+        config.store = StoreConfig { dir, ..StoreConfig::default() };
+    })
+}
+
+/// A session that waits for its client.
+fn leave_waiting(broker: &TestBroker, qos: u8) {
+    let mut keeper = Client::dial(broker.address(), true);
+    keeper.connect(&Connect::resume("keeper", 600));
+    assert_eq!(keeper.subscribe("t", qos), qos);
+    drop(keeper);
+    eventually("the client is gone", || broker.handle.metrics().clients.get() == 0);
+}
+
+fn publish(broker: &TestBroker, numbers: std::ops::RangeInclusive<u16>) {
+    let mut publisher = Client::v5(broker.address(), "pub");
+    for id in numbers {
+        publisher.publish(2, "t", id, &id.to_be_bytes());
+        assert_eq!(publisher.read_kind(4).code(), 0);
+    }
+    drop(publisher);
+    eventually("the publisher is gone", || broker.handle.metrics().clients.get() == 0);
+}
+
+/// The numbers that are to follow the session.
+fn following(broker: &TestBroker) -> Vec<u16> {
+    let parts = broker.handle.following();
+    let exports = parts.into_iter().map(|(client_id, _, batch)| -> SessionExport {
+        assert_eq!(&*client_id, "keeper");
+        spanmq_session::codec::decode_export(&batch, Instant::now()).unwrap()
+    });
+    let messages = exports.flat_map(|export| export.messages);
+    messages.map(|message| u16::from_be_bytes(message.payload[..].try_into().unwrap())).collect()
+}
+
+#[test]
+fn what_came_behind_the_copy_follows_the_session_also_after_a_restart() {
+    let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
+    let broker = start(&node, dir.path());
+    leave_waiting(&broker, 1);
+    publish(&broker, 1..=3);
+    drop(broker);
+    // What an earlier run has left is in the store only, and so is what comes behind it.
+    let broker = start(&node, dir.path());
+    assert!(
+        block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![PENDING_SOURCE])).is_some()
+    );
+    publish(&broker, 4..=6);
+    broker.node.take_session("keeper", PENDING_SOURCE);
+    block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
+    assert_eq!(following(&broker), [4, 5, 6]);
+    broker.handle.followed("keeper", 1);
+    drop(broker);
+    let broker = start(&node, dir.path());
+    assert_eq!(following(&broker), [5, 6]);
+    assert!(block_on(broker.handle.held_sessions()).is_empty(), "the session itself has left");
+    broker.handle.followed("keeper", 2);
+    drop(broker);
+    assert!(following(&start(&node, dir.path())).is_empty());
+}
+
+#[test]
+fn what_a_node_brings_for_a_session_that_left_follows_it_also_after_a_restart() {
+    let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
+    let broker = start(&node, dir.path());
+    leave_waiting(&broker, 1);
+    assert!(
+        block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![PENDING_SOURCE])).is_some()
+    );
+    broker.node.take_session("keeper", PENDING_SOURCE);
+    block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
+    drop(broker);
+    let broker = start(&node, dir.path());
+    assert_eq!(broker.handle.pending_sources().0, [PENDING_SOURCE].into());
+    let held = Arc::new(AtomicBool::new(false));
+    let done = Done::new({
+        let held = held.clone();
+        move |outcomes: Option<Outcomes>| {
+            held.store(outcomes.is_some_and(|of| of.get(0) == Outcome::Held), Ordering::SeqCst);
+        }
+    });
+    broker.handle.receive_peer(PENDING_SOURCE, vec![forward(9, 0)], done);
+    eventually("it follows", || following(&broker) == [9]);
+    assert!(!held.load(Ordering::SeqCst), "its node keeps it until the session has it");
+    broker.handle.followed("keeper", 1);
+    eventually("it is held", || held.load(Ordering::SeqCst));
+    let (_, mark) = broker.handle.pending_sources();
+    block_on(broker.handle.settled(PENDING_SOURCE, mark));
+    drop(broker);
+    assert!(
+        start(&node, dir.path()).handle.pending_sources().0.is_empty(),
+        "everything has followed"
+    );
+}
+
+// Nobody knows any more what the new owner got: it may get it twice, but not never.
+#[test]
+fn a_copy_of_an_earlier_run_follows_the_session_as_a_whole() {
+    let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
+    let broker = start(&node, dir.path());
+    leave_waiting(&broker, 1);
+    publish(&broker, 1..=3);
+    assert!(block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![])).is_some());
+    drop(broker);
+    let broker = start(&node, dir.path());
+    block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
+    assert_eq!(following(&broker), [1, 2, 3]);
+}
+
+// The cluster port takes frames of 16 MiB.
+#[test]
+fn a_long_queue_follows_in_several_batches() {
+    let broker = TestBroker::with(|config| config.limits.inbox_bytes_max = 1 << 30);
+    leave_waiting(&broker, 1);
+    let mut publisher = Client::v5(broker.address(), "pub");
+    for id in 1..=9u16 {
+        publisher.publish(2, "t", id, &vec![0; 1_000_000]);
+        assert_eq!(publisher.read_kind(4).code(), 0);
+    }
+    let batches = block_on(broker.handle.late_batches("keeper".into(), CLAIM, vec![]));
+    assert!(batches.len() > 1 && batches.iter().all(|batch| batch.len() < 5 << 20));
+    for batch in &batches {
+        assert!(!block_on(broker.handle.take_late(batch)), "it has left");
+    }
+    block_on(broker.handle.claim_returned("keeper".into()));
+    for batch in &batches {
+        assert!(block_on(broker.handle.take_late(batch)));
+    }
+}
+
+#[test]
+fn a_late_batch_does_not_go_into_a_session_whose_next_owner_has_its_copy() {
+    let (former, owner) = (TestBroker::start(), TestBroker::start());
+    leave_waiting(&former, 2);
+    leave_waiting(&owner, 2);
+    publish(&former, 1..=1);
+    let [batch] = &block_on(former.handle.late_batches("keeper".into(), CLAIM, vec![]))[..] else {
+        panic!("one message waits");
+    };
+    assert!(block_on(owner.handle.hand_over("keeper".into(), CLAIM, vec![])).is_some());
+    assert!(!block_on(owner.handle.take_late(batch)), "it would end here");
+    block_on(owner.handle.claim_returned("keeper".into()));
+    assert!(block_on(owner.handle.take_late(batch)));
+}
+
+// A worker remembers who has had which QoS 2 message; but the copy that had it is gone.
+#[test]
+fn a_late_qos_2_message_is_not_taken_for_one_that_an_earlier_copy_of_the_session_had() {
+    let broker = TestBroker::with(|config| config.workers = 1);
+    leave_waiting(&broker, 2);
+    let mut publisher = Client::v5(broker.address(), "pub");
+    publisher.publish(4, "t", 1, b"once");
+    assert_eq!(publisher.read_kind(5).code(), 0);
+    let [batch] = &block_on(broker.handle.late_batches("keeper".into(), CLAIM, vec![]))[..] else {
+        panic!("one message waits");
+    };
+    block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
+    broker.node.take_session("keeper", 2);
+    let mut keeper = Client::dial(broker.address(), true);
+    assert_eq!(keeper.connect(&Connect::resume("keeper", 600)).body[0], 1);
+    assert!(block_on(broker.handle.take_late(batch)));
+    assert_eq!(keeper.read_publish().payload, b"once");
+    assert!(block_on(broker.handle.take_late(batch)));
+    keeper.assert_silent();
+}

@@ -1,0 +1,22 @@
+//! The broker in one process, over real sockets, with stand-ins for the rest of the node.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod alone;
+mod basics;
+mod bursts;
+mod durable;
+mod full;
+mod handle;
+mod leaving;
+mod limits;
+mod links;
+mod maintenance;
+mod malformed;
+mod moving;
+mod older;
+mod routes;
+mod rules;
+mod streams;
+mod support;
+mod transports;
+mod wills;

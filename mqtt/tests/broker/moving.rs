@@ -1,0 +1,150 @@
+//! Sessions that move between workers under load: nothing is missed, nothing repeated, the order
+//! stays (P1–P3 within one node).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::support::TestBroker;
+use crate::support::client::{Client, Connect};
+
+#[test]
+fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
+    let broker = TestBroker::with(|config| {
+        config.workers = 3;
+        // Publishers do not wait for the reader here.
+        config.limits.inbox_messages_max = 1_000_000;
+        config.limits.inbox_bytes_max = 1 << 30;
+    });
+    let address = broker.address();
+    let mut client = Client::dial(address, true);
+    client.connect(&Connect::resume("nomad", 600));
+    client.subscribe("t/#", 1);
+    let stop = Arc::new(AtomicBool::new(false));
+    let publishers: Vec<_> = (0..2u8)
+        .map(|n| {
+            let stop = stop.clone();
+            std::thread::spawn(move || {
+                let mut publisher = Client::v5(address, &format!("pub{n}"));
+                let mut count = 0u32;
+                while !stop.load(Ordering::SeqCst) {
+                    publisher.publish(2, &format!("t/{n}"), 1, &count.to_be_bytes());
+                    assert_eq!(publisher.read_kind(4).code(), 0, "message {count} of {n}");
+                    count += 1;
+                }
+                count
+            })
+        })
+        .collect();
+    let mut next = [0u32; 2];
+    let take = |client: &mut Client, next: &mut [u32; 2]| {
+        let publish = client.read_publish();
+        client.ack(4, publish.id);
+        let from = usize::from(publish.topic.as_bytes()[2] - b'0');
+        let count = u32::from_be_bytes(publish.payload.try_into().unwrap());
+        if count < next[from] {
+            assert!(publish.dup, "message {count} of {from} came twice");
+        } else {
+            assert_eq!(count, next[from], "of {from}");
+            next[from] += 1;
+        }
+    };
+    for round in 0..40 {
+        for _ in 0..20 {
+            take(&mut client, &mut next);
+        }
+        if round % 2 == 0 {
+            drop(client);
+        }
+        client = Client::dial(address, true);
+        let connack = client.connect(&Connect::resume("nomad", 600));
+        assert_eq!(connack.body[..2], [1, 0], "round {round}");
+    }
+    stop.store(true, Ordering::SeqCst);
+    let sent: Vec<u32> = publishers.into_iter().map(|thread| thread.join().unwrap()).collect();
+    while next[..] != sent[..] {
+        take(&mut client, &mut next);
+    }
+    assert_eq!(broker.handle.metrics().closed_panic.get(), 0);
+}
+
+/// The Subscription Identifier of a message that came for one subscription (MQTT 5.0 §3.3.2.3.8).
+fn subscription(properties: &[u8]) -> u8 {
+    assert_eq!((properties.len(), properties[0]), (2, 0x0b), "{properties:?}");
+    properties[1]
+}
+
+// [MQTT-4.8.2]: a session that is also a member of a shared group gets a copy for each of the two.
+#[test]
+fn a_member_that_moves_gets_what_its_group_was_sent_beside_its_own() {
+    let broker = TestBroker::with(|config| config.workers = 3);
+    let address = broker.address();
+    let mut client = Client::dial(address, true);
+    client.connect(&Connect::resume("nomad", 600));
+    for (id, filter) in [(1, "t"), (2, "$share/g/t")] {
+        client.send_subscribe(id, &[(filter, 1)], &[0x0b, id as u8]);
+        assert_eq!(client.read().id(), id);
+    }
+    let stop = Arc::new(AtomicBool::new(false));
+    let publisher = std::thread::spawn({
+        let stop = stop.clone();
+        move || {
+            let mut publisher = Client::v5(address, "pub");
+            let mut count = 0u32;
+            while !stop.load(Ordering::SeqCst) {
+                publisher.publish(2, "t", 1, &count.to_be_bytes());
+                assert_eq!(publisher.read_kind(4).code(), 0, "message {count}");
+                count += 1;
+            }
+            count
+        }
+    });
+    let mut got = [BTreeSet::new(), BTreeSet::new()];
+    let take = |client: &mut Client, got: &mut [BTreeSet<u32>; 2]| {
+        let publish = client.read_publish();
+        client.ack(4, publish.id);
+        let count = u32::from_be_bytes(publish.payload.try_into().unwrap());
+        let of = subscription(&publish.properties);
+        let first = got[usize::from(of) - 1].insert(count);
+        assert!(first || publish.dup, "message {count} came twice for subscription {of}");
+    };
+    for round in 0..60 {
+        for _ in 0..20 {
+            take(&mut client, &mut got);
+        }
+        if round % 2 == 0 {
+            drop(client);
+        }
+        client = Client::dial(address, true);
+        client.connect(&Connect::resume("nomad", 600));
+    }
+    stop.store(true, Ordering::SeqCst);
+    let sent = publisher.join().unwrap();
+    // The end of what is on its way, as a message of its own.
+    let mut last = Client::v5(address, "last");
+    last.publish(2, "t", 1, &sent.to_be_bytes());
+    assert_eq!(last.read_kind(4).code(), 0);
+    while got.iter().any(|got| !got.contains(&sent)) {
+        take(&mut client, &mut got);
+    }
+    client.assert_silent();
+    let all: BTreeSet<u32> = (0..=sent).collect();
+    for (of, got) in got.iter().enumerate() {
+        let missing: Vec<_> = all.difference(got).collect();
+        assert!(missing.is_empty(), "subscription {} never got {missing:?}", of + 1);
+    }
+}
+
+// It may hold its lease for seconds, and applies nothing any more.
+#[test]
+fn a_session_whose_node_is_dead_does_not_wait_for_that_node() {
+    let broker = TestBroker::start();
+    broker.node.add_session(2, "widow", "t");
+    broker.node.dead.store(2, Ordering::SeqCst);
+    let mut client = Client::dial(broker.address(), true);
+    let connack = client.connect(&Connect::resume("widow", 600));
+    assert_eq!(connack.body[0], 1, "the session goes on");
+    let mut publisher = Client::v5(broker.address(), "pub");
+    publisher.publish(2, "t", 1, b"x");
+    assert_eq!(client.read_publish().payload, b"x");
+}

@@ -1,0 +1,179 @@
+//! Who is trusted, in whole handshakes without a network.
+
+use std::sync::Arc;
+
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
+use rustls::{SupportedProtocolVersion, version};
+use spanmq_tls::{ClientTrust, Identity, ServerTrust, Source, certificates, explain};
+
+const VERSION_1: &str = include_str!("../data/version-1.pem");
+const VERSION_1_KEY: &str = include_str!("../data/version-1.key");
+
+struct Pair {
+    pem: String,
+    own: CertifiedKey,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+fn identity(certificate: &str, key: &str) -> CertifiedKey {
+    let (certificate, key) = (Source::Text(certificate), Source::Text(key));
+    let identity = Identity { certificate, key, password: None, authorities: None };
+    identity.load(&default_provider()).unwrap()
+}
+
+impl Pair {
+    /// As `openssl req -x509` makes it: an authority, for one host.
+    fn self_signed(names: &[&str], change: impl Fn(&mut CertificateParams)) -> Self {
+        let names: Vec<String> = names.iter().map(ToString::to_string).collect();
+        let mut params = CertificateParams::new(names).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut params);
+        let key = KeyPair::generate().unwrap();
+        let pem = params.self_signed(&key).unwrap().pem();
+        let own = identity(&pem, &key.serialize_pem());
+        Self { pem, own, issuer: Issuer::new(params, key) }
+    }
+
+    fn der(&self) -> Vec<CertificateDer<'static>> {
+        certificates(Source::Text(&self.pem)).unwrap()
+    }
+}
+
+fn trusting(authorities: Vec<CertificateDer<'static>>) -> ServerTrust {
+    ServerTrust::new(authorities, &Arc::new(default_provider())).unwrap()
+}
+
+/// A handshake: what the client and the server made of it.
+fn shake(
+    trust: ServerTrust,
+    server: &CertifiedKey,
+    client: Option<(&CertifiedKey, ClientTrust)>,
+    version: &'static SupportedProtocolVersion,
+) -> (Result<(), Error>, Result<(), Error>) {
+    let provider = Arc::new(default_provider());
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(trust));
+    let config = match &client {
+        None => builder.with_no_client_auth(),
+        Some((own, _)) => {
+            let own = SingleCertAndKey::from((*own).clone());
+            builder.with_client_cert_resolver(Arc::new(own))
+        }
+    };
+    let name = ServerName::try_from("localhost").unwrap();
+    let mut one = ClientConnection::new(Arc::new(config), name).unwrap();
+    let builder =
+        ServerConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
+    let builder = match client {
+        None => builder.with_no_client_auth(),
+        Some((_, trust)) => builder.with_client_cert_verifier(Arc::new(trust)),
+    };
+    let own = Arc::new(SingleCertAndKey::from(server.clone()));
+    let mut other = ServerConnection::new(Arc::new(builder.with_cert_resolver(own))).unwrap();
+    let (mut of_client, mut of_server) = (Ok(()), Ok(()));
+    for _ in 0..4 {
+        let mut bytes = Vec::new();
+        while one.wants_write() {
+            one.write_tls(&mut bytes).unwrap();
+        }
+        let mut unread = &bytes[..];
+        while !unread.is_empty() && of_server.is_ok() {
+            other.read_tls(&mut unread).unwrap();
+            of_server = other.process_new_packets().map(|_| ());
+        }
+        bytes = Vec::new();
+        while other.wants_write() {
+            other.write_tls(&mut bytes).unwrap();
+        }
+        let mut unread = &bytes[..];
+        while !unread.is_empty() && of_client.is_ok() {
+            one.read_tls(&mut unread).unwrap();
+            of_client = one.process_new_packets().map(|_| ());
+        }
+    }
+    (of_client, of_server)
+}
+
+const BOTH: [&SupportedProtocolVersion; 2] = [&version::TLS12, &version::TLS13];
+
+#[test]
+fn a_self_signed_server_is_trusted_by_its_own_certificate() {
+    let server = Pair::self_signed(&["localhost"], |_| {});
+    for version in BOTH {
+        let (client, _) = shake(trusting(server.der()), &server.own, None, version);
+        assert_eq!(client, Ok(()));
+    }
+}
+
+#[test]
+fn but_only_as_long_as_name_and_dates_hold_and_never_another_one() {
+    let elsewhere = Pair::self_signed(&["elsewhere"], |_| {});
+    let (client, _) = shake(trusting(elsewhere.der()), &elsewhere.own, None, &version::TLS13);
+    assert!(client.unwrap_err().to_string().contains("elsewhere"));
+    let any_name = trusting(elsewhere.der()).any_name(true);
+    assert_eq!(shake(any_name, &elsewhere.own, None, &version::TLS13).0, Ok(()));
+
+    let expired = Pair::self_signed(&["localhost"], |params| {
+        params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    });
+    let (client, _) = shake(trusting(expired.der()), &expired.own, None, &version::TLS13);
+    assert!(client.unwrap_err().to_string().contains("expired"));
+
+    let stranger = Pair::self_signed(&["localhost"], |params| {
+        params.distinguished_name.push(rcgen::DnType::CommonName, "stranger");
+    });
+    let (client, _) = shake(trusting(elsewhere.der()), &stranger.own, None, &version::TLS13);
+    assert_eq!(client, Err(rustls::CertificateError::UnknownIssuer.into()));
+}
+
+#[test]
+fn version_1_serves_where_nobody_verifies_and_where_it_is_trusted_itself() {
+    let own = identity(VERSION_1, VERSION_1_KEY);
+    for version in BOTH {
+        let anybody = ServerTrust::anybody(&default_provider());
+        assert_eq!(shake(anybody, &own, None, version).0, Ok(()));
+        let trusted = || trusting(certificates(Source::Text(VERSION_1)).unwrap());
+        assert_eq!(shake(trusted().any_name(true), &own, None, version).0, Ok(()));
+        // It has no names that could be compared.
+        let error = explain(&shake(trusted(), &own, None, version).0.unwrap_err());
+        assert!(error.contains("version 1") && error.contains("openssl x509 -req"), "{error}");
+    }
+}
+
+#[test]
+fn a_certificate_without_names_is_named_as_such() {
+    let authority = Pair::self_signed(&[], |_| {});
+    let key = KeyPair::generate().unwrap();
+    let params = CertificateParams::new(vec![]).unwrap();
+    let pem = params.signed_by(&key, &authority.issuer).unwrap().pem();
+    let own = identity(&pem, &key.serialize_pem());
+    let (client, _) = shake(trusting(authority.der()), &own, None, &version::TLS13);
+    let error = explain(&client.unwrap_err());
+    assert!(error.contains("subjectAltName=DNS:"), "{error}");
+}
+
+#[test]
+fn clients_are_trusted_in_the_same_way() {
+    let server = Pair::self_signed(&["localhost"], |_| {});
+    let client = Pair::self_signed(&[], |_| {});
+    let trust =
+        |authorities| ClientTrust::new(authorities, true, &Arc::new(default_provider())).unwrap();
+    let own = identity(VERSION_1, VERSION_1_KEY);
+    for version in BOTH {
+        let asked =
+            |key, trust| shake(trusting(server.der()), &server.own, Some((key, trust)), version);
+        assert_eq!(asked(&client.own, trust(client.der())).1, Ok(()));
+        assert!(asked(&client.own, trust(server.der())).1.is_err());
+        let pinned = certificates(Source::Text(VERSION_1)).unwrap();
+        assert_eq!(asked(&own, trust(pinned)).1, Ok(()));
+        let error = explain(&asked(&own, trust(server.der())).1.unwrap_err());
+        assert!(error.contains("version 1"), "{error}");
+    }
+}

@@ -1,0 +1,10 @@
+//! The cluster port over real sockets.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod common;
+mod enrolment;
+mod frames;
+mod pipes;
+mod runtimes;
+mod security;
+mod streams;

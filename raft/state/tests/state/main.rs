@@ -1,0 +1,8 @@
+//! The replicated state: its stored format, and replicas under random schedules.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod common;
+mod golden;
+mod homes;
+mod replicas;
+mod takeover;

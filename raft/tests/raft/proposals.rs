@@ -1,0 +1,154 @@
+//! Changes while the leadership moves.
+
+use std::{cell::Cell, time::Duration};
+
+use spanmq_raft::{RaftNode, Role, StartMode};
+use spanmq_state::{
+    AccessKind, Command, Reply, SecretText,
+    command::{
+        AccessCommand, AccessReply, SessionCommand, SessionReply, Subscription, SubscriptionChange,
+    },
+};
+
+use crate::common::{
+    PATIENCE, Site, agree, eventually, holds, put, put_once, setting, three, value,
+};
+
+fn leader_of(nodes: &[RaftNode]) -> Option<usize> {
+    nodes.iter().position(|node| node.status().role == Role::Leader)
+}
+
+/// A change that can be made once only.
+fn user(name: String) -> Command {
+    let record = SecretText::new("hash");
+    let put = AccessCommand::Put {
+        kind: AccessKind::User,
+        name: name.into(),
+        record,
+        create_only: true,
+        expected: None,
+    };
+    Command::Access(put)
+}
+
+/// Changes through one node, three at a time, until told to stop.
+async fn change(node: &RaftNode, name: usize, rounds: &Cell<u32>, stop: &Cell<bool>) {
+    while !stop.get() {
+        let round = rounds.get();
+        let change = |part: u32| {
+            let value = format!("{round}.{part}");
+            let commands =
+                vec![user(format!("{name}.{value}")), setting(&name.to_string(), &value)];
+            node.propose(commands)
+        };
+        let (first, second, third) = tokio::join!(change(0), change(1), change(2));
+        for replies in [first, second, third] {
+            let replies = replies.expect("the cluster has a majority all the time");
+            let made = matches!(replies[0], Reply::Access(AccessReply::Done { .. }));
+            assert!(made, "round {round}: {replies:?}");
+        }
+        assert_eq!(value(node, &name.to_string()), Some(format!("{round}.2")), "in order");
+        rounds.set(round + 1);
+    }
+}
+
+#[tokio::test]
+async fn changes_of_a_leader_that_is_lost_are_made_by_the_next_one_and_only_once() {
+    // Elections take seconds here, and all changes wait for them.
+    let patient = |site| Site { tune: |options| options.propose_timeout = PATIENCE, ..site };
+    let sites = ["n1", "n2", "n3"].map(Site::new).map(patient);
+    let nodes = three(&sites).await;
+    let knows_numbers = |node: &RaftNode| node.state().cluster().features() >= 3;
+    holds("all know numbered batches", || nodes.iter().all(knows_numbers)).await;
+    let (stop, rounds) = (Cell::new(false), [const { Cell::new(0) }; 3]);
+    let transfers = async {
+        for transfer in 1..=4 {
+            holds("changes are made", || rounds.iter().all(|done| done.get() > transfer * 5)).await;
+            let from = eventually("somebody leads", async || leader_of(&nodes)).await;
+            // It may have lost the leadership by itself.
+            let _ = nodes[from].transfer_leader(None).await;
+            holds("another leads", || leader_of(&nodes).is_some_and(|now| now != from)).await;
+        }
+        stop.set(true);
+    };
+    let [a, b, c] = [0, 1, 2].map(|n| change(&nodes[n], n, &rounds[n], &stop));
+    tokio::join!(a, b, c, transfers);
+    agree(&nodes.each_ref()).await;
+}
+
+/// Proposes without a pause, whatever comes of it.
+async fn go_on(node: &RaftNode, after: Duration) {
+    tokio::time::sleep(after).await;
+    loop {
+        let _ = put_once(node, "load", "x").await;
+    }
+}
+
+/// There is always a batch under way that came while the one before it was.
+#[tokio::test]
+async fn changes_that_were_given_up_hold_up_none_that_come_after_them() {
+    let hasty = |site| Site {
+        tune: |options| options.propose_timeout = Duration::from_millis(900),
+        ..site
+    };
+    let sites = ["n1", "n2", "n3"].map(Site::new).map(hasty);
+    let [first, second, third] = three(&sites).await;
+    holds("all know numbered batches", || third.state().cluster().features() >= 3).await;
+    let [a, b, c] = [0, 300, 600].map(|ms| go_on(&third, Duration::from_millis(ms)));
+    let load = async { tokio::join!(a, b, c) };
+    let outage = async {
+        first.shutdown().await;
+        second.shutdown().await;
+        drop((first, second));
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert!(put_once(&third, "k", "without a majority").await.is_err());
+        let back =
+            [sites[0].restart(StartMode::Wait).await, sites[1].restart(StartMode::Wait).await];
+        put(&third, "k", "with one").await;
+        holds("others follow", || {
+            back.iter().all(|node| value(node, "k").as_deref() == Some("with one"))
+        })
+        .await;
+    };
+    tokio::select! {
+        _ = load => panic!("it goes on for ever"),
+        () = outage => {}
+    }
+}
+
+#[tokio::test]
+async fn a_follower_gets_replies_that_do_not_fit_a_frame() {
+    let patient = |site| Site { tune: |options| options.propose_timeout = PATIENCE, ..site };
+    let sites = ["n1", "n2", "n3"].map(Site::new).map(patient);
+    let nodes = three(&sites).await;
+    let leader = eventually("somebody leads", async || leader_of(&nodes)).await;
+    let follower = &nodes[(leader + 1) % 3];
+    holds("it numbers its batches", || follower.state().cluster().features() >= 3).await;
+    holds("it is announced", || follower.state().cluster().member(follower.id()).is_some()).await;
+    let claim = Command::Session(SessionCommand::Claim {
+        client_id: "c".into(),
+        node: follower.id(),
+        clean_start: false,
+        principal: "".into(),
+        expiry_s: 3_600,
+        persistent: true,
+        will: None,
+        at_ms: 0,
+    });
+    let claimed = |reply: &Reply| match reply {
+        Reply::Session(SessionReply::Claimed { epoch, subscriptions, .. }) => {
+            (*epoch, subscriptions.len())
+        }
+        other => panic!("{other:?}"),
+    };
+    let (epoch, _) = claimed(&follower.propose(vec![claim.clone()]).await.unwrap()[0]);
+    let long = Subscription { filter: "x".repeat(64_000).into(), options: 1, id: None };
+    let changes = vec![SubscriptionChange::Put(long)];
+    let subscribe = SessionCommand::Subscriptions { client_id: "c".into(), epoch, changes };
+    follower.propose(vec![Command::Session(subscribe)]).await.unwrap();
+
+    // 19 MB, as each reply has the filter.
+    let replies = follower.propose(vec![claim; 300]).await.unwrap();
+    let once_each: Vec<_> = (1..=300).map(|number| (epoch + number, 1)).collect();
+    assert_eq!(replies.iter().map(claimed).collect::<Vec<_>>(), once_each);
+}
