@@ -1,7 +1,7 @@
 //! Where a member is. A data directory that was moved speaks for its node from another address; one
 //! that was copied does so twice, and only one of the two may.
 //!
-//! The leader decides: a member moves when nobody answers at its address any more.
+//! This is the member's side. The leader decides, in `moves`.
 
 use std::{sync::Arc, time::Duration};
 

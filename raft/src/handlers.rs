@@ -15,7 +15,7 @@ use crate::core::Core;
 use crate::leader::{self, LeaderError, LeaderRequest};
 use crate::leader_log::stopping;
 use crate::types::{NodeId, TypeConfig};
-use crate::{codec, kinds, lease_tasks};
+use crate::{codec, kinds, lease_tasks, moves};
 
 fn core_of(core: &Weak<Core>) -> Result<Arc<Core>, RequestError> {
     core.upgrade().ok_or_else(|| RequestError::failed(kinds::STOPPING, "this node is stopping"))
@@ -139,7 +139,7 @@ impl RequestHandler for Joins {
 /// A removed member does not come in again this way: if we do not know of it yet, the leader does.
 async fn moved(core: &Arc<Core>, from: &PeerId, body: &[u8]) -> Result<Bytes, RequestError> {
     // The leader may have to wait until it knows that nobody answers at the old address.
-    let limit = core.options.propose_timeout + leader::left_after(core);
+    let limit = core.options.propose_timeout + moves::left_after(core);
     match core.members().contains_key(&from.node_id.0) {
         true => ask_leader(core, LeaderRequest::Move(own_request(from, body)?), limit).await,
         false => Err(RequestError::failed(

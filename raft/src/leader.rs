@@ -16,7 +16,7 @@ use crate::core::Core;
 use crate::leader_log::{not_leader, read_index, refused, write};
 use crate::reconfigure::reconfigure;
 use crate::types::{Metrics, NodeId};
-use crate::{codec, kinds, lease_tasks};
+use crate::{codec, kinds, lease_tasks, moves};
 
 /// Pause before asking again: the port dials, an election runs.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -244,10 +244,15 @@ async fn admit(
     request: JoinRequest,
     goal: Goal,
 ) -> Result<LeaderAnswer, RequestError> {
-    check_left(core, &request).await.map_err(|refusal| refused(&refusal))?;
+    let (left, former_holder) =
+        tokio::join!(moves::check_left(core, &request), moves::former_holder(core, &request));
+    left.map_err(|refusal| refused(&refusal))?;
     let _one = core.changing.lock().await;
     read_index(core).await?;
-    let members = core.members();
+    let mut members = core.members();
+    if let Some(holder) = former_holder.and_then(|id| members.get_mut(&id)) {
+        holder.addr.clear();
+    }
     let admission =
         spanmq_membership::admit(&members, &request).map_err(|refusal| refused(&refusal))?;
     tracing::info!(node = request.node, name = %request.info.name, ?admission, "a node asks to be a member");
@@ -328,33 +333,4 @@ async fn hand_over(core: &Core, target: NodeId) -> bool {
         }
     }
     false
-}
-
-/// On the leader: whether nobody answers any more where the member was that wants to move.
-pub(crate) async fn check_left(
-    core: &Core,
-    request: &JoinRequest,
-) -> Result<(), MembershipRefusal> {
-    let Some(known) = core.members().remove(&request.node) else { return Ok(()) };
-    if request.node == core.me {
-        let here = core.info();
-        return match request.info == here {
-            true => Ok(()),
-            false => Err(MembershipRefusal::AnswersElsewhere { name: here.name, addr: here.addr }),
-        };
-    }
-    let Some(peer) = core.pool.get(PortNodeId(request.node)) else { return Ok(()) };
-    if known.addr == request.info.addr || known.instance != request.info.instance {
-        return Ok(());
-    }
-    let mut state = peer.state();
-    match tokio::time::timeout(left_after(core), state.wait_for(|state| !state.is_up())).await {
-        Ok(_) => Ok(()),
-        Err(_) => Err(MembershipRefusal::AnswersElsewhere { name: known.name, addr: known.addr }),
-    }
-}
-
-/// A connection may outlive its machine for so long.
-pub(crate) fn left_after(core: &Core) -> Duration {
-    core.options.port.dead_after + core.options.port.ping_every
 }

@@ -37,6 +37,7 @@ mod levels;
 mod log;
 mod machine;
 mod members;
+mod moves;
 mod network;
 mod node;
 mod options;

@@ -30,8 +30,11 @@ use crate::tuning::PortTuning;
 pub enum PeerState {
     /// The first dial has not ended yet.
     Connecting,
-    Up,
-
+    Up {
+        /// The address that it gives for itself; 0.1.0 gives none. A dial map or a forwarded port
+        /// makes it differ from the one that was dialled.
+        advertised: Option<String>,
+    },
     Down {
         reason: Arc<str>,
         /// It says that this node was removed from the cluster.
@@ -42,7 +45,15 @@ pub enum PeerState {
 impl PeerState {
     /// Whether requests can be sent.
     pub fn is_up(&self) -> bool {
-        matches!(self, Self::Up)
+        matches!(self, Self::Up { .. })
+    }
+
+    /// The address that it gives for itself, while it is up.
+    pub fn advertised(&self) -> Option<&str> {
+        match self {
+            Self::Up { advertised } => advertised.as_deref(),
+            _ => None,
+        }
     }
 }
 
@@ -337,7 +348,7 @@ impl Driver {
         self.stream.send_replace(StreamState::Up(Arc::clone(&client)));
         tracing::info!(node = peer.node_id.0, purpose = ?self.purpose, "peer connected");
         if let Some(public) = &self.public {
-            public.send_replace(PeerState::Up);
+            public.send_replace(PeerState::Up { advertised: peer.advertised.clone() });
         }
         let counters = &self.shared.counters;
         let reason = tokio::select! {
