@@ -12,6 +12,7 @@ use spanmq_topic::{TopicName, check_limits};
 use tokio::time::timeout;
 
 use super::fetch::{Fetched, obtain};
+use super::left::{gone, is_abandoned};
 use super::refusal::Refusal;
 use super::relay;
 use crate::codec::{self, ConnAck, Connect, Encoder};
@@ -28,7 +29,7 @@ use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
 use crate::worker::shared::Shared;
 use crate::worker::slot::ConnStart;
-use crate::worker::{Attach, WorkerCell, lane_of};
+use crate::worker::{Attach, WorkerCell, ask, lane_of};
 
 /// How long authentication, the directory and a former owner may take.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -208,6 +209,9 @@ async fn admit_inner(
     let claim = shared.clients.claim(client_id.clone()).await;
     // Whoever it waited for may have taken long; from here on its session comes to this node.
     takes_clients(shared, opened)?;
+    if is_abandoned(&opened.io) && is_connected(shared, &client_id).await {
+        return Err(SERVER_UNAVAILABLE.into());
+    }
     let claimed =
         match claim_session(worker, shared, &client, &connect, &terms, will.as_ref()).await {
             // The directory keeps the session in a home that this node had not heard of yet.
@@ -275,15 +279,11 @@ impl ConnAck {
     }
 }
 
-/// Ends when the peer has closed the connection.
-async fn gone(io: &Io<Sealed>) {
-    let mut closed = io.on_disconnect();
-    std::future::poll_fn(|cx| {
-        // Only who reads learns of the end. What a client sends behind its CONNECT waits in the buffer.
-        let _ = io.poll_read_ready(cx);
-        std::pin::Pin::new(&mut closed).poll(cx)
-    })
-    .await;
+/// Whether the client has a connection here. The caller holds its claim.
+async fn is_connected(shared: &Shared, client_id: &Arc<str>) -> bool {
+    let Some(place) = shared.clients.place(client_id) else { return false };
+    let mailbox = &shared.workers[usize::from(place.worker)];
+    ask(mailbox, move |worker| worker.has_connection(place.key)).await.unwrap_or(false)
 }
 
 /// A client id that nobody can guess, unless the node that relays the client here has made one.

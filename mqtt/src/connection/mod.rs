@@ -3,6 +3,7 @@
 pub(crate) mod accept;
 pub(crate) mod connect;
 mod fetch;
+mod left;
 mod refusal;
 pub(crate) mod relay;
 mod storm;

@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use self::boundary::Boundary;
+use super::left::abandoned;
 use crate::codec::{Connect, Disconnect, Encoder};
 use crate::net::greeting::Greeting;
 use crate::net::listener::Permit;
@@ -68,7 +69,11 @@ pub(crate) async fn elsewhere(
                     }
                 }
             };
-            return timeout(FAILOVER_LIMIT, asking).await.map_err(|_| SERVER_UNAVAILABLE);
+            return tokio::select! {
+                biased;
+                () = abandoned(&opened.io) => Err(SERVER_UNAVAILABLE),
+                taken = timeout(FAILOVER_LIMIT, asking) => taken.map_err(|_| SERVER_UNAVAILABLE),
+            };
         }
         if let Ok(Some(pipe)) = timeout(ANSWER_LIMIT, offer(shared, home, greeting)).await {
             return Ok(Some(pipe));

@@ -27,6 +27,10 @@ impl Worker {
         here.then_some(place.key)
     }
 
+    pub(crate) fn has_connection(&self, key: SlotKey) -> bool {
+        self.slots.get(key).is_some_and(|slot| slot.conn.is_some())
+    }
+
     /// All clients that are connected here, with the epochs of their sessions.
     pub(crate) fn connected(&self) -> Vec<(Arc<str>, Epoch)> {
         let open = self.slots.iter().filter(|(_, slot)| slot.conn.is_some());
