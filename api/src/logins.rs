@@ -20,8 +20,8 @@ pub(crate) struct Caller {
 
 /// A token ends then, however often it is used.
 pub(crate) const LIFE_MAX_MS: u64 = 24 * 3_600 * 1_000;
-/// The use of a token is written down at most so often.
-const RENEWED_EVERY_MS: u64 = 60_000;
+/// A renewal is a Raft entry, so it is made only if it adds this much, or a tenth of a short life.
+const RENEWAL_MIN_MS: u64 = 60_000;
 
 pub(crate) fn find_user(shared: &Shared, username: &str) -> Option<DashboardUser> {
     let found = shared.node.get(|state| DashboardUser::find(state, username));
@@ -53,8 +53,8 @@ pub(crate) async fn check(shared: &Shared, text: &str) -> ApiResult<(Caller, Rol
         return Err(ApiError::new(401, "TOKEN_TIME_OUT", "The token has expired; log in again"));
     }
     let (name, role) = (login.username.clone(), role_of(shared, &login).ok_or_else(bad)?);
-    if let Some(revision) = revision {
-        renew(shared, &id, login, revision, now);
+    if let Some(login) = renewed(login, life_ms(shared), now) {
+        store_renewal(shared, &id, login, revision);
     }
     Ok((Caller { name, login: Some(id) }, role))
 }
@@ -79,13 +79,22 @@ fn find(shared: &Shared, id: &str) -> Option<(Login, Option<Revision>)> {
     found.map(|(login, revision)| (login, Some(revision)))
 }
 
-/// In the background, at most once a minute; of several at once the revision lets one through.
-fn renew(shared: &Shared, id: &str, mut login: Login, revision: Revision, now: u64) {
-    let expires = (now + life_ms(shared)).min(login.until_ms);
-    if expires < login.expires_ms.saturating_add(RENEWED_EVERY_MS) {
+/// The login after a use at `now`, unless that extends it by too little to be stored.
+fn renewed(login: Login, life_ms: u64, now: u64) -> Option<Login> {
+    let expires_ms = (now + life_ms).min(login.until_ms);
+    let gain_ms = expires_ms.saturating_sub(login.expires_ms);
+    (gain_ms >= RENEWAL_MIN_MS.min(life_ms / 10)).then_some(Login { expires_ms, ..login })
+}
+
+/// A replicated login is stored in the background; of several at once the revision lets one through.
+fn store_renewal(shared: &Shared, id: &str, login: Login, revision: Option<Revision>) {
+    let Some(revision) = revision else {
+        // Made without a quorum, so only this node has it. It may have ended meanwhile.
+        if let Some(local) = shared.local_logins.0.lock().get_mut(id) {
+            *local = login;
+        }
         return;
-    }
-    login.expires_ms = expires;
+    };
     let put =
         put_command(AccessKind::User, token_name(id), login.to_record(), false, Some(revision));
     let node = shared.node.clone();
@@ -93,4 +102,42 @@ fn renew(shared: &Shared, id: &str, mut login: Login, revision: Revision, now: u
         // Without a quorum the next use tries again.
         let _ = node.propose(vec![spanmq_state::Command::Access(put)]).await;
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: u64 = 60_000;
+
+    /// When a login of time zero expires after a use at `now`, if that use is stored.
+    fn expiry_after_use(life_ms: u64, now: u64) -> Option<u64> {
+        let login = Login {
+            v: Login::VERSION,
+            username: "ann".into(),
+            key: String::new(),
+            issued_ms: 0,
+            expires_ms: life_ms,
+            until_ms: LIFE_MAX_MS,
+            role: None,
+        };
+        renewed(login, life_ms, now).map(|login| login.expires_ms)
+    }
+
+    #[test]
+    fn a_login_of_an_hour_is_renewed_at_most_once_a_minute() {
+        assert_eq!(expiry_after_use(60 * MINUTE, MINUTE - 1), None);
+        assert_eq!(expiry_after_use(60 * MINUTE, MINUTE), Some(61 * MINUTE));
+    }
+
+    #[test]
+    fn a_login_of_a_minute_is_renewed_before_it_expires() {
+        assert_eq!(expiry_after_use(MINUTE, MINUTE / 2), Some(MINUTE + MINUTE / 2));
+    }
+
+    #[test]
+    fn no_renewal_goes_beyond_a_day() {
+        assert_eq!(expiry_after_use(LIFE_MAX_MS - MINUTE, 10 * MINUTE), Some(LIFE_MAX_MS));
+        assert_eq!(expiry_after_use(LIFE_MAX_MS, 10 * MINUTE), None);
+    }
 }

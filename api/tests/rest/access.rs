@@ -1,9 +1,13 @@
 //! Logins, users, keys and MQTT users (A-1…A-4, D-4, A1, A2, A9).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use spanmq_api::ports::Node as _;
 use spanmq_api::{FirstAdmin, bootstrap_admin};
+use spanmq_state::command::AccessCommand;
+use spanmq_state::{AccessKind, Command, SecretText};
 
 use crate::client::Http;
 use crate::rig::{Rig, eventually};
@@ -65,10 +69,60 @@ fn a_login_gives_a_token_that_a_logout_ends_on_every_node_a2() {
     rig.stranger().bearer(&forged).get("/nodes").refused(401, "BAD_TOKEN");
 }
 
+/// The stored logins, by the names of their records.
+fn stored_logins(rig: &Rig) -> Vec<(Arc<str>, Value)> {
+    let mut logins = Vec::new();
+    rig.nodes[0].read(&mut |state| {
+        let records = state.access().iter().filter(|((_, name), _)| name.starts_with("token/"));
+        logins.extend(records.map(|((_, name), stored)| {
+            (name.clone(), serde_json::from_str(stored.record.reveal()).unwrap())
+        }));
+    });
+    logins
+}
+
+/// Dates all logins back, as if that much time had passed.
+fn pass_minutes(rig: &Rig, minutes: u64) {
+    for (name, mut login) in stored_logins(rig) {
+        for time in ["issued_ms", "expires_ms", "until_ms"] {
+            login[time] = json!(login[time].as_u64().unwrap() - minutes * 60_000);
+        }
+        let (kind, record) = (AccessKind::User, SecretText::new(login.to_string()));
+        let put = AccessCommand::Put { kind, name, record, create_only: false, expected: None };
+        rig.block_on(rig.nodes[0].propose(vec![Command::Access(put)])).unwrap();
+    }
+}
+
+/// Uses a token, and waits for its renewal, which is stored in the background.
+fn use_and_renew(rig: &Rig, caller: &Http) {
+    let before = stored_logins(rig);
+    caller.get("/nodes").expect(200);
+    eventually("the renewal", || stored_logins(rig) != before);
+}
+
 #[test]
-fn a_token_that_is_not_used_expires_a2() {
-    let rig = Rig::with(1, |config| config.token_life = Duration::ZERO);
-    with_admin(&rig).get("/nodes").refused(401, "TOKEN_TIME_OUT");
+fn a_token_expires_when_idle_for_its_lifetime_and_each_use_restarts_that_a2() {
+    let rig = Rig::with(1, |config| config.token_life = Duration::from_secs(30 * 60));
+    let (used, idle) = (with_admin(&rig), login(&rig, "admin", PASSWORD));
+    pass_minutes(&rig, 20);
+    use_and_renew(&rig, &used);
+    pass_minutes(&rig, 20);
+    idle.get("/nodes").refused(401, "TOKEN_TIME_OUT");
+    use_and_renew(&rig, &used);
+    pass_minutes(&rig, 30);
+    used.get("/nodes").refused(401, "TOKEN_TIME_OUT");
+}
+
+#[test]
+fn a_token_that_is_in_use_expires_after_a_day_a2() {
+    let rig = Rig::with(1, |config| config.token_life = Duration::from_secs(10 * 3_600));
+    let used = with_admin(&rig);
+    for _ in 0..2 {
+        pass_minutes(&rig, 8 * 60);
+        use_and_renew(&rig, &used);
+    }
+    pass_minutes(&rig, 8 * 60);
+    used.get("/nodes").refused(401, "TOKEN_TIME_OUT");
 }
 
 #[test]
