@@ -185,6 +185,8 @@ pub trait Node: Send + Sync + 'static {
     fn name(&self) -> Arc<str>;
     /// `cluster.name`.
     fn cluster_name(&self) -> Arc<str>;
+    /// The commit that its program was built from.
+    fn commit(&self) -> &str;
     /// Whether it serves clients.
     fn ready(&self) -> Result<(), String>;
     /// Alarms that stand on this node and are not in the replicated state.

@@ -85,6 +85,10 @@ impl Node for ApiPort {
         self.cluster.clone()
     }
 
+    fn commit(&self) -> &str {
+        crate::COMMIT
+    }
+
     fn ready(&self) -> Result<(), String> {
         match self.broker.is_draining() {
             true => Err("its clients are sent to other nodes, for maintenance".to_owned()),

@@ -24,11 +24,15 @@ use std::process::ExitCode;
 
 use spanmq_cli::{Exit, Program, StartArgs};
 
+/// The commit that this program was built from (`build.rs`).
+const COMMIT: &str = env!("SPANMQ_COMMIT");
+
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     spanmq_cli::run(&Program {
+        commit: COMMIT,
         start,
         check: |inputs| checked::read(inputs).map(|checked| checked.loaded),
         demo: |args| spanmq_demo::run(args, process::available_memory()),

@@ -237,6 +237,8 @@ impl Node {
         tracing::info!(
             node = %self.config.node.name.as_str(),
             cluster = %self.config.cluster.name.as_str(),
+            version = env!("CARGO_PKG_VERSION"),
+            commit = crate::COMMIT,
             members = status.members.len(),
             failures_tolerated = status.failures_tolerated,
             "ready"

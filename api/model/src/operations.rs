@@ -130,8 +130,11 @@ pub struct NodeStatus {
     pub failures_tolerated: usize,
     /// Raft index applied here.
     pub applied: u64,
-    /// Build.
+    /// Release of the program.
     pub version: String,
+    /// Commit that the program was built from, or `unknown`.
+    #[serde(default)]
+    pub commit: String,
 }
 
 /// The cluster.
@@ -186,8 +189,11 @@ pub struct NodeInfo {
     pub cluster_addr: String,
     /// REST.
     pub api_addr: String,
-    /// Build.
+    /// Release of its program.
     pub version: String,
+    /// Commit that its program was built from. Absent if it did not answer, or is older than 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
     /// Raft term it knows of. These and the following are its own words: absent when it did not
     /// answer within 5 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]

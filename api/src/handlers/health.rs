@@ -80,5 +80,6 @@ async fn status(shared: web::Data<Shared>) -> HttpResponse {
         failures_tolerated: cluster.failures_tolerated,
         applied: cluster.applied,
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: shared.node.commit().to_owned(),
     })
 }

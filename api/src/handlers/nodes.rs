@@ -274,6 +274,7 @@ fn row(member: &MemberView, facts: Option<&Facts>) -> NodeInfo {
         cluster_addr: member.cluster_addr.to_string(),
         api_addr: member.api_addr.to_string(),
         version,
+        commit: facts.and_then(|facts| facts.commit.clone()),
         term: facts.map(|facts| facts.term),
         applied: facts.map(|facts| facts.applied),
         connections: facts.map(|facts| facts.connections),

@@ -89,8 +89,8 @@ fn cluster(text: &mut Text, shared: &Shared) {
     let gauge = |text: &mut Text, name: &str, help: &str, value: f64| {
         text.add(Kind::Gauge, name, help, &[], value);
     };
-    let version = [("version", env!("CARGO_PKG_VERSION"))];
-    text.add(Kind::Gauge, "build_info", "The build; always 1.", &version, 1.0);
+    let build = [("version", env!("CARGO_PKG_VERSION")), ("commit", shared.node.commit())];
+    text.add(Kind::Gauge, "build_info", "The build; always 1.", &build, 1.0);
     let up = shared.started.elapsed().as_secs_f64();
     gauge(text, "uptime_seconds", "Since the API of this node started.", up);
     let ahead = spanmq_mqtt::ahead_of_wall_ms() as f64 / 1_000.0;

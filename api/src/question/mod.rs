@@ -65,6 +65,9 @@ pub(crate) enum Question {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Facts {
     pub(crate) version: String,
+    /// Absent from nodes before 0.3.0.
+    #[serde(default)]
+    pub(crate) commit: Option<String>,
     pub(crate) term: u64,
     pub(crate) applied: u64,
     pub(crate) connections: u64,
@@ -87,6 +90,7 @@ impl Facts {
         let broker = node.broker();
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: Some(node.commit().to_owned()),
             term: view.term,
             applied: view.applied,
             connections: u64::try_from(broker.metrics().clients.get()).unwrap_or(0),

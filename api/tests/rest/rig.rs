@@ -84,6 +84,10 @@ impl Node for TestNode {
         CLUSTER.into()
     }
 
+    fn commit(&self) -> &str {
+        "0123abc"
+    }
+
     fn ready(&self) -> Result<(), String> {
         match self.replicated.has_quorum() {
             true => Ok(()),

@@ -243,6 +243,7 @@ export interface NodeInfo {
   /** Milliseconds. */
   uptime?: number;
   version?: string;
+  commit?: string;
   cluster_addr?: string;
   api_addr?: string;
   reason?: Reason;

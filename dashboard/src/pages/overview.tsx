@@ -174,7 +174,7 @@ function NodeTable({ nodes, stats }: { nodes: NodeInfo[]; stats: NodeNumbers[] }
                 <td class="end">{inAll(numbers, "link_connections") ?? "–"}</td>
                 {hasMemory ? <td class="end">{memory(node.memory_used)}</td> : null}
                 {hasUptime ? <td class="end">{node.uptime === undefined ? "–" : showDuration(node.uptime)}</td> : null}
-                <td>{node.version || "–"}</td>
+                <td title={node.commit}>{node.version || "–"}</td>
               </tr>
             );
           })}

@@ -84,6 +84,8 @@ pub type CheckConfig = fn(&Inputs) -> Result<Loaded, ConfigErrors>;
 
 /// What the binary contributes to the commands.
 pub struct Program {
+    /// The commit that it was built from.
+    pub commit: &'static str,
     /// Runs a node.
     pub start: fn(StartArgs) -> Exit,
     pub check: CheckConfig,
@@ -93,7 +95,9 @@ pub struct Program {
 
 /// Runs the command line of this process. Help and usage errors end the process.
 pub fn run(program: &Program) -> Exit {
-    let matches = examples::complete(Cli::command()).get_matches();
+    // clap takes only static text here.
+    let version = format!("{} (commit {})", env!("CARGO_PKG_VERSION"), program.commit).leak();
+    let matches = examples::complete(Cli::command()).version(&*version).get_matches();
     let done = match Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command {
         Command::Start(args) => Ok((program.start)(*args)),
         Command::Demo(args) => match (program.demo)(&args) {
@@ -119,7 +123,7 @@ pub fn run(program: &Program) -> Exit {
         Command::Repair(args) => Ok(run_repair(&args)),
         Command::Completions(args) => Ok(run_completions(&args)),
         Command::Man(args) => Ok(run_man(&args)),
-        Command::Version(args) => Ok(run_version(&args)),
+        Command::Version(args) => Ok(run_version(&args, program.commit)),
     };
     done.unwrap_or_else(Failure::end)
 }

@@ -161,9 +161,10 @@ fn show(cluster: &Value, format: Format) -> Exit {
     }
     let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
     let mut table = Table::new();
-    table.load_preset(NOTHING).set_header(["NODE", "STATUS", "ROLE", "CLUSTER PORT", "VERSION"]);
+    let header = ["NODE", "STATUS", "ROLE", "CLUSTER PORT", "VERSION", "COMMIT"];
+    table.load_preset(NOTHING).set_header(header);
     for node in cluster["nodes"].as_array().map(Vec::as_slice).unwrap_or_default() {
-        let fields = ["node", "node_status", "role", "cluster_addr", "version"];
+        let fields = ["node", "node_status", "role", "cluster_addr", "version", "commit"];
         table.add_row(fields.map(|field| text(&node[field])));
     }
     let health = match (cluster["quorum"] == true, cluster["failures_tolerated"].as_u64()) {

@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::Exit;
 use crate::terminal::out::{self, Format};
 
-/// Prints the version.
+/// Prints the version and the commit.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -17,13 +17,15 @@ pub(crate) struct VersionArgs {
     pub output: Format,
 }
 
-pub(crate) fn run_version(args: &VersionArgs) -> Exit {
+pub(crate) fn run_version(args: &VersionArgs, commit: &str) -> Exit {
     let version = env!("CARGO_PKG_VERSION");
     let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
     match args.output {
-        Format::Table => out::print(format!("spanmq {version} ({os}, {arch})\n")),
+        Format::Table => out::print(format!("spanmq {version} ({os}, {arch}, commit {commit})\n")),
         format => {
-            let document = json!({ "name": "spanmq", "version": version, "os": os, "arch": arch });
+            let document = json!({
+                "name": "spanmq", "version": version, "commit": commit, "os": os, "arch": arch
+            });
             out::document(&document, format)
         }
     }
