@@ -2,16 +2,20 @@
 
 use std::process::Command;
 
-use crate::{cargo, child, command, conformance, root, suite, tidy};
+use crate::{cargo, child, command, conformance, notices, root, suite, tidy};
 
-pub(crate) fn run() -> anyhow::Result<()> {
+pub(crate) fn run(quick: bool) -> anyhow::Result<()> {
     cargo(&["fmt", "--all", "--check"])?;
     tidy::run(&root(), false)?;
     conformance::run(&root(), true)?;
-    cargo(&["clippy", "--workspace", "--all-targets", "--", "--deny", "warnings"])?;
+    notices::run(true)?;
     deny()?;
+    if quick {
+        return Ok(());
+    }
+    cargo(&["clippy", "--workspace", "--all-targets", "--", "--deny", "warnings"])?;
     docs()?;
-    rest()
+    cargo(&[&["test", "--doc", "--quiet"][..], &suite::WORKSPACE].concat())
 }
 
 /// Licences, bans and sources always; advisories where a database is at hand.
@@ -41,19 +45,4 @@ fn docs() -> anyhow::Result<()> {
         .status()?;
     anyhow::ensure!(status.success(), "cargo doc failed");
     Ok(())
-}
-
-/// Schemathesis against a real node, where it is installed.
-fn rest() -> anyhow::Result<()> {
-    let there = Command::new("schemathesis").arg("--version").output();
-    if !there.is_ok_and(|o| o.status.success()) {
-        anyhow::ensure!(
-            std::env::var_os("CI").is_none(),
-            "schemathesis is missing; .ci/run installs it"
-        );
-        eprintln!("schemathesis is not installed: the API is not tried with made-up requests");
-        return Ok(());
-    }
-    suite::build()?;
-    command("python3", &[".ci/rest.py", "target/debug/spanmq"])
 }

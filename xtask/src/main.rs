@@ -7,6 +7,7 @@ mod ci;
 mod conformance;
 mod cost;
 mod edges;
+mod notices;
 mod package;
 mod pgo;
 mod settings;
@@ -14,6 +15,7 @@ mod suite;
 mod tidy;
 mod tools;
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
@@ -31,13 +33,13 @@ struct Args {
 #[derive(Subcommand)]
 enum Task {
     /// Every test that needs only Rust: builds the node first, then runs the test suite.
-    Test {
-        /// Passed on to `cargo test`.
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        args: Vec<String>,
+    Test(suite::Args),
+    /// Formatting, tidy, the conformance table, licences, lints and docs.
+    Ci {
+        /// Only the checks that compile nothing.
+        #[arg(long)]
+        quick: bool,
     },
-    /// Everything `.ci/run` runs beside the tests: formatting, lints, tidy, licences, docs.
-    Ci,
     /// Instructions of the steps that every message takes, against those on file.
     Cost {
         /// Writes today's counts as the new baseline instead of comparing with it.
@@ -54,6 +56,12 @@ enum Task {
         #[arg(long)]
         update: bool,
     },
+    /// Writes the licence notices of the dependencies, which the packages include.
+    Notices {
+        /// Fails when the file on disk does not list the present dependencies.
+        #[arg(long)]
+        check: bool,
+    },
     /// Writes docs/conformance.md from the statement ids that stand beside tests.
     Conformance {
         /// Fails when the file on disk differs from what would be written.
@@ -64,11 +72,12 @@ enum Task {
 
 fn main() -> anyhow::Result<()> {
     match Args::parse().task {
-        Task::Test { args } => suite::run(&args),
-        Task::Ci => ci::run(),
+        Task::Test(args) => suite::run(&args),
+        Task::Ci { quick } => ci::run(quick),
         Task::Cost { update } => cost::run(update),
         Task::Binary(options) => binary::run(&options),
         Task::Package(args) => package::run(&args),
+        Task::Notices { check } => notices::run(check),
         Task::Tidy { update } => tidy::run(&root(), update),
         Task::Conformance { check } => conformance::run(&root(), check),
     }
@@ -86,7 +95,7 @@ fn cargo(args: &[&str]) -> anyhow::Result<()> {
 
 /// A program in the workspace, without what `cargo run` has set for xtask. The build script of `ring`
 /// watches that, so most of the workspace would be built again after each plain `cargo` command.
-fn child(program: &str) -> Command {
+fn child(program: impl AsRef<OsStr>) -> Command {
     let mut child = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();

@@ -9,17 +9,20 @@ use anyhow::{Context, ensure};
 
 use crate::arch::Arch;
 use crate::tools::{self, output};
-use crate::{binary, root};
+use crate::{binary, notices, root};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-const FILES: [(&str, &str); 6] = [
+const FILES: [(&str, &str); 8] = [
     ("deploy/systemd/spanmq.service", "usr/lib/systemd/system/spanmq.service"),
     ("deploy/systemd/spanmq.env", "usr/share/spanmq/spanmq.env"),
     ("deploy/package/spanmq.conf", "usr/share/spanmq/spanmq.conf"),
     ("deploy/spanmq.conf", "usr/share/spanmq/example.conf"),
     ("docs/operations.md", "usr/share/doc/spanmq/operations.md"),
     ("LICENSE", "usr/share/doc/spanmq/LICENSE"),
+    // Slim images leave out /usr/share/doc when they install a package.
+    ("LICENSE", "usr/share/licenses/spanmq/LICENSE"),
+    (notices::FILE, "usr/share/licenses/spanmq/THIRD-PARTY-NOTICES"),
 ];
 
 const COMPLETIONS: [(&str, &str); 4] = [
@@ -78,6 +81,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         "--binary is for one architecture; name it with --arch"
     );
     find_tools(args)?;
+    notices::run(true)?;
     let out = root().join(&args.out);
     for &arch in &args.arch {
         let binary = args.binary.clone().map_or_else(|| binary::build(arch, &args.build), Ok)?;

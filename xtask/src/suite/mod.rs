@@ -1,0 +1,73 @@
+//! `cargo xtask test`: builds the node and all tests, and runs each test in a process of its own,
+//! several at a time (docs/decisions/0027). A test that fails is not tried again.
+
+mod list;
+mod report;
+mod runner;
+
+use std::fs;
+use std::num::NonZero;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use self::runner::Runner;
+
+/// Tests with real nodes wait for about two thirds of their time.
+const JOBS_PER_CORE: usize = 3;
+/// Each job may start six nodes, so a large machine runs out of memory before it runs out of cores.
+const JOBS_MAX: usize = 24;
+/// Well above the limits of waiting in the tests, which give better errors.
+const TEST_TIME_MAX: Duration = Duration::from_secs(900);
+
+/// Options that make cargo build the node with fail points, and all tests with the same libraries.
+/// Built by itself, the node would need most libraries a second time, with other features.
+pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--features", "spanmq/testing"];
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Runs only the tests whose name, such as `cluster-tests/homes::failures::…`, contains one of these.
+    filters: Vec<String>,
+    /// Tests that run at a time [default: three for each core].
+    #[arg(short, long, value_name = "N")]
+    jobs: Option<NonZero<usize>>,
+    /// Runs each test this many times, to find one that fails only now and then.
+    #[arg(long, value_name = "N", default_value = "1")]
+    repeat: NonZero<usize>,
+    /// Runs the long tests that are marked `#[ignore]`, instead of the others.
+    #[arg(long)]
+    ignored: bool,
+    /// Builds the node and the tests, and runs nothing.
+    #[arg(long)]
+    no_run: bool,
+}
+
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    let begun = Instant::now();
+    let binaries = list::build()?;
+    eprintln!("built in {} s", begun.elapsed().as_secs());
+    if args.no_run {
+        return Ok(());
+    }
+    let mut tests = list::tests(&binaries)?;
+    let is_named = |name: &str| args.filters.iter().any(|filter| name.contains(filter));
+    tests.retain(|test| args.filters.is_empty() || is_named(&test.full_name()));
+    let skipped = tests.extract_if(.., |test| test.is_ignored != args.ignored).count();
+    ensure!(!tests.is_empty(), "no test matches {:?}; {skipped} were skipped", args.filters);
+
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let jobs = args.jobs.map_or((cores * JOBS_PER_CORE).min(JOBS_MAX), usize::from);
+    // Not in `target`, whose path may be too long for a Unix socket.
+    let folder = std::env::temp_dir().join(format!("spanmq-tests-{}", std::process::id()));
+    fs::create_dir(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    let runner = Runner { jobs, time_max: TEST_TIME_MAX, folder };
+    let queue = tests.iter().flat_map(|test| std::iter::repeat_n(test, args.repeat.get()));
+    let report = runner.run(queue.collect())?;
+    println!("{}", report.summary(skipped));
+    ensure!(
+        report.failed.is_empty(),
+        "tests failed; their files are in {}",
+        runner.folder.display()
+    );
+    Ok(fs::remove_dir_all(&runner.folder)?)
+}

@@ -1,0 +1,168 @@
+//! Runs tests as child processes, a limited number at a time, and shows their progress.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+
+use super::list::Test;
+use super::report::Report;
+
+/// A test's output. It is a file because a process that the test leaves behind would keep a pipe open.
+const OUTPUT: &str = "output";
+const POLL: Duration = Duration::from_millis(5);
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+
+pub(super) struct Runner {
+    pub(super) jobs: usize,
+    /// A test that takes longer is killed and fails.
+    pub(super) time_max: Duration,
+    /// Holds a folder for each running or failed test, with its output and its temporary files.
+    pub(super) folder: PathBuf,
+}
+
+struct Running<'a> {
+    test: &'a Test<'a>,
+    child: Child,
+    begun: Instant,
+    folder: PathBuf,
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        // It has usually ended already. Its nodes end when their standard input closes.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+impl Runner {
+    pub(super) fn run(&self, queue: Vec<&Test<'_>>) -> anyhow::Result<Report> {
+        println!("running {} tests, {} at a time", queue.len(), self.jobs);
+        let mut report = Report::new(queue.len());
+        let mut queue = queue.into_iter().enumerate();
+        let (mut running, mut shown) = (Vec::new(), Instant::now());
+        loop {
+            for (number, test) in queue.by_ref().take(self.jobs - running.len()) {
+                running.push(self.start(number, test)?);
+            }
+            let Some(oldest) = running.first() else { return Ok(report) };
+            if shown.elapsed() >= PROGRESS_EVERY {
+                shown = Instant::now();
+                println!("{}", report.progress(&oldest.test.full_name(), oldest.begun.elapsed()));
+            }
+            std::thread::sleep(POLL);
+            for mut one in std::mem::take(&mut running) {
+                if !self.collect(&mut one, &mut report)? {
+                    running.push(one);
+                }
+            }
+        }
+    }
+
+    fn start<'a>(&self, number: usize, test: &'a Test<'a>) -> anyhow::Result<Running<'a>> {
+        let folder = self.folder.join(number.to_string());
+        let file = fs::create_dir(&folder).and_then(|()| File::create(folder.join(OUTPUT)));
+        let file = file.with_context(|| format!("cannot write to {}", folder.display()))?;
+        let mut command = test.binary.command();
+        command.args(["--exact", &test.name, "--include-ignored", "--nocapture"]);
+        // The nodes' logs and data stay until the result is known.
+        command.env("TMPDIR", &folder).env("SPANMQ_KEEP", "1");
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        let child = command.spawn().with_context(|| format!("cannot start {command:?}"))?;
+        Ok(Running { test, child, begun: Instant::now(), folder })
+    }
+
+    /// Records the result of a test, if it has ended or has run out of time.
+    fn collect(&self, running: &mut Running<'_>, report: &mut Report) -> anyhow::Result<bool> {
+        let (status, took) = (running.child.try_wait()?, running.begun.elapsed());
+        if status.is_none() && took < self.time_max {
+            return Ok(false);
+        }
+        let output = String::from_utf8_lossy(&fs::read(running.folder.join(OUTPUT))?).into_owned();
+        let failure = match status {
+            None => Some(format!("killed after {} s", took.as_secs())),
+            Some(status) if !status.success() => Some(status.to_string()),
+            // A test binary also exits with 0 if the name matches nothing, or if the test exits early.
+            Some(_) if !output.contains("test result: ok. 1 passed") => {
+                Some("no result".to_owned())
+            }
+            Some(_) => None,
+        };
+        let name = running.test.full_name();
+        match &failure {
+            Some(reason) => {
+                let folder = running.folder.display();
+                println!(
+                    "FAILED {name} ({reason}); its files are in {folder}\n{}\n",
+                    output.trim()
+                );
+            }
+            // A node that is just ending may still write there; the caller removes what is left.
+            None => drop(fs::remove_dir_all(&running.folder)),
+        }
+        report.record(name, took, failure.is_none(), &output);
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+    use crate::suite::list::{Binary, Kind};
+
+    /// Behaves as the name of its test says. `meets` passes only if another test runs beside it.
+    const BINARY: &str = r#"#!/bin/sh
+case $2 in
+  fails) echo "the reason"; exit 101 ;;
+  hangs) exec sleep 600 ;;
+  exits_early) exit 0 ;;
+  meets) mkdir first 2>/dev/null || touch second; until [ -e second ]; do sleep 0.05; done ;;
+  lacks_a_tool) echo "NOT TESTED: a tool is missing" >&2 ;;
+esac
+echo "test result: ok. 1 passed; 0 failed"
+"#;
+
+    /// The report, and the outputs that are kept.
+    fn run(names: &[&str], time_max: Duration) -> anyhow::Result<(Report, Vec<String>)> {
+        let dir = tempfile::tempdir()?;
+        let (path, package) = (dir.path().join("binary"), dir.path().to_owned());
+        fs::write(&path, BINARY)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+        let binary = Binary { kind: Kind::Unit, name: "b".into(), path, package };
+        let test = |name: &&str| Test { binary: &binary, name: (*name).into(), is_ignored: false };
+        let tests: Vec<_> = names.iter().map(test).collect();
+        let runner = Runner { jobs: 2, time_max, folder: dir.path().join("tests") };
+        fs::create_dir(&runner.folder)?;
+        let report = runner.run(tests.iter().collect())?;
+        let logs = fs::read_dir(&runner.folder)?;
+        let logs = logs.map(|entry| fs::read_to_string(entry?.path().join(OUTPUT)));
+        Ok((report, logs.collect::<Result<_, _>>()?))
+    }
+
+    #[test]
+    fn a_failure_keeps_its_output_and_does_not_stop_the_other_tests() -> anyhow::Result<()> {
+        let (report, logs) = run(&["fails", "meets", "meets", "lacks_a_tool"], Duration::MAX)?;
+        assert_eq!(logs, ["the reason\n"]);
+        let summary = report.summary(5);
+        assert!(summary.contains("\nNOT TESTED: a tool is missing\n"), "{summary}");
+        assert!(summary.ends_with("FAILED b::fails\n3 passed, 1 failed, 5 skipped"), "{summary}");
+        Ok(())
+    }
+
+    #[test]
+    fn a_test_that_exits_without_a_result_fails() -> anyhow::Result<()> {
+        assert_eq!(run(&["exits_early"], Duration::MAX)?.0.failed, ["b::exits_early"]);
+        Ok(())
+    }
+
+    #[test]
+    fn a_test_that_hangs_is_killed_and_fails() -> anyhow::Result<()> {
+        assert_eq!(run(&["hangs"], Duration::from_millis(100))?.0.failed, ["b::hangs"]);
+        Ok(())
+    }
+}
