@@ -6,7 +6,8 @@ from load import Load
 
 pytestmark = pytest.mark.full
 
-RELEASED = REPOSITORY.parent / "shared/released/spanmq-0.1.0-x86_64.xz"
+# deploy/check/run puts it there.
+RELEASED = REPOSITORY / "target/released/spanmq-0.1.0"
 RELEASED_COMMIT = "60b2510"
 KEY = "export SPANMQ_API_KEY=ops SPANMQ_API_SECRET=secret-of-the-check\n"
 HEALTHY = KEY + "spanmq cluster status --wait healthy --timeout 90s"
@@ -16,7 +17,7 @@ ACCESS = """echo ops:secret-of-the-check >/etc/spanmq/keys
 
 def install_by_hand(machine, flags):
     """As the head of the released unit says."""
-    run(f"""xz -dc {RELEASED} >{machine.root}/root/spanmq
+    run(f"""cp {RELEASED} {machine.root}/root/spanmq
         git -C {REPOSITORY} archive {RELEASED_COMMIT} deploy | tar -x -C {machine.root}/root""")
     machine(f"""cd; useradd --system spanmq
         install -m 755 spanmq /usr/bin/spanmq
@@ -29,7 +30,6 @@ def install_by_hand(machine, flags):
     machine.until_serving()
 
 
-@pytest.mark.skipif(not RELEASED.exists(), reason=f"{RELEASED} is missing")
 def test_a_hand_installed_release_is_upgraded_node_by_node_under_load(boot):
     first, *others = machines = [boot() for _ in range(3)]
     install_by_hand(first, "--init")

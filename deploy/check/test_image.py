@@ -5,7 +5,7 @@ import signal
 import subprocess
 
 import pytest
-from lab import PATH, Network, child_named, eventually, run
+from lab import PATH, REPOSITORY, Network, child_named, eventually, run
 
 
 @pytest.mark.parametrize(
@@ -30,3 +30,8 @@ def test_the_image_serves_as_an_ordinary_user_and_keeps_its_volume(images, tmp_p
         os.kill(pid, signal.Signals[image.config["StopSignal"]])
         assert node.wait(60) == 0
     assert heard == "kept"
+
+
+def test_the_image_has_the_licence_notices(images):
+    notices = "usr/share/licenses/spanmq/THIRD-PARTY-NOTICES"
+    run(f"cmp {images('amd64').root}/{notices} {REPOSITORY}/deploy/package/THIRD-PARTY-NOTICES")

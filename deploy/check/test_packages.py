@@ -46,6 +46,7 @@ def test_install_serve_upgrade_remove_purge(boot, format, arch):
     first = machine.service("MainPID")
     assert machine(f"stat -c %U /proc/{first}") == "spanmq"
     machine("cd /usr/share; gzip -t man/man1/spanmq{,-link-add}.1.gz; . bash-completion/completions/spanmq")
+    machine("grep -q openraft /usr/share/licenses/spanmq/THIRD-PARTY-NOTICES")
     machine("spanmq pub -t fleet/7 -m anonymous", fails=True)
     machine("cd; " + documented("operations.md", "The first client"))
     machine("echo '# ours' >>/etc/spanmq/spanmq.conf; systemctl reload spanmq")
