@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use serde::Deserialize;
 
@@ -278,13 +279,20 @@ impl Node {
         Ok(())
     }
 
-    /// Sends a signal to the running process (SIGSTOP and SIGCONT for pauses).
+    /// Sends a signal to the running process (SIGSTOP and SIGCONT for pauses). After SIGSTOP it waits
+    /// until all threads have stopped: on a busy machine, some would still answer a request.
     ///
     /// # Errors
     /// When the node does not run.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let child = self.child.as_ref().context("the node does not run")?;
-        kill(Pid::from_raw(i32::try_from(child.id())?), signal)?;
+        let pid = Pid::from_raw(i32::try_from(child.id())?);
+        kill(pid, signal)?;
+        if signal == Signal::SIGSTOP {
+            // WNOWAIT leaves an exit status for `Child` to collect.
+            let ended_or_stopped = WaitPidFlag::WEXITED | WaitPidFlag::WSTOPPED;
+            waitid(Id::Pid(pid), ended_or_stopped | WaitPidFlag::WNOWAIT)?;
+        }
         Ok(())
     }
 

@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::{Cluster, Node, eventually};
 use nix::sys::signal::Signal;
-use nix::sys::wait::{WaitPidFlag, waitpid};
-use nix::unistd::Pid;
 
 const SETTLE: Duration = Duration::from_secs(20);
 
@@ -112,9 +110,6 @@ fn who_goes_on_elsewhere_right_behind_its_connect_is_never_refused() -> anyhow::
 /// has timed out.
 fn abandon(node: &Node, connect: &Connect) -> anyhow::Result<()> {
     node.signal(Signal::SIGSTOP)?;
-    let pid = Pid::from_raw(i32::try_from(node.pid().unwrap())?);
-    // Returns when all of its threads have stopped.
-    waitpid(pid, Some(WaitPidFlag::WUNTRACED))?;
     Client::open(node.mqtt_port(), connect.version)?.send(&connect.encode())?;
     node.signal(Signal::SIGCONT)
 }
