@@ -53,8 +53,11 @@ pub(crate) async fn check(shared: &Shared, text: &str) -> ApiResult<(Caller, Rol
         return Err(ApiError::new(401, "TOKEN_TIME_OUT", "The token has expired; log in again"));
     }
     let (name, role) = (login.username.clone(), role_of(shared, &login).ok_or_else(bad)?);
-    if let Some(login) = renewed(login, life_ms(shared), now) {
-        store_renewal(shared, &id, login, revision);
+    // A login made without a quorum is not renewed, because other nodes cannot end it.
+    if let Some(revision) = revision
+        && let Some(login) = renewed(login, life_ms(shared), now)
+    {
+        store_renewal(shared, &id, &login, revision);
     }
     Ok((Caller { name, login: Some(id) }, role))
 }
@@ -86,15 +89,8 @@ fn renewed(login: Login, life_ms: u64, now: u64) -> Option<Login> {
     (gain_ms >= RENEWAL_MIN_MS.min(life_ms / 10)).then_some(Login { expires_ms, ..login })
 }
 
-/// A replicated login is stored in the background; of several at once the revision lets one through.
-fn store_renewal(shared: &Shared, id: &str, login: Login, revision: Option<Revision>) {
-    let Some(revision) = revision else {
-        // Made without a quorum, so only this node has it. It may have ended meanwhile.
-        if let Some(local) = shared.local_logins.0.lock().get_mut(id) {
-            *local = login;
-        }
-        return;
-    };
+/// In the background; of several at once the revision lets one through.
+fn store_renewal(shared: &Shared, id: &str, login: &Login, revision: Revision) {
     let put =
         put_command(AccessKind::User, token_name(id), login.to_record(), false, Some(revision));
     let node = shared.node.clone();
