@@ -51,7 +51,7 @@ impl PeerState {
     /// The address that it gives for itself, while it is up.
     pub fn advertised(&self) -> Option<&str> {
         match self {
-            Self::Up { advertised } => advertised.as_deref(),
+            Self::Up { advertised } => advertised.as_deref().filter(|it| !it.is_empty()),
             _ => None,
         }
     }
