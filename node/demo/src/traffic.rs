@@ -218,7 +218,8 @@ fn serve(shared: &Shared, ports: &[u16], number: u8) {
             return;
         }
         let connection = MqttConnection::resume(ports[node % ports.len()], &id, SESSION_EXPIRY);
-        if connection.and_then(|c| listen(shared, c, number, &mut subscribed)).is_err() {
+        let listened = connection.and_then(|c| listen(shared, c, number, &mut subscribed));
+        if listened.is_err() || !subscribed {
             std::thread::sleep(NEXT_NODE);
         }
     }
@@ -240,6 +241,10 @@ fn listen(
         match connection.receive(Some(Instant::now() + LOOK))? {
             Some(Packet::SubAck(ack)) => {
                 *subscribed = matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]);
+                if !*subscribed {
+                    // The node had no quorum. The next connection subscribes again.
+                    break;
+                }
             }
             Some(Packet::Publish(publish)) => {
                 arrived(shared, &publish.payload);
@@ -259,4 +264,41 @@ fn arrived(shared: &Shared, payload: &[u8]) {
     let key = (u8::try_from(device).unwrap_or(u8::MAX), number);
     let latency = Duration::from_micros(micros().saturating_sub(sent));
     shared.ledger.lock().arrived(key, latency);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// Reads a packet that is shorter than 128 bytes, and returns its type.
+    fn read_packet(stream: &mut TcpStream) -> std::io::Result<u8> {
+        let mut header = [0; 2];
+        stream.read_exact(&mut header)?;
+        stream.read_exact(&mut vec![0; header[1].into()])?;
+        Ok(header[0] >> 4)
+    }
+
+    #[test]
+    fn a_service_subscribes_again_after_a_refusal() -> anyhow::Result<()> {
+        let (connect, subscribe, disconnect) = (1, 8, 14);
+        let server = TcpListener::bind("127.0.0.1:0")?;
+        let traffic = Traffic::listen(&[server.local_addr()?.port()], Arc::default())?;
+        // One more than there are services, so at least one of them has come back.
+        for stream in server.incoming().take(usize::from(CLIENTS) + 1) {
+            let mut stream = stream?;
+            stream.set_read_timeout(Some(Duration::from_secs(120)))?;
+            assert_eq!(read_packet(&mut stream)?, connect);
+            stream.write_all(&[0x20, 3, 0, 0, 0])?;
+            assert_eq!(read_packet(&mut stream)?, subscribe);
+            stream.write_all(&[0x90, 4, 0, 1, 0, 0x80])?;
+            assert_eq!(read_packet(&mut stream)?, disconnect);
+        }
+        // First, or the services would wait for its answer before they end.
+        drop(server);
+        drop(traffic);
+        Ok(())
+    }
 }
