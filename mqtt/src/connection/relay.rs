@@ -60,23 +60,25 @@ pub(crate) async fn elsewhere(
         let greeting = Greeting::new(client, connect, &opened.listener.config)
             .encode()
             .ok_or(PACKET_TOO_LARGE)?;
-        if peers.is_replicated(home) || shared.gateway_to == Some(home) {
-            let asking = async {
-                loop {
-                    match offer(shared, home, greeting.clone()).await {
-                        Some(pipe) => return Some(pipe),
-                        None => tokio::time::sleep(OFFER_PAUSE).await,
-                    }
+        let is_replicated = peers.is_replicated(home) || shared.gateway_to == Some(home);
+        let asking = async {
+            loop {
+                match offer(shared, home, greeting.clone()).await {
+                    None if is_replicated => tokio::time::sleep(OFFER_PAUSE).await,
+                    answer => return answer,
                 }
-            };
-            return tokio::select! {
-                biased;
-                () = abandoned(&opened.io) => Err(SERVER_UNAVAILABLE),
-                taken = timeout(FAILOVER_LIMIT, asking) => taken.map_err(|_| SERVER_UNAVAILABLE),
-            };
-        }
-        if let Ok(Some(pipe)) = timeout(ANSWER_LIMIT, offer(shared, home, greeting)).await {
-            return Ok(Some(pipe));
+            }
+        };
+        let limit = if is_replicated { FAILOVER_LIMIT } else { ANSWER_LIMIT };
+        let taken = tokio::select! {
+            biased;
+            () = abandoned(&opened.io) => return Err(SERVER_UNAVAILABLE),
+            taken = timeout(limit, asking) => taken,
+        };
+        match taken {
+            Ok(Some(pipe)) => return Ok(Some(pipe)),
+            _ if is_replicated => return Err(SERVER_UNAVAILABLE),
+            _ => {}
         }
         tracing::debug!(client_id = %client.client_id, home, "its node does not take the connection");
     }
