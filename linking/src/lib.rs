@@ -61,6 +61,7 @@ use spanmq_link_protocol::expiry::ExpirySettings;
 use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
+use spanmq_link_protocol::retained::SyncReport;
 use spanmq_supervisor::{Critical, Supervisor};
 
 use context::Common;
@@ -231,6 +232,12 @@ impl Linking {
             .session
             .as_ref()
             .map(|(session, _)| session.clone())
+    }
+
+    /// How far retained sync has come, if this node runs it.
+    #[must_use]
+    pub fn retained_sync(&self, link: &str) -> Option<SyncReport> {
+        self.registry.get(link)?.warnings.lock().retained_sync
     }
 
     /// An inbound connection ended.

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::retained::SyncReport;
 
 /// How long the status names an incident.
 const SHOWN: Duration = Duration::from_secs(60);
@@ -16,6 +17,8 @@ pub(crate) struct Warnings {
     incidents: Vec<(Reason, Instant)>,
     /// Of an MQTT link that is connected from this node, with what the remote cannot do.
     pub(crate) session: Option<(SessionReport, Vec<Reason>)>,
+    /// While this node compares retained messages for the cluster.
+    pub(crate) retained_sync: Option<SyncReport>,
 }
 
 impl Warnings {

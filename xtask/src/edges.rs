@@ -14,6 +14,7 @@ use serde_json::Value;
 const LAYERS: &[(&str, u8)] = &[
     ("spanmq-clock", 0),
     ("spanmq-supervisor", 0),
+    ("spanmq-tcp", 0),
     ("spanmq-text", 0),
     ("spanmq-tls", 0),
     ("spanmq-topic", 0),

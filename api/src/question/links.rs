@@ -73,6 +73,7 @@ fn starting() -> NodeReport {
         reason: None,
         since: None,
         session: None,
+        retained_sync: None,
         warnings: Vec::new(),
     }
 }
@@ -188,6 +189,7 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
             reason: Some(explain(node, &config, &ReasonWord::Disabled.into(), None)),
             since: None,
             session: None,
+            retained_sync: None,
             warnings: Vec::new(),
         });
     }
@@ -217,6 +219,7 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
         reason: reason.map(|reason| explain(node, &config, &reason, None)),
         since: since.map(rfc3339),
         session: linking.session(link),
+        retained_sync: linking.retained_sync(link),
         warnings: linking
             .warnings(link)
             .iter()

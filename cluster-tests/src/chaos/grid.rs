@@ -437,6 +437,10 @@ fn merge(a: Fault, b: Fault) -> Fault {
             (0, n) | (n, 0) => n,
             (n, m) => n.min(m),
         },
+        bytes_per_s: match (a.bytes_per_s, b.bytes_per_s) {
+            (0, n) | (n, 0) => n,
+            (n, m) => n.min(m),
+        },
     }
 }
 

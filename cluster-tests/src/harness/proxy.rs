@@ -2,14 +2,21 @@
 //! connections (N1–N6): whoever dials reaches the target through it and nothing else.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Bytes that cross a line with a bandwidth limit at a time: about one IP packet.
+const PACKET_BYTES: usize = 1_500;
+const CATCH_UP: Duration = Duration::from_millis(20);
+/// What the kernel may acknowledge for a [`FaultProxy::line`] before it has crossed.
+const LINE_BUFFER_BYTES: u32 = 16 * 1024;
 
 /// What happens to the bytes of a pair. Directions are seen from the one who dials.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -24,6 +31,8 @@ pub struct Fault {
     pub delay: Duration,
     /// At most so many bytes go on at a time; 0 = no limit.
     pub slice_bytes: usize,
+    /// The bandwidth that all connections share, in each direction; 0 = no limit.
+    pub bytes_per_s: u32,
 }
 
 impl Fault {
@@ -31,6 +40,12 @@ impl Fault {
     #[must_use]
     pub fn partition() -> Self {
         Self { hold_requests: true, hold_replies: true, ..Self::default() }
+    }
+
+    /// A slow line.
+    #[must_use]
+    pub fn bandwidth(bytes_per_s: u32) -> Self {
+        Self { bytes_per_s, ..Self::default() }
     }
 
     /// All connections are reset and stay so.
@@ -47,6 +62,39 @@ pub struct Effects {
     pub resets: AtomicU64,
     pub held_pieces: AtomicU64,
     pub bytes: AtomicU64,
+    /// Pieces that waited for bandwidth.
+    pub paced_pieces: AtomicU64,
+    /// When the line is free again: towards the target, and from it.
+    free_at: [Mutex<Option<Instant>>; 2],
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Direction {
+    Requests,
+    Replies,
+}
+
+impl Direction {
+    fn is_held(self, fault: &Fault) -> bool {
+        match self {
+            Self::Requests => fault.hold_requests,
+            Self::Replies => fault.hold_replies,
+        }
+    }
+}
+
+impl Effects {
+    /// Takes the line for `bytes`, and returns when they have crossed it.
+    fn reserve(&self, direction: Direction, bytes: usize, bytes_per_s: u32) -> Instant {
+        self.paced_pieces.fetch_add(1, Ordering::Relaxed);
+        let mut free_at =
+            self.free_at[direction as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        // A timer that fires late must not slow the line down.
+        let earliest = Instant::now() - CATCH_UP;
+        let takes = Duration::from_secs(bytes as u64) / bytes_per_s;
+        let end = free_at.map_or(earliest, |at| at.max(earliest)) + takes;
+        *free_at.insert(end)
+    }
 }
 
 /// A running proxy; dropping it closes its listener and its connections.
@@ -74,14 +122,32 @@ impl FaultProxy {
     /// # Errors
     /// When no port can be bound.
     pub fn unaimed() -> anyhow::Result<Self> {
+        Self::listen(false)
+    }
+
+    /// A proxy that buffers as little as a real line does, so that its senders notice a bandwidth limit.
+    ///
+    /// # Errors
+    /// When no port can be bound.
+    pub fn line(target: SocketAddr) -> anyhow::Result<Self> {
+        let proxy = Self::listen(true)?;
+        proxy.aim(target);
+        Ok(proxy)
+    }
+
+    fn listen(is_line: bool) -> anyhow::Result<Self> {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
+        let listener = runtime.block_on(async {
+            let socket = socket(is_line)?;
+            socket.bind(([127, 0, 0, 1], 0).into())?;
+            socket.listen(1_024)
+        })?;
         let address = listener.local_addr()?;
         let (fault, seen) = watch::channel(Fault::default());
         let effects = Arc::new(Effects::default());
         let (target, aimed) = watch::channel(None);
-        runtime.spawn(accept(listener, aimed, seen, effects.clone()));
+        runtime.spawn(accept(listener, is_line, aimed, seen, effects.clone()));
         Ok(Self { address, target, fault, effects, runtime: Some(runtime) })
     }
 
@@ -114,8 +180,17 @@ impl Drop for FaultProxy {
     }
 }
 
+fn socket(is_line: bool) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    if is_line {
+        socket.set_recv_buffer_size(LINE_BUFFER_BYTES)?;
+    }
+    Ok(socket)
+}
+
 async fn accept(
     listener: TcpListener,
+    is_line: bool,
     target: watch::Receiver<Option<SocketAddr>>,
     fault: watch::Receiver<Fault>,
     effects: Arc<Effects>,
@@ -123,12 +198,13 @@ async fn accept(
     while let Ok((near, _)) = listener.accept().await {
         effects.connections.fetch_add(1, Ordering::Relaxed);
         let target = *target.borrow();
-        tokio::spawn(connection(near, target, fault.clone(), effects.clone()));
+        tokio::spawn(connection(near, is_line, target, fault.clone(), effects.clone()));
     }
 }
 
 async fn connection(
     near: TcpStream,
+    is_line: bool,
     target: Option<SocketAddr>,
     fault: watch::Receiver<Fault>,
     effects: Arc<Effects>,
@@ -138,7 +214,9 @@ async fn connection(
         return reset(&near, &effects);
     }
     let Some(target) = target else { return reset(&near, &effects) };
-    let Ok(far) = TcpStream::connect(target).await else { return reset(&near, &effects) };
+    let Ok(far) = async { socket(is_line)?.connect(target).await }.await else {
+        return reset(&near, &effects);
+    };
     let _ = far.set_nodelay(true);
     let (mut near_read, mut near_write) = near.into_split();
     let (mut far_read, mut far_write) = far.into_split();
@@ -147,8 +225,8 @@ async fn connection(
         let _ = fault.wait_for(|f| f.reset).await;
     };
     let requests =
-        pipe(&mut near_read, &mut far_write, fault.clone(), |f| f.hold_requests, &effects);
-    let replies = pipe(&mut far_read, &mut near_write, fault.clone(), |f| f.hold_replies, &effects);
+        pipe(&mut near_read, &mut far_write, fault.clone(), Direction::Requests, &effects);
+    let replies = pipe(&mut far_read, &mut near_write, fault.clone(), Direction::Replies, &effects);
     tokio::select! {
         () = async { tokio::join!(requests, replies); } => {}
         () = broken => {
@@ -168,24 +246,30 @@ async fn pipe(
     from: &mut OwnedReadHalf,
     to: &mut OwnedWriteHalf,
     mut fault: watch::Receiver<Fault>,
-    held: fn(&Fault) -> bool,
+    direction: Direction,
     effects: &Effects,
 ) {
     let mut buffer = vec![0; 16 * 1024];
     loop {
-        let limit = match fault.borrow().slice_bytes {
-            0 => buffer.len(),
-            n => n.min(buffer.len()),
-        };
+        // The fault may change while nothing comes.
+        if from.peek(&mut [0]).await.is_err() {
+            break;
+        }
+        let Fault { slice_bytes, bytes_per_s, .. } = *fault.borrow();
+        let limits = [slice_bytes, if bytes_per_s > 0 { PACKET_BYTES } else { 0 }];
+        let limit = limits.into_iter().filter(|limit| *limit > 0).fold(buffer.len(), usize::min);
         let Ok(count @ 1..) = from.read(&mut buffer[..limit]).await else { break };
+        if bytes_per_s > 0 {
+            tokio::time::sleep_until(effects.reserve(direction, count, bytes_per_s)).await;
+        }
         let delay = fault.borrow().delay;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
-        if held(&fault.borrow()) {
+        if direction.is_held(&fault.borrow()) {
             effects.held_pieces.fetch_add(1, Ordering::Relaxed);
         }
-        if fault.wait_for(|f| !held(f)).await.is_err() {
+        if fault.wait_for(|f| !direction.is_held(f)).await.is_err() {
             break;
         }
         effects.bytes.fetch_add(count as u64, Ordering::Relaxed);

@@ -19,6 +19,26 @@ const DIRECTIONS_MAX: usize = 100_000;
 /// Trials in a row that must end the link's connection: once, it may have been the line.
 const DISPLACED_MAX: u32 = 2;
 
+/// `retained_sync` in the status of a link: the comparison that is under way, or else the last one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+pub struct SyncReport {
+    pub state: SyncState,
+    /// Topics whose value the remote has sent.
+    pub received: u64,
+    /// Values that were stored or deleted here, or sent to the remote.
+    pub repaired: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SyncState {
+    #[default]
+    Comparing,
+    Complete,
+    /// It was interrupted, or the remote has left values out. A warning says which.
+    Incomplete,
+}
+
 /// Whether the reader may log in beside the connection of an MQTT link.
 ///
 /// Some remotes derive the client id from the login. There the reader's clean session would wipe the

@@ -7,9 +7,7 @@ use actix_web::{HttpResponse, web};
 use serde_json::{Value, json};
 use spanmq_api_model::{LinkListOptions, LinkOptions};
 use spanmq_link_protocol::config::{self, LinkConfig, ParseContext, Reveal, parse_stored};
-use spanmq_link_protocol::status::{
-    Dialect, LinkStatus, MetricsReport, NodeLinkState, ReasonReport, roll_up,
-};
+use spanmq_link_protocol::status::{Dialect, MetricsReport, NodeLinkState, ReasonReport, roll_up};
 use spanmq_state::Link;
 
 use super::{dialect, is_local};
@@ -133,20 +131,20 @@ fn object(
     let mut object = parsed.to_json(Reveal::Redacted);
     let learnt =
         shared.node.get(|state| state.remotes().peer(&link.name).map_or(0, |peer| peer.routes()));
-    let LinkStatus { status, node_status, replication_status, reason, since, warnings, session } =
-        roll_up(nodes, dialect);
+    let seen = roll_up(nodes, dialect);
     let extra = json!({
         "enable": link.enable,
         "ps_actor_incarnation": link.counter,
         "paused": link.paused,
         "revision": link.revision,
-        "status": status,
-        "node_status": node_status,
-        "replication_status": replication_status,
-        "reason": reason,
-        "since": since,
-        "session": session,
-        "warnings": all_warnings(&parsed, &warnings),
+        "status": seen.status,
+        "node_status": seen.node_status,
+        "replication_status": seen.replication_status,
+        "reason": seen.reason,
+        "since": seen.since,
+        "session": seen.session,
+        "retained_sync": seen.retained_sync,
+        "warnings": all_warnings(&parsed, &seen.warnings),
         "routes": learnt,
     });
     if let (Some(object), Value::Object(extra)) = (object.as_object_mut(), extra) {

@@ -4,6 +4,7 @@ use crate::forward::ConnectionState;
 use crate::mqtt::SessionReport;
 use crate::reason::{AdviceContext, Reason, ReasonWord};
 use crate::replication::Phase;
+use crate::retained::SyncReport;
 use serde::{Deserialize, Serialize};
 use strum::{IntoStaticStr, VariantArray};
 
@@ -12,7 +13,7 @@ use strum::{IntoStaticStr, VariantArray};
 pub enum Dialect {
     /// the forwarding pool alone decides.
     Emqx,
-    /// `running` also needs replication to be online.
+    /// `running` also needs replication to be online, and waiting messages to move.
     Guide,
 }
 
@@ -99,6 +100,9 @@ pub struct NodeReport {
     /// Of an MQTT link that this node runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionReport>,
+    /// Of the node that compares retained messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_sync: Option<SyncReport>,
 }
 
 /// A node, and its report unless it did not answer in time.
@@ -135,11 +139,17 @@ pub struct LinkStatus {
     pub warnings: Vec<ReasonReport>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_sync: Option<SyncReport>,
 }
 
 const INCONSISTENT: &str = "inconsistent";
 
 impl NodeReport {
+    fn is_stalled(&self) -> bool {
+        self.reason.as_ref().is_some_and(|it| it.code == ReasonWord::BacklogStalled.as_str())
+    }
+
     /// The status word of this node.
     pub fn word(&self, dialect: Dialect) -> &'static str {
         let pool = self.pool.into();
@@ -148,6 +158,7 @@ impl NodeReport {
             Dialect::Emqx => pool,
             Dialect::Guide if !self.enabled => "stopped",
             Dialect::Guide => match (self.pool, self.replication) {
+                (PoolState::Connected, Phase::Online) if self.is_stalled() => "stalled",
                 (PoolState::Connected, Phase::Online) => "running",
                 (
                     PoolState::Connected,
@@ -170,6 +181,7 @@ pub fn roll_up(mut nodes: Vec<NodeLinkState>, dialect: Dialect) -> LinkStatus {
         }
     }
     let session = nodes.iter().find_map(|state| state.report.as_ref()?.session.clone());
+    let retained_sync = nodes.iter().find_map(|state| state.report.as_ref()?.retained_sync);
     let rows: Vec<NodeStatus> = nodes.into_iter().map(|state| row(state, dialect)).collect();
     let telling = rows.iter().find(|row| row.reason.is_some());
     LinkStatus {
@@ -179,6 +191,7 @@ pub fn roll_up(mut nodes: Vec<NodeLinkState>, dialect: Dialect) -> LinkStatus {
         since: telling.or(rows.first()).and_then(|row| row.since.clone()),
         node_status: rows,
         session,
+        retained_sync,
         warnings,
     }
 }

@@ -13,6 +13,7 @@ fn report(pool: PoolState, replication: Phase) -> NodeReport {
         since: None,
         warnings: Vec::new(),
         session: None,
+        retained_sync: None,
     }
 }
 
