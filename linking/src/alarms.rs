@@ -22,6 +22,8 @@ const POOL_PATIENCE: Duration = Duration::from_secs(5);
 /// As O-3 says.
 const REPLICATION_PATIENCE: Duration = Duration::from_secs(30);
 
+const BACKLOG: &str = "cluster_link_backlog";
+
 /// Name of an alarm → why.
 type Wanted = BTreeMap<String, String>;
 
@@ -40,6 +42,9 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
     }
     if view.trouble.is_some() {
         wanted.insert(format!("cluster_link:{link}"), text(&view.trouble));
+    }
+    if let Some(reason) = view.backlog.not_shrinking.as_ref().or(view.backlog.stalled.as_ref()) {
+        wanted.insert(format!("{BACKLOG}:{link}"), reason.to_string());
     }
     let mut actors = view.replication.values().map(|(standing, _)| standing);
     let replication = actors.find(|standing| {
@@ -91,7 +96,10 @@ fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
     let raised = raised.map(|(name, why)| AlarmCommand::Activate {
         name: name.as_str().into(),
         node,
-        message: format!("resource down: {why}").into(),
+        message: match name.starts_with(BACKLOG) {
+            true => why.as_str().into(),
+            false => format!("resource down: {why}").into(),
+        },
         details: details(name, why).into(),
         at_ms,
     });
@@ -102,7 +110,8 @@ fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
 }
 
 fn details(name: &str, why: &str) -> String {
-    serde_json::json!({ "resource_id": name, "reason": "resource_down", "cause": why }).to_string()
+    let reason = if name.starts_with(BACKLOG) { "backlog" } else { "resource_down" };
+    serde_json::json!({ "resource_id": name, "reason": reason, "cause": why }).to_string()
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_queue::{BUSY, Outcome};
 
-use crate::client::ordinary::Login;
+use crate::client::Login;
 use crate::incarnation::Incarnations;
 use crate::log_limit::LogLimit;
 use crate::ports::Ports;
@@ -47,16 +47,17 @@ impl LinkContext {
     }
 
     pub(crate) fn login(&self) -> Login {
-        Login::of(&self.link, self.common.packet_bytes_max)
+        Login::ordinary(&self.link, self.state.status.server(), self.common.packet_bytes_max)
     }
 
     /// Names an incident in the status and in the log.
     pub(crate) fn warn(&self, reason: Reason) {
-        let (event, link) = ("cluster_link_warning", self.link.name.as_str());
-        if let Some(omitted) = self.common.log_limit.admit(event, link, reason.word.as_str()) {
-            tracing::warn!(link, word = reason.word.as_str(), %reason, omitted, "{event}");
-        }
+        self.log(&reason);
         self.state.warnings.lock().add(reason);
+    }
+
+    pub(crate) fn log(&self, reason: &Reason) {
+        self.common.log_limit.warn(&self.link.name, reason);
     }
 
     /// Publishes messages of the remote in this cluster, in order, and waits until they are held.

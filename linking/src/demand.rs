@@ -14,6 +14,8 @@ use spanmq_topic::{Subscription, TopicFilter, union};
 use crate::context::LinkContext;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The longest time between two items.
+const IDLE: Duration = Duration::from_millis(250);
 /// The pause after a look is this many times its length, which bounds its share of a core.
 const PAUSE_FACTOR: u32 = 10;
 
@@ -69,36 +71,33 @@ pub(crate) fn all(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
     if wanted.len() > 1_000 { union(&wanted).effective } else { wanted }
 }
 
-/// What `look` finds at first, and each time that it finds something else.
+/// Yields what `look` finds at first, and each time that it finds something else. Each item, also the
+/// empty ones in between, has the time as of which the last finding holds.
 pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
     context: Arc<LinkContext>,
     look: fn(&LinkContext, &State) -> T,
-) -> impl Stream<Item = T> {
+) -> impl Stream<Item = (Instant, Option<T>)> {
     let applied = context.common.ports.cluster.applied();
     stream::unfold(
         (context, applied, None, None, Duration::ZERO),
-        move |(context, mut applied, mut seen, last, mut pause)| async move {
-            loop {
-                tokio::time::sleep(std::mem::replace(&mut pause, PAUSE_MIN)).await;
-                let cluster = &context.common.ports.cluster;
-                let changed =
-                    |state: &State| (seen != Some(version(&context, state))).then(|| state.clone());
-                let Some(state) = cluster.get(changed) else {
-                    applied.changed().await.ok()?;
-                    continue;
-                };
-                seen = Some(version(&context, &state));
-                let looking = context.clone();
-                let timed = move || {
-                    let began = Instant::now();
-                    (look(&looking, &state), began.elapsed())
-                };
-                let (found, took) = tokio::task::spawn_blocking(timed).await.ok()?;
-                pause = PAUSE_MIN.max(took * PAUSE_FACTOR);
-                if last.as_ref() != Some(&found) {
-                    return Some((found.clone(), (context, applied, seen, Some(found), pause)));
-                }
-            }
+        move |(context, mut applied, seen, last, pause)| async move {
+            tokio::time::sleep(pause).await;
+            let (cluster, as_of) = (&context.common.ports.cluster, Instant::now());
+            let changed =
+                |state: &State| (seen != Some(version(&context, state))).then(|| state.clone());
+            let Some(state) = cluster.get(changed) else {
+                tokio::time::timeout(IDLE, applied.changed()).await.unwrap_or(Ok(())).ok()?;
+                return Some(((as_of, None), (context, applied, seen, last, PAUSE_MIN)));
+            };
+            let (seen, looking) = (Some(version(&context, &state)), context.clone());
+            let timed = move || {
+                let began = Instant::now();
+                (look(&looking, &state), began.elapsed())
+            };
+            let (found, took) = tokio::task::spawn_blocking(timed).await.ok()?;
+            let news = (last.as_ref() != Some(&found)).then(|| found.clone());
+            let pause = PAUSE_MIN.max(took * PAUSE_FACTOR);
+            Some(((as_of, news), (context, applied, seen, Some(found), pause)))
         },
     )
 }

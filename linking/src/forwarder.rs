@@ -8,30 +8,30 @@ use std::time::{Duration, Instant};
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
 use hashbrown::HashMap;
-use ntex_mqtt::v5::codec::ConnectAck;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::forward::{
-    CONNECT_LIMIT, Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
-    Forwarder as Machine, Item, Outcome, payload_max,
+    Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
+    Forwarder as Machine, Item, Outcome, UNACKNOWLEDGED, payload_max,
 };
 use spanmq_link_protocol::ids::{NodeHash, forwarder};
-use spanmq_link_protocol::message::{
-    BUNDLE_OFFER, Bundle, COMPACT_OFFER, MessageRecord, Qos, in_terms, read_codes,
-};
+use spanmq_link_protocol::line::Progress;
+use spanmq_link_protocol::message::{Bundle, MessageRecord, Qos, in_terms, read_codes};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
 use crate::buffer::LinkBuffer;
-use crate::client::{self, ConnectSpec, Connected, Incoming, Wire};
+use crate::client::{self, Connected, Greeting, Login, Packet, Wire};
 use crate::log_limit::LogLimit;
 use crate::status::Status;
 use crate::timer::{self, Timed, Timers};
+use crate::warnings::Warnings;
 
 /// When to look again whether a full connection has room, or what has waited may go on.
-const PAUSE: Duration = Duration::from_millis(5);
+/// The pause doubles while the line stays full.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(160));
 
 /// What a forwarder is started with; it builds all its state from this, also after a panic.
 #[derive(Clone)]
@@ -42,6 +42,7 @@ pub(crate) struct ForwarderParts {
     /// Number in the pool, from 1.
     pub(crate) number: u32,
     pub(crate) status: Arc<Status>,
+    pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
     /// Of the buffer's lanes, for which this connection was made.
     pub(crate) generation: u64,
@@ -78,6 +79,11 @@ pub(crate) struct ForwardActor {
     payload_max: usize,
     /// Messages wanted as soon as the connection has room for more bytes.
     postponed: usize,
+    pause: Duration,
+    /// Messages of QoS 0 that this step has written.
+    untracked: usize,
+    /// [`Machine::departing`], as the status knows it.
+    departing: usize,
 }
 
 impl ForwardActor {
@@ -104,6 +110,9 @@ impl ForwardActor {
             bundle_qos: Qos::AtMostOnce,
             payload_max: 0,
             postponed: 0,
+            pause: PAUSES.0,
+            untracked: 0,
+            departing: 0,
             parts,
         }
     }
@@ -117,13 +126,24 @@ impl ForwardActor {
         let mut events = std::collections::VecDeque::from([event]);
         // A fetch answers at once; going around in a loop keeps the stack flat.
         while let Some(event) = events.pop_front() {
+            let departing = self.machine.departing() as u64;
             let commands = self.machine.handle(now, event);
+            if self.machine.state().0 != ConnectionState::Connected {
+                self.parts.status.failed(ReasonWord::ConnectionLost.as_str(), departing);
+            }
             self.settle(&commands);
             for command in commands {
+                // What a fetch has brought is written before the next one asks the line for room.
+                if matches!(command, Command::Fetch { .. }) {
+                    self.flush();
+                }
                 events.extend(self.perform(command, now, ctx));
             }
         }
-        self.send(ctx);
+        self.flush();
+        if std::mem::replace(&mut self.departing, self.machine.departing()) != self.departing {
+            self.parts.status.departing(self.parts.number, self.departing);
+        }
         let counters = self.machine.counters();
         self.parts.status.counted(self.parts.number, &counters, &mut self.shown);
         let wanted = self.machine.connections_wanted();
@@ -139,21 +159,23 @@ impl ForwardActor {
         ctx: &mut Context<Self>,
     ) -> Option<Event> {
         match command {
-            Command::Connect { attempt } => {
+            Command::Connect { .. } => {
                 self.forget_answers();
-                let link = self.parts.link.clone();
-                let node = NodeHash::of(&self.parts.node);
-                let client_id = forwarder(&link.clientid, &node, self.parts.number);
-                let breaker = self.parts.status.breaker();
-                let spec = ConnectSpec::new(link, client_id, breaker);
-                client::connect(self, ctx, spec, attempt, CONNECT_LIMIT);
+                let ForwarderParts { link, node, number, status, .. } = &self.parts;
+                let client_id = forwarder(&link.clientid, &NodeHash::of(node), *number);
+                let login = Login::link_protocol(link, status.server(), client_id);
+                client::connect(self, ctx, login, async {});
             }
-            Command::Fetch { count } => return self.fetch(count, ctx),
+            Command::Fetch { count } => return self.fetch(count, now, ctx),
             // A new connection has no session, so a repeat is a first PUBLISH there: DUP stays 0 (W-32).
-            Command::Publish { item, carrier_qos, .. } => {
-                self.publish(&item, carrier_qos, now, ctx);
-            }
+            Command::Publish { item, carrier_qos, .. } => self.publish(&item, carrier_qos, now),
             Command::TooLarge { item, payload_max } => self.log_too_large(&item, payload_max),
+            Command::Unacknowledged { item } => {
+                let reason =
+                    Reason::with_detail(ReasonWord::PublishUnacknowledged, &topic_of(&item));
+                self.parts.log_limit.warn(&self.parts.link.name, &reason);
+                self.parts.warnings.lock().add(reason);
+            }
             // Settled together before; that removes each item, and nothing is left to trim.
             Command::Settle { .. } | Command::Trim { .. } => {}
             Command::Close => self.wire.close(),
@@ -162,17 +184,20 @@ impl ForwardActor {
         None
     }
 
-    /// QoS 0 has no window, so a remote that reads slowly is seen only in the output buffer: while
-    /// that is full, messages stay in the link's buffer, where they are bounded and counted.
-    fn fetch(&mut self, count: usize, ctx: &mut Context<Self>) -> Option<Event> {
-        let is_full = self.wire.link.as_ref().is_some_and(client::Link::is_full);
+    /// While the line is full, messages stay in the link's buffer, where they are bounded and counted, and
+    /// can expire. `now` is the machine's: by a later clock, an expired message would seem to have time left.
+    fn fetch(&mut self, count: usize, now: Instant, ctx: &mut Context<Self>) -> Option<Event> {
+        let room = self.wire.connection.as_ref().map_or(usize::MAX, |it| it.room());
         let (generation, queue) = (self.parts.generation, self.queue());
-        let fetch = || self.parts.buffer.lock().fetch(generation, queue, count, Instant::now());
-        let Some(mut items) = (!is_full).then(fetch).flatten() else {
+        let fetch = || self.parts.buffer.lock().fetch(generation, queue, (count, room), now);
+        let fetched = (room > 0).then(fetch).flatten();
+        let pause = if room > 0 { PAUSES.0 } else { self.pause };
+        self.pause = if room > 0 { PAUSES.0 } else { PAUSES.1.min(pause * 2) };
+        let Some(mut items) = fetched else {
             if self.postponed == 0 {
-                ctx.run_later(PAUSE, |actor, ctx| {
-                    let count = std::mem::take(&mut actor.postponed);
-                    if let Some(event) = actor.fetch(count, ctx) {
+                ctx.run_later(pause, |actor, ctx| {
+                    let (count, now) = (std::mem::take(&mut actor.postponed), Instant::now());
+                    if let Some(event) = actor.fetch(count, now, ctx) {
                         actor.step(event, ctx);
                     }
                 });
@@ -189,13 +214,14 @@ impl ForwardActor {
     }
 
     /// Messages that leave in one step travel together, where the remote reads that.
-    fn publish(&mut self, item: &Item, qos: Qos, now: Instant, ctx: &mut Context<Self>) {
+    fn publish(&mut self, item: &Item, qos: Qos, now: Instant) {
         let joins = self.reads_bundles && self.bundle_qos == qos;
         if !(joins && self.bundle.add(&item.payload, self.payload_max)) {
-            self.send(ctx);
+            self.send();
             self.bundle_qos = qos;
             self.bundle.add(&item.payload, self.payload_max);
         }
+        self.untracked += usize::from(qos == Qos::AtMostOnce);
         if qos != Qos::AtMostOnce {
             // Empty but after a reconnect.
             let before = match self.sent_before.is_empty() {
@@ -206,19 +232,31 @@ impl ForwardActor {
         }
     }
 
-    fn send(&mut self, ctx: &mut Context<Self>) {
+    fn flush(&mut self) {
+        self.send();
+        let count = std::mem::take(&mut self.untracked);
+        self.wire.connection.iter().for_each(|connection| connection.track(count));
+    }
+
+    /// Counts the messages of QoS 0 that have left this machine.
+    fn count_departed(&mut self, ctx: &mut Context<Self>) {
+        let count = self.wire.connection.as_ref().map_or(0, |it| it.departed());
+        if count > 0 {
+            self.step(Event::Departed(count), ctx);
+        }
+    }
+
+    fn send(&mut self) {
         if self.bundle.count() == 0 {
             return;
         }
         let id = (!self.bundled.is_empty())
             .then(|| client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id)));
         self.waiting.extend(id.map(|id| (id, std::mem::take(&mut self.bundled))));
-        let (link, payload) = (self.wire.link.as_ref(), self.bundle.payload());
-        let result = link.map_or(Ok(()), |link| link.forward(&self.topic, id, payload));
-        self.bundle.clear();
-        if let Err(reason) = result {
-            ctx.notify(Broken(reason));
+        if let Some(connection) = &self.wire.connection {
+            connection.forward(&self.topic, id, self.bundle.payload());
         }
+        self.bundle.clear();
     }
 
     /// The connection is gone, and with it the answers that it owed.
@@ -233,7 +271,11 @@ impl ForwardActor {
         for command in commands {
             let Command::Settle { seq, outcome } = command else { continue };
             if let Outcome::Refused(code @ 0x80..) = outcome {
-                self.parts.status.failed(ReasonWord::from_ack(*code).as_str());
+                let word = match *code {
+                    UNACKNOWLEDGED => ReasonWord::PublishUnacknowledged,
+                    code => ReasonWord::from_ack(code),
+                };
+                self.parts.status.failed(word.as_str(), 1);
             }
             if !self.sent_before.is_empty() {
                 self.sent_before.remove(seq);
@@ -248,10 +290,7 @@ impl ForwardActor {
     fn log_too_large(&self, item: &Item, payload_max: usize) {
         let (event, link) = ("cluster_link_message_too_large", self.parts.link.name.as_str());
         let Some(omitted) = self.parts.log_limit.admit(event, link, "") else { return };
-        let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-        let record = MessageRecord::decode(item.payload.clone(), limits);
-        let topic = record.map(|record| record.message.topic).unwrap_or_default();
-        let bytes = item.payload.len();
+        let (topic, bytes) = (topic_of(item), item.payload.len());
         tracing::warn!(
             link,
             ?topic,
@@ -294,11 +333,19 @@ impl ForwardActor {
     }
 }
 
+fn topic_of(item: &Item) -> Arc<str> {
+    let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
+    let record = MessageRecord::decode(item.payload.clone(), limits);
+    record.map(|record| record.message.topic).unwrap_or_default()
+}
+
 impl Actor for ForwardActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(Duration::from_secs(1), |actor, _| {
+        ctx.run_interval(Duration::from_secs(1), |actor, ctx| {
+            client::check(actor, ctx);
+            actor.count_departed(ctx);
             let (state, reason) = actor.machine.state();
             actor.show(state, reason.cloned());
         });
@@ -325,13 +372,10 @@ impl Connected for ForwardActor {
         &mut self.wire
     }
 
-    fn on_open(&mut self, connack: &ConnectAck, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, Greeting { remote, offers, .. }: Greeting, ctx: &mut Context<Self>) {
         let (receive_maximum, maximum_packet_size) =
-            (Some(connack.receive_max.get()), connack.max_packet_size);
-        let offers = |(name, value): (&str, &str)| {
-            connack.user_properties.iter().any(|(n, v)| &**n == name && &**v == value)
-        };
-        (self.reads_compact, self.reads_bundles) = (offers(COMPACT_OFFER), offers(BUNDLE_OFFER));
+            (remote.receive_maximum, remote.maximum_packet_size);
+        (self.reads_compact, self.reads_bundles) = (offers.reads_compact, offers.reads_bundles);
         let packet_max = maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         self.payload_max = payload_max(packet_max, &self.topic);
         self.parts.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
@@ -342,19 +386,21 @@ impl Connected for ForwardActor {
     }
 
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>) {
+        self.count_departed(ctx);
         self.forget_answers();
         self.step(Event::Lost(reason), ctx);
     }
 
-    fn on_incoming(&mut self, packet: Incoming, ctx: &mut Context<Self>) {
-        self.on_batch(vec![packet], ctx);
+    fn on_progress(&mut self, progress: Progress, ctx: &mut Context<Self>) {
+        self.step(Event::Progress(progress), ctx);
     }
 
-    fn on_batch(&mut self, packets: Vec<Incoming>, ctx: &mut Context<Self>) {
+    fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
+        self.count_departed(ctx);
         let now = Instant::now();
         let (mut acks, mut latencies) = (Vec::new(), Vec::new());
         for packet in packets {
-            let Incoming::Ack { id, code, codes } = packet else { continue };
+            let Packet::PubAck { id, code, codes } = packet else { continue };
             let Some(sent) = self.waiting.remove(&id) else { continue };
             let codes = codes.and_then(|codes| read_codes(&codes, sent.len()));
             for (place, (seq, at)) in sent.into_iter().enumerate() {
@@ -370,19 +416,6 @@ impl Connected for ForwardActor {
             self.parts.status.answered(acks.iter().map(|(_, code)| *code));
             self.step(Event::Acks(acks), ctx);
         }
-    }
-}
-
-/// The connection did not take a packet.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Broken(Reason);
-
-impl Handler<Broken> for ForwardActor {
-    type Result = ();
-
-    fn handle(&mut self, Broken(reason): Broken, ctx: &mut Context<Self>) {
-        client::lose(self, ctx, reason);
     }
 }
 
@@ -423,6 +456,7 @@ impl Handler<StopForwarding> for ForwardActor {
     type Result = ();
 
     fn handle(&mut self, _: StopForwarding, ctx: &mut Context<Self>) {
+        self.count_departed(ctx);
         self.step(Event::Stop, ctx);
         self.wire.close();
         ctx.stop();

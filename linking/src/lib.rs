@@ -31,8 +31,10 @@ mod reconciler;
 mod registry;
 mod replicator;
 mod retained;
+mod standing;
 mod status;
 mod store;
+mod subacks;
 mod timer;
 mod upstream;
 mod warnings;
@@ -47,7 +49,8 @@ pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
-pub use status::{LatencyView, Standing, Status, StatusView};
+pub use standing::Standing;
+pub use status::{LatencyView, Status, StatusView};
 pub use store::{Batch, Outbound};
 
 use std::path::PathBuf;
@@ -63,13 +66,14 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_link_protocol::retained::SyncReport;
 use spanmq_supervisor::{Critical, Supervisor};
+use spanmq_topic::Subscription;
 
 use context::Common;
 use expiry::ExpiryWatch;
 use heartbeats::Heartbeats;
 use incarnation::Incarnations;
 use log_limit::LogLimit;
-use ports::Ports;
+use ports::{BoxFuture, LocalPublish, Ports};
 use reconciler::{Configure, Heard, Reconciler, StopAll};
 use registry::Registry;
 use store::Store;
@@ -111,6 +115,7 @@ pub struct Linking {
     expiry_watch: Arc<ExpiryWatch>,
     heartbeats: Arc<Heartbeats>,
     reconciler: Addr<Reconciler>,
+    publish: Arc<dyn LocalPublish>,
     runtime: tokio::runtime::Handle,
     actor_ttl: Duration,
 }
@@ -168,6 +173,7 @@ impl Linking {
         });
         let heartbeats = Arc::new(Heartbeats::default());
         Ok(Self {
+            publish: ports.publish.clone(),
             upstream: Upstream::new(
                 config.cluster.clone(),
                 registry.clone(),
@@ -219,7 +225,29 @@ impl Linking {
 
     /// Answers what another node has sent with [`ports::Cluster::ask`].
     pub async fn answer(&self, request: bytes::Bytes) -> bytes::Bytes {
-        mqtt_link::relay::answer(&self.registry, request).await.unwrap_or_default().into()
+        mqtt_link::relay::answer(&self.registry, &*self.publish, request)
+            .await
+            .unwrap_or_default()
+            .into()
+    }
+
+    /// None if no link that is online covers one of these subscriptions. Otherwise it ends when the remotes
+    /// know them (true), or after a second. `session` is the client id of a persistent session.
+    #[must_use]
+    pub fn announced(
+        &self,
+        session: Option<&str>,
+        subscriptions: &[Subscription],
+    ) -> Option<BoxFuture<bool>> {
+        let mut suback = None;
+        for subscription in subscriptions {
+            let local = || replicator::local(subscription, session);
+            self.registry.coverage.hold(subscription.filter(), local, &mut suback);
+        }
+        let (_, mut released) = suback?;
+        Some(Box::pin(async move {
+            tokio::time::timeout(subacks::HOLD_MAX, released.recv()).await.is_ok()
+        }))
     }
 
     /// The session of an MQTT link, if it is connected from this node.
@@ -385,7 +413,7 @@ impl Linking {
         })
     }
 
-    /// Tries a configuration step by step, at most for ten seconds, and leaves nothing behind but an
+    /// Tries a configuration step by step, for ten seconds and a few round trips, and leaves nothing behind but an
     /// actor without routes that the remote forgets after its TTL.
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
         let asked = self.reconciler.send(reconciler::Probe(config)).await;
@@ -407,14 +435,13 @@ impl Linking {
     }
 }
 
-/// The thread of the link actors: an ntex system, because their MQTT clients need its driver. It ends
-/// the process when their reconciler is gone: nothing would follow the list of links any more.
+/// The thread of the link actors. It ends the process when their reconciler is gone: nothing would
+/// follow the list of links any more.
 fn start_actors(common: Common) -> std::io::Result<Addr<Reconciler>> {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("links-0".into()).spawn(move || {
-        let system = ntex_rt::System::build().name("links").disable_signals();
         let critical = Critical("the thread of the links");
-        system.build(ntex_net::DefaultRuntime).block_on(async move {
+        actix::System::new().block_on(async move {
             let reconciler = Reconciler::new(common).start();
             let _ = sender.send(reconciler.clone());
             while reconciler.connected() {

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use spanmq_link_protocol::reason::Reason;
 
 const PERIOD: Duration = Duration::from_secs(60);
 /// Names come from topics of strangers, so the table is bounded; beyond it nothing is logged until
@@ -20,6 +21,14 @@ pub(crate) struct LogLimit {
 }
 
 impl LogLimit {
+    /// Logs a warning of a link's status.
+    pub(crate) fn warn(&self, link: &str, reason: &Reason) {
+        let (event, word) = ("cluster_link_warning", reason.word.as_str());
+        if let Some(omitted) = self.admit(event, link, word) {
+            tracing::warn!(link, word, %reason, omitted, "{event}");
+        }
+    }
+
     /// Whether to write the line now, and how many like it were left out since the last one.
     pub(crate) fn admit(&self, event: &'static str, link: &str, reason: &str) -> Option<u64> {
         self.admit_at(Instant::now(), event, link, reason)

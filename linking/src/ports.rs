@@ -62,6 +62,10 @@ pub trait LocalPublish: Send + Sync + 'static {
     /// one outcome each, when all are known, on any thread.
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes);
 
+    /// Whether a connected subscriber on this node has half a queue of messages, some of them of `link`.
+    /// One that has lost messages already does not count.
+    fn is_behind(&self, link: Arc<str>) -> BoxFuture<bool>;
+
     /// Publishes an answer of the upstream under its topic, QoS 1 (W-2).
     fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes);
 }
@@ -74,6 +78,9 @@ pub struct NoQuorum;
 pub trait Learnt: Send + Sync + 'static {
     /// Replies in the order of the commands, once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, NoQuorum>>;
+
+    /// Ends when a publish on any node finds the routes that this node has now, or when that takes too long.
+    fn routes_visible(&self) -> BoxFuture<()>;
 }
 
 /// What the leader knows and does for all nodes.
@@ -104,6 +111,9 @@ pub trait Leader: Send + Sync + 'static {
 
     /// Whether any actor of a remote lives in this cluster.
     fn is_heard(&self, remote: &str) -> bool;
+
+    /// How many nodes of a remote have an actor in this cluster.
+    fn remote_nodes(&self, remote: &str) -> usize;
 
     /// Remotes whose routes are held as stale.
     fn held_remotes(&self) -> Vec<String>;

@@ -6,18 +6,17 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use futures_util::{StreamExt, pin_mut};
-use ntex_mqtt::v5::codec::ConnectAck;
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_link_protocol::ids::NodeHash;
+use spanmq_link_protocol::ids::{NodeHash, PROBE_ACTOR};
 use spanmq_link_protocol::message::{ActorInit, ControlOp, InitResult, PROTOCOL_VERSION};
+use spanmq_link_protocol::mqtt::Remote;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
-use crate::client::{ConnectSpec, Failed, Incoming, Link, Outgoing, Stage, millis, open, packets};
+use crate::client::{Connection, Failed, Login, Opened, Packet, Purpose, Stage, millis, open};
 
-/// Never more.
+/// For all steps, on top of their round trips.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
 
 /// What the remote allows, from its CONNACK (W-6).
@@ -35,6 +34,18 @@ pub struct PeerLimits {
     pub retain_available: bool,
 }
 
+impl From<&Remote> for PeerLimits {
+    fn from(remote: &Remote) -> Self {
+        Self {
+            receive_maximum: remote.receive_maximum.unwrap_or(u16::MAX),
+            maximum_packet_size: remote.maximum_packet_size,
+            server_keep_alive: remote.keepalive_s,
+            maximum_qos: remote.maximum_qos,
+            retain_available: remote.retain_available,
+        }
+    }
+}
+
 /// How far a test got.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProbeReport {
@@ -48,6 +59,12 @@ pub struct ProbeReport {
     pub warnings: Vec<Reason>,
 }
 
+impl From<Failed> for ProbeReport {
+    fn from(Failed { done, stage, took_ms, reason }: Failed) -> Self {
+        Self { done, failed: Some((stage, took_ms, reason)), ..Self::default() }
+    }
+}
+
 impl ProbeReport {
     pub(crate) fn stopped() -> Self {
         let reason = Reason::with_detail(ReasonWord::ConnectionLost, "this node is stopping");
@@ -56,34 +73,20 @@ impl ProbeReport {
 }
 
 pub(crate) async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> ProbeReport {
-    let begun = Instant::now();
     // The prefix stays, because rules of the remote look at it; the rest is nobody else's.
     let (hash, random) = (NodeHash::of(node), rand::random::<u32>());
     let client_id = format!("{}:probe:{}:{random:08x}", link.clientid, hash.as_str());
-    let spec = ConnectSpec::new(link.clone(), client_id, Arc::default());
-    let opened = match open(&spec, LIMIT).await {
+    let login = Login::link_protocol(&link, Arc::default(), client_id).within(LIMIT);
+    let Opened { connection, remote, stages, .. } = match open(&login).await {
         Ok(opened) => opened,
-        Err(Failed { done, stage, took_ms, reason }) => {
-            return ProbeReport {
-                done,
-                failed: Some((stage, took_ms, reason)),
-                ..ProbeReport::default()
-            };
-        }
+        Err(failed) => return failed.into(),
     };
-    let mut report = ProbeReport {
-        done: opened.stages,
-        limits: Some(limits(&opened.connack)),
-        ..ProbeReport::default()
-    };
-    let sender = Link::new(opened.io.get_ref(), opened.codec.clone());
-    let incoming = packets(opened.io, opened.codec);
-    pin_mut!(incoming);
-    let actor = format!("probe-{node}");
-    let left = LIMIT.saturating_sub(begun.elapsed());
+    let mut report =
+        ProbeReport { done: stages, limits: Some((&remote).into()), ..ProbeReport::default() };
+    let actor = format!("{PROBE_ACTOR}{node}");
     let mut step = (Stage::Suback, Instant::now());
-    let asking = ask(&link, cluster, &actor, &sender, incoming, &mut step, &mut report.done);
-    let result = tokio::time::timeout(left, asking).await;
+    let asking = ask(&link, cluster, &actor, &connection, &mut step, &mut report.done);
+    let result = tokio::time::timeout(login.time_left(), asking).await;
     let (stage, since) = step;
     match result {
         Ok(Ok(())) => report.done.push((stage, millis(since))),
@@ -93,18 +96,8 @@ pub(crate) async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> P
             report.failed = Some((stage, millis(since), reason));
         }
     }
-    sender.disconnect();
+    connection.disconnect();
     report
-}
-
-fn limits(connack: &ConnectAck) -> PeerLimits {
-    PeerLimits {
-        receive_maximum: connack.receive_max.get(),
-        maximum_packet_size: connack.max_packet_size,
-        server_keep_alive: connack.server_keepalive_sec,
-        maximum_qos: connack.max_qos.into(),
-        retain_available: connack.retain_available,
-    }
 }
 
 /// The second half of W-7, with an actor of another name and without routes.
@@ -112,35 +105,31 @@ async fn ask(
     link: &LinkConfig,
     cluster: &str,
     actor: &str,
-    sender: &Link,
-    mut incoming: impl futures_util::Stream<Item = Result<Incoming, Reason>> + Unpin,
+    connection: &Connection,
     step: &mut (Stage, Instant),
     done: &mut Vec<(Stage, u64)>,
 ) -> Result<(), Reason> {
     let answers = topics::response(cluster, actor);
-    sender.subscribe(NonZeroU16::MIN, &answers)?;
+    connection.subscribe(NonZeroU16::MIN, std::slice::from_ref(&answers), Purpose::Answers);
     let correlation = format!("{:016x}", rand::random::<u64>());
     loop {
-        let packet =
-            incoming.next().await.unwrap_or_else(|| Err(ReasonWord::ConnectionLost.into()));
-        match packet? {
-            Incoming::SubAck { code: 0..=2 } => {
+        match connection.receive(1).await?.pop() {
+            Some(Packet::Answer { codes, .. }) => {
+                if let code @ 0x80.. = codes.first().copied().unwrap_or(0x80) {
+                    let detail = format!("reason code {code:#04x}");
+                    return Err(Reason::with_detail(ReasonWord::RespSubscriptionDenied, &detail));
+                }
                 done.push((step.0, millis(step.1)));
                 *step = (Stage::Handshake, Instant::now());
-                introduce(link, cluster, actor, sender, (&answers, &correlation))?;
+                introduce(link, cluster, actor, connection, (&answers, &correlation))?;
             }
-            Incoming::SubAck { code } => {
-                let detail = format!("reason code {code:#04x}");
-                let word = ReasonWord::RespSubscriptionDenied;
-                return Err(Reason::with_detail(word, &detail));
-            }
-            Incoming::Ack { code: 0x80.., .. } => return Err(ReasonWord::AclDenied.into()),
-            Incoming::Publish { correlation_data, payload, .. }
-                if *correlation_data == *correlation.as_bytes() =>
+            Some(Packet::PubAck { code: 0x80.., .. }) => return Err(ReasonWord::AclDenied.into()),
+            Some(Packet::Publish(Ok(message), _))
+                if message.properties.correlation_data.as_deref()
+                    == Some(correlation.as_bytes()) =>
             {
-                return answer(payload);
+                return answer(message.payload);
             }
-            Incoming::Disconnect(reason) => return Err(reason),
             _ => {}
         }
     }
@@ -150,7 +139,7 @@ fn introduce(
     link: &LinkConfig,
     cluster: &str,
     actor: &str,
-    sender: &Link,
+    connection: &Connection,
     answer: (&str, &str),
 ) -> Result<(), Reason> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
@@ -160,10 +149,7 @@ fn introduce(
         target_cluster: link.name.clone(),
         protocol_version: PROTOCOL_VERSION,
     };
-    let topic = topics::route(cluster);
-    let (payload, id) = (init.encode(), NonZeroU16::new(2));
-    let (topic, answer) = (topic.as_str(), Some(answer));
-    sender.publish(&Outgoing { topic, payload: &payload, id, dup: false, answer })
+    connection.control(&topics::route(cluster), NonZeroU16::new(2), &init.encode(), Some(answer))
 }
 
 fn answer(payload: bytes::Bytes) -> Result<(), Reason> {

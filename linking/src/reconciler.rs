@@ -72,6 +72,10 @@ impl Reconciler {
         for entry in wanted {
             self.follow(entry);
         }
+        let links = self.common.registry.all();
+        let links =
+            links.iter().map(|it| (it.entry.read().config.clone(), it.status.subacks.clone()));
+        self.common.registry.coverage.replace(links);
     }
 
     /// Brings one link from what it was to what it shall be.
@@ -182,6 +186,7 @@ impl Reconciler {
                 node: self.common.node.clone(),
                 number,
                 status: state.status.clone(),
+                warnings: state.warnings.clone(),
                 buffer: buffer.clone(),
                 generation,
                 log_limit: self.common.log_limit.clone(),

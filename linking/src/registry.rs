@@ -11,6 +11,7 @@ use spanmq_link_protocol::binding::{ClientIdentity, Principal};
 use spanmq_link_protocol::checkup::Checkup;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::dedup::DedupWindow;
+use spanmq_link_protocol::line::Backlog;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::retained::Doubts;
 use spanmq_link_protocol::skew::SkewEstimate;
@@ -19,6 +20,7 @@ use crate::buffer::{BufferStats, LinkBuffer};
 use crate::forwarder::Wake;
 use crate::mqtt_link::MqttLink;
 use crate::status::Status;
+use crate::subacks::Coverage;
 use crate::warnings::Warnings;
 
 /// A remote that is refused comes again within seconds; one that is not seen any more has changed.
@@ -65,8 +67,9 @@ pub(crate) struct LinkState {
     /// When somebody who speaks for the remote was refused last, and why.
     refused: Mutex<Option<(Instant, Reason)>>,
     pub(crate) checkup: Mutex<Checkup>,
+    pub(crate) backlog: Mutex<Backlog>,
     pub(crate) mqtt: RwLock<Option<Addr<MqttLink>>>,
-    pub(crate) warnings: Mutex<Warnings>,
+    pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) doubts: Mutex<Doubts>,
 }
 
@@ -84,8 +87,9 @@ impl LinkState {
             speakers: Mutex::new(Speakers::default()),
             refused: Mutex::default(),
             checkup: Mutex::default(),
+            backlog: Mutex::default(),
             mqtt: RwLock::default(),
-            warnings: Mutex::default(),
+            warnings: Arc::default(),
             doubts: Mutex::default(),
         })
     }
@@ -182,6 +186,7 @@ pub(crate) struct Registry {
     pub(crate) signature: Arc<str>,
     links: RwLock<HashMap<Arc<str>, Arc<LinkState>>>,
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,
+    pub(crate) coverage: Coverage,
     /// Links whose buffer was dropped on purpose since the node started.
     pub(crate) dropped: Mutex<std::collections::HashSet<String>>,
 }

@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::fut::wrap_stream;
-use actix::{Actor, ActorStreamExt, AsyncContext, Context, Handler, Message};
+use actix::{Actor, ActorStreamExt, AsyncContext, Context, Handler, Message, MessageResult};
 use futures_util::{StreamExt, stream};
-use ntex_mqtt::v5::codec::ConnectAck;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::ids::{NodeHash, routesync};
 use spanmq_link_protocol::interest::{Interest, LocalSubscription, Source};
+use spanmq_link_protocol::line::Progress;
 use spanmq_link_protocol::message::RouteOp;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{
-    CONNECT_LIMIT, Command, Event, Packet, PacketToken, Phase, Replication, ReplicationCounters,
+    Command, Event, Packet, PacketToken, Phase, Replication, ReplicationCounters,
     ReplicationSettings,
 };
 use spanmq_topic::Subscription;
 
-use crate::client::{self, ConnectSpec, Connected, Incoming, Outgoing, Wire};
+use crate::client::{self, Connected, Greeting, Login, Purpose, Wire};
 use crate::context::LinkContext;
 use crate::demand;
-use crate::ports::{DurableSubscription, InterestEvent, InterestStream};
+use crate::ports::{InterestEvent, InterestStream};
 use crate::timer::{self, Timed, Timers};
 
 /// Who wants something here.
@@ -95,19 +95,20 @@ impl Replicator {
 
     fn perform(&mut self, command: Command, ctx: &mut Context<Self>) {
         match command {
-            Command::Connect { attempt } => {
+            Command::Connect { .. } => {
                 self.waiting.clear();
-                let link = self.context.link.clone();
-                let node = NodeHash::of(&self.context.common.node);
-                let client_id = routesync(&link.clientid, &node);
-                let breaker = self.context.state.status.breaker();
-                let mut spec = ConnectSpec::new(link, client_id, breaker);
-                spec.incarnations = Some(self.context.common.incarnations.clone());
-                client::connect(self, ctx, spec, attempt, CONNECT_LIMIT);
+                let LinkContext { common, link, state } = &*self.context;
+                let client_id = routesync(&link.clientid, &NodeHash::of(&common.node));
+                let login = Login::link_protocol(link, state.status.server(), client_id);
+                // An incarnation must be on disk before the remote hears it (W-11).
+                let incarnations = common.incarnations.clone();
+                client::connect(self, ctx, login, async move { incarnations.saved().await });
             }
             Command::Subscribe { topic } => {
                 let id = client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id));
-                self.send(ctx, |link| link.subscribe(id, &topic));
+                if let Some(connection) = &self.wire.connection {
+                    connection.subscribe(id, &[topic], Purpose::Answers);
+                }
             }
             Command::Publish(packet) => self.publish(packet, ctx),
             Command::TakeSnapshot => {
@@ -138,21 +139,9 @@ impl Replicator {
             id
         });
         let answer = packet.answer.as_ref().map(|(topic, id)| (topic.as_str(), id.as_str()));
-        self.send(ctx, |link| {
-            let topic = packet.topic.as_str();
-            link.publish(&Outgoing { topic, payload: &packet.payload, id, dup: false, answer })
-        });
-    }
-
-    /// A connection that does not take a packet is lost; the machine hears it afterwards, so that
-    /// its commands are performed in order.
-    fn send(
-        &mut self,
-        ctx: &mut Context<Self>,
-        write: impl FnOnce(&client::Link) -> Result<(), Reason>,
-    ) {
-        let result = self.wire.link.as_ref().map_or(Ok(()), write);
-        if let Err(reason) = result {
+        let Some(connection) = &self.wire.connection else { return };
+        // The machine hears of the loss afterwards, so that its commands are performed in order.
+        if let Err(reason) = connection.control(&packet.topic, id, &packet.payload, answer) {
             ctx.notify(Broken(reason));
         }
     }
@@ -212,11 +201,15 @@ impl Replicator {
 
     fn follow(&self, ctx: &mut Context<Self>) {
         let interest = &self.context.common.ports.interest;
-        let node = events(interest.follow(), local).map(|wanted| (Feed::Node, wanted));
+        let node =
+            events(interest.follow(), |one| local(one, None)).map(|wanted| (Feed::Node, wanted));
         let persistent =
-            events(interest.follow_durable(), durable).map(|wanted| (Feed::Persistent, wanted));
+            events(interest.follow_durable(), |one| local(&one.filter, Some(&one.session)))
+                .map(|wanted| (Feed::Persistent, wanted));
         let unsubscribed = match self.context.link.syncs_retained || self.context.link.transit {
-            true => demand::follow(self.context.clone(), demand::unsubscribed).boxed(),
+            true => demand::follow(self.context.clone(), demand::unsubscribed)
+                .filter_map(|(_, news)| async { news })
+                .boxed(),
             false => stream::iter([Vec::new()]).boxed(),
         };
         let unsubscribed = unsubscribed.map(|all| (Feed::Unsubscribed, Wanted::Snapshot(all)));
@@ -244,28 +237,15 @@ fn events<T: 'static>(
     })
 }
 
-fn durable(subscription: &DurableSubscription) -> LocalSubscription {
-    let session = subscription.session.to_string();
-    let (filter, source) = match &subscription.filter {
-        Subscription::Plain(filter) => (filter.as_str(), Source::Durable { session }),
-        Subscription::Shared(shared) => {
-            let group = shared.group.to_string();
-            (shared.filter.as_str(), Source::DurableShared { group, session })
-        }
+/// `session`: the client id of a persistent session.
+pub(crate) fn local(subscription: &Subscription, session: Option<&str>) -> LocalSubscription {
+    let source = match (subscription.group().map(str::to_owned), session.map(str::to_owned)) {
+        (None, None) => Source::Plain,
+        (Some(group), None) => Source::Shared { group },
+        (None, Some(session)) => Source::Durable { session },
+        (Some(group), Some(session)) => Source::DurableShared { group, session },
     };
-    LocalSubscription { filter: filter.to_owned(), source }
-}
-
-fn local(subscription: &Subscription) -> LocalSubscription {
-    match subscription {
-        Subscription::Plain(filter) => {
-            LocalSubscription { filter: filter.as_str().to_owned(), source: Source::Plain }
-        }
-        Subscription::Shared(shared) => LocalSubscription {
-            filter: shared.filter.as_str().to_owned(),
-            source: Source::Shared { group: shared.group.to_string() },
-        },
-    }
+    LocalSubscription { filter: subscription.filter().to_string(), source }
 }
 
 impl Actor for Replicator {
@@ -273,7 +253,8 @@ impl Actor for Replicator {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.follow(ctx);
-        ctx.run_interval(Duration::from_secs(1), |actor, _| {
+        ctx.run_interval(Duration::from_secs(1), |actor, ctx| {
+            client::check(actor, ctx);
             let (phase, reason) = actor.machine.phase();
             let reason = reason.cloned();
             actor.show(phase, reason);
@@ -301,8 +282,13 @@ impl Connected for Replicator {
         &mut self.wire
     }
 
-    fn on_open(&mut self, connack: &ConnectAck, ctx: &mut Context<Self>) {
-        self.step(Event::Connected { maximum_packet_size: connack.max_packet_size }, ctx);
+    fn on_open(&mut self, Greeting { remote, round_trip, .. }: Greeting, ctx: &mut Context<Self>) {
+        let maximum_packet_size = remote.maximum_packet_size;
+        self.step(Event::Connected { maximum_packet_size, round_trip }, ctx);
+    }
+
+    fn on_progress(&mut self, progress: Progress, ctx: &mut Context<Self>) {
+        self.step(Event::Progress(progress), ctx);
     }
 
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>) {
@@ -310,22 +296,48 @@ impl Connected for Replicator {
         self.step(Event::Lost(reason), ctx);
     }
 
-    fn on_incoming(&mut self, packet: Incoming, ctx: &mut Context<Self>) {
-        match packet {
-            Incoming::Ack { id, code, .. } => {
-                if let Some(token) = self.waiting.remove(&id) {
-                    self.step(Event::PubAck { token, code }, ctx);
+    fn on_packets(&mut self, packets: Vec<client::Packet>, ctx: &mut Context<Self>) {
+        for packet in packets {
+            // The machine may have given the connection up meanwhile.
+            let Some(connection) = &self.wire.connection else { return };
+            let event = match packet {
+                client::Packet::PubAck { id, code, .. } => {
+                    self.waiting.remove(&id).map(|token| Event::PubAck { token, code })
                 }
-            }
-            Incoming::SubAck { code } => self.step(Event::SubAck { code }, ctx),
-            Incoming::Publish { id, correlation_data, payload, .. } => {
-                if let Some(id) = id {
-                    self.send(ctx, |link| link.acknowledge(id));
+                client::Packet::Answer { codes, .. } => {
+                    Some(Event::SubAck { code: codes.first().copied().unwrap_or(0x80) })
                 }
-                self.step(Event::Answer { correlation_data, payload }, ctx);
-            }
-            Incoming::Pong | Incoming::Disconnect(_) | Incoming::Other => {}
+                client::Packet::Publish(message, acknowledgement) => {
+                    acknowledgement.into_iter().for_each(|it| connection.acknowledge(it));
+                    message.ok().map(|answer| Event::Answer {
+                        correlation_data: answer.properties.correlation_data.unwrap_or_default(),
+                        payload: answer.payload,
+                    })
+                }
+                _ => None,
+            };
+            event.into_iter().for_each(|event| self.step(event, ctx));
         }
+    }
+}
+
+/// For each subscription, whether its SUBACK may leave: the remote has its routes, or is not there.
+#[derive(Message)]
+#[rtype(result = "Vec<bool>")]
+pub(crate) struct Confirm(pub(crate) Vec<LocalSubscription>);
+
+impl Handler<Confirm> for Replicator {
+    type Result = MessageResult<Confirm>;
+
+    fn handle(&mut self, Confirm(subscriptions): Confirm, ctx: &mut Context<Self>) -> Self::Result {
+        self.step(Event::Awaited, ctx);
+        let is_announced = |subscription: &LocalSubscription| {
+            let mut feeds = self.interest.iter().flatten();
+            let routes = feeds.find_map(|interest| interest.routes_of(subscription));
+            routes.is_some_and(|routes| routes.iter().all(|it| self.machine.has_announced(it)))
+        };
+        let is_online = self.machine.phase().0 == Phase::Online;
+        MessageResult(subscriptions.iter().map(|it| !is_online || is_announced(it)).collect())
     }
 }
 

@@ -9,46 +9,19 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use spanmq_link_protocol::checkup::Answers;
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
+use spanmq_link_protocol::line::{BacklogFinding, LineReport};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use spanmq_link_protocol::upstream::code;
 
 use crate::buffer::BufferStats;
-use crate::client::Breaker;
+use crate::client::Server;
 use crate::events::{Event, Events};
 use crate::inbound_counters::InboundCounters;
 use crate::latency::{RecentLatency, RecentView};
 use crate::rates::Rates;
-
-/// A state with its cause and its beginning.
-#[derive(Debug, Clone)]
-pub struct Standing<S> {
-    /// The state.
-    pub state: S,
-    /// Its cause, where there is one.
-    pub reason: Option<Reason>,
-    /// When it began.
-    pub since: SystemTime,
-    /// Since when it is not up, over all attempts in between; of no meaning while it is up.
-    pub down_since: SystemTime,
-}
-
-/// Which states are up.
-trait Up {
-    fn is_up(&self) -> bool;
-}
-
-impl Up for Phase {
-    fn is_up(&self) -> bool {
-        *self == Phase::Online
-    }
-}
-
-impl Up for ConnectionState {
-    fn is_up(&self) -> bool {
-        *self == ConnectionState::Connected
-    }
-}
+use crate::standing::{Standing, follow};
+use crate::subacks::Waiting;
 
 #[derive(Debug)]
 struct Inner {
@@ -71,6 +44,11 @@ struct Inner {
     fault: Option<Standing<Phase>>,
     /// What did not fit into the buffer by now, and when that was seen to grow.
     overflow: (u64, Option<Instant>),
+    /// By connection: messages of QoS 0 that have left the buffer, and not yet this machine.
+    departing: BTreeMap<u32, usize>,
+    /// The line of an MQTT link, as the runner has last reported it.
+    relayed_line: LineReport,
+    backlog: BacklogFinding,
 }
 
 /// A copy for one answer.
@@ -94,6 +72,10 @@ pub struct StatusView {
     pub rates: [f64; 3],
     /// Why the buffer cannot be used, if so.
     pub trouble: Option<Reason>,
+    /// Messages of QoS 0 that have left the buffer, and not yet this machine.
+    pub departing: usize,
+    /// What is wrong with the messages that wait.
+    pub backlog: BacklogFinding,
 }
 
 /// From append to acknowledgement, in microseconds.
@@ -141,7 +123,9 @@ pub struct Status {
     /// Inbound counters.
     pub inbound: InboundCounters,
     /// What the connections of the link know of its server.
-    breaker: Mutex<Arc<Breaker>>,
+    server: Mutex<Arc<Server>>,
+    /// The subscriptions whose SUBACK waits for this link.
+    pub(crate) subacks: Arc<Waiting>,
     answers: Mutex<Answers>,
     /// The remote's nodes read the compact form of messages; what is appended has it then.
     pub(crate) reads_compact: AtomicBool,
@@ -167,10 +151,14 @@ impl Status {
                 trouble: None,
                 fault: None,
                 overflow: (0, None),
+                departing: BTreeMap::new(),
+                relayed_line: LineReport::default(),
+                backlog: BacklogFinding::default(),
             }),
             matched: AtomicU64::new(0),
             inbound: InboundCounters::default(),
-            breaker: Mutex::default(),
+            server: Mutex::default(),
+            subacks: Arc::default(),
             answers: Mutex::default(),
             reads_compact: AtomicBool::new(false),
             connections_wanted: AtomicU32::new(0),
@@ -187,6 +175,7 @@ impl Status {
         counters: ReplicationCounters,
         shown: &mut ReplicationCounters,
     ) {
+        self.subacks.is_open.store(phase == Phase::Online, Ordering::Relaxed);
         let mut inner = self.inner.lock();
         let old = inner.replication.get(actor).cloned();
         let mut total = old.as_ref().map(|(_, counters)| *counters).unwrap_or_default();
@@ -231,12 +220,48 @@ impl Status {
         *shown = *now;
     }
 
-    pub(crate) fn failed(&self, word: &'static str) {
-        *self.inner.lock().failed_reasons.entry(word).or_default() += 1;
+    pub(crate) fn failed(&self, word: &'static str, count: u64) {
+        if count > 0 {
+            *self.inner.lock().failed_reasons.entry(word).or_default() += count;
+        }
+    }
+
+    pub(crate) fn departing(&self, number: u32, count: usize) {
+        self.inner.lock().departing.insert(number, count);
     }
 
     pub(crate) fn forget_connections_above(&self, count: u32) {
-        self.inner.lock().connections.retain(|number, _| *number <= count);
+        let mut inner = self.inner.lock();
+        inner.connections.retain(|number, _| *number <= count);
+        inner.departing.retain(|number, _| *number <= count);
+    }
+
+    pub(crate) fn relayed_line(&self, line: LineReport) {
+        self.inner.lock().relayed_line = line;
+    }
+
+    pub(crate) fn line(&self, is_relayed: bool) -> LineReport {
+        match is_relayed {
+            true => self.inner.lock().relayed_line,
+            false => self.server().line.lock().report(Instant::now()),
+        }
+    }
+
+    /// Whether any connection is up, and how many messages they have sent or seen refused.
+    pub(crate) fn sending(&self) -> (bool, u64) {
+        let inner = self.inner.lock();
+        let is_up =
+            inner.connections.values().any(|(it, ..)| it.state == ConnectionState::Connected);
+        (is_up, inner.forwarded.success + inner.forwarded.failed)
+    }
+
+    pub(crate) fn backlog(&self, finding: BacklogFinding) {
+        let mut inner = self.inner.lock();
+        if inner.backlog.stalled.is_some() != finding.stalled.is_some() {
+            let state = if finding.stalled.is_some() { "stalled" } else { "connected" };
+            inner.note("forwarding", "buffer".to_owned(), state, finding.stalled.clone());
+        }
+        inner.backlog = finding;
     }
 
     /// Of messages that were acknowledged together.
@@ -323,13 +348,13 @@ impl Status {
     }
 
     /// What the link's connections know of its server.
-    pub(crate) fn breaker(&self) -> Arc<Breaker> {
-        self.breaker.lock().clone()
+    pub(crate) fn server(&self) -> Arc<Server> {
+        self.server.lock().clone()
     }
 
     /// The link may lead elsewhere now: what was found before counts no more.
     pub(crate) fn forget_server(&self) {
-        *self.breaker.lock() = Arc::default();
+        *self.server.lock() = Arc::default();
         self.connections_wanted.store(0, Ordering::Relaxed);
     }
 
@@ -378,6 +403,8 @@ impl Status {
             matched: self.matched.load(Ordering::Relaxed),
             rates: inner.rates.view(),
             trouble: inner.trouble.clone(),
+            departing: inner.departing.values().sum(),
+            backlog: inner.backlog.clone(),
         }
     }
 }
@@ -442,22 +469,4 @@ fn add_replication(
 ) {
     add_growth!(total, now, before: sent_adds, sent_deletes, batches, bootstraps);
     (total.last_bootstrap_ms, total.pending) = (now.last_bootstrap_ms, now.pending);
-}
-
-/// The new standing, and whether it is news. A state that stays keeps its beginning.
-fn follow<S: PartialEq + Copy + Up>(
-    old: Option<Standing<S>>,
-    state: S,
-    reason: Option<Reason>,
-) -> (Standing<S>, bool) {
-    let now = SystemTime::now();
-    let before = old.as_ref().filter(|old| !old.state.is_up()).map(|old| old.down_since);
-    let down_since = before.unwrap_or(now);
-    match old {
-        Some(old) if old.state == state => {
-            let news = old.reason.as_ref().map(|r| r.word) != reason.as_ref().map(|r| r.word);
-            (Standing { state, reason, since: old.since, down_since }, news)
-        }
-        _ => (Standing { state, reason, since: now, down_since }, true),
-    }
 }

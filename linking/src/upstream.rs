@@ -332,7 +332,12 @@ impl Connection {
         ops: Vec<RouteOp>,
     ) -> RoutesOutcome {
         self.shared.heartbeats.note(key, incarnation, Sign::BatchReceived);
+        let has_adds = ops.iter().any(|op| op.action == RouteAction::Add);
         let outcome = self.store_routes(key, incarnation, ops).await;
+        if has_adds && matches!(outcome, RoutesOutcome::Applied { .. }) {
+            // A SUBACK at the remote waits for this answer, and the reply to a request may start on any node.
+            self.shared.ports.learnt.routes_visible().await;
+        }
         self.shared.heartbeats.note(key, incarnation, Sign::BatchDone);
         outcome
     }

@@ -19,6 +19,10 @@ pub(crate) struct Warnings {
     pub(crate) session: Option<(SessionReport, Vec<Reason>)>,
     /// While this node compares retained messages for the cluster.
     pub(crate) retained_sync: Option<SyncReport>,
+    /// Why the last full comparison may have missed values.
+    pub(crate) of_retained_sync: Option<Reason>,
+    /// What the last checkup has found.
+    pub(crate) of_checkup: Vec<Reason>,
 }
 
 impl Warnings {
@@ -26,7 +30,11 @@ impl Warnings {
         use ReasonWord as W;
         let is_loss = matches!(
             reason.word,
-            W::SessionLost | W::PublishRefused | W::PacketTooLarge | W::InboundUnusable
+            W::SessionLost
+                | W::PublishRefused
+                | W::PublishUnacknowledged
+                | W::PacketTooLarge
+                | W::InboundUnusable
         );
         self.clear(reason.word);
         self.incidents.push((reason, Instant::now() + if is_loss { LOSS_SHOWN } else { SHOWN }));
@@ -39,6 +47,7 @@ impl Warnings {
     pub(crate) fn all(&self) -> impl Iterator<Item = Reason> {
         let recent = self.incidents.iter().filter(|(_, until)| Instant::now() < *until);
         let standing = self.session.iter().flat_map(|(_, shortcomings)| shortcomings);
+        let standing = standing.chain(&self.of_retained_sync).chain(&self.of_checkup);
         recent.map(|(reason, _)| reason).chain(standing).cloned()
     }
 }

@@ -175,6 +175,8 @@ home_standbys_used: Counter,
     subscribes_refused: Counter,
     /// Times that a SUBSCRIBE stayed in its socket because too many before it were unanswered.
     subscribes_delayed: Counter,
+    /// SUBACKs sent after their longest wait, before every link had announced the filters.
+    subscribes_unannounced: Counter,
     /// Wills published.
     wills_published: Counter,
     /// Wills not published because the right was gone.

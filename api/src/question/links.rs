@@ -207,8 +207,12 @@ pub(crate) fn report(node: &dyn Node, linking: &Linking, link: &str) -> Option<N
     let causes = causes.chain(troubled.clone().map(|standing| &standing.reason)).flatten();
     // One part that has only begun does not hide what another has found.
     let telling = causes.clone().find(|reason| reason.word != ReasonWord::Starting);
-    let reason =
-        view.trouble.clone().or_else(|| telling.or(causes.clone().next()).cloned()).or(paused);
+    let reason = view
+        .trouble
+        .clone()
+        .or_else(|| telling.or(causes.clone().next()).cloned())
+        .or(paused)
+        .or(view.backlog.stalled.clone());
     // Since when it does not work, whatever was tried meanwhile; or since when it does.
     let down = troubled.map(|s| s.down_since).chain(refused.map(|s| s.down_since)).min();
     let since = down.or_else(|| replication.map(|s| s.since));
@@ -291,7 +295,7 @@ fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferStats) ->
         dropped: dropped.iter().sum(),
         retried: total.retried,
         queuing: buffer.messages.saturating_sub(inflight),
-        inflight,
+        inflight: inflight + view.departing as u64,
         rate,
         rate_last5m,
         rate_max,

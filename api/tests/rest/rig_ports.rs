@@ -248,6 +248,10 @@ impl linking::LocalPublish for LinkingPort {
         done(vec![linking::Outcome::NoSubscribers; records.len()]);
     }
 
+    fn is_behind(&self, _: Arc<str>) -> BoxFuture<bool> {
+        Box::pin(async { false })
+    }
+
     fn answer(&self, _: String, _: bytes::Bytes, _: bytes::Bytes) {}
 }
 
@@ -258,6 +262,10 @@ impl linking::Learnt for LinkingPort {
     ) -> linking::BoxFuture<Result<Vec<Reply>, linking::NoQuorum>> {
         let applied = self.0.apply(commands).map(|(_, replies)| replies);
         Box::pin(async move { applied.ok_or(linking::NoQuorum) })
+    }
+
+    fn routes_visible(&self) -> BoxFuture<()> {
+        Box::pin(async {})
     }
 }
 
@@ -323,6 +331,10 @@ impl linking::Leader for LinkingPort {
 
     fn is_heard(&self, _: &str) -> bool {
         false
+    }
+
+    fn remote_nodes(&self, _: &str) -> usize {
+        0
     }
 
     fn held_remotes(&self) -> Vec<String> {

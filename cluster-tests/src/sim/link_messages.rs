@@ -346,7 +346,7 @@ impl World {
                 self.wire = None;
                 self.open.clear();
             }
-            Command::TooLarge { .. } | Command::Report { .. } => {}
+            Command::TooLarge { .. } | Command::Unacknowledged { .. } | Command::Report { .. } => {}
         }
         Ok(())
     }

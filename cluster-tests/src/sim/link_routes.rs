@@ -291,7 +291,9 @@ impl World {
         use replication::Event as E;
         let event = match self.to_actor.pop_front() {
             None => return,
-            Some(ToActor::Connected) => E::Connected { maximum_packet_size: Some(2048) },
+            Some(ToActor::Connected) => {
+                E::Connected { maximum_packet_size: Some(2048), round_trip: Duration::ZERO }
+            }
             Some(ToActor::SubAck(code)) => E::SubAck { code },
             Some(ToActor::PubAck(token, code)) => E::PubAck { token, code },
         };

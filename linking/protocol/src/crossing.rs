@@ -50,7 +50,7 @@ pub fn leave<'r>(
         return Err(DropCause::Looped);
     }
     trail.clusters.extend(signs.then(|| own.to_owned()));
-    let is_dated = record.retain && is_synced_both_ways(link, &record.topic);
+    let is_dated = record.retain && sends_synced(link, &record.topic);
     trail.written_ms = u64::try_from(record.timestamp_ms).ok().filter(|_| is_dated);
 
     let mut record = MessageRecord { topic: topic.into(), ..record.clone() };
@@ -90,9 +90,13 @@ pub fn enter(link: &LinkConfig, record: &mut MessageRecord, own: &str) -> Result
     Ok(())
 }
 
-/// Whether an MQTT link both sends and syncs the retained message of a local topic.
-pub fn is_synced_both_ways(link: &LinkConfig, topic: &str) -> bool {
+/// Whether an MQTT link keeps the remote's retained message of a local topic up to date.
+pub fn sends_synced(link: &LinkConfig, topic: &str) -> bool {
     let is_sent = |rest| link.mqtt.as_ref().is_some_and(|it| it.retain && it.send.matches(rest));
-    let is_in_both = |rest| link.topics.matches(rest) && is_sent(rest);
-    link.syncs_retained && topic.strip_prefix(&link.prefixes.local).is_some_and(is_in_both)
+    link.syncs_retained && topic.strip_prefix(&link.prefixes.local).is_some_and(is_sent)
+}
+
+/// Whether the link receives a local topic.
+pub fn receives(link: &LinkConfig, topic: &str) -> bool {
+    topic.strip_prefix(&link.prefixes.local).is_some_and(|rest| link.topics.matches(rest))
 }

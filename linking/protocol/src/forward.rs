@@ -17,6 +17,7 @@ pub use machine::{Forwarder, payload_max};
 pub use pace::{LATE, Pace};
 pub use spanmq_queue::{EXPIRED, Outcome, TOO_LARGE};
 
+use crate::line::Progress;
 use crate::message::Qos;
 use crate::reason::Reason;
 use bytes::Bytes;
@@ -28,8 +29,10 @@ use strum::IntoStaticStr;
 pub const RETRY_BASE: Duration = Duration::from_millis(900);
 /// Shortest patience of the watchdog (C-13).
 pub const WATCHDOG_MIN: Duration = Duration::from_secs(30);
-/// TCP, TLS, CONNECT and CONNACK together.
-pub const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+/// A message is given up when it was unanswered on so many connections, and a later one was answered.
+pub const SILENCES_MAX: u32 = 2;
+/// The code of such a message in [`Outcome::Refused`]. MQTT does not use it.
+pub const UNACKNOWLEDGED: u8 = 0xFD;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardSettings {
@@ -71,6 +74,9 @@ pub enum Event {
     Fetched(Vec<Item>),
     /// PUBACKs, or PUBRECs, that came together: sequence number and reason code.
     Acks(Vec<(u64, u8)>),
+    Progress(Progress),
+    /// TCP has acknowledged so many more messages of QoS 0.
+    Departed(usize),
     /// Buffer, do not send.
     Pause,
     Resume,
@@ -98,7 +104,11 @@ pub enum Command {
         /// Bytes of the largest payload that it takes.
         payload_max: usize,
     },
-    /// This item is done, count it.
+    /// The remote has read this item and does not answer. It is sent again, or settled next.
+    Unacknowledged {
+        item: Item,
+    },
+    /// This item can leave the buffer.
     Settle {
         seq: u64,
         outcome: Outcome,

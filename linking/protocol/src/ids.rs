@@ -2,6 +2,9 @@
 
 use sha1::{Digest, Sha1};
 
+/// Begins the name of the actor with which a link is tested.
+pub const PROBE_ACTOR: &str = "probe-";
+
 /// The first 8 hex digits of SHA-1 of a node name: what makes client ids differ per node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeHash(String);

@@ -89,6 +89,14 @@ impl Interest {
         filters.iter().map(|filter| RouteOp::add(filter, &id)).collect()
     }
 
+    /// The routes of a subscription; none if they are still to come.
+    pub fn routes_of(&self, subscription: &LocalSubscription) -> Option<Vec<RouteKey>> {
+        let id = subscription.route_id();
+        let filters = self.prefixes.asked(&self.topics, &subscription.filter);
+        let is_known = filters.is_empty() || self.live.contains_key(id.as_str());
+        is_known.then(|| filters.iter().map(|filter| RouteKey::new(filter, &id)).collect())
+    }
+
     /// Starts over from a full list, and says what that changes. For a feed that was interrupted.
     pub fn replace_all(&mut self, subscriptions: &[LocalSubscription]) -> Vec<RouteOp> {
         let old = std::mem::take(&mut self.live);

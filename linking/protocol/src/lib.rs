@@ -10,6 +10,7 @@
 //! - [`forward`], [`inbound`], [`dedup`]: forwarded messages out and in.
 //! - [`mqtt`]: a link as an ordinary client of any broker.
 //! - [`crossing`], [`retained`]: prefixes, transit, loops, and retained messages in sync.
+//! - [`line`](mod@line): whether the line to a remote moves, and how much to put on it.
 //! - [`checkup`]: whether a link that is up works.
 //! - [`reason`], [`status`]: what people are told.
 //!
@@ -29,6 +30,7 @@ pub mod fuzz;
 pub mod ids;
 pub mod inbound;
 pub mod interest;
+pub mod line;
 pub mod message;
 pub mod mqtt;
 pub mod reason;

@@ -4,27 +4,41 @@
 //! The shell speaks the packets and delivers what arrives.
 //!
 //! *Invariants*: a filter is recorded before it is subscribed to; a wanted topic stays subscribed
-//! while one filter replaces another; every offered batch is returned exactly once.
+//! while one filter replaces another; the messages of a node leave in the order of its stream.
 
+mod denials;
+mod echoes;
+mod intake;
 mod machine;
 mod outbox;
 mod plan;
 mod remote;
+mod streams;
 mod subscriptions;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use echoes::Echoes;
+pub use intake::Intake;
 pub use machine::Session;
 pub use remote::{Remote, SessionReport};
+pub use streams::{Offer, Offered, Receipt, SendResult};
 pub use subscriptions::FILTERS_PER_PACKET;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
+use std::time::Instant;
 
 use spanmq_topic::TopicFilter;
 
+use crate::line::Progress;
 use crate::message::MessageRecord;
 use crate::reason::Reason;
+
+/// User property in the CONNECT of an MQTT link. A SpanMQ remote then allows it a larger window.
+pub const LINK_PROPERTY: &str = "spanmq-link";
+/// User property in the CONNACK for any link: `ID/COUNT`, the node and the size of its cluster.
+pub const NODE_PROPERTY: &str = "spanmq-node";
 
 /// Topic filters as the remote spells them.
 pub type Filters = BTreeSet<String>;
@@ -35,22 +49,21 @@ pub enum Event {
     Connected(Remote),
     /// The attempt failed, or the connection is gone.
     Lost(Reason),
-    /// Bytes have arrived.
-    Heard,
+    Progress(Progress),
+    /// The line takes `room` bytes, and TCP has acknowledged the next `departed` tracked messages.
+    Line {
+        room: usize,
+        departed: usize,
+    },
     Pong,
-    /// All that this cluster wants of the remote now.
-    Wanted(Vec<TopicFilter>),
+    /// What this cluster wanted of the remote at that time, if it has changed.
+    Wanted(Instant, Option<Vec<TopicFilter>>),
     /// [`Command::Record`] is done.
     Recorded(Filters),
     /// SUBACK with its codes, or UNSUBACK.
     Answered {
         id: NonZeroU16,
         codes: Vec<u8>,
-    },
-    /// Messages from the buffer of one node, in order.
-    Offered {
-        batch: u64,
-        records: Vec<MessageRecord>,
     },
     PubAck {
         id: NonZeroU16,
@@ -77,26 +90,11 @@ pub enum Command {
     Publish {
         id: Option<NonZeroU16>,
         record: Box<MessageRecord>,
-    },
-    /// Answers [`Event::Offered`], with one fate for each message.
-    Return {
-        batch: u64,
-        fates: Vec<SendResult>,
+        /// It is to be counted in [`Event::Line`].
+        is_tracked: bool,
     },
     /// Something went wrong that the link's state does not show.
     Warn(Reason),
-}
-
-/// What became of an offered message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SendResult {
-    /// To be offered again.
-    Unsent,
-    /// Sent without success; to be offered again.
-    Unconfirmed,
-    /// Done, with this reason code.
-    Code(u8),
 }
 
 /// The kind of MQTT that a connection speaks.

@@ -17,6 +17,7 @@ mod tests;
 pub use machine::Replication;
 pub use syncer::Syncer;
 
+use crate::line::Progress;
 use crate::message::{RouteKey, RouteOp};
 use crate::reason::Reason;
 use bytes::Bytes;
@@ -26,11 +27,9 @@ use strum::IntoStaticStr;
 
 /// Heartbeat period, also the age of the last acknowledged traffic that forces a bootstrap.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// TCP, TLS, CONNECT and CONNACK together (W-5).
-pub const CONNECT_LIMIT: Duration = Duration::from_secs(10);
-/// SUBACK, then the handshake answer and its PUBACK (W-20).
+/// SUBACK, then the handshake answer and its PUBACK (W-20), on top of three round trips.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// PUBACK of one route batch.
+/// PUBACK of one route batch, without progress.
 pub const BATCH_ACK_LIMIT: Duration = Duration::from_secs(30);
 /// Pause between two attempts before jitter, from start to start: with +10 % still below 5 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(4_500);
@@ -66,8 +65,12 @@ pub struct PacketToken(pub u64);
 pub enum Event {
     /// A deadline passed, see [`Replication::next_deadline`].
     Tick,
-    /// CONNACK 0 arrived.
-    Connected { maximum_packet_size: Option<u32> },
+    /// CONNACK 0 arrived, `round_trip` after CONNECT.
+    Connected { maximum_packet_size: Option<u32>, round_trip: Duration },
+    /// Bytes have moved on the connection.
+    Progress(Progress),
+    /// A SUBACK waits for the routes that have not left yet.
+    Awaited,
     /// SUBACK with its reason code; 0x80 and more are refusals.
     SubAck { code: u8 },
     /// PUBACK of a packet.

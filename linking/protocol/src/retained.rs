@@ -3,11 +3,16 @@
 //! Live messages keep both sides equal most of the time. A comparison repairs the rest: values from
 //! before the link, messages lost in an outage, and writes that crossed each other on the way.
 
+mod reading;
+
+pub use reading::{ReadPlan, Refusal};
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use crate::config::LinkConfig;
+use crate::crossing::{receives, sends_synced};
 
 /// Ends the client id of the connection that reads the remote's retained messages. A SpanMQ remote
 /// tells such a client when each was written, and which were deleted.
@@ -112,12 +117,16 @@ pub fn repair(
     {
         return None;
     }
+    let is_sent = remote_retains && sends_synced(link, topic);
+    let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
+    if !receives(link, topic) {
+        let (ours, _) = ours.filter(|(_, from)| is_sent && *from == Provenance::Here)?;
+        return theirs.is_none_or(|theirs| rank(theirs) < rank(ours)).then_some(Repair::Give);
+    }
     let Some((ours, provenance)) = ours.filter(|(_, from)| *from != Provenance::ThisLink) else {
         return Some(Repair::Take);
     };
-    let is_sent = remote_retains && crate::crossing::is_synced_both_ways(link, topic);
     let is_mirror = link.mqtt.is_some() && !is_sent && provenance == Provenance::Here;
-    let rank = |value: Value<'_>| (value.written_ms, crc32fast::hash(value.payload));
     // A remote that has lost its data must not take what was written here with it.
     match theirs {
         Some(theirs) if is_mirror || theirs.written_ms.is_none() || rank(theirs) > rank(ours) => {
@@ -152,6 +161,7 @@ pub enum Direction {
 pub struct Doubts {
     directions: HashMap<Arc<str>, Direction>,
     due: Option<Scope>,
+    is_remote_new: bool,
 }
 
 impl Doubts {
@@ -181,8 +191,16 @@ impl Doubts {
         self.due = Some(Scope::All);
     }
 
-    pub fn take(&mut self) -> Option<Scope> {
-        self.due.take()
+    /// The remote may have lost its values: it has no session for the link, or nothing is known of it.
+    pub fn doubt_remote(&mut self) {
+        self.is_remote_new = true;
+    }
+
+    /// What is due, and for a full comparison whether the remote was doubted.
+    pub fn take(&mut self) -> Option<(Scope, bool)> {
+        let scope = self.due.take()?;
+        let is_remote_new = scope == Scope::All && std::mem::take(&mut self.is_remote_new);
+        Some((scope, is_remote_new))
     }
 }
 
@@ -204,6 +222,21 @@ mod tests {
                 link(json!({ "retained": "sync", "send": ["t/#"], "mqtt": { "retain": retain } }));
             let ours = (Value { payload: b"1", written_ms: Some(1) }, Provenance::Here);
             assert_eq!(repair(&link, remote_retains, "t/1", Some(ours), None), expected);
+        }
+    }
+
+    #[test]
+    fn a_topic_that_is_only_sent_is_never_taken() {
+        let link = link(json!({ "retained": "sync", "send": ["up/#"] }));
+        let value = |payload, written_ms| Value { payload, written_ms };
+        let ours = Some((value(b"1", Some(5)), Provenance::Here));
+        for (ours, theirs, expected) in [
+            (ours, None, Some(Repair::Give)),
+            (ours, Some(value(b"0", None)), Some(Repair::Give)),
+            (ours, Some(value(b"2", Some(6))), None),
+            (None, Some(value(b"2", None)), None),
+        ] {
+            assert_eq!(repair(&link, true, "up/1", ours, theirs), expected);
         }
     }
 

@@ -33,7 +33,7 @@ pub use stats::BufferStats;
 /// Settled messages on disk between two marks: at most so many are sent twice after a kill -9, which
 /// the remote's window of message ids covers (W-44).
 const SETTLED_PER_MARK: u32 = 64;
-/// Bytes after which a fetch ends.
+/// Bytes after which a fetch ends: what a connection has fetched is in memory, whatever the remote reads.
 const FETCHED_BYTES_MAX: usize = 256 * 1024;
 /// Shortest pause between two marks of fewer: one for each time that the buffer becomes empty would
 /// be a write for every few messages of a link that keeps up.
@@ -297,14 +297,13 @@ impl LinkBuffer {
         true
     }
 
-    /// Up to `count` messages that `connection` of `generation` has not fetched yet, fewer when they
-    /// are large: what a connection has fetched is in memory, whatever the remote reads. None: what has
-    /// waited goes on a little later.
+    /// Up to `count` messages that `connection` of `generation` has not fetched yet; the last one may
+    /// exceed `bytes_max`. None: what has waited goes on a little later.
     pub(crate) fn fetch(
         &mut self,
         generation: u64,
         connection: usize,
-        count: usize,
+        (count, bytes_max): (usize, usize),
         now: Instant,
     ) -> Option<Vec<Item>> {
         let mut items = Vec::new();
@@ -322,7 +321,7 @@ impl LinkBuffer {
         };
         // Where the oldest has not waited, none has.
         let any_has = self.queue.first().is_some_and(has_waited);
-        while items.len() < count && bytes < FETCHED_BYTES_MAX {
+        while items.len() < count && bytes < bytes_max.min(FETCHED_BYTES_MAX) {
             let Some(sequence) = self.queue.next_unsent(connection) else { break };
             if any_has
                 && self.queue.get(sequence).is_some_and(is_paced)

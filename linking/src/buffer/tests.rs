@@ -24,7 +24,7 @@ fn texts(items: &[Item]) -> Vec<String> {
 }
 
 fn fetch(buffer: &mut LinkBuffer, queue: usize, count: usize) -> Vec<Item> {
-    buffer.fetch(buffer.generation, queue, count, Instant::now()).unwrap_or_default()
+    buffer.fetch(buffer.generation, queue, (count, usize::MAX), Instant::now()).unwrap_or_default()
 }
 
 fn open(dir: &Path, config: BufferConfig) -> LinkBuffer {
@@ -101,8 +101,8 @@ fn connections_of_before_a_deal_get_nothing_more() {
     buffer.append(vec![append(0, "a")], None);
     let old = buffer.generation;
     let new = buffer.rewind(1);
-    assert_eq!(buffer.fetch(old, 0, 10, Instant::now()), Some(Vec::new()));
-    assert_eq!(texts(&buffer.fetch(new, 0, 10, Instant::now()).unwrap()), ["a"]);
+    assert_eq!(buffer.fetch(old, 0, (10, usize::MAX), Instant::now()), Some(Vec::new()));
+    assert_eq!(texts(&buffer.fetch(new, 0, (10, usize::MAX), Instant::now()).unwrap()), ["a"]);
 }
 
 #[test]
@@ -195,7 +195,11 @@ fn what_has_waited_goes_at_a_pace_and_what_is_new_follows_it() {
     let mut buffer = open(&dir, BufferConfig::default());
     buffer.append(vec![append(0, "new"), append(1, "other lane")], None);
     let mut fetched = |now| {
-        let fetch = || buffer.fetch(buffer.generation, 0, 100, now).filter(|some| !some.is_empty());
+        let fetch = || {
+            buffer
+                .fetch(buffer.generation, 0, (100, usize::MAX), now)
+                .filter(|some| !some.is_empty())
+        };
         std::iter::from_fn(fetch).flat_map(|items| texts(&items)).collect::<Vec<_>>()
     };
     let now = Instant::now();

@@ -2,7 +2,6 @@
 
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_tls::Flaw;
-use std::error::Error;
 use std::io;
 
 /// A TCP connection that did not come about.
@@ -18,11 +17,13 @@ pub(super) fn tcp(error: &io::Error) -> Reason {
     Reason::with_detail(word, &error.to_string())
 }
 
-/// A TLS handshake that failed. rustls puts its own error inside the I/O error.
-pub(super) fn tls(error: &io::Error) -> Reason {
-    let inner = error.get_ref().and_then(|e| (e as &(dyn Error + 'static)).downcast_ref());
-    let word = inner.map_or(ReasonWord::TlsFailed, tls_word);
-    Reason::with_detail(word, &inner.map_or_else(|| error.to_string(), spanmq_tls::explain))
+/// TLS has failed. With TLS 1.3 the refusal of our certificate comes only after the handshake.
+pub(super) fn tls(error: &rustls::Error, is_handshaking: bool) -> Reason {
+    let word = match tls_word(error) {
+        ReasonWord::TlsFailed if !is_handshaking => ReasonWord::ConnectionLost,
+        word => word,
+    };
+    Reason::with_detail(word, &spanmq_tls::explain(error))
 }
 
 fn tls_word(error: &rustls::Error) -> ReasonWord {
@@ -53,15 +54,6 @@ fn tls_word(error: &rustls::Error) -> ReasonWord {
             ReasonWord::NotTls
         }
         _ => ReasonWord::TlsFailed,
-    }
-}
-
-/// A connection that broke after it was open. With TLS 1.3 the refusal of our certificate comes
-/// only with the first bytes after the handshake.
-pub(super) fn broken(error: &io::Error) -> Reason {
-    match tls(error) {
-        reason if reason.word != ReasonWord::TlsFailed => reason,
-        _ => Reason::with_detail(ReasonWord::ConnectionLost, &error.to_string()),
     }
 }
 
@@ -113,9 +105,9 @@ mod tests {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         assert_eq!(tcp(&refused).word, ReasonWord::ConnectionRefused);
         let expired = rustls::Error::InvalidCertificate(rustls::CertificateError::Expired);
-        assert_eq!(tls(&io::Error::other(expired)).word, ReasonWord::TlsExpired);
+        assert_eq!(tls(&expired, true).word, ReasonWord::TlsExpired);
         let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
-        assert_eq!(tls(&io::Error::other(unknown)).word, ReasonWord::TlsUntrusted);
+        assert_eq!(tls(&unknown, true).word, ReasonWord::TlsUntrusted);
     }
 
     // W-4

@@ -4,11 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use ntex_io::{Io, IoConfig};
-use ntex_service::cfg::SharedCfg;
 use spanmq_link_protocol::config::{ByteSize, ServerAddress, TcpOpts};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
-use tokio::net::{TcpSocket, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
 
 use super::failure;
 
@@ -29,22 +27,27 @@ pub(super) async fn resolve(address: &ServerAddress) -> Result<Vec<SocketAddr>, 
     if found.is_empty() { Err(none(format!("{address}: no address"))) } else { Ok(found) }
 }
 
-/// Connects to the first of `targets` that answers: `localhost` is two of them.
+/// Connects to the first of `targets` that answers: `localhost` is two of them. Each may take
+/// `grace` longer than usual. Also returns the time of the handshake, which is a round trip.
 ///
 /// # Errors
 /// Why the last one did not.
-pub(super) async fn connect(targets: &[SocketAddr], opts: Option<&TcpOpts>) -> Result<Io, Reason> {
+pub(super) async fn connect(
+    targets: &[SocketAddr],
+    opts: Option<&TcpOpts>,
+    grace: Duration,
+) -> Result<(TcpStream, Duration), Reason> {
     let mut last = ReasonWord::NameNotFound.into();
     for target in targets {
         let opening = open(*target, opts);
         let opened = match targets.len() {
             1 => opening.await,
-            _ => tokio::time::timeout(EACH_LIMIT, opening)
+            _ => tokio::time::timeout(EACH_LIMIT + grace, opening)
                 .await
                 .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())),
         };
         match opened {
-            Ok(io) => return Ok(io),
+            Ok(opened) => return Ok(opened),
             Err(error) => last = failure::tcp(&error),
         }
     }
@@ -53,14 +56,14 @@ pub(super) async fn connect(targets: &[SocketAddr], opts: Option<&TcpOpts>) -> R
 
 /// Each lost packet halves what the usual congestion control sends, and over an ocean it takes minutes to
 /// come back. BBR goes by what arrives instead. Without the right, or the module, all stays as it is.
-fn suit_a_long_way(stream: &std::net::TcpStream) {
+fn suit_a_long_way(stream: &TcpStream) {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_congestion(b"bbr") {
         tracing::debug!(%error, "this system has no BBR for links to far away");
     }
 }
 
-async fn open(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<Io> {
+async fn open(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<(TcpStream, Duration)> {
     let socket = if target.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(opts) = opts {
         let bytes = |size: &ByteSize| u32::try_from(size.as_bytes()).unwrap_or(u32::MAX);
@@ -69,14 +72,11 @@ async fn open(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<Io> {
         opts.keepalive.map_or(Ok(()), |on| socket.set_keepalive(on))?;
     }
     let start = Instant::now();
-    let stream = socket.connect(target).await?.into_std()?;
-    if start.elapsed() >= FAR {
+    let stream = socket.connect(target).await?;
+    let round_trip = start.elapsed();
+    if round_trip >= FAR {
         suit_a_long_way(&stream);
     }
-    // ntex sends without delay. Options belong to the connection, so a second handle reaches them.
-    let gathers = opts.is_some_and(|opts| opts.nodelay == Some(false));
-    let same = if gathers { Some(stream.try_clone()?) } else { None };
-    let io = ntex_net::from_tcp_stream(stream, SharedCfg::new("link").add(IoConfig::new()).into())?;
-    same.map_or(Ok(()), |same| same.set_nodelay(false))?;
-    Ok(io)
+    stream.set_nodelay(opts.and_then(|opts| opts.nodelay).unwrap_or(true))?;
+    Ok((stream, round_trip))
 }

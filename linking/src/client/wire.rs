@@ -1,205 +1,134 @@
-//! A connection inside an actor: opening, reading, pinging, and dropping what comes too late.
+//! A connection inside an actor: opening, reading, checking, and dropping what comes too late.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use actix::fut::wrap_future;
-use actix::{Actor, ActorFutureExt, ActorStreamExt, AsyncContext, Context, fut::wrap_stream};
-use futures_util::stream;
-use ntex_io::IoBoxed;
-use ntex_mqtt::v5::codec::{Codec, ConnectAck};
-use ntex_util::future::Either;
-use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use actix::fut::wrap_stream;
+use actix::{Actor, ActorStreamExt, AsyncContext, Context};
+use futures_util::future::AbortHandle;
+use futures_util::{Stream, stream};
+use spanmq_link_protocol::line::Progress;
+use spanmq_link_protocol::mqtt::Remote;
+use spanmq_link_protocol::reason::Reason;
 
-use super::connect::{ConnectSpec, KEEP_ALIVE, Opened, open};
-use super::{Incoming, Link, failure, incoming};
-
-/// How often we look whether the remote still answers.
-const PING_PERIOD: Duration = Duration::from_secs(20);
-
-/// The connection of an actor, if it has one.
-#[derive(Default)]
-pub(crate) struct Wire {
-    pub(crate) link: Option<Link>,
-    /// Which attempt the present connection belongs to; events of others are dropped.
-    attempt: u64,
-    heard_at: Option<Instant>,
-    /// The server of the last connection, and since when. The next one goes there first.
-    home: Option<(usize, Instant)>,
-}
+use super::connection::Connection;
+use super::decode::{Offers, Packet};
+use super::login::Login;
+use super::open::{Opened, open};
 
 /// A server that ends connections sooner than this is none to come back to first.
 const HOME_AFTER: Duration = Duration::from_secs(5);
 
-impl Wire {
-    /// Closes the connection, politely when it works.
-    pub(crate) fn close(&mut self) {
-        if let Some(link) = self.link.take() {
-            link.disconnect();
-        }
+/// Passes the items of a stream to an actor until it is dropped, so that none arrives late.
+pub(crate) struct Task(AbortHandle);
+
+impl Task {
+    pub(crate) fn of<A: Actor<Context = Context<A>>, T>(
+        items: impl Stream<Item = T> + 'static,
+        ctx: &mut Context<A>,
+        handle: impl FnMut(T, &mut A, &mut Context<A>) + 'static,
+    ) -> Self {
+        let (items, task) = stream::abortable(items);
+        ctx.spawn(wrap_stream::<_, A>(items).map(handle).finish());
+        Self(task)
     }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The connection of an actor, if it has one.
+#[derive(Default)]
+pub(crate) struct Wire {
+    pub(crate) connection: Option<Rc<Connection>>,
+    /// Opens the connection, then reads it.
+    task: Option<Task>,
+    /// The address of the last connection, and since when. The next one goes there first.
+    home: Option<(usize, Instant)>,
+}
+
+impl Wire {
+    /// Ends the connection with DISCONNECT, or the attempt to open one.
+    pub(crate) fn close(&mut self) {
+        self.task = None;
+        self.connection.take().into_iter().for_each(|connection| connection.disconnect());
+    }
+}
+
+/// What the remote has answered the login with, and after how long.
+pub(crate) struct Greeting {
+    pub(crate) remote: Remote,
+    pub(crate) offers: Offers,
+    pub(crate) round_trip: Duration,
 }
 
 /// An actor with one connection to the remote.
 pub(crate) trait Connected: Actor<Context = Context<Self>> {
-    /// Its connection.
     fn wire(&mut self) -> &mut Wire;
-    /// CONNACK 0.
-    fn on_open(&mut self, connack: &ConnectAck, ctx: &mut Context<Self>);
+    fn on_open(&mut self, greeting: Greeting, ctx: &mut Context<Self>);
+    /// Packets that came together.
+    fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>);
+    fn on_progress(&mut self, progress: Progress, ctx: &mut Context<Self>);
     /// The attempt failed, or the connection is gone.
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>);
-    /// A packet.
-    fn on_incoming(&mut self, packet: Incoming, ctx: &mut Context<Self>);
-    /// Packets that came together.
-    fn on_batch(&mut self, packets: Vec<Incoming>, ctx: &mut Context<Self>) {
-        for packet in packets {
-            // The actor may have given the connection up meanwhile.
-            if self.wire().link.is_some() {
-                self.on_incoming(packet, ctx);
-            }
-        }
+
+    /// Reads the next packets. An actor that has to wait for something between two reads does it here.
+    fn read(
+        &self,
+        connection: Rc<Connection>,
+    ) -> impl Stream<Item = Result<Vec<Packet>, Reason>> + 'static {
+        stream::unfold(connection, |it| async { Some((it.receive(usize::MAX).await, it)) })
     }
 }
 
-/// Opens a new connection; an older one is dropped.
+/// Opens a new connection once `ready` has ended; an older one is closed.
 pub(crate) fn connect<A: Connected>(
     actor: &mut A,
     ctx: &mut Context<A>,
-    mut spec: ConnectSpec,
-    attempt: u64,
-    limit: Duration,
+    mut login: Login,
+    ready: impl Future<Output = ()> + 'static,
 ) {
     let wire = actor.wire();
-    wire.link = None;
-    wire.attempt = attempt;
-    spec.home = wire.home.filter(|(_, since)| since.elapsed() > HOME_AFTER).map(|(at, _)| at);
-    let opening = async move { open(&spec, limit).await };
-    ctx.spawn(wrap_future(opening).map(move |result, actor: &mut A, ctx| {
-        if actor.wire().attempt != attempt {
-            return;
-        }
-        match result {
-            Ok(opened) => opened_now(actor, ctx, opened, attempt),
-            Err(failed) => actor.on_lost(failed.reason, ctx),
-        }
+    wire.close();
+    login.home = wire.home.filter(|(_, since)| since.elapsed() > HOME_AFTER).map(|(at, _)| at);
+    let opening = stream::once(async move {
+        ready.await;
+        open(&login).await
+    });
+    wire.task = Some(Task::of(opening, ctx, |result, actor: &mut A, ctx| match result {
+        Ok(opened) => opened_now(actor, ctx, opened),
+        Err(failed) => actor.on_lost(failed.reason, ctx),
     }));
 }
 
-fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened, attempt: u64) {
-    let Opened { io, codec, connack, server, .. } = opened;
-    let wire = actor.wire();
-    wire.link = Some(Link::new(io.get_ref(), codec.clone()));
-    wire.heard_at = Some(Instant::now());
-    wire.home = Some((server, Instant::now()));
-    let reading = wrap_stream::<_, A>(batches(io, codec));
-    ctx.spawn(reading.map(move |item, actor, ctx| read(actor, ctx, item, attempt)).finish());
-    watch(actor, ctx, attempt);
-    actor.on_open(&connack, ctx);
+fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened) {
+    let Opened { connection, remote, offers, address, round_trip, .. } = opened;
+    let connection = Rc::new(connection);
+    let reading =
+        Task::of(actor.read(connection.clone()), ctx, |read, actor: &mut A, ctx| match read {
+            Ok(packets) => actor.on_packets(packets, ctx),
+            Err(reason) => lose(actor, ctx, reason),
+        });
+    let home = Some((address, Instant::now()));
+    *actor.wire() = Wire { connection: Some(connection), task: Some(reading), home };
+    actor.on_open(Greeting { remote, offers, round_trip }, ctx);
 }
 
-fn read<A: Connected>(
-    actor: &mut A,
-    ctx: &mut Context<A>,
-    batch: Result<Vec<Incoming>, Reason>,
-    attempt: u64,
-) {
-    let wire = actor.wire();
-    if wire.attempt != attempt || wire.link.is_none() {
-        return;
-    }
-    wire.heard_at = Some(Instant::now());
-    match batch {
-        Err(reason) => lose(actor, ctx, reason),
-        Ok(mut packets) => {
-            // Nothing comes after it.
-            let end = packets.pop_if(|last| matches!(last, Incoming::Disconnect(_)));
-            actor.on_batch(packets, ctx);
-            if let Some(Incoming::Disconnect(reason)) = end {
-                lose(actor, ctx, reason);
-            }
-        }
-    }
-}
-
-/// Ends the present connection for `reason`.
+/// Ends the present connection for `reason`. The actor can still ask it what has departed.
 pub(crate) fn lose<A: Connected>(actor: &mut A, ctx: &mut Context<A>, reason: Reason) {
-    actor.wire().link = None;
+    actor.wire().task = None;
     actor.on_lost(reason, ctx);
+    actor.wire().connection = None;
 }
 
-/// Pings, and gives the connection up after 1.5 × keep-alive without a packet.
-fn watch<A: Connected>(_: &mut A, ctx: &mut Context<A>, attempt: u64) {
-    ctx.run_later(PING_PERIOD, move |actor, ctx| {
-        let wire = actor.wire();
-        if wire.attempt != attempt {
-            return;
-        }
-        let silent = wire.heard_at.map_or(Duration::ZERO, |at| at.elapsed());
-        let Some(link) = &wire.link else { return };
-        if silent > KEEP_ALIVE * 3 / 2 {
-            return lose(actor, ctx, ReasonWord::KeepAliveTimeout.into());
-        }
-        if let Err(reason) = link.ping() {
-            return lose(actor, ctx, reason);
-        }
-        watch(actor, ctx, attempt);
-    });
-}
-
-/// Packets that one step takes at most, so that the other actors of the thread get their turns.
-const BATCH_PACKETS_MAX: usize = 1_024;
-
-/// Everything that arrives, and at the end why it ended.
-pub(crate) fn packets(
-    io: IoBoxed,
-    codec: Rc<Codec>,
-) -> impl futures_util::Stream<Item = Result<Incoming, Reason>> {
-    stream::unfold(Some((io, codec)), |state| async move {
-        let (io, codec) = state?;
-        match receive(&io, &codec).await {
-            Ok(packet) => Some((Ok(packet), Some((io, codec)))),
-            Err(reason) => Some((Err(reason), None)),
-        }
-    })
-}
-
-/// The same, with everything that was read together in one batch.
-fn batches(
-    io: IoBoxed,
-    codec: Rc<Codec>,
-) -> impl futures_util::Stream<Item = Result<Vec<Incoming>, Reason>> {
-    stream::unfold((Some((io, codec)), None), |(state, failed)| async move {
-        if let Some(reason) = failed {
-            return Some((Err(reason), (None, None)));
-        }
-        let (io, codec) = state?;
-        let mut batch = match receive(&io, &codec).await {
-            Ok(packet) => vec![packet],
-            Err(reason) => return Some((Err(reason), (None, None))),
-        };
-        while batch.len() < BATCH_PACKETS_MAX {
-            match io.decode(&*codec) {
-                Ok(Some(item)) => batch.push(incoming(item)),
-                Ok(None) => break,
-                Err(error) => {
-                    // After what came before it.
-                    return Some((Ok(batch), (Some((io, codec)), Some(not_mqtt(&error)))));
-                }
-            }
-        }
-        Some((Ok(batch), (Some((io, codec)), None)))
-    })
-}
-
-async fn receive(io: &IoBoxed, codec: &Codec) -> Result<Incoming, Reason> {
-    match io.recv(codec).await {
-        Ok(Some(item)) => Ok(incoming(item)),
-        Ok(None) => Err(ReasonWord::ConnectionLost.into()),
-        Err(Either::Left(error)) => Err(not_mqtt(&error)),
-        Err(Either::Right(error)) => Err(failure::broken(&error)),
+/// To be called at least once a second.
+pub(crate) fn check<A: Connected>(actor: &mut A, ctx: &mut Context<A>) {
+    match actor.wire().connection.as_ref().map(|connection| connection.check()) {
+        Some(Ok(Some(progress))) => actor.on_progress(progress, ctx),
+        Some(Err(reason)) => lose(actor, ctx, reason),
+        None | Some(Ok(None)) => {}
     }
-}
-
-fn not_mqtt(error: &ntex_mqtt::error::DecodeError) -> Reason {
-    Reason::with_detail(ReasonWord::ProtocolError, &format!("{error:?}"))
 }

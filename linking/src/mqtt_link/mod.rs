@@ -9,7 +9,6 @@ mod reader;
 mod record;
 pub(crate) mod relay;
 
-use std::collections::{HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,31 +16,35 @@ use std::time::{Duration, Instant};
 
 use actix::fut::{wrap_future, wrap_stream};
 use actix::{
-    Actor, ActorContext, ActorFutureExt, ActorStreamExt, AsyncContext, Context, Handler, Message,
+    Actor, ActorContext, ActorStreamExt, AsyncContext, Context, Handler, Message, MessageResult,
 };
-use futures_util::future::{AbortHandle, abortable};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, stream};
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
-use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{Command, Event, SendResult, Session};
+use spanmq_link_protocol::line::Progress;
+use spanmq_link_protocol::mqtt::{Command, Event, Intake, Offer, Receipt, Session, Variant};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use tokio::sync::oneshot;
 
-use crate::client::ordinary::{self, Connection, Opened, Purpose};
+use crate::client::{self, Connected, Connection, Greeting, Packet, Purpose, Task, Wire};
 use crate::context::LinkContext;
 use crate::demand;
 use crate::forwarder::Wake;
 use crate::retained::Ping;
 use feeder::Feed;
+use reader::{Inbound, Reader};
 
 const TICK: Duration = Duration::from_millis(100);
+/// Bytes that one step sends at most, so that the other actors of the thread get their turns.
+const STEP_BYTES_MAX: usize = 256 * 1024;
 /// Number of the link's one connection on the status.
 const CONNECTION: u32 = 1;
 
 pub(crate) struct MqttLink {
     context: Arc<LinkContext>,
     feed: Rc<Feed>,
+    inbound: Rc<Inbound>,
+    wire: Wire,
     /// While this node is the runner.
     run: Option<Run>,
     shown: Option<(Phase, Option<Reason>)>,
@@ -49,59 +52,19 @@ pub(crate) struct MqttLink {
 
 struct Run {
     machine: Session,
-    connection: Option<Rc<Connection>>,
     was_connected: bool,
-    /// Opens the connection, then reads it.
-    reading: Option<Task>,
     recording: Option<Task>,
     _demand: Task,
-    offers: HashMap<u64, oneshot::Sender<Vec<SendResult>>>,
-    last_offer: u64,
-    /// For each ping that is not answered yet, whom to tell.
-    pings: VecDeque<Option<oneshot::Sender<()>>>,
-}
-
-/// Ends when it is dropped, so that no event of an earlier connection or run arrives late.
-struct Task(AbortHandle);
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-impl Task {
-    fn of(events: impl Stream<Item = Event> + 'static, ctx: &mut Context<MqttLink>) -> Self {
-        let (events, handle) = stream::abortable(events);
-        ctx.spawn(
-            wrap_stream::<_, MqttLink>(events)
-                .map(|event, link, ctx| link.step(event, ctx))
-                .finish(),
-        );
-        Self(handle)
-    }
-}
-
-impl Run {
-    fn ping(&mut self, tell: Option<oneshot::Sender<()>>) {
-        if let Some(connection) = &self.connection {
-            connection.ping();
-            self.pings.push_back(tell);
-        }
-    }
-
-    fn close(&mut self) {
-        self.reading = None;
-        self.pings.clear();
-        if let Some(connection) = self.connection.take() {
-            actix::spawn(async move { connection.disconnect().await });
-        }
-    }
+    /// Whom to tell when so many pings are answered.
+    awaited_ping: Option<(u64, oneshot::Sender<()>)>,
 }
 
 impl MqttLink {
     pub(crate) fn new(context: Arc<LinkContext>) -> Self {
-        Self { context, feed: Rc::default(), run: None, shown: None }
+        let inbound =
+            Inbound { intake: Intake::new(Instant::now()).into(), echoes: Default::default() };
+        let (feed, wire) = Default::default();
+        Self { context, feed, inbound: inbound.into(), wire, run: None, shown: None }
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
@@ -116,38 +79,48 @@ impl MqttLink {
                 Box::new(rand::random::<u64>),
                 Instant::now(),
             ),
-            connection: None,
             was_connected: false,
-            reading: None,
             recording: None,
-            _demand: Task::of(demand::follow(context.clone(), demand::all).map(Event::Wanted), ctx),
-            offers: HashMap::new(),
-            last_offer: 0,
-            pings: VecDeque::new(),
+            _demand: Task::of(
+                demand::follow(context.clone(), demand::all),
+                ctx,
+                |(as_of, news), link, ctx| {
+                    link.step(Event::Wanted(as_of, news), ctx);
+                },
+            ),
+            awaited_ping: None,
         });
+        client::check(self, ctx);
         self.step(Event::Tick, ctx);
+        self.look_at_line(ctx);
         if let Some(run) = &self.run {
             self.show(run.machine.phase());
         }
     }
 
     fn resign(&mut self) {
-        if let Some(mut run) = self.run.take() {
-            run.close();
+        if self.run.take().is_some() {
+            self.wire.close();
             self.context.state.warnings.lock().session = None;
         }
     }
 
+    /// Tells the machine what has departed, and lets it send what the line takes.
+    fn look_at_line(&mut self, ctx: &mut Context<Self>) {
+        let Some(connection) = &self.wire.connection else { return };
+        let is_paused = self.context.state.entry.read().paused;
+        let room = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
+        self.step(Event::Line { room, departed: connection.departed() }, ctx);
+    }
+
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         let Some(run) = &mut self.run else { return };
-        if matches!(event, Event::Pong)
-            && let Some(Some(tell)) = run.pings.pop_front()
-        {
-            let _ = tell.send(());
-        }
         let commands = run.machine.handle(Instant::now(), event);
         let phase = run.machine.phase();
+        let is_tracked = |it: &&Command| matches!(it, Command::Publish { is_tracked: true, .. });
+        let tracked = commands.iter().filter(is_tracked).count();
         commands.into_iter().for_each(|command| self.perform(command, ctx));
+        self.wire.connection.iter().for_each(|connection| connection.track(tracked));
         if self.shown.as_ref() != Some(&phase) {
             self.show(phase);
         }
@@ -156,29 +129,30 @@ impl MqttLink {
     fn perform(&mut self, command: Command, ctx: &mut Context<Self>) {
         let Some(run) = &mut self.run else { return };
         let batch = ReplicationCounters { batches: 1, ..Default::default() };
-        match (command, &run.connection) {
-            (Command::Connect, _) => {
-                let login = self.context.login();
-                let (opening, handle) = abortable(async move { ordinary::open(&login).await });
-                run.reading = Some(Task(handle));
-                ctx.spawn(wrap_future::<_, Self>(opening).map(|result, link, ctx| match result {
-                    Ok(Ok(opened)) => link.opened(opened, ctx),
-                    Ok(Err(failed)) => link.step(Event::Lost(failed.reason), ctx),
-                    Err(_aborted) => {}
-                }));
+        match (command, &self.wire.connection) {
+            (Command::Connect, _) => client::connect(self, ctx, self.context.login(), async {}),
+            (Command::Close, _) => {
+                run.awaited_ping = None;
+                self.wire.close();
             }
-            (Command::Close, _) => run.close(),
             (Command::Record(filters), _) => {
                 let writing = stream::once(record::write(self.context.clone(), filters));
-                run.recording = Some(Task::of(writing.map(Event::Recorded), ctx));
-            }
-            (Command::Return { batch, fates }, _) => {
-                drop(run.offers.remove(&batch).map(|tell| tell.send(fates)))
+                run.recording = Some(Task::of(writing, ctx, |filters, link, ctx| {
+                    link.step(Event::Recorded(filters), ctx);
+                }));
             }
             (Command::Warn(reason), _) => self.context.warn(reason),
             (_, None) => {}
-            (Command::Ping, _) => run.ping(None),
-            (Command::Publish { id, record }, Some(connection)) => {
+            (Command::Ping, Some(connection)) => connection.ping(),
+            (Command::Publish { id, record, .. }, Some(connection)) => {
+                if connection.variant == Variant::Bridge && run.machine.is_subscribed(&record.topic)
+                {
+                    self.inbound.echoes.borrow_mut().sent(
+                        Instant::now(),
+                        &record.topic,
+                        &record.payload,
+                    );
+                }
                 crate::retained::sent(&self.context, &record);
                 connection.publish(id, &record);
             }
@@ -191,17 +165,6 @@ impl MqttLink {
                 self.count(ReplicationCounters { sent_deletes: filters.len() as u64, ..batch });
             }
         }
-    }
-
-    fn opened(&mut self, Opened { connection, remote, .. }: Opened, ctx: &mut Context<Self>) {
-        let Some(run) = &mut self.run else { return };
-        let connection = run.connection.insert(Rc::new(connection)).clone();
-        run.reading = Some(Task::of(reader::events(self.context.clone(), connection), ctx));
-        let reconnects = std::mem::replace(&mut run.was_connected, true).into();
-        let counters = ForwardCounters { reconnects, ..Default::default() };
-        self.context.state.status.counted(CONNECTION, &counters, &mut Default::default());
-        self.count(ReplicationCounters { bootstraps: 1, ..Default::default() });
-        self.step(Event::Connected(remote), ctx);
     }
 
     fn count(&self, growth: ReplicationCounters) {
@@ -219,7 +182,8 @@ impl MqttLink {
         let LinkContext { common, link, state } = &*self.context;
         let is_news = self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
         if let Some(run) = &self.run {
-            state.warnings.lock().session = run.machine.report(&common.node);
+            state.warnings.lock().session =
+                run.machine.report(&common.node, self.inbound.echoes.borrow().are_seen());
             let (event, word) = (
                 "cluster_link_mqtt_state",
                 reason.as_ref().map_or(phase.as_str(), |it| it.word.as_str()),
@@ -272,6 +236,60 @@ impl Actor for MqttLink {
     }
 }
 
+impl Connected for MqttLink {
+    fn wire(&mut self) -> &mut Wire {
+        &mut self.wire
+    }
+
+    fn read(
+        &self,
+        connection: Rc<Connection>,
+    ) -> impl Stream<Item = Result<Vec<Packet>, Reason>> + 'static {
+        Reader { context: self.context.clone(), inbound: self.inbound.clone(), connection }
+            .batches()
+    }
+
+    fn on_open(&mut self, Greeting { remote, .. }: Greeting, ctx: &mut Context<Self>) {
+        let Some(run) = &mut self.run else { return };
+        self.inbound.intake.borrow_mut().connected(Instant::now(), remote.session_present);
+        if !remote.session_present {
+            self.context.state.doubts.lock().doubt_remote();
+        }
+        let reconnects = std::mem::replace(&mut run.was_connected, true).into();
+        let counters = ForwardCounters { reconnects, ..Default::default() };
+        self.context.state.status.counted(CONNECTION, &counters, &mut Default::default());
+        self.count(ReplicationCounters { bootstraps: 1, ..Default::default() });
+        self.step(Event::Connected(remote), ctx);
+    }
+
+    fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
+        for packet in packets {
+            match packet {
+                Packet::PubAck { id, code, .. } => self.step(Event::PubAck { id, code }, ctx),
+                Packet::Answer { id, codes } => self.step(Event::Answered { id, codes }, ctx),
+                Packet::Pong => self.step(Event::Pong, ctx),
+                _ => {}
+            }
+        }
+        let (Some(run), Some(connection)) = (&mut self.run, &self.wire.connection) else { return };
+        if let Some((_, tell)) = run.awaited_ping.take_if(|(ping, _)| *ping <= connection.pings().0)
+        {
+            let _ = tell.send(());
+        }
+        self.look_at_line(ctx);
+    }
+
+    fn on_progress(&mut self, progress: Progress, ctx: &mut Context<Self>) {
+        self.step(Event::Progress(progress), ctx);
+    }
+
+    fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>) {
+        let departed = self.wire.connection.as_ref().map_or(0, |it| it.departed());
+        self.step(Event::Line { room: 0, departed }, ctx);
+        self.step(Event::Lost(reason), ctx);
+    }
+}
+
 impl Handler<Wake> for MqttLink {
     type Result = ();
 
@@ -281,24 +299,40 @@ impl Handler<Wake> for MqttLink {
     }
 }
 
-/// Messages of one node's buffer, and where to tell their fates.
+/// The next messages of a node. Nothing comes back unless this node is the runner.
 #[derive(Message)]
-#[rtype(result = "()")]
-struct Offer(Vec<MessageRecord>, oneshot::Sender<Vec<SendResult>>);
+#[rtype(result = "Option<Receipt>")]
+struct Exchange(Offer);
 
-impl Handler<Offer> for MqttLink {
-    type Result = ();
+impl Handler<Exchange> for MqttLink {
+    type Result = Option<Receipt>;
 
-    fn handle(&mut self, Offer(records, tell): Offer, ctx: &mut Context<Self>) {
-        // QoS 0 has no window. While the socket is full it stays in the buffers, which have limits.
-        let has_room = |run: &&mut Run| run.connection.as_ref().is_some_and(|it| !it.is_full());
-        let Some(run) = self.run.as_mut().filter(has_room) else {
-            return drop(tell.send(vec![SendResult::Unsent; records.len()]));
+    fn handle(&mut self, Exchange(offer): Exchange, ctx: &mut Context<Self>) -> Option<Receipt> {
+        let node = offer.node;
+        let mut receipt = self.run.as_mut()?.machine.offer(offer);
+        self.look_at_line(ctx);
+        self.run.as_mut()?.machine.collect(node, &mut receipt);
+        Some(Receipt { line: self.context.state.status.line(false), ..receipt })
+    }
+}
+
+/// For each local filter, whether its SUBACK may leave: the remote has the subscription, or cannot get it.
+#[derive(Message)]
+#[rtype(result = "Vec<bool>")]
+struct Confirm(Vec<String>);
+
+impl Handler<Confirm> for MqttLink {
+    type Result = MessageResult<Confirm>;
+
+    fn handle(&mut self, Confirm(filters): Confirm, ctx: &mut Context<Self>) -> Self::Result {
+        let (link, now) = (&self.context.link, Instant::now());
+        let confirm = |filter: &String| {
+            let asked = link.prefixes.asked(&link.topics, filter);
+            self.run.as_mut().is_none_or(|run| run.machine.confirm(now, asked))
         };
-        run.last_offer += 1;
-        let batch = run.last_offer;
-        run.offers.insert(batch, tell);
-        self.step(Event::Offered { batch, records }, ctx);
+        let confirmed = filters.iter().map(confirm).collect();
+        self.look_at_line(ctx);
+        MessageResult(confirmed)
     }
 }
 
@@ -306,8 +340,9 @@ impl Handler<Ping> for MqttLink {
     type Result = ();
 
     fn handle(&mut self, Ping(tell): Ping, _: &mut Context<Self>) {
-        if let Some(run) = &mut self.run {
-            run.ping(Some(tell));
+        if let (Some(run), Some(connection)) = (&mut self.run, &self.wire.connection) {
+            connection.ping();
+            run.awaited_ping = Some((connection.pings().1, tell));
         }
     }
 }

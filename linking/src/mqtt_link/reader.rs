@@ -1,82 +1,99 @@
 //! What arrives on the connection. A batch of messages is held by this cluster before it is
 //! acknowledged and before the next one is read, so the queue is the remote's.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, stream};
 use spanmq_link_protocol::crossing;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{Event, Variant};
+use spanmq_link_protocol::mqtt::{Echoes, Intake, Variant};
 use spanmq_link_protocol::reason::Reason;
 
-use crate::client::ordinary::{Connection, Packet};
+use super::relay;
+use crate::client::{Connection, Packet};
 use crate::context::LinkContext;
 
-/// Ends with [`Event::Lost`].
-pub(super) fn events(
-    context: Arc<LinkContext>,
-    connection: Rc<Connection>,
-) -> impl Stream<Item = Event> {
-    let batches = stream::unfold(Some((context, connection)), |open| async {
-        let (context, connection) = open?;
-        let mut events = vec![Event::Heard];
-        let ended = batch(&context, &connection, &mut events).await.err();
-        let open = ended.is_none().then_some((context, connection));
-        events.extend(ended.map(Event::Lost));
-        Some((stream::iter(events), open))
-    });
-    batches.flatten()
+/// When to look again whether subscribers have caught up.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// What the readers of a link's connections share with its actor.
+pub(super) struct Inbound {
+    pub(super) intake: RefCell<Intake>,
+    pub(super) echoes: RefCell<Echoes>,
 }
 
-async fn batch(
-    context: &LinkContext,
-    connection: &Connection,
-    events: &mut Vec<Event>,
-) -> Result<(), Reason> {
-    let (mut records, mut receipts) = (Vec::new(), Vec::new());
-    for packet in connection.receive().await? {
-        match packet {
-            Packet::Publish(message, receipt) => {
-                records.extend(admit(context, connection.variant, message));
-                receipts.extend(receipt);
+pub(super) struct Reader {
+    pub(super) context: Arc<LinkContext>,
+    pub(super) inbound: Rc<Inbound>,
+    pub(super) connection: Rc<Connection>,
+}
+
+impl Reader {
+    /// Yields the packets that are not messages.
+    pub(super) fn batches(self) -> impl Stream<Item = Result<Vec<Packet>, Reason>> {
+        stream::unfold(self, |reader| async { Some((reader.batch().await, reader)) })
+    }
+
+    async fn batch(&self) -> Result<Vec<Packet>, Reason> {
+        let (mut records, mut acknowledgements, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let portion = self.inbound.intake.borrow().portion();
+        for packet in self.connection.receive(portion).await? {
+            match packet {
+                Packet::Publish(message, acknowledgement) => {
+                    records.extend(self.admit(message));
+                    acknowledgements.extend(acknowledgement);
+                }
+                Packet::Leftover(acknowledgement) => acknowledgements.extend(acknowledgement),
+                other => others.push(other),
             }
-            Packet::Leftover(receipt) => receipts.extend(receipt),
-            Packet::PubAck { id, code } => events.push(Event::PubAck { id, code }),
-            Packet::Answer { id, codes } => events.push(Event::Answered { id, codes }),
-            Packet::Pong => events.push(Event::Pong),
-            Packet::ConnAck(_) => {}
+        }
+        let count = records.len();
+        self.context.deliver(records).await?;
+        acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
+        let wait = self.inbound.intake.borrow_mut().delivered(Instant::now(), count);
+        if let Some(until) = wait {
+            // At the minimum rate the link goes on, whoever is behind.
+            let _ = tokio::time::timeout_at(until.into(), self.until_caught_up()).await;
+        }
+        Ok(others)
+    }
+
+    async fn until_caught_up(&self) {
+        while relay::is_behind(&self.context).await {
+            self.inbound.intake.borrow_mut().is_behind(Instant::now());
+            tokio::time::sleep(PAUSE).await;
         }
     }
-    context.deliver(records).await?;
-    receipts.into_iter().for_each(|receipt| connection.acknowledge(receipt));
-    Ok(())
-}
 
-fn admit(
-    context: &LinkContext,
-    variant: Variant,
-    message: Result<Box<MessageRecord>, Reason>,
-) -> Option<MessageRecord> {
-    let counters = &context.state.status.inbound;
-    counters.received.fetch_add(1, Ordering::Relaxed);
-    let mut record = match message {
-        Ok(record) => *record,
-        Err(reason) => {
-            counters.rejected.fetch_add(1, Ordering::Relaxed);
-            context.warn(reason);
-            return None;
-        }
-    };
-    counters.bytes.fetch_add(record.payload.len() as u64, Ordering::Relaxed);
-    // In plain 3.1.1 the flag marks a stored message, replayed because the link has subscribed.
-    let entered = match variant == Variant::Plain && record.retain {
-        true => Err(DropCause::Filtered),
-        false => crossing::enter(&context.link, &mut record, &context.common.registry.signature),
-    };
-    entered.map_err(|why| counters.dropped(&why)).ok()?;
-    crate::retained::received(context, &record);
-    Some(record)
+    fn admit(&self, message: Result<Box<MessageRecord>, Reason>) -> Option<MessageRecord> {
+        let (context, variant) = (&*self.context, self.connection.variant);
+        let counters = &context.state.status.inbound;
+        counters.received.fetch_add(1, Ordering::Relaxed);
+        let mut record = match message {
+            Ok(record) => *record,
+            Err(reason) => {
+                counters.rejected.fetch_add(1, Ordering::Relaxed);
+                context.warn(reason);
+                return None;
+            }
+        };
+        counters.bytes.fetch_add(record.payload.len() as u64, Ordering::Relaxed);
+        let mut echoes = self.inbound.echoes.borrow_mut();
+        let entered = match variant {
+            // In plain 3.1.1 the flag marks a stored message, replayed because the link has subscribed.
+            Variant::Plain if record.retain => Err(DropCause::Filtered),
+            Variant::Bridge if echoes.is_echo(Instant::now(), &record.topic, &record.payload) => {
+                Err(DropCause::Looped)
+            }
+            _ => crossing::enter(&context.link, &mut record, &context.common.registry.signature),
+        };
+        entered.map_err(|why| counters.dropped(&why)).ok()?;
+        crate::retained::received(context, &record);
+        Some(record)
+    }
 }

@@ -7,7 +7,7 @@ use spanmq_link_protocol::mqtt::Filters;
 use spanmq_state::Command;
 use spanmq_state::command::ClusterCommand;
 
-use crate::client::ordinary;
+use crate::client;
 use crate::context::LinkContext;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -57,10 +57,10 @@ pub(super) async fn end_session(context: Arc<LinkContext>) {
     tokio::select! {
         biased;
         () = back => {}
-        opened = ordinary::open(&login) => match opened {
+        opened = client::open(&login) => match opened {
             Ok(opened) => {
                 store(&context, &Filters::new()).await;
-                opened.connection.disconnect().await;
+                opened.connection.disconnect();
             }
             Err(failed) => {
                 let (link, reason) = (&context.link.name, failed.reason);

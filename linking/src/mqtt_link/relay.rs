@@ -1,96 +1,202 @@
-//! Between the runner and the other nodes: their messages, and its state.
+//! Between the runner and the other nodes: their messages and subscribers, and its state.
 //!
-//! A request is its kind and then parts, each behind its length; the first names the link. Answers are JSON.
+//! A request is its kind and then parts, each behind its length; the first names the link. Answers are
+//! JSON, and empty for a kind that the node does not know.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes};
-use futures_util::{Stream, stream};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt, stream};
+use serde::de::DeserializeOwned;
+use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::SendResult;
+use spanmq_link_protocol::mqtt::{Offer, Offered, Receipt, SendResult};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::term::DecodeLimits;
 
-use super::{Offer, TICK};
+use super::{Confirm, Exchange, TICK};
 use crate::context::LinkContext;
+use crate::ports::LocalPublish;
 use crate::registry::{LinkState, Registry};
 
 const PHASE: u8 = 1;
-const OFFER: u8 = 2;
+/// Version 0.2.0 offers one batch at a time, and waits for all its results.
+const BATCH: u8 = 2;
+const OFFER: u8 = 3;
+const CONFIRM: u8 = 4;
+const IS_BEHIND: u8 = 5;
 const PHASE_PERIOD: Duration = Duration::from_millis(250);
-const PHASE_LIMIT: Duration = Duration::from_secs(5);
-/// The runner answers sooner or gives up the connection, unless the line is very slow.
+/// For requests that are answered at once. A dead connection between nodes ends them sooner.
+const ASK_LIMIT: Duration = Duration::from_secs(5);
+/// For those with messages, which may be large.
 const OFFER_LIMIT: Duration = Duration::from_secs(600);
-/// With the rest of its batch, a message has to fit into a frame of the cluster port.
+/// With the rest of its offer, a message has to fit into a frame of the cluster port.
 pub(super) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 
 /// Phase, and the word and detail of its reason.
 type ToldPhase = (Phase, Option<(String, Option<String>)>);
+/// Node, stream, first number, and for each message the milliseconds until it expires.
+type OfferHead = (u64, u64, u64, Vec<Option<u64>>);
 
-fn request(kind: u8, context: &LinkContext, parts: &[Bytes]) -> Bytes {
+fn request<'p>(
+    kind: u8,
+    context: &'p LinkContext,
+    parts: impl IntoIterator<Item = &'p [u8]>,
+) -> Bytes {
     let mut out = vec![kind];
-    for part in [context.link.name.as_bytes()].into_iter().chain(parts.iter().map(|part| &**part)) {
+    for part in [context.link.name.as_bytes()].into_iter().chain(parts) {
         out.put_u32(part.len() as u32);
         out.put_slice(part);
     }
     out.into()
 }
 
-/// The runner's side.
-pub(crate) async fn answer(registry: &Registry, mut request: Bytes) -> Option<Vec<u8>> {
+fn json(value: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).unwrap_or_default()
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes).ok()
+}
+
+/// The side that is asked.
+pub(crate) async fn answer(
+    registry: &Registry,
+    publish: &dyn LocalPublish,
+    mut request: Bytes,
+) -> Option<Vec<u8>> {
     let kind = request.try_get_u8().ok()?;
     let mut parts = std::iter::from_fn(|| {
         let length = request.try_get_u32().ok()? as usize;
         (length <= request.len()).then(|| request.split_to(length))
     });
-    let state = registry.get(std::str::from_utf8(&parts.next()?).ok()?)?;
-    match kind {
-        OFFER => serde_json::to_vec(&take(&state, parts.collect()).await?).ok(),
+    let link: Arc<str> = std::str::from_utf8(&parts.next()?).ok()?.into();
+    let state = registry.get(&link)?;
+    Some(match kind {
+        OFFER => json(&take(&state, parse(&parts.next()?)?, parts.collect()).await),
+        BATCH => json(&take_batch(&state, parts.collect()).await),
+        CONFIRM => json(&confirm_here(&state, parse(&parts.next()?)?).await?),
+        IS_BEHIND => json(&publish.is_behind(link).await),
         PHASE => {
             let (_, (standing, _)) = state.status.view().replication.pop_first()?;
-            let told: ToldPhase = (
-                standing.state,
-                standing.reason.map(|it| (it.word.as_str().to_owned(), it.detail)),
-            );
-            serde_json::to_vec(&told).ok()
+            let reason = standing.reason.map(|it| (it.word.as_str().to_owned(), it.detail));
+            json(&(standing.state, reason))
         }
-        _ => None,
-    }
+        _ => return None,
+    })
 }
 
-async fn take(state: &LinkState, messages: Vec<Bytes>) -> Option<Vec<SendResult>> {
-    let Some(actor) = state.mqtt.read().clone() else {
-        return Some(vec![SendResult::Unsent; messages.len()]);
-    };
+/// The receipt for messages that have reached no runner.
+fn unsent(first: u64, count: usize) -> Receipt {
+    let results = (first..).take(count).map(|number| (number, SendResult::Unsent)).collect();
+    Receipt { results, ..Receipt::default() }
+}
+
+async fn take(
+    state: &LinkState,
+    (node, stream, first, lives_ms): OfferHead,
+    payloads: Vec<Bytes>,
+) -> Receipt {
+    let (now, count) = (Instant::now(), payloads.len());
+    let Some(actor) = state.mqtt.read().clone() else { return unsent(first, count) };
     let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
-    let records: Vec<_> =
-        messages.into_iter().map(|bytes| MessageRecord::decode(bytes, limits).ok()).collect();
-    let readable: Vec<_> = records.iter().map(Option::is_some).collect();
-    let (tell, told) = tokio::sync::oneshot::channel();
-    actor
-        .send(Offer(records.into_iter().flatten().map(|it| it.message).collect(), tell))
-        .await
-        .ok()?;
-    let mut fates = told.await.ok()?.into_iter();
-    readable
-        .into_iter()
-        .map(|is| if is { fates.next() } else { Some(SendResult::Code(0x99)) })
-        .collect()
+    let lives_ms = lives_ms.into_iter().chain(std::iter::repeat(None));
+    let messages = payloads.into_iter().zip(lives_ms).map(|(payload, life_ms)| {
+        let expires_at = life_ms.and_then(|ms| now.checked_add(Duration::from_millis(ms)));
+        Some(Offered { record: MessageRecord::decode(payload, limits).ok()?.message, expires_at })
+    });
+    let offer = Offer { node, stream, first, messages: messages.collect() };
+    actor.send(Exchange(offer)).await.ok().flatten().unwrap_or_else(|| unsent(first, count))
 }
 
-/// Hands messages to the runner. None: it is not known what became of them.
-pub(super) async fn offer(context: &LinkContext, messages: Vec<Bytes>) -> Option<Vec<SendResult>> {
-    let cluster = &context.common.ports.cluster;
-    match cluster.runner() {
-        None => Some(vec![SendResult::Unsent; messages.len()]),
-        Some(runner) if runner == context.common.node_id => take(&context.state, messages).await,
-        Some(runner) => serde_json::from_slice(
-            &ask(context, runner, request(OFFER, context, &messages), OFFER_LIMIT).await?,
-        )
-        .ok(),
+/// Serves a node of version 0.2.0, with a stream for each of its batches.
+async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResult> {
+    let (stream, count) = (rand::random(), payloads.len());
+    let (mut results, mut open, mut first) = (vec![SendResult::Unconfirmed; count], count, 0);
+    while open > 0 {
+        let receipt =
+            take(state, (stream, stream, first, Vec::new()), std::mem::take(&mut payloads)).await;
+        open = if receipt.is_open { open.saturating_sub(receipt.results.len()) } else { 0 };
+        for (number, result) in receipt.results {
+            let result =
+                if result == SendResult::Ignored { SendResult::Code(0x80) } else { result };
+            results.get_mut(number as usize).into_iter().for_each(|known| *known = result);
+        }
+        first = count as u64;
+        tokio::time::sleep(TICK / 20).await;
     }
+    take(state, (stream, stream, u64::MAX - 1, Vec::new()), Vec::new()).await;
+    results
+}
+
+/// Hands the next messages of this node's stream to the runner.
+pub(super) async fn offer(
+    context: &LinkContext,
+    stream: u64,
+    first: u64,
+    items: &[Item],
+) -> Receipt {
+    let Some(runner) = context.common.ports.cluster.runner() else {
+        return unsent(first, items.len());
+    };
+    let now = Instant::now();
+    let life_ms =
+        |item: &Item| Some(item.expires_at?.saturating_duration_since(now).as_millis() as u64);
+    let head = (context.common.node_id, stream, first, items.iter().map(life_ms).collect());
+    if runner == context.common.node_id {
+        return take(&context.state, head, items.iter().map(|it| it.payload.clone()).collect())
+            .await;
+    }
+    let (head, payloads) = (json(&head), items.iter().map(|item| &*item.payload));
+    let request = request(OFFER, context, [&*head].into_iter().chain(payloads));
+    match ask(context, runner, request, OFFER_LIMIT).await {
+        Some(answer) if answer.is_empty() => offer_batch(context, runner, first, items).await,
+        answer => answer.and_then(|answer| parse(&answer)).unwrap_or_default(),
+    }
+}
+
+/// For a runner of version 0.2.0.
+async fn offer_batch(context: &LinkContext, runner: u64, first: u64, items: &[Item]) -> Receipt {
+    let is_live = |item: &Item| item.expires_at.is_none_or(|at| Instant::now() < at);
+    let (live, expired): (Vec<_>, Vec<_>) = (first..).zip(items).partition(|(_, it)| is_live(it));
+    let request = request(BATCH, context, live.iter().map(|(_, item)| &*item.payload));
+    let answer = ask(context, runner, request, OFFER_LIMIT).await;
+    let told: Vec<SendResult> = answer.and_then(|answer| parse(&answer)).unwrap_or_default();
+    let is_done = |result: &&SendResult| matches!(result, SendResult::Code(_));
+    let is_open = !items.is_empty() && told.iter().filter(is_done).count() == live.len();
+    let expired = expired.into_iter().map(|(number, _)| (number, SendResult::Expired));
+    let results = live.into_iter().map(|(number, _)| number).zip(told).chain(expired).collect();
+    Receipt { results, is_open, room: usize::MAX, ..Receipt::default() }
+}
+
+async fn confirm_here(state: &LinkState, filters: Vec<String>) -> Option<Vec<bool>> {
+    let actor = state.mqtt.read().clone()?;
+    actor.send(Confirm(filters)).await.ok()
+}
+
+/// For each local filter, whether the remote has the subscription that it needs. None: nobody can tell.
+pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Option<Vec<bool>> {
+    let runner = context.common.ports.cluster.runner()?;
+    if runner == context.common.node_id {
+        return confirm_here(&context.state, filters).await;
+    }
+    parse(&ask(context, runner, request(CONFIRM, context, [&*json(&filters)]), ASK_LIMIT).await?)
+}
+
+/// Whether a subscriber on any node is behind with the link's messages. A slow node counts as not behind.
+pub(super) async fn is_behind(context: &LinkContext) -> bool {
+    let ports = &context.common.ports;
+    if ports.publish.is_behind(context.link.name.as_str().into()).await {
+        return true;
+    }
+    let members: Vec<_> = ports.cluster.get(|it| it.cluster().members().map(|it| it.id).collect());
+    let others = members.into_iter().filter(|node| *node != context.common.node_id);
+    let ask = |node| ports.cluster.ask(node, request(IS_BEHIND, context, []), TICK * 2);
+    let answers: FuturesUnordered<_> = others.map(ask).collect();
+    answers.any(|answer| async move { answer.and_then(|it| parse(&it)) == Some(true) }).await
 }
 
 async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration) -> Option<Bytes> {
@@ -125,8 +231,8 @@ pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Op
 }
 
 async fn phase_at(context: &LinkContext, runner: u64) -> Option<(Phase, Option<Reason>)> {
-    let answer = ask(context, runner, request(PHASE, context, &[]), PHASE_LIMIT).await?;
-    let (phase, reason): ToldPhase = serde_json::from_slice(&answer).ok()?;
+    let answer = ask(context, runner, request(PHASE, context, []), ASK_LIMIT).await?;
+    let (phase, reason): ToldPhase = parse(&answer)?;
     Some((
         phase,
         reason.and_then(|(word, detail)| Some(Reason { word: ReasonWord::parse(&word)?, detail })),

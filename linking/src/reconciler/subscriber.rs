@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actix::{Actor, Addr};
 use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::interest::LocalSubscription;
 use spanmq_link_protocol::reason::ReasonWord;
 use tokio::task::JoinHandle;
 
@@ -18,8 +19,11 @@ pub(super) struct Subscriber {
     actor: Speaker,
     /// With `retained = sync`.
     comparing: Option<JoinHandle<()>>,
+    /// Lets go of the SUBACKs that wait for the link.
+    confirming: JoinHandle<()>,
 }
 
+#[derive(Clone)]
 enum Speaker {
     Link(Addr<Replicator>),
     /// It sends too: an MQTT link has no pool.
@@ -46,12 +50,13 @@ impl Subscriber {
         };
         let comparing =
             link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone(), mqtt)));
-        Self { context, actor, comparing }
+        let confirming = actix::spawn(confirm(context.clone(), actor.clone()));
+        Self { context, actor, comparing, confirming }
     }
 
     /// `next` is the configuration that takes its place.
     pub(super) fn stop(&self, word: ReasonWord, next: Option<&LinkConfig>) {
-        self.comparing.iter().for_each(JoinHandle::abort);
+        self.comparing.iter().chain([&self.confirming]).for_each(JoinHandle::abort);
         match &self.actor {
             Speaker::Link(actor) => actor.do_send(replicator::Stop(word)),
             Speaker::Mqtt(actor) => {
@@ -71,7 +76,7 @@ impl Subscriber {
             Speaker::Link(actor) => actor.connected(),
             Speaker::Mqtt(actor) => actor.connected(),
         };
-        !lives || self.comparing.as_ref().is_some_and(JoinHandle::is_finished)
+        !lives || self.comparing.iter().chain([&self.confirming]).any(JoinHandle::is_finished)
     }
 
     pub(super) fn replicator(&self) -> Option<&Addr<Replicator>> {
@@ -80,4 +85,15 @@ impl Subscriber {
             Speaker::Mqtt(_) => None,
         }
     }
+}
+
+async fn confirm(context: Arc<LinkContext>, actor: Speaker) {
+    let confirm = async |subscriptions: Vec<LocalSubscription>| match &actor {
+        Speaker::Link(actor) => actor.send(replicator::Confirm(subscriptions)).await.ok(),
+        Speaker::Mqtt(_) => {
+            let filters = subscriptions.into_iter().map(|it| it.filter).collect();
+            mqtt_link::relay::confirm(&context, filters).await
+        }
+    };
+    context.state.status.subacks.serve(confirm).await;
 }

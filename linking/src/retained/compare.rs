@@ -1,211 +1,311 @@
-//! One comparison of this cluster's retained messages with the remote's, and its repairs.
+//! One comparison of this cluster's retained messages with the remote's.
+//!
+//! It reads the link's filters, and repairs each value as it comes. Then it asks by name for the local
+//! topics that have not come, because brokers cut long answers short, and some answer no wildcard at all.
+//! Only then does a value count as missing at the remote.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use spanmq_link_protocol::message::{MessageRecord, Qos, Sender};
-use spanmq_link_protocol::reason::Reason;
-use spanmq_link_protocol::retained::{Direction, Provenance, Repair, Scope, Value, repair};
-use spanmq_state::{Retained, Stamp};
+use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::retained::{ReadPlan, Refusal, Scope, SyncReport, SyncState};
+use spanmq_topic::{is_subset, union};
 
-use super::fetch::Fetch;
-use crate::client::ordinary::publisher_id;
+use super::reader::{PACED_QUIET, QUIET, Reader, Sink};
+use super::repair::Repairs;
 use crate::context::LinkContext;
-use crate::store::Outbound;
 
-/// Topics between two turns of the thread's other tasks.
-const PORTION: usize = 128;
+/// Counted for each message besides its topic and payload.
+const RECORD_BYTES: u64 = 64;
 
-/// The local value of a topic, or its deletion, with the time of the write.
-struct Ours {
-    record: MessageRecord,
-    came_over: Option<Arc<str>>,
-    provenance: Provenance,
-}
-
-/// Returns the topics that were repaired.
-pub(super) async fn compare(
-    context: &Arc<LinkContext>,
+/// Outlives its connections: after an error, [`Self::run`] goes on where it was.
+pub(super) struct Comparison {
+    context: Arc<LinkContext>,
     scope: Scope,
-) -> Result<BTreeSet<Arc<str>>, Reason> {
-    let link = &context.link;
-    let before = context.common.ports.cluster.get(|state| state.retained().clone());
-    // What was written just before should have reached the other side.
-    tokio::time::sleep(super::PERIOD).await;
-    let mut fetch = Fetch::open(context).await?;
-    let mut topics = match scope {
-        Scope::Topics(topics) => topics,
-        Scope::All => {
-            let filters: Vec<_> =
-                link.prefixes.there(&link.topics).iter().map(ToString::to_string).collect();
-            fetch.read(&filters).await?;
-            let (context, before, retains) = (context.clone(), before.clone(), fetch.retains);
-            tokio::task::spawn_blocking(move || listed(&context, &before, retains))
-                .await
-                .unwrap_or_default()
-        }
-    };
-    // Brokers cut long answers short, and some answer no wildcard at all. A value counts as missing
-    // only after it was asked for by name.
-    let missing = topics.iter().filter(|topic| !fetch.found.contains_key(*topic));
-    let missing: Vec<_> = missing
-        .filter_map(|topic| Some(link.prefixes.outward(topic, None)?.into_owned()))
-        .collect();
-    fetch.read(&missing).await?;
-    fetch.connection.disconnect().await;
-    topics.extend(fetch.found.keys().cloned());
-
-    mend(context, &before, fetch, topics).await
+    plan: ReadPlan,
+    repairs: Repairs,
+    is_by_name: bool,
+    /// The remote may have lost its values, so those that it does not let us read are sent.
+    is_remote_new: bool,
+    /// The topic of the smallest value that has come, and its size. Asked for behind other names, it
+    /// marks the end of their values.
+    sentinel: Option<(usize, String)>,
+    /// Filters with wildcards have brought values.
+    answers_wildcards: bool,
+    /// A topic that has come by name only, although it has been at the remote all along.
+    left_out: Option<String>,
+    is_prompt: bool,
+    /// What this cluster could store at most; more fails the comparison.
+    bytes_left: u64,
 }
 
-async fn mend(
-    context: &LinkContext,
-    before: &Retained,
-    mut fetch: Fetch<'_>,
-    topics: BTreeSet<Arc<str>>,
-) -> Result<BTreeSet<Arc<str>>, Reason> {
-    let (link, cluster) = (&context.link, &context.common.ports.cluster);
-    let mut repaired = BTreeSet::new();
-    for portion in Vec::from_iter(topics).chunks(PORTION) {
-        let (mut taken, mut given) = (Vec::new(), Vec::new());
-        // A write during the comparison is newer than anything that it has seen.
-        for topic in portion
-            .iter()
-            .filter(|topic| cluster.get(|now| now.retained().stamp(topic)) == before.stamp(topic))
-        {
-            let (ours, theirs) = (ours(context, before, topic), fetch.found.remove(topic));
-            let there = theirs.as_ref().map(|(record, written_ms)| Value {
-                payload: &record.payload,
-                written_ms: *written_ms,
-            });
-            match repair(link, fetch.retains, topic, ours.as_ref().map(Ours::value), there) {
-                Some(Repair::Take) => {
-                    taken.push(adopted(context, topic, theirs, before.stamp(topic)))
-                }
-                Some(Repair::Give) => given.extend(ours),
-                None => continue,
+/// A comparison that has ended early.
+pub(super) struct Interrupted {
+    pub(super) reason: Reason,
+    /// The next attempt will ask for less, so it need not wait.
+    pub(super) has_adapted: bool,
+}
+
+impl Comparison {
+    pub(super) fn new(
+        context: Arc<LinkContext>,
+        scope: Scope,
+        at_once: usize,
+        is_remote_new: bool,
+    ) -> Self {
+        let (link, mut plan) = (&context.link, ReadPlan::new(at_once));
+        if scope == Scope::All {
+            let sent = link
+                .mqtt
+                .iter()
+                .filter(|it| it.retain)
+                .flat_map(|it| link.prefixes.there(&it.send));
+            let received = link.prefixes.there(&link.topics);
+            let sent: Vec<_> =
+                sent.filter(|it| !received.iter().any(|wide| is_subset(it, wide))).collect();
+            plan.add(received.iter().chain(&union(&sent).effective).map(ToString::to_string));
+        }
+        let bytes_left =
+            context.common.ports.cluster.get(|it| it.cluster().limits().retained_bytes_max);
+        Self {
+            repairs: Repairs::new(context.clone()),
+            context,
+            scope,
+            plan,
+            is_by_name: false,
+            is_remote_new,
+            sentinel: None,
+            answers_wildcards: false,
+            left_out: None,
+            is_prompt: false,
+            bytes_left,
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.scope == Scope::All
+    }
+
+    /// Subscriptions that the remote allows at once.
+    pub(super) fn at_once(&self) -> usize {
+        self.plan.at_once
+    }
+
+    pub(super) fn into_repaired(self) -> BTreeSet<Arc<str>> {
+        self.repairs.done
+    }
+
+    /// Returns why values may still be missing here.
+    pub(super) async fn run(&mut self) -> Result<Option<Reason>, Interrupted> {
+        self.report(SyncState::Comparing);
+        self.repairs.begin();
+        // What was written just before should have reached the other side.
+        tokio::time::sleep(super::PERIOD).await;
+        let context = self.context.clone();
+        let result = match Reader::open(&context).await {
+            Err(reason) => Err(Interrupted { reason, has_adapted: false }),
+            Ok(mut reader) => self.read(&mut reader).await.map_err(|reason| {
+                let (held, unanswered) = (reader.held.len(), reader.unanswered());
+                let has_adapted =
+                    self.plan.interrupted(reason.word, held + unanswered, unanswered > 0);
+                Interrupted { reason, has_adapted }
+            }),
+        };
+        let result = result.map(|()| self.shortcoming());
+        self.report(if matches!(result, Ok(None)) {
+            SyncState::Complete
+        } else {
+            SyncState::Incomplete
+        });
+        result
+    }
+
+    fn report(&self, state: SyncState) {
+        if self.is_full() {
+            let (received, repaired) =
+                (self.plan.seen.len() as u64, self.repairs.done.len() as u64);
+            self.context.state.warnings.lock().retained_sync =
+                Some(SyncReport { state, received, repaired });
+        }
+    }
+
+    async fn read(&mut self, reader: &mut Reader<'_>) -> Result<(), Reason> {
+        (self.repairs.remote_retains, self.is_prompt) = (reader.retains, reader.is_prompt);
+        if !self.is_by_name {
+            while self.read_filters(reader).await? {}
+            self.list_names().await?;
+        }
+        while self.read_names(reader).await? {}
+        Ok(())
+    }
+
+    /// Reads as many filters as may be held, one after the other, so that each has the remote's queue to
+    /// itself. Returns whether there were any.
+    async fn read_filters(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
+        let filters = self.plan.next(if reader.is_prompt { 1 } else { usize::MAX });
+        let mut cut_short = Vec::new();
+        for filter in &filters {
+            reader.has_dropped = false;
+            reader.subscribe(std::slice::from_ref(filter), self).await?;
+            if self.note_refusals(reader) {
+                break;
             }
-            repaired.insert(topic.clone());
+            if filter.contains(['+', '#']) {
+                reader.until_quiet(QUIET, |_| false, self).await?;
+                cut_short.extend(reader.has_dropped.then_some(filter));
+            }
         }
-        context
-            .state
-            .status
-            .inbound
-            .retained_synced
-            .fetch_add((taken.len() + given.len()) as u64, Ordering::Relaxed);
-        taken.iter().for_each(|record| super::crossed(context, &record.topic, Direction::In));
-        give(context, given).await;
-        context.deliver(taken).await?;
-        tokio::task::yield_now().await;
-    }
-    Ok(repaired)
-}
-
-/// The local topics where it matters if the remote has no value.
-fn listed(context: &LinkContext, retained: &Retained, remote_retains: bool) -> BTreeSet<Arc<str>> {
-    let link = &context.link;
-    let filters = link.prefixes.here(&link.topics).into_iter();
-    let topics = filters
-        .flat_map(|filter| retained.page(&filter, 0, usize::MAX).0)
-        .map(|(topic, _)| topic.into());
-    let matters = |topic: &Arc<str>| {
-        let ours = || ours(context, retained, topic);
-        link.prefixes.outward(topic, Some(&link.topics)).is_some()
-            && repair(link, remote_retains, topic, ours().as_ref().map(Ours::value), None).is_some()
-    };
-    topics.filter(matters).collect()
-}
-
-impl Ours {
-    fn value(&self) -> (Value<'_>, Provenance) {
-        (
-            Value {
-                payload: &self.record.payload,
-                written_ms: Some(self.record.timestamp_ms.cast_unsigned()),
-            },
-            self.provenance,
-        )
-    }
-}
-
-fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
-    let (stamp, name) = (retained.stamp(topic)?, context.link.name.as_str());
-    let (mut record, came_over) = match retained.get(topic) {
-        Some(stored) if stored.expiry_at_ms.is_some_and(|at| at <= spanmq_clock::wall_ms()) => {
-            return None;
+        if !reader.is_prompt && !reader.held.is_empty() {
+            let is_named = |filter: &&String| !filter.contains(['+', '#']);
+            let (count, names) = (reader.held.len(), reader.held.iter().filter(is_named));
+            let has_wildcards = names.clone().count() < count;
+            reader.expected = names.filter(|it| !self.plan.seen.contains(*it)).cloned().collect();
+            reader
+                .until_quiet(PACED_QUIET, |it| !has_wildcards && it.expected.is_empty(), self)
+                .await?;
+        } else if !reader.held.is_empty() && !reader.held.iter().any(|it| it.contains(['+', '#'])) {
+            reader.until_quiet(QUIET, |_| false, self).await?;
         }
-        Some(stored) => context.common.ports.cluster.decode(stored)?,
-        None => (deletion(context, topic), None),
-    };
-    if stamp.at_ms > 0 {
-        redate(&mut record, stamp.at_ms);
+        reader.held.iter().for_each(|filter| self.plan.done(filter));
+        cut_short.into_iter().for_each(|filter| self.plan.cut_short(filter));
+        self.release(reader).await?;
+        Ok(!filters.is_empty())
     }
-    let is_transit = |link: &str| {
-        context.common.registry.get(link).is_some_and(|it| it.entry.read().config.transit)
-    };
-    let provenance = match came_over.as_deref() {
-        link if link == Some(name) || stamp.came_over(Some(name)) => Provenance::ThisLink,
-        Some(link) if is_transit(link) => Provenance::Here,
-        None if stamp.came_over(None) => Provenance::Here,
-        _ => Provenance::OtherLink,
-    };
-    Some(Ours { record, came_over, provenance })
-}
 
-fn deletion(context: &LinkContext, topic: &Arc<str>) -> MessageRecord {
-    MessageRecord {
-        id: rand::random(),
-        qos: Qos::AtLeastOnce,
-        from: Sender::Client(publisher_id(&context.link)),
-        retain: true,
-        dup: false,
-        topic: topic.clone(),
-        payload: bytes::Bytes::new(),
-        timestamp_ms: 0,
-        publisher: Default::default(),
-        properties: Default::default(),
+    /// Ends the subscriptions, unless the connection is about to end anyway.
+    async fn release(&mut self, reader: &mut Reader<'_>) -> Result<(), Reason> {
+        let is_last = self.is_by_name && self.plan.next(1).is_empty();
+        if reader.held.is_empty() || is_last { Ok(()) } else { reader.unsubscribe_all(self).await }
+    }
+
+    /// Returns whether the connection has as many subscriptions as the remote allows.
+    fn note_refusals(&mut self, reader: &mut Reader<'_>) -> bool {
+        let (granted, refused) = (reader.held.len(), std::mem::take(&mut reader.refused));
+        let refusals =
+            refused.iter().map(|(filter, code)| self.plan.refused(filter, *code, granted));
+        refusals.filter(|refusal| *refusal == Refusal::OverQuota).count() > 0
+    }
+
+    async fn list_names(&mut self) -> Result<(), Reason> {
+        let topics = match &self.scope {
+            Scope::Topics(topics) => topics.clone(),
+            Scope::All => self.repairs.listed().await,
+        };
+        let prefixes = &self.context.link.prefixes;
+        let names =
+            topics.iter().filter_map(|topic| Some(prefixes.outward(topic, None)?.into_owned()));
+        let (unreadable, names): (Vec<_>, Vec<_>) = names
+            .filter(|name| !self.plan.seen.contains(name))
+            .partition(|it| self.plan.is_denied(it));
+        self.send_unreadable(unreadable).await?;
+        self.plan.add(names);
+        (self.is_by_name, self.answers_wildcards) = (true, !self.plan.seen.is_empty());
+        Ok(())
+    }
+
+    async fn send_unreadable(&mut self, mut names: Vec<String>) -> Result<(), Reason> {
+        let link = &self.context.link;
+        names.retain(|name| {
+            self.is_remote_new && link.prefixes.inward(name, Some(&link.topics)).is_none()
+        });
+        self.repairs.missing(&names).await
+    }
+
+    /// Reads one portion of names. Returns whether there was one.
+    async fn read_names(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
+        let sentinel = self.sentinel.clone().filter(|_| !reader.is_prompt && self.plan.at_once > 1);
+        let sentinel = sentinel.map(|(_, topic)| topic);
+        let names = self.plan.next(self.plan.at_once - usize::from(sentinel.is_some()));
+        if names.is_empty() {
+            return Ok(false);
+        }
+        let asked: Vec<_> = names.iter().chain(&sentinel).cloned().collect();
+        (reader.expected, reader.has_dropped) = (asked.iter().cloned().collect(), false);
+        reader.subscribe(&asked, self).await?;
+        let denied_before = self.plan.denied.len();
+        let is_over_quota = self.note_refusals(reader);
+        let is_open = |it: &Reader<'_>| names.iter().any(|name| it.expected.contains(name));
+        // After a long silence for its wildcards, a remote without any value is not pausing.
+        let may_pause = !reader.is_prompt && (self.sentinel.is_some() || !self.is_full());
+        if may_pause && !is_over_quota {
+            let is_marked = |it: &Reader<'_>| {
+                sentinel
+                    .as_ref()
+                    .is_some_and(|at| it.held.contains(at) && !it.expected.contains(at))
+            };
+            reader.until_quiet(PACED_QUIET, |it| !is_open(it) || is_marked(it), self).await?;
+            self.sentinel.take_if(|_| is_open(reader) && sentinel.is_some() && !is_marked(reader));
+        }
+        reader.until_quiet(QUIET, |it| !is_open(it), self).await?;
+        let (missing, found): (Vec<_>, Vec<_>) = names
+            .into_iter()
+            .filter(|it| reader.held.contains(it))
+            .partition(|it| reader.expected.contains(it));
+        found.iter().for_each(|name| self.plan.done(name));
+        if reader.has_dropped && self.plan.at_once > 1 {
+            self.plan.at_once /= 2;
+        } else if !is_over_quota {
+            self.repairs.missing(&missing).await?;
+            missing.iter().for_each(|name| self.plan.done(name));
+        }
+        self.send_unreadable(self.plan.denied.get(denied_before..).unwrap_or_default().to_vec())
+            .await?;
+        self.report(SyncState::Comparing);
+        self.release(reader).await?;
+        Ok(true)
+    }
+
+    fn shortcoming(&self) -> Option<Reason> {
+        let link = &self.context.link;
+        let received = link.prefixes.there(&link.topics);
+        let is_received = |filter: &&String| received.iter().any(|wide| is_subset(filter, wide));
+        if let Some(filter) = self.plan.denied.iter().find(is_received) {
+            let detail = format!("the remote refuses the subscription to {filter}");
+            return Some(Reason::with_detail(ReasonWord::RetainedSyncFailed, &detail));
+        }
+        let count = self.plan.seen.len();
+        match (self.plan.truncated.iter().find(is_received), &self.left_out) {
+            (None, Some(topic)) if !self.answers_wildcards => {
+                Some(Reason::with_detail(ReasonWord::RetainedWildcardsIgnored, topic))
+            }
+            (Some(what), _) | (None, Some(what)) => {
+                let detail =
+                    format!("{count} values have come; the answer for {what} was not whole");
+                Some(Reason::with_detail(ReasonWord::RetainedSyncIncomplete, &detail))
+            }
+            (None, None) => None,
+        }
     }
 }
 
-/// The remote's value, dated just late enough to replace ours: a later write may be on its way.
-fn adopted(
-    context: &LinkContext,
-    topic: &Arc<str>,
-    theirs: Option<(MessageRecord, Option<u64>)>,
-    ours: Option<Stamp>,
-) -> MessageRecord {
-    let (mut record, written_ms) = theirs.unwrap_or_else(|| (deletion(context, topic), Some(0)));
-    let written_ms = written_ms.unwrap_or(record.timestamp_ms.cast_unsigned());
-    redate(&mut record, written_ms.max(ours.map_or(0, |stamp| stamp.at_ms.saturating_add(1))));
-    record
-}
-
-/// Changes when a message was written, but not when it expires.
-fn redate(record: &mut MessageRecord, at_ms: u64) {
-    let left_s = record.ends_ms().map(|ends| ends.saturating_sub(at_ms).div_ceil(1_000));
-    record.properties.message_expiry_interval_s =
-        left_s.map(|s| u32::try_from(s).unwrap_or(u32::MAX));
-    record.timestamp_ms = i64::try_from(at_ms).unwrap_or(i64::MAX);
-}
-
-async fn give(context: &LinkContext, values: Vec<Ours>) {
-    if values.is_empty() {
-        return;
+impl Sink for Comparison {
+    async fn take(&mut self, mut values: Vec<MessageRecord>) -> Result<(), Reason> {
+        values.retain(|value| !self.plan.seen.contains(&*value.topic));
+        let topics: Vec<_> = values.iter().map(|value| value.topic.to_string()).collect();
+        for value in &values {
+            let bytes = RECORD_BYTES + (value.topic.len() + value.payload.len()) as u64;
+            self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(|| {
+                Reason::with_detail(
+                    ReasonWord::BufferFull,
+                    "the remote retains more than this cluster may",
+                )
+            })?;
+            if self.sentinel.as_ref().is_none_or(|(bytes, _)| value.payload.len() < *bytes) {
+                self.sentinel = Some((value.payload.len(), value.topic.to_string()));
+            }
+            // A value that was written here may have reached the remote only just now.
+            let is_evidence = self.is_by_name && self.is_full() && !self.is_prompt;
+            if is_evidence
+                && self.left_out.is_none()
+                && self.repairs.is_from_remote(&value.topic, self.answers_wildcards)
+            {
+                self.left_out = Some(value.topic.to_string());
+            }
+        }
+        self.repairs.found(values).await?;
+        self.plan.seen.extend(topics);
+        self.report(SyncState::Comparing);
+        Ok(())
     }
-    let (link, count): (Arc<str>, _) = (context.link.name.as_str().into(), values.len());
-    let outbound = move |Ours { record, came_over, .. }| Outbound {
-        links: [link.clone()].into(),
-        lane: 0,
-        record,
-        came_over,
-    };
-    let (tell, told) = tokio::sync::oneshot::channel();
-    context.common.store.append(
-        count,
-        Box::new(|all| all.extend(values.into_iter().map(outbound))),
-        Box::new(|kept| drop(tell.send(kept))),
-    );
-    // What a full buffer refuses is found again by the next comparison.
-    let _ = told.await;
 }

@@ -2,13 +2,14 @@
 //! after writes from both sides, and every `links.resync_interval`.
 
 mod compare;
-mod fetch;
+mod reader;
+mod repair;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use actix::{Message, Recipient};
-use spanmq_link_protocol::crossing::{Trail, is_synced_both_ways};
+use spanmq_link_protocol::crossing::{Trail, receives, sends_synced};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
@@ -17,6 +18,7 @@ use spanmq_state::command::CROSSING_LEVEL;
 use tokio::sync::oneshot;
 
 use crate::context::LinkContext;
+use compare::{Comparison, Interrupted};
 
 const PERIOD: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -28,12 +30,37 @@ const LATE_MS: u64 = 1_000;
 #[rtype(result = "()")]
 pub(crate) struct Ping(pub(crate) oneshot::Sender<()>);
 
+/// The comparisons of one link on this node.
+struct Sync {
+    context: Arc<LinkContext>,
+    /// Interrupted, or about to begin.
+    comparison: Option<Comparison>,
+    /// It repeats the topics that the last one has repaired.
+    is_check: bool,
+    /// Subscriptions that the remote allows at once.
+    at_once: usize,
+    /// Why the last full comparison may have missed values.
+    shortcoming: Option<Reason>,
+}
+
 /// Runs until it is aborted.
 pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>) {
     let (mut compared_since, mut compared_at) = (None, Instant::now());
+    let at_once = context.link.mqtt.clone().unwrap_or_default().max_subscriptions as usize;
+    let mut sync = Sync {
+        context: context.clone(),
+        comparison: None,
+        is_check: false,
+        at_once,
+        shortcoming: None,
+    };
     let mut trials = Trials::default();
+    context.state.doubts.lock().doubt_remote();
     loop {
         tokio::time::sleep(PERIOD).await;
+        if !context.is_runner() {
+            sync.resign();
+        }
         let Some(since) = up_since(&context) else {
             compared_since = None;
             continue;
@@ -44,31 +71,98 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         }
         let is_due =
             context.common.resync_interval.is_some_and(|every| compared_at.elapsed() >= every);
-        if compared_since.replace(since) != Some(since) || is_due {
-            compared_at = Instant::now();
+        let is_full = sync.comparison.as_ref().is_some_and(Comparison::is_full);
+        if (compared_since.replace(since) != Some(since) || is_due) && !is_full {
             context.state.doubts.lock().doubt_all();
         }
-        if has_backlog(&context) {
+        if has_backlog(&context) || !sync.has_work() {
             continue;
         }
-        let Some(scope) = context.state.doubts.lock().take() else { continue };
+        let is_full = sync.comparison.as_ref().is_some_and(Comparison::is_full);
         let compared = match may_read(&context, mqtt.as_ref(), &mut trials, since).await {
-            Ok(true) => compare_and_check(&context, scope).await,
+            Ok(true) => sync.compare().await,
             Ok(false) => continue,
-            Err(reason) => Err(reason),
+            Err(reason) => Err(Interrupted { reason, has_adapted: false }),
         };
-        match compared {
-            Ok(()) => context.state.warnings.lock().clear(ReasonWord::RetainedSyncFailed),
-            Err(reason) => {
-                context
-                    .warn(Reason::with_detail(ReasonWord::RetainedSyncFailed, &reason.to_string()));
-                compared_since = None;
-                let end = Instant::now() + RETRY_PAUSE;
-                while Instant::now() < end && up_since(&context) == Some(since) {
-                    tokio::time::sleep(PERIOD).await;
-                }
+        // From its end: on a slow line a comparison may take longer than the interval.
+        compared_at = if is_full { Instant::now() } else { compared_at };
+        if let Err(Interrupted { reason, has_adapted }) = compared {
+            context.warn(Reason::with_detail(ReasonWord::RetainedSyncFailed, &reason.to_string()));
+            let end = Instant::now() + if has_adapted { PERIOD } else { RETRY_PAUSE };
+            while Instant::now() < end && up_since(&context) == Some(since) {
+                tokio::time::sleep(PERIOD).await;
             }
         }
+    }
+}
+
+impl Sync {
+    fn resign(&mut self) {
+        (self.comparison, self.shortcoming) = (None, None);
+        let mut warnings = self.context.state.warnings.lock();
+        (warnings.retained_sync, warnings.of_retained_sync) = (None, None);
+    }
+
+    fn has_work(&mut self) -> bool {
+        if self.comparison.is_none()
+            && let Some((scope, is_remote_new)) = self.context.state.doubts.lock().take()
+        {
+            self.comparison =
+                Some(Comparison::new(self.context.clone(), scope, self.at_once, is_remote_new));
+            self.is_check = false;
+        }
+        self.comparison.is_some()
+    }
+
+    async fn compare(&mut self) -> Result<(), Interrupted> {
+        let Some(mut comparison) = self.comparison.take() else { return Ok(()) };
+        let result = comparison.run().await;
+        self.at_once = comparison.at_once();
+        let shortcoming = match result {
+            Ok(shortcoming) => shortcoming,
+            Err(interrupted) => {
+                // Going on is no use when the remote retains too much.
+                let is_final = interrupted.reason.word == ReasonWord::BufferFull;
+                self.comparison = Some(comparison).filter(|_| !is_final);
+                self.show(
+                    is_final
+                        .then(|| {
+                            Reason::with_detail(
+                                ReasonWord::RetainedSyncFailed,
+                                &interrupted.reason.to_string(),
+                            )
+                        })
+                        .or(self.shortcoming.clone()),
+                );
+                return Err(interrupted);
+            }
+        };
+        self.context.state.warnings.lock().clear(ReasonWord::RetainedSyncFailed);
+        if comparison.is_full() {
+            self.show(shortcoming);
+        }
+        let repaired = comparison.into_repaired();
+        // A repair can overtake a live message, so what was repaired is compared once more.
+        if !repaired.is_empty() && !std::mem::replace(&mut self.is_check, true) {
+            let (link, topics) = (&self.context.link.name, repaired.len());
+            tracing::info!(link, topics, "cluster_link_retained_synced");
+            tokio::time::sleep(Duration::from_millis(LATE_MS)).await;
+            self.comparison = Some(Comparison::new(
+                self.context.clone(),
+                Scope::of(repaired),
+                self.at_once,
+                false,
+            ));
+        }
+        Ok(())
+    }
+
+    fn show(&mut self, shortcoming: Option<Reason>) {
+        if let Some(reason) = shortcoming.as_ref().filter(|_| self.shortcoming.is_none()) {
+            self.context.log(reason);
+        }
+        self.context.state.warnings.lock().of_retained_sync.clone_from(&shortcoming);
+        self.shortcoming = shortcoming;
     }
 }
 
@@ -82,7 +176,7 @@ async fn may_read(
     let Some(mqtt) = mqtt.filter(|_| trials.reading(since) != Reading::Safe) else {
         return Ok(true);
     };
-    fetch::trial(context).await?;
+    reader::trial(context).await?;
     let (tell, told) = oneshot::channel();
     mqtt.do_send(Ping(tell));
     let has_survived = told.await.is_ok() && up_since(context) == Some(since);
@@ -100,24 +194,6 @@ async fn refrain(context: &LinkContext, since: SystemTime) {
         tokio::time::sleep(PERIOD).await;
     }
     context.state.warnings.lock().clear(reason.word);
-}
-
-/// A repair can overtake a live message, so what was repaired is compared once more.
-async fn compare_and_check(context: &Arc<LinkContext>, scope: Scope) -> Result<(), Reason> {
-    let repaired = compare::compare(context, scope).await?;
-    if !repaired.is_empty() {
-        tracing::info!(
-            link = context.link.name,
-            topics = repaired.len(),
-            "cluster_link_retained_synced"
-        );
-        tokio::time::sleep(Duration::from_millis(LATE_MS)).await;
-        while has_backlog(context) {
-            tokio::time::sleep(PERIOD).await;
-        }
-        compare::compare(context, Scope::of(repaired)).await?;
-    }
-    Ok(())
 }
 
 /// None while the link is down, or another node compares.
@@ -139,7 +215,7 @@ fn is_late(since_ms: u64) -> bool {
 }
 
 fn crossed(context: &LinkContext, topic: &str, direction: Direction) {
-    if is_synced_both_ways(&context.link, topic) {
+    if sends_synced(&context.link, topic) && receives(&context.link, topic) {
         context.state.doubts.lock().crossed(topic.into(), direction);
     }
 }

@@ -429,6 +429,11 @@ impl BrokerHandle {
         answers
     }
 
+    /// Whether a connected session has half a queue of messages, some of them of this link, and has lost none.
+    pub async fn is_behind(&self, link: Arc<str>) -> bool {
+        self.ask_all(move |worker| vec![worker.is_behind(&link)]).await.contains(&true)
+    }
+
     /// Whether what must be kept can be written to disk; false after a failure, until it can again.
     #[must_use]
     pub fn keeps(&self) -> bool {

@@ -68,6 +68,7 @@ pub(crate) fn decode(version: Version, frame: Frame, bytes: &[u8]) -> Result<Pac
                 Version::V5 => decode_connect_v5(frame, bytes)?,
                 Version::V31 | Version::V311 => connect_v3(version, body)?,
             };
+            let is_bridge = is_bridge || connect.is_bridge;
             Ok(Packet::Connect(Box::new(Connect { is_bridge, ..connect })))
         }
         _ if version.is_v5() => decode_v5(bytes),
@@ -220,10 +221,13 @@ fn will_v3(reader: &mut Reader<'_>, flags: u8) -> Result<Will, BadPacket> {
     })
 }
 
+/// MQTT 5 has no bridge bit. The MQTT link of another SpanMQ cluster sends this user property instead.
+const LINK_PROPERTY: &str = "spanmq-link";
+
 fn connect_v5(packet: v5::Connect) -> Connect {
     Connect {
         version: Version::V5,
-        is_bridge: false,
+        is_bridge: packet.user_properties.iter().any(|(name, _)| &**name == LINK_PROPERTY),
         clean_start: packet.clean_start,
         keep_alive: packet.keep_alive,
         client_id: packet.client_id.as_str().to_owned(),

@@ -31,7 +31,7 @@ pub(crate) struct ConnAck {
     /// Where to connect instead.
     pub(crate) reference: Option<Arc<str>>,
     /// For a cluster link.
-    pub(crate) offer: Option<&'static LinkOffer>,
+    pub(crate) offer: Option<LinkOffer>,
 }
 
 /// What the server does not take from anybody is said in CONNACK.
@@ -232,8 +232,8 @@ fn connack_v5(ack: &ConnAck) -> v5::ConnectAck {
         user_properties: ack
             .offer
             .iter()
-            .flat_map(|offer| offer.properties)
-            .map(|(name, value)| (ByteString::from_static(name), ByteString::from_static(value)))
+            .flat_map(|offer| &offer.properties)
+            .map(|(name, value)| (ByteString::from_static(name), ByteString::from(value.as_str())))
             .collect(),
         ..Default::default()
     }

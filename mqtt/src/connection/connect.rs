@@ -19,7 +19,9 @@ use crate::codec::{self, ConnAck, Connect, Encoder};
 use crate::config::UsernameSource;
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
-use crate::ports::{Action, Authenticated, Client, Credentials, Pipe, Refused, UNCLAIMED};
+use crate::ports::{
+    Action, Authenticated, Client, Credentials, LinkOffer, Pipe, Refused, UNCLAIMED,
+};
 use crate::worker::barrier::Barrier;
 use crate::worker::bridge::is_notice;
 use crate::worker::clients::Claim;
@@ -416,9 +418,14 @@ fn terms(connect: &Connect, shared: &Shared) -> ConnectTerms {
         receive_max: connect.receive_max.unwrap_or(u16::MAX),
         packet_size_max: connect.max_packet_size,
         topic_alias_max: connect.topic_alias_max,
-        send_max: shared.ports.link_in.offer(&connect.client_id).map(|offer| offer.receive_max),
+        send_max: link_offer(connect, shared).map(|offer| offer.receive_max),
         ..ConnectTerms::plain(connect.version, expiry)
     }
+}
+
+fn link_offer(connect: &Connect, shared: &Shared) -> Option<LinkOffer> {
+    let is_bridge = connect.is_bridge && connect.version.is_v5();
+    shared.ports.link_in.offer(&connect.client_id, is_bridge)
 }
 
 /// The keep-alive in force: the client's, cut by the listener's cap; with a cap, "none" is cut too.
@@ -461,7 +468,7 @@ fn connack(
         offers: rules.into(),
         reason: None,
         reference: None,
-        offer: shared.ports.link_in.offer(&connect.client_id),
+        offer: link_offer(connect, shared),
     }
 }
 

@@ -20,7 +20,7 @@ use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
 use spanmq_session::{Message, QoS};
 use spanmq_state::view::ViewReader;
 use spanmq_state::{Command, Epoch, Incarnation, Millis, NodeId, Opaque, Reply};
-use spanmq_topic::{TopicFilter, TopicName};
+use spanmq_topic::{Subscription, TopicFilter, TopicName};
 use tokio::io::ReadBuf;
 
 pub use spanmq_state::view::Targets;
@@ -266,6 +266,16 @@ pub trait LinkOut: Send + Sync + 'static {
     ) {
     }
 
+    /// None if no link covers one of these subscriptions. Otherwise it ends when the remotes know them
+    /// (true), or when that takes too long. `session` is the client id of a persistent session.
+    fn announced(
+        &self,
+        _session: Option<&str>,
+        _filters: &[Subscription],
+    ) -> Option<BoxFuture<bool>> {
+        None
+    }
+
     /// Whether what came over this link may go on over others.
     fn is_transit(&self, _link: &str) -> bool {
         false
@@ -336,10 +346,10 @@ pub struct ControlPublish {
 pub type UserProperty = (&'static str, String);
 
 /// What a link may use, said in CONNACK.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct LinkOffer {
     /// User properties.
-    pub properties: &'static [(&'static str, &'static str)],
+    pub properties: Vec<UserProperty>,
     /// Receive Maximum: a link that comes from far away has more under way than an application.
     pub receive_max: u16,
 }
@@ -370,7 +380,7 @@ pub trait LinkIn: Send + Sync + 'static {
     fn closed(&self, connection: u64);
 
     /// What the CONNACK offers to a client that is a link, beyond what all remotes know.
-    fn offer(&self, _client_id: &str) -> Option<&'static LinkOffer> {
+    fn offer(&self, _client_id: &str, _is_bridge: bool) -> Option<LinkOffer> {
         None
     }
 }

@@ -161,6 +161,8 @@ impl Worker {
     ) -> Option<DropReason> {
         let slot = self.slots.at_mut(key.index)?;
         let mut dropped = None;
+        let behind =
+            message.origin.link().filter(|_| slot.conn.is_some() && !slot.session.is_half_empty());
         // What a connected one drops for a newer message is counted when it is pumped.
         let drops = if delivered == Delivered::Queued && slot.conn.is_some() {
             Drops::default()
@@ -177,6 +179,9 @@ impl Worker {
             Delivered::Spilled => {}
             Delivered::Repeat => self.await_copies(ticket),
             Delivered::Dropped(reason) => dropped = Some(reason),
+        }
+        if let Some(link) = behind {
+            self.note_behind(key, link);
         }
         self.count_drops(key, &drops);
         if !self.scratch.ops.is_empty() {

@@ -1,5 +1,7 @@
 //! Sessions of this worker that lose messages because their queue is full, until it has room again.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use spanmq_session::{DropReason, Drops};
@@ -18,6 +20,8 @@ pub(super) struct Full {
     sessions: Vec<SlotKey>,
     /// The last look has found some.
     told: bool,
+    /// Connected sessions that a message of this link has found with half a queue or more.
+    behind: HashMap<SlotKey, Arc<str>>,
 }
 
 impl Worker {
@@ -36,8 +40,29 @@ impl Worker {
         }
     }
 
+    /// A message of `link` has found the queue of a connected session half full.
+    pub(super) fn note_behind(&mut self, key: SlotKey, link: &Arc<str>) {
+        self.full.behind.entry(key).or_insert_with(|| link.clone());
+    }
+
+    /// Whether such a session is still behind. One that has lost messages is not worth waiting for.
+    pub(crate) fn is_behind(&mut self, link: &str) -> bool {
+        self.forget_caught_up();
+        self.full.behind.values().any(|of| **of == *link)
+    }
+
+    fn forget_caught_up(&mut self) {
+        self.full.behind.retain(|key, _| {
+            let slot = self.slots.get(*key);
+            slot.is_some_and(|it| {
+                it.conn.is_some() && it.full.is_none() && !it.session.is_half_empty()
+            })
+        });
+    }
+
     /// Tells the node who has no room still.
     pub(super) fn report_full(&mut self) {
+        self.forget_caught_up();
         let (now, slots, mut queues) = (self.now, &mut self.slots, FullQueues::default());
         self.full.sessions.retain(|key| {
             let Some(slot) = slots.get_mut(*key) else { return false };

@@ -1,8 +1,9 @@
 //! SUBSCRIBE and UNSUBSCRIBE: each filter is checked alone, and SUBACK leaves when the routes are
-//! visible (docs/guarantees.md, subscribe visibility).
+//! visible here (docs/guarantees.md, subscribe visibility) and at the remotes of links (decision 29).
 
 use std::num::NonZeroU16;
 
+use smallvec::SmallVec;
 use spanmq_session::reason::{self, NOT_AUTHORIZED};
 use spanmq_session::{MatchedOptions, SubscriptionOptions};
 use spanmq_state::Command;
@@ -12,7 +13,7 @@ use spanmq_topic::{Subscription, TopicFilter, check_limits};
 use super::Worker;
 use super::close_reason::Close;
 use super::flush::CommandWaiter;
-use super::mail::SlotKey;
+use super::mail::{Mail, SlotKey};
 use super::slot::Replay;
 use crate::codec::{Subscribe, Version};
 use crate::ports::{Action, Outcome, stored_form};
@@ -48,6 +49,7 @@ pub(super) struct PendingSuback {
     batch: u64,
     /// What to take back if they never are: place in `codes`, and the filter.
     added: Vec<(usize, Subscription)>,
+    granted: SmallVec<[Subscription; 1]>,
     retained: Vec<(TopicFilter, MatchedOptions)>,
 }
 
@@ -61,6 +63,7 @@ impl Worker {
             codes: Vec::with_capacity(packet.filters.len()),
             batch: 0,
             added: Vec::new(),
+            granted: SmallVec::new(),
             retained: Vec::new(),
         };
         let speaks_3_1 = self.speaks_3_1(key);
@@ -88,7 +91,7 @@ impl Worker {
         self.journal(key);
         self.store_subscriptions(key, stored);
         if pending.batch <= self.routes_visible {
-            self.send_suback(pending, RouteOutcome::Visible);
+            self.await_links(pending, RouteOutcome::Visible);
         } else {
             self.subacks.entry(pending.batch).or_default().push(pending);
             if let Some(conn) = self.conn(key, connection) {
@@ -146,6 +149,7 @@ impl Worker {
         if let Some(op) = added.op {
             self.outbox.route(op);
         }
+        pending.granted.push(filter);
         Ok(options.qos.as_u8())
     }
 
@@ -221,9 +225,35 @@ impl Worker {
                     conn.subacks_owed -= 1;
                     conn.read_on();
                 }
-                self.guarded(key, |worker| worker.send_suback(pending, outcome));
+                self.guarded(key, |worker| worker.await_links(pending, outcome));
             }
         }
+    }
+
+    /// Sends the SUBACK when the links that cover its filters have announced them.
+    fn await_links(&mut self, pending: PendingSuback, outcome: RouteOutcome) {
+        let (key, connection) = (pending.key, pending.connection);
+        let announced =
+            self.slots.get(key).filter(|_| outcome == RouteOutcome::Visible).and_then(|slot| {
+                let session = (!slot.transient).then_some(&*slot.client.client_id);
+                self.shared.ports.link_out.announced(session, &pending.granted)
+            });
+        let (Some(announced), Some(conn)) = (announced, self.conn(key, connection)) else {
+            return self.send_suback(pending, outcome);
+        };
+        conn.subacks_owed += 1;
+        let mailbox = self.mailbox().clone();
+        tokio::task::spawn_local(async move {
+            let is_announced = announced.await;
+            mailbox.send(Mail::Task(Box::new(move |worker| {
+                worker.shared.metrics.subscribes_unannounced.add((!is_announced).into());
+                if let Some(conn) = worker.conn(key, connection) {
+                    conn.subacks_owed -= 1;
+                    conn.read_on();
+                }
+                worker.guarded(key, |worker| worker.send_suback(pending, outcome));
+            })));
+        });
     }
 
     fn send_suback(&mut self, mut pending: PendingSuback, outcome: RouteOutcome) {

@@ -16,10 +16,11 @@ use parking_lot::Mutex;
 use spanmq_clock::Instant;
 use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::expiry::StoredActor;
-use spanmq_link_protocol::ids::is_forwarder;
+use spanmq_link_protocol::ids::{PROBE_ACTOR, is_forwarder};
 use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageRecord, RECEIVE_MAXIMUM,
 };
+use spanmq_link_protocol::mqtt::NODE_PROPERTY;
 use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_linking::ports::DurableSubscription;
 use spanmq_linking::ports::{
@@ -35,7 +36,7 @@ use spanmq_mqtt::ports::{
 use spanmq_raft::RaftNode;
 use spanmq_session::Message;
 use spanmq_state::{Command, Reply};
-use spanmq_topic::TopicName;
+use spanmq_topic::{Subscription, TopicName};
 
 use super::Slot;
 use cluster_port::ClusterPort;
@@ -44,12 +45,9 @@ use policy::LinkPolicy;
 
 /// Messages that wait for the links of a node that has just started; more are refused.
 const EARLY_MESSAGES_MAX: usize = 10_000;
+const VISIBLE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
 /// DISCONNECT: busy. A remote that reads it comes again, with all that was not acknowledged.
 const SERVER_BUSY: u8 = 0x89;
-
-/// What forwarding connections of other clusters of ours may use.
-static OFFER: LinkOffer =
-    LinkOffer { properties: &[COMPACT_OFFER, BUNDLE_OFFER], receive_max: RECEIVE_MAXIMUM };
 
 /// The broker's side: out over links, in over links.
 pub(crate) struct LinkPort {
@@ -169,6 +167,14 @@ impl LinkOut for LinkPort {
         self.policy.choose(topic, routes, links);
     }
 
+    fn announced(
+        &self,
+        session: Option<&str>,
+        filters: &[Subscription],
+    ) -> Option<BoxFuture<bool>> {
+        self.linking.get()?.announced(session, filters)
+    }
+
     fn is_transit(&self, link: &str) -> bool {
         self.policy.crossings.load().is_transit(link)
     }
@@ -207,8 +213,14 @@ impl LinkIn for LinkPort {
         self.serve(received);
     }
 
-    fn offer(&self, client_id: &str) -> Option<&'static LinkOffer> {
-        is_forwarder(client_id).then_some(&OFFER)
+    fn offer(&self, client_id: &str, is_bridge: bool) -> Option<LinkOffer> {
+        let forms = match is_forwarder(client_id) {
+            true => &[COMPACT_OFFER, BUNDLE_OFFER][..],
+            false => is_bridge.then_some(&[][..])?,
+        };
+        let forms = forms.iter().map(|(name, value)| (*name, (*value).to_owned()));
+        let properties = forms.chain([(NODE_PROPERTY, self.policy.node())]).collect();
+        Some(LinkOffer { properties, receive_max: RECEIVE_MAXIMUM })
     }
 
     fn closed(&self, connection: u64) {
@@ -288,6 +300,11 @@ impl LocalPublish for LinkingPorts {
         self.broker.publish_in(lane, messages.into_iter().flatten().collect(), done);
     }
 
+    fn is_behind(&self, link: Arc<str>) -> BoxFuture<bool> {
+        let broker = self.broker.clone();
+        Box::pin(async move { broker.is_behind(link).await })
+    }
+
     fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes) {
         if let Some(message) = records::answer(&topic, correlation_data, payload, &self.node) {
             self.broker.publish(vec![Arc::new(message)], Done::ignore());
@@ -299,6 +316,14 @@ impl Learnt for LinkingPorts {
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, NoQuorum>> {
         let raft = self.raft.clone();
         Box::pin(async move { raft.propose(commands).await.map_err(|_| NoQuorum) })
+    }
+
+    fn routes_visible(&self) -> BoxFuture<()> {
+        let raft = self.raft.clone();
+        Box::pin(async move {
+            // The routes are stored either way, and the remote holds no SUBACK for longer.
+            let _ = tokio::time::timeout(VISIBLE_LIMIT, raft.routes_visible()).await;
+        })
     }
 }
 
@@ -352,6 +377,13 @@ impl Leader for LinkingPorts {
 
     fn is_heard(&self, remote: &str) -> bool {
         self.raft.state().remotes().peer(remote).is_some_and(|peer| peer.lives())
+    }
+
+    fn remote_nodes(&self, remote: &str) -> usize {
+        let state = self.raft.state();
+        let actors = state.remotes().peer(remote).into_iter().flat_map(|peer| peer.actors());
+        // EMQX also has an actor for its persistent sessions, whose name is not that of a node.
+        actors.filter(|(name, _)| name.contains('@') && !name.starts_with(PROBE_ACTOR)).count()
     }
 
     fn held_remotes(&self) -> Vec<String> {

@@ -10,11 +10,8 @@ use std::task::Poll;
 
 use ntex_bytes::{BytePages, BytesMut};
 use ntex_io::{Filter, FilterBuf, FilterLayer, Io, Layer};
-use rustls::{
-    ClientConfig, ClientConnection, ConnectionCommon, Error, ServerConfig, ServerConnection,
-    SideData,
-};
-use rustls_pki_types::{CertificateDer, ServerName};
+use rustls::{ConnectionCommon, Error, ServerConfig, ServerConnection, SideData};
+use rustls_pki_types::CertificateDer;
 
 /// One side of a TLS connection.
 #[derive(Debug)]
@@ -38,19 +35,6 @@ pub async fn accept<F: Filter>(
     config: Arc<ServerConfig>,
 ) -> io::Result<Io<Layer<TlsFilter<ServerConnection>, F>>> {
     let connection = ServerConnection::new(config).map_err(io::Error::other)?;
-    handshake(io, connection).await
-}
-
-/// Makes a handshake with a server.
-///
-/// # Errors
-/// Why the server is refused or refuses, as a [`rustls::Error`] inside, or that it is gone.
-pub async fn connect<F: Filter>(
-    io: Io<F>,
-    config: Arc<ClientConfig>,
-    name: ServerName<'static>,
-) -> io::Result<Io<Layer<TlsFilter<ClientConnection>, F>>> {
-    let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
     handshake(io, connection).await
 }
 

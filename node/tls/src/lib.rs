@@ -16,7 +16,7 @@ mod trust;
 
 pub use anchor::trust_anchor;
 pub use certificate::{Certificate, Flaw, explain, flaw};
-pub use filter::{TlsFilter, accept, connect};
+pub use filter::{TlsFilter, accept};
 pub use identity::Identity;
 pub use pem::certificates;
 pub use source::{BadFile, Problem, Source};

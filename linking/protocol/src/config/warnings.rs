@@ -55,6 +55,7 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
         );
     }
     found.extend(overlapping_topics(link));
+    found.extend(wildcards_at_aws(link));
     found
 }
 
@@ -69,4 +70,15 @@ fn overlapping_topics(link: &LinkConfig) -> Option<ConfigWarning> {
         "{a} and {b} of topics overlap: the remote may send a message that matches both twice. Replace them with one filter."
     );
     Some(ConfigWarning { code: "topics_overlap", message })
+}
+
+/// AWS IoT Core documents that it sends no retained messages for filters with wildcards.
+fn wildcards_at_aws(link: &LinkConfig) -> Option<ConfigWarning> {
+    let is_aws = |host: &str| host.contains(".iot.") && host.contains(".amazonaws.com");
+    let applies = link.syncs_retained && link.server.addresses().iter().any(|it| is_aws(&it.host));
+    let filter = link.topics.iter().find(|it| applies && it.has_wildcard())?;
+    let message = format!(
+        "AWS IoT Core sends no retained messages for {filter}, which has a wildcard. List the retained topics in topics by name."
+    );
+    Some(ConfigWarning { code: "retained_wildcards_ignored", message })
 }

@@ -2,10 +2,11 @@
 
 use super::window::Window;
 use super::{
-    CONNECT_LIMIT, Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
-    Item, Outcome, RETRY_BASE, TOO_LARGE, WATCHDOG_MIN,
+    Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings, Item, Outcome,
+    RETRY_BASE, SILENCES_MAX, TOO_LARGE, UNACKNOWLEDGED, WATCHDOG_MIN,
 };
 use crate::Entropy;
+use crate::line::Progress;
 use crate::message::Qos;
 use crate::reason::{Reason, ReasonWord};
 use crate::retry::Retry;
@@ -28,6 +29,11 @@ pub struct Forwarder {
     /// Entries at the front that this connection has dealt with: on the wire, or settled.
     cursor: usize,
     inflight: usize,
+    /// Sent at QoS 0 and settled, but not yet acknowledged by TCP.
+    departing: usize,
+    /// When the line last moved towards an answer for the oldest item.
+    moved_at: Option<Instant>,
+    progress: Option<Progress>,
     /// The window was full since the last answer.
     is_full: bool,
     /// The buffer may have more than was fetched.
@@ -42,7 +48,7 @@ pub struct Forwarder {
 
 enum State {
     Disconnected { retry_at: Instant },
-    Connecting { deadline: Instant },
+    Connecting,
     Connected { window: Window, packet_bytes_max: usize },
     Stopped,
 }
@@ -53,6 +59,14 @@ struct WindowSlot {
     /// Unacknowledged on this connection since.
     on_wire: Option<Instant>,
     settled: bool,
+    /// Connections on which the remote has read it without an answer.
+    silences: u32,
+}
+
+impl WindowSlot {
+    fn new(item: Item, sent_before: bool) -> Self {
+        Self { item, sent_before, on_wire: None, settled: false, silences: 0 }
+    }
 }
 
 impl Forwarder {
@@ -67,6 +81,9 @@ impl Forwarder {
             queue: VecDeque::new(),
             cursor: 0,
             inflight: 0,
+            departing: 0,
+            moved_at: None,
+            progress: None,
             is_full: false,
             more: true,
             fetching: false,
@@ -91,6 +108,11 @@ impl Forwarder {
         self.inflight
     }
 
+    /// Messages of QoS 0 that have left the buffer, and not yet this machine.
+    pub fn departing(&self) -> usize {
+        self.departing
+    }
+
     /// Connections that the link needs, by what this one has seen of the remote.
     pub fn connections_wanted(&self) -> u32 {
         if let State::Connected { window, .. } = self.state { window.connections() } else { 1 }
@@ -102,13 +124,13 @@ impl Forwarder {
         match event {
             Event::Tick => self.tick(now, &mut out),
             Event::Connected { receive_maximum, maximum_packet_size } => {
-                if matches!(self.state, State::Connecting { .. }) {
+                if matches!(self.state, State::Connecting) {
                     self.connected(receive_maximum, maximum_packet_size, &mut out);
                     self.pump(now, &mut out);
                 }
             }
             Event::Lost(reason) => {
-                if matches!(self.state, State::Connecting { .. } | State::Connected { .. }) {
+                if matches!(self.state, State::Connecting | State::Connected { .. }) {
                     self.disconnect(now, reason, &mut out);
                 }
             }
@@ -117,18 +139,17 @@ impl Forwarder {
                 self.pump(now, &mut out);
             }
             Event::Fetched(items) => self.fetched(now, items, &mut out),
-            Event::Acks(acks) => {
-                let (before, mut sent) = (self.inflight, None);
-                for (seq, code) in acks {
-                    sent = self.acknowledged(seq, code, &mut out).or(sent);
+            Event::Acks(acks) => self.answered(now, acks, &mut out),
+            Event::Progress(progress) => {
+                if self.oldest().is_some_and(|at| progress.delays(at)) {
+                    self.moved_at = Some(now);
                 }
-                if let (Some(sent), State::Connected { window, .. }) = (sent, &mut self.state) {
-                    let (count, took) =
-                        (before - self.inflight, now.saturating_duration_since(sent));
-                    window.answered(count, took, std::mem::take(&mut self.is_full));
-                    self.trim(&mut out);
-                    self.pump(now, &mut out);
-                }
+                self.progress = Some(progress);
+            }
+            Event::Departed(count) => {
+                let count = count.min(self.departing);
+                self.departing -= count;
+                self.counters.success += count as u64;
             }
             Event::Pause => self.paused = true,
             Event::Resume => {
@@ -154,18 +175,17 @@ impl Forwarder {
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Disconnected { retry_at } => Some(*retry_at),
-            State::Connecting { deadline } => Some(*deadline),
             State::Connected { .. } => {
-                // Sent in order and trimmed at once, the front is the oldest.
-                let oldest = self.queue.front().and_then(|entry| entry.on_wire);
-                oldest.map(|at| at + self.patience())
+                let timeout = self.settings.retry_interval.max(WATCHDOG_MIN);
+                self.oldest().map(|at| at.max(self.moved_at.unwrap_or(at)) + timeout)
             }
-            State::Stopped => None,
+            State::Connecting | State::Stopped => None,
         }
     }
 
-    fn patience(&self) -> std::time::Duration {
-        self.settings.retry_interval.max(WATCHDOG_MIN)
+    /// When the oldest unacknowledged item was sent. Items are trimmed at once, so it is the first.
+    fn oldest(&self) -> Option<Instant> {
+        self.queue.front().and_then(|entry| entry.on_wire)
     }
 
     fn tick(&mut self, now: Instant, out: &mut Vec<Command>) {
@@ -173,17 +193,16 @@ impl Forwarder {
             State::Disconnected { retry_at } if now >= *retry_at => {
                 self.retry.attempt_starts(now);
                 self.attempt = self.attempt.wrapping_add(1);
-                self.state = State::Connecting { deadline: now + CONNECT_LIMIT };
+                self.state = State::Connecting;
                 out.push(Command::Connect { attempt: self.attempt });
                 let reason = self.shown.1.clone();
                 self.show(ConnectionState::Connecting, reason, false, out);
             }
-            State::Connecting { deadline } if now >= *deadline => {
-                self.fail(now, ReasonWord::ConnectTimeout, out);
-            }
             State::Connected { .. } => {
                 if self.next_deadline().is_some_and(|deadline| now >= deadline) {
-                    return self.fail(now, ReasonWord::UnackedTooLong, out);
+                    self.strike_unanswered(out);
+                    out.push(Command::Close);
+                    return self.disconnect(now, ReasonWord::UnackedTooLong.into(), out);
                 }
                 self.pump(now, out);
             }
@@ -213,9 +232,24 @@ impl Forwarder {
     fn fetched(&mut self, now: Instant, items: Vec<Item>, out: &mut Vec<Command>) {
         self.fetching = false;
         self.more = !items.is_empty();
-        let entry = |item| WindowSlot { item, sent_before: false, on_wire: None, settled: false };
-        self.queue.extend(items.into_iter().map(entry));
+        self.queue.extend(items.into_iter().map(|item| WindowSlot::new(item, false)));
         self.pump(now, out);
+    }
+
+    fn answered(&mut self, now: Instant, acks: Vec<(u64, u8)>, out: &mut Vec<Command>) {
+        let (before, mut sent) = (self.inflight, None);
+        for (seq, code) in acks {
+            sent = self.acknowledged(seq, code, out).or(sent);
+        }
+        if let (Some(sent), State::Connected { window, .. }) = (sent, &mut self.state) {
+            let (count, took) = (before - self.inflight, now.saturating_duration_since(sent));
+            window.answered(count, took, std::mem::take(&mut self.is_full));
+            if self.queue.front().is_some_and(|oldest| oldest.settled) {
+                self.moved_at = Some(now);
+            }
+            self.trim(out);
+            self.pump(now, out);
+        }
     }
 
     /// When it was sent, if it was under way.
@@ -269,7 +303,7 @@ impl Forwarder {
         }
     }
 
-    /// Sends the entry at `cursor`; QoS 0 is done with it (W-33).
+    /// Sends the entry at `cursor`; QoS 0 leaves the buffer with it (W-33).
     fn send(&mut self, now: Instant, out: &mut Vec<Command>) {
         let Some(entry) = self.queue.get_mut(self.cursor) else { return };
         let resend = std::mem::replace(&mut entry.sent_before, true);
@@ -283,7 +317,8 @@ impl Forwarder {
         self.counters.retried += u64::from(resend);
         out.push(Command::Publish { item, carrier_qos, resend });
         if carrier_qos == Qos::AtMostOnce {
-            return self.settle(Outcome::Held, out);
+            (entry.settled, self.departing) = (true, self.departing + 1);
+            return out.push(Command::Settle { seq: entry.item.seq, outcome: Outcome::Held });
         }
         entry.on_wire = Some(now);
         self.inflight += 1;
@@ -320,8 +355,7 @@ impl Forwarder {
         let items = std::mem::take(&mut self.acknowledged);
         fail::fail_point!("mutant::link-resends", |_| {
             for item in items.into_iter().rev() {
-                let entry = WindowSlot { item, sent_before: true, on_wire: None, settled: false };
-                self.queue.push_front(entry);
+                self.queue.push_front(WindowSlot::new(item, true));
             }
         });
     }
@@ -334,16 +368,40 @@ impl Forwarder {
         }
     }
 
-    fn fail(&mut self, now: Instant, word: ReasonWord, out: &mut Vec<Command>) {
-        out.push(Command::Close);
-        self.disconnect(now, word.into(), out);
+    /// Counts against the items that the remote has read. On a dead line there are none.
+    fn strike_unanswered(&mut self, out: &mut Vec<Command>) {
+        let is_answered =
+            |it: &WindowSlot| it.settled && it.sent_before && it.item.qos != Qos::AtMostOnce;
+        let overtaken = self.queue.iter().rposition(is_answered).unwrap_or(0);
+        let is_read = |at| self.progress.is_some_and(|progress| !progress.delays(at));
+        if let Some(oldest) =
+            self.queue.front().filter(|it| overtaken > 0 || it.on_wire.is_some_and(is_read))
+        {
+            out.push(Command::Unacknowledged { item: oldest.item.clone() });
+        }
+        for entry in self.queue.iter_mut().take(overtaken).filter(|it| it.on_wire.is_some()) {
+            entry.silences += 1;
+            if entry.silences >= SILENCES_MAX {
+                entry.settled = true;
+                self.counters.failed += 1;
+                let outcome = Outcome::Refused(UNACKNOWLEDGED);
+                out.push(Command::Settle { seq: entry.item.seq, outcome });
+            }
+        }
+        self.trim(out);
+    }
+
+    /// QoS 0 is never sent twice, so what may not have left counts as failed.
+    fn fail_departing(&mut self) {
+        self.counters.failed += std::mem::take(&mut self.departing) as u64;
     }
 
     fn disconnect(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         for entry in &mut self.queue {
             entry.on_wire = None;
         }
-        (self.cursor, self.inflight, self.is_full) = (0, 0, false);
+        (self.cursor, self.inflight, self.is_full, self.progress) = (0, 0, false, None);
+        self.fail_departing();
         let reason = self.retry.judge_takeover(now, reason);
         let retry_at = self.retry.next_attempt(now, (self.entropy)());
         self.state = State::Disconnected { retry_at };
@@ -352,9 +410,10 @@ impl Forwarder {
     }
 
     fn stop(&mut self, out: &mut Vec<Command>) {
-        if matches!(self.state, State::Connecting { .. } | State::Connected { .. }) {
+        if matches!(self.state, State::Connecting | State::Connected { .. }) {
             out.push(Command::Close);
         }
+        self.fail_departing();
         self.state = State::Stopped;
         self.show(ConnectionState::Stopped, None, true, out);
     }

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use spanmq_topic::TopicFilter;
+
 use super::outbox::Outbox;
 use super::subscriptions::Subscriptions;
-use super::{Command, Event, Filters, Remote, SessionReport};
+use super::{Command, Event, Filters, Offer, Receipt, Remote, SessionReport, Variant};
 use crate::Entropy;
 use crate::config::{LinkConfig, MqttOptions};
 use crate::forward::{RETRY_BASE, WATCHDOG_MIN};
@@ -37,8 +39,6 @@ enum State {
 
 struct Connection {
     remote: Remote,
-    heard_at: Instant,
-    pinged_at: Instant,
     has_answered: bool,
     /// The subscriptions have been as wanted at least once.
     is_ready: bool,
@@ -74,11 +74,38 @@ impl Session {
     }
 
     /// While connected: the session, and what it has to do without.
-    pub fn report(&self, node: &str) -> Option<(SessionReport, Vec<Reason>)> {
+    pub fn report(&self, node: &str, sees_echoes: bool) -> Option<(SessionReport, Vec<Reason>)> {
         let State::Up(Connection { remote, .. }) = &self.state else { return None };
+        let mut report = remote.report(node, &self.options, self.subscriptions.count());
         let mut shortcomings = remote.shortcomings(&self.options, self.link.syncs_retained);
         shortcomings.extend(self.subscriptions.shortcomings());
-        Some((remote.report(node, &self.options, self.subscriptions.count()), shortcomings))
+        if sees_echoes && remote.variant == Variant::Bridge {
+            "echo_filter".clone_into(&mut report.loop_prevention);
+            shortcomings.push(ReasonWord::RemoteEchoes.into());
+        }
+        Some((report, shortcomings))
+    }
+
+    /// Queues the messages of a node. They leave with the next event.
+    pub fn offer(&mut self, offer: Offer) -> Receipt {
+        self.outbox.streams.offer(offer, matches!(self.state, State::Up(_)))
+    }
+
+    /// Adds the results that have come since a node's last receipt.
+    pub fn collect(&mut self, node: u64, receipt: &mut Receipt) {
+        self.outbox.streams.collect(node, receipt);
+    }
+
+    /// A SUBACK is held for these filters; they are subscribed to with the next event. Returns whether
+    /// waiting is over.
+    pub fn confirm(&mut self, now: Instant, filters: Vec<TopicFilter>) -> bool {
+        let is_open = |filter: &TopicFilter| !self.subscriptions.pin(now, filter.clone());
+        !matches!(self.state, State::Up(_)) || filters.into_iter().filter(is_open).count() == 0
+    }
+
+    /// Whether a remote that echoes would send a message on this topic back.
+    pub fn is_subscribed(&self, topic: &str) -> bool {
+        self.subscriptions.matches(topic)
     }
 
     /// Takes an event and returns what to do, in order.
@@ -102,22 +129,21 @@ impl Session {
     /// Returns why the connection ends, if it does.
     fn take(&mut self, now: Instant, event: Event, out: &mut Vec<Command>) -> Option<Reason> {
         match (event, &mut self.state) {
-            (Event::Wanted(filters), _) => self.subscriptions.want(filters),
+            (Event::Wanted(as_of, filters), _) => self.subscriptions.want(as_of, filters),
             (Event::Recorded(filters), _) => self.subscriptions.recorded(filters),
-            (Event::Offered { batch, records }, state) => {
-                self.outbox.offer(batch, records, matches!(state, State::Up(_)), out)
-            }
             (Event::Tick, State::Down { retry_at }) if now >= *retry_at => {
                 self.retry.attempt_starts(now);
                 self.state = State::Connecting;
                 out.push(Command::Connect);
             }
             (Event::Tick, State::Up(_)) => return self.watch(now, out),
-            (Event::Connected(remote), State::Connecting) => {
-                return self.connected(now, remote, out);
-            }
+            (Event::Connected(remote), State::Connecting) => return self.connected(remote, out),
             (Event::Lost(reason), State::Connecting | State::Up(_)) => return Some(reason),
-            (Event::Heard, State::Up(connection)) => connection.heard_at = now,
+            (Event::Line { room, departed }, State::Up(_)) => self.outbox.line(room, departed),
+            (Event::Progress(progress), State::Up(_)) => {
+                self.subscriptions.progress(now, progress);
+                self.outbox.progress(now, progress);
+            }
             (Event::Pong, State::Up(connection)) => connection.has_answered = true,
             (Event::Answered { id, codes }, State::Up(_)) => {
                 self.subscriptions.answered(now, id, &codes, out)
@@ -130,56 +156,31 @@ impl Session {
         None
     }
 
-    fn connected(
-        &mut self,
-        now: Instant,
-        remote: Remote,
-        out: &mut Vec<Command>,
-    ) -> Option<Reason> {
+    fn connected(&mut self, remote: Remote, out: &mut Vec<Command>) -> Option<Reason> {
         if self.subscriptions.connected(&remote) && self.options.session_expiry.as_ms() > 0 {
             out.push(Command::Warn(ReasonWord::SessionLost.into()));
         }
         let objection = remote.objection(&self.options, &self.link.topics);
         if objection.is_none() {
             self.outbox.connected(&remote);
-            self.state = State::Up(Connection {
-                remote,
-                heard_at: now,
-                pinged_at: now,
-                has_answered: false,
-                is_ready: false,
-            });
+            self.state = State::Up(Connection { remote, has_answered: false, is_ready: false });
             out.push(Command::Ping);
         }
         objection
     }
 
     fn watch(&mut self, now: Instant, out: &mut Vec<Command>) -> Option<Reason> {
-        let State::Up(connection) = &mut self.state else { return None };
-        let ours = self.options.keepalive.as_duration();
-        let theirs =
-            connection.remote.keepalive_s.filter(|s| *s > 0).map(|s| Duration::from_secs(s.into()));
-        if now >= connection.heard_at + ours * 3 / 2 {
-            return Some(ReasonWord::KeepAliveTimeout.into());
-        }
-        if now >= connection.pinged_at + theirs.map_or(ours, |theirs| theirs.min(ours)) / 2 {
-            connection.pinged_at = now;
-            out.push(Command::Ping);
-        }
-        let patience = self.link.retry_interval.as_duration().max(WATCHDOG_MIN);
-        let is_overdue = |since: Option<Instant>| {
-            since.is_some_and(|since| now.saturating_duration_since(since) >= patience)
-        };
-        if is_overdue(self.subscriptions.waiting_since()) {
+        let timeout = self.link.retry_interval.as_duration().max(WATCHDOG_MIN);
+        if self.subscriptions.waiting_since().is_some_and(|since| now >= since + timeout) {
             return Some(Reason::with_detail(ReasonWord::BatchTimeout, "no SUBACK or UNSUBACK"));
         }
-        is_overdue(self.outbox.waiting_since()).then(|| ReasonWord::UnackedTooLong.into())
+        self.outbox.is_overdue(now, timeout, out).then(|| ReasonWord::UnackedTooLong.into())
     }
 
     fn disconnect(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         out.push(Command::Close);
-        self.subscriptions.lost(now, out);
-        self.outbox.lost(now, reason.word, out);
+        let was_subscribing = self.subscriptions.lost(now, reason.word);
+        self.outbox.lost(now, reason.word.is_hang_up() && !was_subscribing, out);
         self.reason = self.retry.judge_takeover(now, reason);
         match self.reason.word {
             // Its advice is about `$LINK/#`, which this link does not use.

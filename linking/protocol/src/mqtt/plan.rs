@@ -22,11 +22,14 @@ pub(super) fn plan(
     limit: usize,
     is_denied: impl Fn(&str) -> bool,
 ) -> Plan {
-    let short = wanted.iter().filter_map(|filter| match filter.len() > FILTER_BYTES_MAX {
-        true => topics.iter().find(|topic| is_subset(filter, topic)),
-        false => Some(filter),
+    // A remote may allow just the filter that the link was configured with.
+    let allowed = wanted.iter().filter_map(|filter| {
+        match filter.len() > FILTER_BYTES_MAX || is_denied(filter) {
+            true => topics.iter().find(|topic| is_subset(filter, topic) && !is_denied(topic)),
+            false => Some(filter),
+        }
     });
-    let allowed: Vec<_> = short.filter(|filter| !is_denied(filter)).cloned().collect();
+    let allowed: Vec<_> = allowed.cloned().collect();
     let mut filters = union(&allowed).effective;
     let mut is_widened = false;
     if filters.len() > limit {

@@ -5,20 +5,22 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU16;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use spanmq_topic::{TopicFilter, is_subset};
+use spanmq_topic::{TopicFilter, is_subset, matches};
 
+use super::denials::Denials;
 use super::plan::{Plan, plan};
 use super::{Command, Filters, Remote};
+use crate::line::Progress;
 use crate::reason::{Reason, ReasonWord};
 
 /// Hosted brokers limit this.
 pub const FILTERS_PER_PACKET: usize = 8;
 /// Packet ids from here on are for subscriptions, those below for messages.
 pub(super) const FIRST_ID: u16 = 0xF000;
-/// Refused filters are tried again after this long.
-const DENIED_PAUSE: Duration = Duration::from_secs(10);
+/// Requests that may be unanswered.
+const PACKETS_MAX: usize = 16;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
 #[derive(Debug)]
@@ -31,10 +33,14 @@ enum Request {
 pub(super) struct Subscriptions {
     topics: Vec<TopicFilter>,
     limit: usize,
-    /// Unknown at first, and nothing is unsubscribed until it is known.
+    /// What the replicated state says. Unknown at first, and nothing is unsubscribed until it is known.
+    demand: Option<Vec<TopicFilter>>,
+    /// Filters whose SUBACK is held, until `demand` is newer than they are.
+    pinned: BTreeMap<TopicFilter, Instant>,
+    /// Both together. It follows them only when the session is in sync, so that constant change cannot
+    /// starve the later steps.
     wanted: Option<Vec<TopicFilter>>,
-    /// Waits until the session is in sync, so that constant change cannot starve the later steps.
-    wanted_next: Option<Vec<TopicFilter>>,
+    is_outdated: bool,
     plan: Plan,
     is_planned: bool,
     is_in_sync: bool,
@@ -44,12 +50,12 @@ pub(super) struct Subscriptions {
     possible: Filters,
     /// What it certainly has, with the QoS granted.
     granted: BTreeMap<String, u8>,
-    denied: Filters,
-    retry_at: Option<Instant>,
+    denials: Denials,
+    has_new_denial: bool,
     requests: BTreeMap<NonZeroU16, Request>,
+    /// When the last request was sent or answered, and when the line last moved towards an answer.
     asked_at: Option<Instant>,
-    /// Connections in a row that ended before their requests were answered.
-    cut_short: u32,
+    moved_at: Option<Instant>,
 }
 
 impl Subscriptions {
@@ -65,30 +71,66 @@ impl Subscriptions {
         self.granted.len()
     }
 
-    /// Since when the remote owes an answer.
+    /// Whether the remote may send messages on this topic.
+    pub(super) fn matches(&self, topic: &str) -> bool {
+        self.granted.keys().any(|filter| matches(topic, filter))
+    }
+
+    /// Since when the remote owes an answer without progress.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
-        self.asked_at.filter(|_| !self.requests.is_empty())
+        self.asked_at.max(self.moved_at).filter(|_| !self.requests.is_empty())
+    }
+
+    pub(super) fn progress(&mut self, now: Instant, progress: Progress) {
+        if self.asked_at.is_some_and(|at| progress.delays(at)) {
+            self.moved_at = Some(now);
+        }
+    }
+
+    fn is_covered(&self, filter: &str) -> bool {
+        self.granted.keys().any(|wide| is_subset(filter, wide) && self.plan.filters.contains(wide))
+    }
+
+    /// A refusal that costs messages, or else one that a wider filter makes up for.
+    fn denial(&self, is_covered: bool) -> Option<String> {
+        // `#` sorts first, and the filter that a client wants says more than the one that stood in for it.
+        let mut denials = self.denials.iter().rev();
+        let (filter, how) = denials.find(|(filter, _)| self.is_covered(filter) == is_covered)?;
+        Some(format!("{filter}: {how}"))
     }
 
     pub(super) fn shortcomings(&self) -> impl Iterator<Item = Reason> {
-        let limit = format!("the limit is {}", self.limit);
-        let widened = self
-            .plan
-            .is_widened
-            .then(|| Reason::with_detail(ReasonWord::SubscriptionsWidened, &limit));
+        let widened = match self.plan.is_widened {
+            true => Some(format!("the limit is {}", self.limit)),
+            false => self.denial(true).map(|denial| format!("the remote refuses {denial}")),
+        };
         let downgraded = self.granted.iter().find(|(_, qos)| **qos == 0);
-        widened.into_iter().chain(
-            downgraded.map(|(filter, _)| Reason::with_detail(ReasonWord::QosDowngraded, filter)),
-        )
+        let found = [
+            (ReasonWord::SubscriptionsWidened, widened),
+            (ReasonWord::SubscriptionDenied, self.denial(false).filter(|_| self.is_in_sync)),
+            (ReasonWord::QosDowngraded, downgraded.map(|(filter, _)| filter.clone())),
+        ];
+        found.into_iter().filter_map(|(word, detail)| Some(Reason::with_detail(word, &detail?)))
     }
 
-    pub(super) fn want(&mut self, wanted: Vec<TopicFilter>) {
-        self.wanted_next = Some(wanted);
+    pub(super) fn want(&mut self, as_of: Instant, demand: Option<Vec<TopicFilter>>) {
+        let pinned = self.pinned.len();
+        self.pinned.retain(|_, at| *at > as_of);
+        self.is_outdated |= demand.is_some() || self.pinned.len() < pinned;
+        self.demand = demand.or(self.demand.take());
+    }
+
+    /// Wants `filter` ahead of the demand. Returns whether the remote has it, or nothing more can be done.
+    pub(super) fn pin(&mut self, now: Instant, filter: TopicFilter) -> bool {
+        let is_covered = self.is_covered(&filter);
+        self.is_outdated |= self.pinned.insert(filter, now).is_none() && !is_covered;
+        is_covered || (self.is_in_sync && !self.is_outdated)
     }
 
     fn catch_up(&mut self) {
-        if self.wanted_next.is_some() {
-            (self.wanted, self.is_planned) = (self.wanted_next.take(), false);
+        if let Some(demand) = self.demand.as_ref().filter(|_| self.is_outdated) {
+            self.wanted = Some(demand.iter().chain(self.pinned.keys()).cloned().collect());
+            (self.is_outdated, self.is_planned) = (false, false);
         }
     }
 
@@ -105,18 +147,17 @@ impl Subscriptions {
         !remote.session_present && !std::mem::take(&mut self.possible).is_empty()
     }
 
-    /// Some brokers refuse a subscription by hanging up.
-    pub(super) fn lost(&mut self, now: Instant, out: &mut Vec<Command>) {
-        let Some((_, Request::Subscribe(filters))) = std::mem::take(&mut self.requests).pop_first()
-        else {
-            return;
+    /// Returns whether a SUBSCRIBE may be why the connection has ended.
+    pub(super) fn lost(&mut self, now: Instant, word: ReasonWord) -> bool {
+        use ReasonWord as W;
+        let first = std::mem::take(&mut self.requests).pop_first();
+        let is_other = matches!(word, W::KeepAliveTimeout | W::ServerBusy | W::ClientIdConflict);
+        let Some((_, Request::Subscribe(filters))) = first.filter(|_| !is_other) else {
+            return false;
         };
-        self.cut_short += 1;
-        if self.cut_short > 2 {
-            filters
-                .into_iter()
-                .for_each(|filter| self.deny(now, filter, "it closes the connection", out));
-        }
+        self.denials.hung_up(now, word, filters);
+        (self.is_planned, self.has_new_denial) = (false, true);
+        true
     }
 
     pub(super) fn answered(
@@ -137,6 +178,7 @@ impl Subscriptions {
             }
             Some(Request::Unsubscribe(filters)) => {
                 self.possible.retain(|filter| !filters.contains(filter));
+                self.denials.accepted.retain(|filter| !filters.contains(filter));
             }
             None => {}
         }
@@ -144,6 +186,7 @@ impl Subscriptions {
 
     fn subscribed(&mut self, now: Instant, filter: String, code: u8, out: &mut Vec<Command>) {
         if code < 0x80 {
+            self.denials.accepted.insert(filter.clone());
             self.granted.insert(filter, code);
             return;
         }
@@ -161,17 +204,8 @@ impl Subscriptions {
                 return self.ask(now, Request::Unsubscribe(vec![old]), out);
             }
         }
-        self.deny(now, filter, &format!("reason code 0x{code:02X}"), out);
-    }
-
-    fn deny(&mut self, now: Instant, filter: String, how: &str, out: &mut Vec<Command>) {
-        out.push(Command::Warn(Reason::with_detail(
-            ReasonWord::SubscriptionDenied,
-            &format!("{filter}: {how}"),
-        )));
-        self.denied.insert(filter);
-        self.retry_at.get_or_insert(now + DENIED_PAUSE);
-        self.is_planned = false;
+        self.denials.deny(now, filter, format!("reason code 0x{code:02X}"));
+        (self.is_planned, self.has_new_denial) = (false, true);
     }
 
     /// Takes the next step when the last one is answered: record, subscribe, unsubscribe, record.
@@ -179,60 +213,76 @@ impl Subscriptions {
         if self.is_in_sync || self.wanted.is_none() {
             self.catch_up();
         }
-        let Some(wanted) =
-            self.wanted.as_ref().filter(|_| self.requests.is_empty() && !self.is_recording)
-        else {
-            return;
-        };
-        if self.retry_at.take_if(|at| now >= *at).is_some() {
-            (self.denied, self.is_planned) = (Filters::new(), false);
-        }
-        if !std::mem::replace(&mut self.is_planned, true) {
-            // One subscriber more or less at the limit must not swap all filters each time.
-            let limit = if self.plan.is_widened { self.limit.div_ceil(2) } else { self.limit };
-            self.plan = plan(wanted, &self.topics, limit, |filter| self.denied.contains(filter));
-        } else if self.is_in_sync {
+        if !self.requests.is_empty() || self.is_recording || !self.plan_again(now) {
             return;
         }
         self.is_in_sync = false;
-        let missing: Vec<_> = self
-            .plan
-            .filters
-            .iter()
-            .filter(|it| !self.granted.contains_key(*it))
-            .cloned()
-            .collect();
-        // A refusal may be a passing one, of a subscription that the session still has.
-        let is_kept =
-            |it: &String| self.denied.contains(it) && wanted.iter().any(|one| is_subset(one, it));
-        let surplus: Vec<_> = self
-            .possible
-            .difference(&self.plan.filters)
-            .filter(|it| !is_kept(it))
-            .cloned()
-            .collect();
+        let missing = self.plan.filters.iter().filter(|it| !self.granted.contains_key(*it));
+        let (known, new): (Vec<_>, Vec<_>) = missing.cloned().partition(|filter| {
+            !self.denials.tries_singly() || self.denials.accepted.contains(filter)
+        });
+        // Filters of `topics` are few, and one of them may end the need for trials.
+        let is_topic = |filter: &&String| self.topics.iter().any(|it| it.as_str() == *filter);
+        let next = new.first().filter(|_| !self.denials.are_trials_paused());
+        let trial = new.iter().find(is_topic).filter(|_| !self.denials.is_retrying()).or(next);
+        let surplus = self.surplus();
         if !self.plan.filters.is_subset(&self.recorded) {
             self.record(&self.possible | &self.plan.filters, out);
-        } else if !missing.is_empty() {
-            // One at a time shows which of them makes the remote hang up.
-            let (each, packets) =
-                if self.cut_short > 1 { (1, 1) } else { (FILTERS_PER_PACKET, 16) };
-            for filters in missing.chunks(each).take(packets) {
+        } else if !known.is_empty() || trial.is_some() {
+            let filters = if known.is_empty() { Vec::from_iter(trial.cloned()) } else { known };
+            for filters in filters.chunks(FILTERS_PER_PACKET).take(PACKETS_MAX) {
                 self.possible.extend(filters.iter().cloned());
                 self.ask(now, Request::Subscribe(filters.to_vec()), out);
             }
+        } else if !new.is_empty() {
+            // The session keeps what it has until the next trial.
+            self.settle(out);
         } else if !surplus.is_empty() {
-            for filters in surplus.chunks(FILTERS_PER_PACKET).take(16) {
+            for filters in surplus.chunks(FILTERS_PER_PACKET).take(PACKETS_MAX) {
                 filters.iter().for_each(|filter| _ = self.granted.remove(filter));
                 self.ask(now, Request::Unsubscribe(filters.to_vec()), out);
             }
         } else if self.recorded != self.possible {
             self.record(self.possible.clone(), out);
         } else {
-            self.is_in_sync = true;
-            if self.denied.is_empty() {
-                self.cut_short = 0;
-            }
+            self.denials.all_granted();
+            self.settle(out);
+        }
+    }
+
+    /// Renews the plan if that is due. Returns whether there is something to do.
+    fn plan_again(&mut self, now: Instant) -> bool {
+        let mut denials = std::mem::take(&mut self.denials);
+        // Trying a filter beside the one that stands in for it would double its messages.
+        self.is_planned &= !denials.tick(now, |it| self.is_covered(it) && self.is_wanted(it));
+        self.denials = denials;
+        let Some(wanted) = &self.wanted else { return false };
+        if std::mem::replace(&mut self.is_planned, true) {
+            return !self.is_in_sync;
+        }
+        // One subscriber more or less at the limit must not swap all filters each time.
+        let limit = if self.plan.is_widened { self.limit.div_ceil(2) } else { self.limit };
+        self.plan = plan(wanted, &self.topics, limit, |filter| self.denials.contains(filter));
+        true
+    }
+
+    fn is_wanted(&self, filter: &str) -> bool {
+        self.wanted.iter().flatten().any(|one| is_subset(one, filter))
+    }
+
+    fn surplus(&self) -> Vec<String> {
+        // A refusal may be a passing one, of a subscription that the session still has.
+        let is_kept =
+            |it: &str| self.denials.contains(it) && self.is_wanted(it) && !self.is_covered(it);
+        self.possible.difference(&self.plan.filters).filter(|it| !is_kept(it)).cloned().collect()
+    }
+
+    fn settle(&mut self, out: &mut Vec<Command>) {
+        self.is_in_sync = true;
+        if std::mem::take(&mut self.has_new_denial)
+            && let Some(denial) = self.denial(false)
+        {
+            out.push(Command::Warn(Reason::with_detail(ReasonWord::SubscriptionDenied, &denial)));
         }
     }
 

@@ -1,3 +1,5 @@
+mod strict_remotes;
+
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
@@ -30,42 +32,50 @@ pub(crate) fn record(number: u8) -> MessageRecord {
     }
 }
 
-/// A machine, and a remote that grants every subscription.
+/// A machine, and a remote that answers every subscription.
 struct Rig {
     machine: Session,
     now: Instant,
     remote: Remote,
+    /// The remote's answer to a filter: a reason code, or the end of the connection.
+    acl: fn(&str) -> Result<u8, ReasonWord>,
+    logins: u32,
     recorded: Filters,
     subscribed: Filters,
     /// Must be covered at every moment.
     needed: Vec<TopicFilter>,
+    /// The present stream, and how many messages it has had.
+    stream: (u64, u64),
 }
 
 impl Rig {
     fn new(change: impl FnOnce(&mut Remote)) -> Self {
         let (now, mut remote) = (Instant::now(), Remote::unlimited(Variant::V5, true));
         change(&mut remote);
-        let machine = Self::machine(Filters::new(), now);
         let mut rig = Self {
-            machine,
+            machine: Self::machine(Filters::new(), now, 4),
             now,
             remote,
+            acl: |_| Ok(1),
+            logins: 0,
             recorded: Filters::new(),
             subscribed: Filters::new(),
             needed: Vec::new(),
+            stream: (0, 0),
         };
-        rig.step(Event::Wanted(Vec::new()));
+        rig.want([""; 0]);
         rig.wait(0);
         rig
     }
 
-    fn machine(recorded: Filters, now: Instant) -> Session {
-        Session::new(
-            link(json!({ "mqtt": { "max_subscriptions": 4 } })).into(),
-            recorded,
-            Box::new(|| 0),
-            now,
-        )
+    fn machine(recorded: Filters, now: Instant, max_subscriptions: u32) -> Session {
+        let link = link(json!({ "mqtt": { "max_subscriptions": max_subscriptions } }));
+        Session::new(link.into(), recorded, Box::new(|| 0), now)
+    }
+
+    fn want(&mut self, filters: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Command> {
+        let filters = filters.into_iter().map(|it| TopicFilter::new(it.as_ref()).unwrap());
+        self.step(Event::Wanted(self.now, Some(filters.collect())))
     }
 
     fn wait(&mut self, seconds: u64) -> Vec<Command> {
@@ -77,20 +87,31 @@ impl Rig {
         filters.iter().all(|filter| self.subscribed.iter().any(|wide| is_subset(filter, wide)))
     }
 
+    fn subscribe(&mut self, id: NonZeroU16, filters: Vec<String>) -> Event {
+        match filters.iter().map(|filter| (self.acl)(filter)).collect::<Result<Vec<_>, _>>() {
+            Ok(codes) => {
+                let granted = filters.into_iter().zip(&codes).filter(|(_, code)| **code < 0x80);
+                self.subscribed.extend(granted.map(|(filter, _)| filter));
+                Event::Answered { id, codes }
+            }
+            Err(word) => Event::Lost(word.into()),
+        }
+    }
+
     fn step(&mut self, event: Event) -> Vec<Command> {
         let mut commands = self.machine.handle(self.now, event);
         for command in commands.clone() {
             let answer = match command {
-                Command::Connect => Event::Connected(self.remote),
+                Command::Connect => {
+                    self.logins += 1;
+                    Event::Connected(self.remote)
+                }
                 Command::Ping => Event::Pong,
                 Command::Record(filters) => {
                     self.recorded.clone_from(&filters);
                     Event::Recorded(filters)
                 }
-                Command::Subscribe { id, filters } => {
-                    self.subscribed.extend(filters);
-                    Event::Answered { id, codes: vec![1; FILTERS_PER_PACKET] }
-                }
+                Command::Subscribe { id, filters } => self.subscribe(id, filters),
                 Command::Unsubscribe { id, filters } => {
                     self.subscribed.retain(|it| !filters.contains(it));
                     Event::Answered { id, codes: Vec::new() }
@@ -98,27 +119,49 @@ impl Rig {
                 _ => continue,
             };
             assert!(self.subscribed.is_subset(&self.recorded) && self.covers(&self.needed));
+            let is_lost = matches!(answer, Event::Lost(_));
             commands.extend(self.step(answer));
+            if is_lost {
+                break;
+            }
         }
         commands
     }
 
-    /// The packet ids of what is sent at once.
-    fn offer(&mut self, count: u8) -> Vec<NonZeroU16> {
-        let commands =
-            self.step(Event::Offered { batch: 1, records: (0..count).map(record).collect() });
-        commands
-            .iter()
-            .filter_map(|it| if let Command::Publish { id, .. } = it { *id } else { None })
-            .collect()
+    /// Begins a new stream. Returns the packet ids of what is sent at once, with their first bytes.
+    fn offer_records(&mut self, records: Vec<MessageRecord>) -> Vec<(NonZeroU16, u8)> {
+        self.stream = (self.stream.0 + 1, records.len() as u64);
+        let messages = records.into_iter().map(|record| Some(Offered { record, expires_at: None }));
+        let (stream, messages) = (self.stream.0, messages.collect());
+        self.machine.offer(Offer { node: 1, stream, first: 0, messages });
+        let sent = self.step(Event::Line { room: usize::MAX, departed: 0 }).into_iter();
+        sent.filter_map(|command| match command {
+            Command::Publish { id, record, .. } => Some((id?, record.payload[0])),
+            _ => None,
+        })
+        .collect()
     }
 
-    fn fates(&mut self, event: Event) -> Vec<SendResult> {
-        let Some(Command::Return { fates, .. }) = self.step(event).pop() else {
-            panic!("no batch was returned")
-        };
+    fn offer(&mut self, count: u8) -> Vec<NonZeroU16> {
+        let sent = self.offer_records((0..count).map(record).collect());
+        sent.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// The results of the present stream since the last call; none for a message that has none.
+    fn results(&mut self) -> Vec<Option<SendResult>> {
+        let (stream, first) = self.stream;
+        let mut receipt = self.machine.offer(Offer { node: 1, stream, first, messages: vec![] });
+        self.machine.collect(1, &mut receipt);
+        let of = |number| receipt.results.iter().find(|it| it.0 == number).map(|it| it.1);
+        (0..first).map(of).collect()
+    }
+
+    /// The results after `event` has ended the connection. The link then connects again.
+    fn results_after(&mut self, event: Event) -> Vec<Option<SendResult>> {
+        self.step(event);
+        let results = self.results();
         self.wait(1);
-        fates
+        results
     }
 }
 
@@ -131,11 +174,11 @@ proptest! {
         for (wanted, moves) in steps {
             let wanted: Vec<_> = wanted.into_iter().map(|it| TopicFilter::new(it).unwrap()).collect();
             if moves {
-                rig.machine = Rig::machine(rig.recorded.clone(), rig.now);
+                rig.machine = Rig::machine(rig.recorded.clone(), rig.now, 4);
                 rig.wait(0);
             }
             rig.needed.retain(|old| wanted.iter().any(|new| is_subset(old, new)));
-            rig.step(Event::Wanted(wanted.clone()));
+            rig.step(Event::Wanted(rig.now, Some(wanted.clone())));
             prop_assert!(rig.covers(&wanted) && rig.subscribed.len() <= wanted.len().min(4));
             let all = &rig.subscribed;
             prop_assert!(all.iter().all(|a| all.iter().all(|b| a == b || intersect(a, b).is_none())));
@@ -150,11 +193,8 @@ fn no_more_is_under_way_than_the_remote_allows_and_a_loss_returns_the_rest() {
     let ids = rig.offer(4);
     assert_eq!(ids.len(), 2);
     rig.step(Event::PubAck { id: ids[1], code: 0 });
-    let fates = rig.fates(Event::Lost(ReasonWord::ConnectionLost.into()));
-    assert_eq!(
-        fates,
-        [SendResult::Unconfirmed, SendResult::Code(0), SendResult::Unconfirmed, SendResult::Unsent]
-    );
+    let results = rig.results_after(Event::Lost(ReasonWord::ConnectionLost.into()));
+    assert_eq!(results, [None, Some(SendResult::Code(0)), None, Some(SendResult::Unsent)]);
 }
 
 #[test]
@@ -163,19 +203,17 @@ fn only_a_message_that_the_remote_keeps_hanging_up_on_is_given_up() {
     let mut round = |word: ReasonWord, after_s| {
         rig.offer(2);
         rig.wait(after_s);
-        rig.fates(Event::Lost(word.into()))
+        rig.results_after(Event::Lost(word.into()))
     };
     for _ in 0..20 {
-        assert_eq!(round(ReasonWord::ServerBusy, 0)[0], SendResult::Unconfirmed);
-        assert_eq!(round(ReasonWord::ConnectionLost, 5)[0], SendResult::Unconfirmed);
+        assert_eq!(round(ReasonWord::ServerBusy, 0)[0], None);
+        assert_eq!(round(ReasonWord::ConnectionLost, 5)[0], None);
     }
     for _ in 1..outbox::HANGUPS_MAX {
-        assert_eq!(
-            round(ReasonWord::ConnectionLost, 0),
-            [SendResult::Unconfirmed, SendResult::Unsent]
-        );
+        assert_eq!(round(ReasonWord::ConnectionLost, 0), [None, Some(SendResult::Unsent)]);
     }
-    assert_eq!(round(ReasonWord::ConnectionLost, 0), [SendResult::Code(0x80), SendResult::Unsent]);
+    let given_up = [SendResult::Code(0x80), SendResult::Unsent].map(Some);
+    assert_eq!(round(ReasonWord::ConnectionLost, 0), given_up);
 }
 
 #[test]
@@ -183,19 +221,9 @@ fn a_refusal_that_may_pass_is_retried_for_a_while() {
     let mut rig = Rig::new(|_| {});
     for attempt in 1..=outbox::REFUSALS_MAX {
         let id = rig.offer(1)[0];
-        let fate = if attempt < outbox::REFUSALS_MAX {
-            SendResult::Unconfirmed
-        } else {
-            SendResult::Code(0x83)
-        };
-        assert_eq!(rig.fates(Event::PubAck { id, code: 0x83 }), [fate]);
+        let result = (attempt == outbox::REFUSALS_MAX).then_some(SendResult::Code(0x83));
+        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x83 }), [result]);
     }
-}
-
-#[test]
-fn the_keepalive_of_the_remote_overrules_a_longer_one() {
-    assert_eq!(Rig::new(|remote| remote.keepalive_s = Some(10)).wait(5), [Command::Ping]);
-    assert_eq!(Rig::new(|_| {}).wait(5), []);
 }
 
 #[test]
@@ -203,6 +231,51 @@ fn a_message_waits_for_as_long_as_the_remote_is_out_of_quota() {
     let mut rig = Rig::new(|_| {});
     for _ in 0..outbox::REFUSALS_MAX * 3 {
         let id = rig.offer(1)[0];
-        assert_eq!(rig.fates(Event::PubAck { id, code: 0x97 }), [SendResult::Unconfirmed]);
+        assert_eq!(rig.results_after(Event::PubAck { id, code: 0x97 }), [None]);
     }
+}
+
+#[test]
+fn a_message_has_no_timeout_while_its_bytes_move() {
+    let mut rig = Rig::new(|_| {});
+    rig.offer(1);
+    for _ in 0..600 {
+        rig.step(Event::Progress(Progress { read_until: None }));
+        assert!(!rig.wait(1).contains(&Command::Close));
+    }
+    assert!(rig.wait(30).contains(&Command::Close));
+}
+
+#[test]
+fn a_qos_0_message_succeeds_when_it_has_left_the_machine() {
+    let mut rig = Rig::new(|_| {});
+    let at_most_once = |number| MessageRecord { qos: Qos::AtMostOnce, ..record(number) };
+    rig.offer_records((0..2).map(at_most_once).collect());
+    assert_eq!(rig.results(), [None, None]);
+    rig.step(Event::Line { room: 0, departed: 1 });
+    assert_eq!(rig.results(), [Some(SendResult::Code(0)), None]);
+}
+
+#[test]
+fn a_message_that_expires_while_it_waits_for_the_line_is_not_sent() {
+    let mut rig = Rig::new(|_| {});
+    let expires_at = Some(rig.now + Duration::from_secs(2));
+    let messages = vec![Some(Offered { record: record(0), expires_at })];
+    rig.machine.offer(Offer { node: 1, stream: 1, first: 0, messages });
+    rig.stream = (1, 1);
+    rig.wait(2);
+    assert_eq!(rig.step(Event::Line { room: 1_000, departed: 0 }), []);
+    assert_eq!(rig.results(), [Some(SendResult::Expired)]);
+}
+
+#[test]
+fn a_held_filter_is_subscribed_to_before_the_replicated_demand_has_it() {
+    let mut rig = Rig::new(|_| {});
+    let filters = || vec![TopicFilter::new("t/reply").unwrap()];
+    assert!(!rig.machine.confirm(rig.now, filters()));
+    rig.wait(0);
+    assert!(rig.machine.confirm(rig.now, filters()) && rig.covers(&filters()));
+    rig.wait(1);
+    rig.want([""; 0]);
+    assert_eq!(rig.subscribed, Filters::new());
 }

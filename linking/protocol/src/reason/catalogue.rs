@@ -126,6 +126,19 @@ impl ReasonWord {
         ) || self.is_about_invitation()
     }
 
+    /// The remote has closed the connection, perhaps because of the last packet.
+    pub const fn is_hang_up(self) -> bool {
+        use ReasonWord as W;
+        matches!(
+            self,
+            W::ConnectionLost
+                | W::SessionEnded
+                | W::AclDenied
+                | W::PacketTooLarge
+                | W::RemoteProtocolError
+        )
+    }
+
     /// A hub names these in the reason string of its CONNACK.
     pub const fn is_about_invitation(self) -> bool {
         use ReasonWord as W;

@@ -48,6 +48,10 @@ impl Bootstrap {
         self.outstanding = Some(Outstanding { token, deadline, entries: entries as u64 });
     }
 
+    pub(super) fn postpone(&mut self, deadline: Instant) {
+        self.outstanding.iter_mut().for_each(|outstanding| outstanding.deadline = deadline);
+    }
+
     pub(super) fn awaits(&self, token: PacketToken) -> bool {
         self.outstanding.as_ref().is_some_and(|outstanding| outstanding.token == token)
     }

@@ -6,8 +6,8 @@ use super::bootstrap::Bootstrap;
 use super::state::{Handshake, State, Sync};
 use super::syncer::Syncer;
 use super::{
-    ANSWER_LIMIT, BATCH_ACK_LIMIT, CONNECT_LIMIT, Command, Event, Packet, PacketToken, Phase,
-    RETRY_BASE, ReplicationCounters, ReplicationSettings,
+    ANSWER_LIMIT, BATCH_ACK_LIMIT, Command, Event, Packet, PacketToken, Phase, RETRY_BASE,
+    ReplicationCounters, ReplicationSettings,
 };
 use crate::Entropy;
 use crate::ids::RequestId;
@@ -20,7 +20,7 @@ use crate::retry::Retry;
 use crate::term::DecodeLimits;
 use crate::topics;
 use bytes::Bytes;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// An answer is a small map; more is not an answer.
 const ANSWER_LIMITS: DecodeLimits =
@@ -48,6 +48,9 @@ pub struct Replication {
     /// An online actor introduces itself anew; until that fails it is shown as online.
     doubted: bool,
     resync_at: Option<Instant>,
+    /// When the last request was sent, and how long the handshake may take on this connection.
+    asked_at: Instant,
+    answer_limit: Duration,
     next_token: u64,
     attempt: u64,
     shown: (Phase, Option<Reason>),
@@ -77,6 +80,8 @@ impl Replication {
             heartbeat: None,
             doubted: false,
             resync_at: None,
+            asked_at: now,
+            answer_limit: ANSWER_LIMIT,
             next_token: 0,
             attempt: 0,
             shown: (Phase::Connecting, Some(Reason::new(ReasonWord::Starting))),
@@ -98,9 +103,15 @@ impl Replication {
         let mut out = Vec::new();
         match event {
             Event::Tick => self.tick(now, &mut out),
-            Event::Connected { maximum_packet_size } => {
+            Event::Connected { maximum_packet_size, round_trip } => {
+                self.answer_limit = ANSWER_LIMIT + round_trip * 3;
                 self.connected(now, maximum_packet_size, &mut out);
             }
+            Event::Progress(progress) if progress.delays(self.asked_at) => {
+                self.state.postpone(now, self.answer_limit);
+            }
+            Event::Progress(_) => {}
+            Event::Awaited => self.hurry(now, &mut out),
             Event::SubAck { code } => self.subscribed(now, code, &mut out),
             Event::PubAck { token, code } => self.acknowledged(now, token, code, &mut out),
             Event::Answer { correlation_data, payload } => {
@@ -138,9 +149,6 @@ impl Replication {
     fn tick(&mut self, now: Instant, out: &mut Vec<Command>) {
         match &self.state {
             State::Disconnected { retry_at } if now >= *retry_at => self.connect(now, out),
-            State::Connecting { deadline } if now >= *deadline => {
-                self.fail(now, ReasonWord::ConnectTimeout.into(), out);
-            }
             State::Subscribing { deadline } if now >= *deadline => {
                 self.fail(now, ReasonWord::HandshakeTimeout.into(), out);
             }
@@ -172,17 +180,18 @@ impl Replication {
         self.retry.attempt_starts(now);
         self.attempt = self.attempt.wrapping_add(1);
         self.heartbeat = None;
-        self.state = State::Connecting { deadline: now + CONNECT_LIMIT };
+        self.state = State::Connecting;
         out.push(Command::Connect { attempt: self.attempt });
         self.show_quietly(Phase::Connecting, out);
     }
 
     fn connected(&mut self, now: Instant, packet_size: Option<u32>, out: &mut Vec<Command>) {
-        if !matches!(self.state, State::Connecting { .. }) {
+        if !matches!(self.state, State::Connecting) {
             return;
         }
         self.limits = BatchLimits::for_packet_size(packet_size);
-        self.state = State::Subscribing { deadline: now + ANSWER_LIMIT };
+        (self.state, self.asked_at) =
+            (State::Subscribing { deadline: now + self.answer_limit }, now);
         out.push(Command::Subscribe { topic: self.response_topic() });
         self.show_quietly(Phase::Handshaking, out);
     }
@@ -205,10 +214,11 @@ impl Replication {
         };
         let answer = Some((self.response_topic(), request.as_str().to_owned()));
         out.push(self.packet(Some(token), init.encode(), answer));
+        self.asked_at = now;
         self.state = State::Handshaking(Handshake {
             request,
             token,
-            deadline: now + ANSWER_LIMIT,
+            deadline: now + self.answer_limit,
             acknowledged: false,
             answer: None,
         });
@@ -327,7 +337,7 @@ impl Replication {
             if let State::Bootstrapping { work } = &mut self.state {
                 work.sent(token, now + BATCH_ACK_LIMIT, batch.len());
             }
-            self.counters.batches += 1;
+            (self.counters.batches, self.asked_at) = (self.counters.batches + 1, now);
             out.push(packet);
             return;
         }

@@ -1,7 +1,7 @@
 //! Where a replication actor stands, and until when (docs/link-protocol.md).
 
-use super::PacketToken;
 use super::bootstrap::Bootstrap;
+use super::{BATCH_ACK_LIMIT, PacketToken};
 use crate::ids::RequestId;
 use std::time::{Duration, Instant};
 
@@ -18,9 +18,7 @@ pub(super) enum State {
     Disconnected {
         retry_at: Instant,
     },
-    Connecting {
-        deadline: Instant,
-    },
+    Connecting,
     Subscribing {
         deadline: Instant,
     },
@@ -52,6 +50,20 @@ pub(super) struct Sync {
 }
 
 impl State {
+    /// Restarts the timeout of the request that is unanswered.
+    pub(super) fn postpone(&mut self, now: Instant, answer_limit: Duration) {
+        match self {
+            State::Subscribing { deadline } | State::Handshaking(Handshake { deadline, .. }) => {
+                *deadline = now + answer_limit;
+            }
+            State::Bootstrapping { work } => work.postpone(now + BATCH_ACK_LIMIT),
+            State::Online(Sync { outstanding: Some((_, deadline)), .. }) => {
+                *deadline = now + BATCH_ACK_LIMIT;
+            }
+            _ => {}
+        }
+    }
+
     /// When the state must be looked at again, with the two times that outlive it.
     pub(super) fn deadline(
         &self,
@@ -59,9 +71,9 @@ impl State {
         resync_at: Option<Instant>,
     ) -> Option<Instant> {
         match self {
-            State::Stopped => None,
+            State::Connecting | State::Stopped => None,
             State::Disconnected { retry_at } => Some(*retry_at),
-            State::Connecting { deadline } | State::Subscribing { deadline } => Some(*deadline),
+            State::Subscribing { deadline } => Some(*deadline),
             State::Handshaking(handshake) => Some(handshake.deadline),
             State::Bootstrapping { work } => earliest([work.deadline(), Some(heartbeat_at)]),
             State::Online(sync) => {

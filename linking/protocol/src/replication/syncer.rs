@@ -41,6 +41,14 @@ impl Syncer {
         self.len() == 0
     }
 
+    /// Whether the remote has yet to acknowledge this route.
+    pub fn is_adding(&self, key: &RouteKey) -> bool {
+        // A batch has its adds first, in order.
+        let adds = self.outstanding.partition_point(|op| op.action == RouteAction::Add);
+        let sent = self.outstanding.get(..adds).unwrap_or_default();
+        self.adds.contains(key) || sent.binary_search_by(|op| op.key.cmp(key)).is_ok()
+    }
+
     /// Something can be sent now.
     pub fn has_work(&self) -> bool {
         self.outstanding.is_empty() && self.waiting() > 0

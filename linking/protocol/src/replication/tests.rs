@@ -46,7 +46,10 @@ impl Rig {
     fn handshake(&mut self) -> PacketToken {
         let commands = self.feed(Event::Tick);
         assert!(matches!(commands.first(), Some(Command::Connect { .. })), "{commands:?}");
-        let commands = self.feed(Event::Connected { maximum_packet_size: Some(1 << 20) });
+        let commands = self.feed(Event::Connected {
+            maximum_packet_size: Some(1 << 20),
+            round_trip: Duration::ZERO,
+        });
         let topic = "$LINK/cluster/resp/cl.a/n1@h".to_owned();
         assert_eq!(commands.first(), Some(&Command::Subscribe { topic }));
         token(&self.feed(Event::SubAck { code: 1 }))
@@ -134,7 +137,7 @@ fn changed(filter: &str) -> Event {
 fn the_handshake_introduces_the_actor_and_says_where_to_answer() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
-    rig.feed(Event::Connected { maximum_packet_size: None });
+    rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
     let commands = rig.feed(Event::SubAck { code: 1 });
     let Some(Command::Publish(packet)) = commands.first() else { panic!("{commands:?}") };
     let topic = "$LINK/cluster/resp/cl.a/n1@h".to_owned();
@@ -370,7 +373,7 @@ fn the_reason_stays_visible_while_the_next_attempt_runs() {
 fn a_refused_subscription_is_reported_at_once() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
-    rig.feed(Event::Connected { maximum_packet_size: None });
+    rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
     assert!(rig.feed(Event::SubAck { code: 0x87 }).contains(&Command::Close));
     assert_eq!(rig.word(), Some(ReasonWord::RespSubscriptionDenied));
 }
@@ -386,11 +389,6 @@ fn a_handshake_refused_by_access_rules_is_reported_at_once() {
 
 #[test]
 fn silence_ends_each_step_in_its_time() {
-    let mut rig = Rig::new();
-    rig.feed(Event::Tick);
-    assert!(rig.after(CONNECT_LIMIT).contains(&Command::Close));
-    assert_eq!(rig.word(), Some(ReasonWord::ConnectTimeout));
-
     let mut rig = Rig::new();
     rig.handshake();
     assert!(rig.after(ANSWER_LIMIT).contains(&Command::Close));
@@ -437,7 +435,7 @@ fn too_many_changes_start_over_with_a_new_incarnation() {
     assert_eq!(rig.after(60 * SECOND), [], "without an incarnation nothing connects");
     let commands = rig.feed(Event::Incarnation(2000));
     assert!(matches!(commands.first(), Some(Command::Connect { .. })));
-    rig.feed(Event::Connected { maximum_packet_size: None });
+    rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
     let commands = rig.feed(Event::SubAck { code: 0 });
     let ControlOp::ActorInit(init) = &sent(&commands)[0] else { panic!("{commands:?}") };
     assert_eq!(init.incarnation, 2000);

@@ -1,7 +1,7 @@
 //! What publishers and retained messages have to do with `send`, prefixes, transit and retained sync.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -14,7 +14,7 @@ use spanmq_raft::RaftNode;
 use spanmq_session::codec::{decode_message, encode_message};
 use spanmq_session::{Message, Properties};
 use spanmq_state::command::{CROSSING_LEVEL, RetainedCommand};
-use spanmq_state::{Command, Opaque, Stamp, State};
+use spanmq_state::{Command, NodeId, Opaque, Stamp, State};
 use spanmq_topic::{TopicFilter, TopicName};
 
 use super::list::LinkList;
@@ -27,6 +27,8 @@ pub(crate) struct LinkPolicy {
     has_crossings: AtomicBool,
     has_stamps: AtomicBool,
     signature: Arc<str>,
+    node: NodeId,
+    members: AtomicUsize,
 }
 
 /// How this cluster signs the trail of a message.
@@ -48,6 +50,8 @@ impl LinkPolicy {
             has_crossings: false.into(),
             has_stamps: false.into(),
             signature: signature(raft),
+            node: raft.id(),
+            members: 0.into(),
         };
         let (cluster, state) = (raft.status().cluster_name, raft.state());
         policy.follow_links(&LinkList::default().of(state.links().list(), &cluster));
@@ -63,6 +67,12 @@ impl LinkPolicy {
 
     pub(crate) fn follow_level(&self, state: &State) {
         self.has_stamps.store(state.cluster().features() >= CROSSING_LEVEL, Ordering::Release);
+        self.members.store(state.cluster().members().len(), Ordering::Relaxed);
+    }
+
+    /// What a link of another cluster is told: the ID of this node, and the size of its cluster.
+    pub(crate) fn node(&self) -> String {
+        format!("{}/{}", self.node, self.members.load(Ordering::Relaxed))
     }
 
     pub(crate) fn choose(

@@ -3,11 +3,26 @@
 use super::super::state::{BATCH_ERRORS_MAX, ERROR_PAUSE, ERROR_RETRY, GATHER};
 use super::super::{BATCH_ACK_LIMIT, Command};
 use super::{Replication, State};
-use crate::message::RouteOp;
+use crate::message::{RouteKey, RouteOp};
 use crate::reason::{Reason, ReasonWord};
 use std::time::Instant;
 
 impl Replication {
+    /// Whether the remote has acknowledged a route that was given to this machine.
+    pub fn has_announced(&self, route: &RouteKey) -> bool {
+        matches!(self.state, State::Online(_)) && !self.syncer.is_adding(route)
+    }
+
+    /// Sends the changes without waiting for more.
+    pub(super) fn hurry(&mut self, now: Instant, out: &mut Vec<Command>) {
+        if let State::Online(sync) = &mut self.state
+            && sync.errors == 0
+        {
+            sync.send_at = sync.send_at.map(|at| at.min(now));
+            self.send_changes(now, out);
+        }
+    }
+
     pub(super) fn changed(&mut self, now: Instant, ops: Vec<RouteOp>, out: &mut Vec<Command>) {
         if !self.collecting || ops.is_empty() {
             return;
@@ -40,7 +55,7 @@ impl Replication {
         if let State::Online(sync) = &mut self.state {
             sync.outstanding = Some((token, now + BATCH_ACK_LIMIT));
         }
-        self.counters.batches += 1;
+        (self.counters.batches, self.asked_at) = (self.counters.batches + 1, now);
         out.push(self.route_packet(token, &batch));
     }
 

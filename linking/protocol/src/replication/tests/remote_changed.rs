@@ -45,7 +45,7 @@ fn in_doubt_an_online_actor_introduces_itself_anew_and_shows_only_a_refusal() {
         rig.now += SECOND;
         let commands = rig.feed(Event::Doubt);
         assert!(matches!(commands[..], [Command::Close, Command::Connect { .. }]), "{commands:?}");
-        rig.feed(Event::Connected { maximum_packet_size: None });
+        rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
         let token = token(&rig.feed(Event::SubAck { code: 1 }));
         rig.ack(token);
         assert_eq!(rig.actor.phase(), (Phase::Online, None));

@@ -1,4 +1,4 @@
-//! The packets that an ordinary client receives.
+//! The packets that a link receives.
 //!
 //! A persistent session sends a message again until it is acknowledged, so one that cannot be used is
 //! skipped rather than taken for a broken connection. Reason codes are read as plain bytes, because
@@ -11,30 +11,60 @@ use bytes::Bytes;
 use ntex_bytes::BytesMut;
 use ntex_codec::Decoder;
 use ntex_mqtt::v5::codec as v5;
-use spanmq_link_protocol::message::{MessageProperties, MessageRecord, Publisher, Qos, Sender};
-use spanmq_link_protocol::mqtt::{Remote, Variant};
-use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::message::{
+    BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageProperties, MessageRecord, Publisher, Qos, Sender,
+};
+use spanmq_link_protocol::mqtt::{NODE_PROPERTY, Remote, Variant};
+use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
 
-use super::not_mqtt;
-use crate::client::failure;
+use super::failure;
 
 /// Fixed header, the longest topic, and a packet id.
 const PUBLISH_HEAD_BYTES_MAX: usize = 5 + 2 + 65_535 + 2;
 
+/// First byte of a TLS alert, which a TLS listener may answer a plain CONNECT with.
+const TLS_ALERT: u8 = 0x15;
+
 /// The acknowledgement of a packet of the remote; the same in both versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Receipt(pub(super) [u8; 4]);
+pub(crate) struct Acknowledgement(pub(super) [u8; 4]);
+
+/// What a SpanMQ remote adds to its CONNACK.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Offers {
+    pub(crate) reads_compact: bool,
+    pub(crate) reads_bundles: bool,
+    /// The ID of its node, and how many nodes it has.
+    pub(crate) node: Option<(u64, usize)>,
+}
+
+impl Offers {
+    fn of(ack: &v5::ConnectAck) -> Self {
+        let all = || ack.user_properties.iter().map(|(name, value)| (&**name, &**value));
+        let node = all().find(|(name, _)| *name == NODE_PROPERTY).and_then(|(_, value)| {
+            let (id, count) = value.split_once('/')?;
+            Some((id.parse().ok()?, count.parse().ok()?))
+        });
+        Self {
+            reads_compact: all().any(|it| it == COMPACT_OFFER),
+            reads_bundles: all().any(|it| it == BUNDLE_OFFER),
+            node,
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) enum Packet {
-    ConnAck(Remote),
+    ConnAck(Remote, Offers),
     /// The message, or why it is of no use.
-    Publish(Result<Box<MessageRecord>, Reason>, Option<Receipt>),
+    Publish(Result<Box<MessageRecord>, Reason>, Option<Acknowledgement>),
     /// Of a QoS 2 flow that an earlier client with this id has left unfinished.
-    Leftover(Option<Receipt>),
+    Leftover(Option<Acknowledgement>),
     PubAck {
         id: NonZeroU16,
         code: u8,
+        /// Of each message of a bundle, where they differ.
+        codes: Option<String>,
     },
     /// SUBACK or UNSUBACK.
     Answer {
@@ -55,6 +85,10 @@ pub(super) struct Packets {
     is_greeted: bool,
 }
 
+fn not_mqtt(detail: &str) -> Reason {
+    Reason::with_detail(ReasonWord::NotMqtt, detail)
+}
+
 /// A variable byte integer and its length; none while it is incomplete.
 fn varint(bytes: &[u8]) -> Option<(usize, usize)> {
     let used = 1 + bytes.iter().take(4).position(|byte| byte & 0x80 == 0)?;
@@ -68,9 +102,9 @@ fn with_id(body: &[u8]) -> Option<(NonZeroU16, &[u8])> {
     Some((NonZeroU16::new(u16::from_be_bytes(*id))?, rest))
 }
 
-fn receipt(first: u8, id: NonZeroU16) -> Receipt {
+fn acknowledgement(first: u8, id: NonZeroU16) -> Acknowledgement {
     let [high, low] = id.get().to_be_bytes();
-    Receipt([first, 2, high, low])
+    Acknowledgement([first, 2, high, low])
 }
 
 fn by_library(packet: &[u8]) -> Option<v5::Decoded> {
@@ -88,6 +122,9 @@ impl Packets {
         self.bytes.advance_to(skipped);
         self.skipping -= skipped;
         let Some((&first, rest)) = self.bytes.split_first() else { return Ok(None) };
+        if first == TLS_ALERT && !self.is_greeted {
+            return Err(Reason::with_detail(ReasonWord::ConnectionLost, CLOSED_EARLY));
+        }
         if self.is_greeted == (first == 0x20) {
             return Err(not_mqtt(&format!("a packet begins with 0x{first:02X}")));
         }
@@ -99,15 +136,18 @@ impl Packets {
         let Some(whole) = self.bytes.get(..held) else { return Ok(None) };
         let body = whole.get(1 + used..).unwrap_or_default();
         let packet = match first >> 4 {
-            2 => Some(Packet::ConnAck(self.connack(whole, body)?)),
+            2 => Some(self.connack(whole, body)?),
             3 => self.publish(first, whole, body, total),
-            4 => with_id(body)
-                .map(|(id, rest)| Packet::PubAck { id, code: rest.first().copied().unwrap_or(0) }),
-            6 => with_id(body).map(|(id, _)| Packet::Leftover(Some(receipt(0x70, id)))),
+            4 => with_id(body).map(|(id, rest)| Packet::PubAck {
+                id,
+                code: rest.first().copied().unwrap_or(0),
+                codes: (rest.len() > 2).then(|| bundle_codes(whole)).flatten(),
+            }),
+            6 => with_id(body).map(|(id, _)| Packet::Leftover(Some(acknowledgement(0x70, id)))),
             9 | 11 => with_id(body).and_then(|(id, rest)| {
                 Some(Packet::Answer { id, codes: self.after_properties(rest)?.to_vec() })
             }),
-            5 => with_id(body).map(|(id, _)| Packet::Leftover(Some(receipt(0x62, id)))),
+            5 => with_id(body).map(|(id, _)| Packet::Leftover(Some(acknowledgement(0x62, id)))),
             7 => Some(Packet::Leftover(None)),
             13 => Some(Packet::Pong),
             14 => return Err(farewell(whole, body)),
@@ -124,14 +164,15 @@ impl Packets {
         bytes.get(used + length..)
     }
 
-    fn connack(&self, whole: &[u8], body: &[u8]) -> Result<Remote, Reason> {
+    fn connack(&self, whole: &[u8], body: &[u8]) -> Result<Packet, Reason> {
         let ack = match by_library(whole) {
             Some(v5::Decoded::Packet(v5::Packet::ConnectAck(ack), _)) if body.len() > 2 => {
                 Some(ack)
             }
             _ => None,
         };
-        match (body, ack) {
+        let offers = ack.as_deref().map(Offers::of).unwrap_or_default();
+        let remote = match (body, ack) {
             ([_, 0x01 | 0x84, ..], _) => Err(not_mqtt("unsupported protocol version")),
             ([_, code @ 1..=255, ..], ack) => {
                 Err(failure::connack(*code, ack.and_then(|ack| ack.reason_string).as_deref()))
@@ -150,17 +191,22 @@ impl Packets {
                 session_expiry_s: ack.session_expiry_interval_secs,
             }),
             _ => Err(not_mqtt("a CONNACK of another version")),
-        }
+        };
+        Ok(Packet::ConnAck(remote?, offers))
     }
 
     fn publish(&self, first: u8, whole: &[u8], body: &[u8], total: usize) -> Option<Packet> {
         let qos = Qos::from_int((first >> 1 & 3).into())?;
         let (length, rest) = body.split_first_chunk()?;
         let (topic, rest) = rest.split_at_checked(u16::from_be_bytes(*length).into())?;
-        let (receipt, rest) = match qos {
+        let (acknowledgement, rest) = match qos {
             Qos::AtMostOnce => (None, rest),
-            Qos::AtLeastOnce => with_id(rest).map(|(id, rest)| (Some(receipt(0x40, id)), rest))?,
-            Qos::ExactlyOnce => with_id(rest).map(|(id, rest)| (Some(receipt(0x50, id)), rest))?,
+            Qos::AtLeastOnce => {
+                with_id(rest).map(|(id, rest)| (Some(acknowledgement(0x40, id)), rest))?
+            }
+            Qos::ExactlyOnce => {
+                with_id(rest).map(|(id, rest)| (Some(acknowledgement(0x50, id)), rest))?
+            }
         };
         let record = || {
             let payload = self.after_properties(rest).filter(|_| total <= self.bytes_max)?;
@@ -188,8 +234,15 @@ impl Packets {
                 &format!("{total} bytes on {}", String::from_utf8_lossy(topic)),
             )
         };
-        Some(Packet::Publish(record().ok_or_else(unusable), receipt))
+        Some(Packet::Publish(record().ok_or_else(unusable), acknowledgement))
     }
+}
+
+fn bundle_codes(whole: &[u8]) -> Option<String> {
+    let v5::Decoded::Packet(v5::Packet::PublishAck(ack), _) = by_library(whole)? else {
+        return None;
+    };
+    ack.properties.iter().find(|(name, _)| &**name == CODES).map(|(_, codes)| codes.to_string())
 }
 
 fn properties(whole: &[u8]) -> Option<MessageProperties> {
@@ -240,7 +293,7 @@ mod tests {
         assert!(
             matches!(
                 seen[..],
-                [Packet::Publish(Err(_), Some(Receipt([0x40, 2, 0, 7]))), Packet::Pong]
+                [Packet::Publish(Err(_), Some(Acknowledgement([0x40, 2, 0, 7]))), Packet::Pong]
             ),
             "{seen:?}"
         );

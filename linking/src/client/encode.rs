@@ -1,4 +1,4 @@
-//! The packets that an ordinary client sends, in MQTT 5.0 and 3.1.1.
+//! The packets that a link sends, in MQTT 5.0 and 3.1.1.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -7,10 +7,11 @@ use ntex_codec::Encoder;
 use ntex_mqtt::error::EncodeError;
 use ntex_mqtt::v3::codec as v3;
 use ntex_mqtt::v5::codec::{self as v5, QoS};
+use smallvec::SmallVec;
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::Variant;
+use spanmq_link_protocol::mqtt::{LINK_PROPERTY, Variant};
 
-use super::Login;
+use super::login::Login;
 
 /// Unacknowledged messages that the remote may send.
 const RECEIVE_MAXIMUM: Option<NonZeroU16> = NonZeroU16::new(1_024);
@@ -25,6 +26,8 @@ pub(crate) enum Purpose {
     Live,
     /// The stored messages, which the retain flag then tells from live ones.
     Retained,
+    /// The answers to the handshake of the link protocol.
+    Answers,
 }
 
 fn encode<C: Encoder<Error = EncodeError>>(codec: &C, item: C::Item) -> Encoded {
@@ -51,10 +54,12 @@ pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>)
         (login.link.username.as_deref().map(text), password.map(Bytes::from));
     let clean = login.session_expiry_s == 0;
     if variant == Variant::V5 {
+        let is_ordinary = !login.is_link_protocol;
         return of_v5(v5::Packet::Connect(Box::new(v5::Connect {
             clean_start: clean,
             session_expiry_interval_secs: login.session_expiry_s,
-            receive_max: RECEIVE_MAXIMUM,
+            receive_max: RECEIVE_MAXIMUM.filter(|_| is_ordinary),
+            user_properties: Vec::from_iter(is_ordinary.then(|| (text(LINK_PROPERTY), text("1")))),
             keep_alive,
             client_id,
             username,
@@ -88,7 +93,7 @@ pub(super) fn subscribe(
 ) -> Encoded {
     let is_live = purpose == Purpose::Live;
     // Brokers drop what does not fit into a session's queue, which QoS 0 usually bypasses.
-    let qos = if is_live { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+    let qos = if purpose == Purpose::Retained { QoS::AtMostOnce } else { QoS::AtLeastOnce };
     if variant != Variant::V5 {
         let topic_filters = filters.iter().map(|filter| (text(filter), qos)).collect();
         return of_v3(v3::Packet::Subscribe { packet_id, topic_filters });
@@ -156,4 +161,51 @@ pub(super) fn publish(
     let publish =
         v5::Publish { dup: false, retain, qos, packet_id, topic, payload_size, properties };
     encode(&v5::Codec::new(), v5::Encoded::Publish(publish, payload))
+}
+
+/// A PUBLISH of the link protocol's control topics, perhaps with Response-Topic and Correlation-Data.
+pub(super) fn control(
+    topic: &str,
+    packet_id: Option<NonZeroU16>,
+    payload: &[u8],
+    answer: Option<(&str, &str)>,
+) -> Encoded {
+    let properties = v5::PublishProperties {
+        response_topic: answer.map(|(topic, _)| text(topic)),
+        correlation_data: answer.map(|(_, data)| Bytes::copy_from_slice(data.as_bytes())),
+        ..v5::PublishProperties::default()
+    };
+    let publish = v5::Publish {
+        dup: false,
+        retain: false,
+        qos: if packet_id.is_some() { QoS::AtLeastOnce } else { QoS::AtMostOnce },
+        packet_id,
+        topic: text(topic),
+        payload_size: u32::try_from(payload.len()).unwrap_or(u32::MAX),
+        properties,
+    };
+    encode(&v5::Codec::new(), v5::Encoded::Publish(publish, Some(Bytes::copy_from_slice(payload))))
+}
+
+/// A forwarded message up to its payload: a PUBLISH without properties (MQTT 5.0 §3.3). The codec would
+/// copy topic and payload.
+pub(super) fn forward_head(
+    topic: &str,
+    id: Option<NonZeroU16>,
+    payload_bytes: usize,
+) -> SmallVec<[u8; 128]> {
+    let (first, id_bytes) = if id.is_some() { (0x32, 2) } else { (0x30, 0) };
+    let mut head = SmallVec::from_slice(&[first]);
+    let mut rest = 2 + topic.len() + id_bytes + 1 + payload_bytes;
+    while rest > 0x7f {
+        head.push(rest as u8 | 0x80);
+        rest >>= 7;
+    }
+    head.push(rest as u8);
+    // The name of a cluster is short.
+    head.extend((topic.len() as u16).to_be_bytes());
+    head.extend_from_slice(topic.as_bytes());
+    head.extend(id.into_iter().flat_map(|id| id.get().to_be_bytes()));
+    head.push(0);
+    head
 }

@@ -1,0 +1,193 @@
+//! Whether the messages in a link's buffer are moving, and whether they are getting fewer.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use super::LineReport;
+use crate::reason::{Reason, ReasonWord};
+
+/// Messages that have waited this long are a backlog.
+const BACKLOG_AGE: Duration = Duration::from_secs(5);
+/// A backlog has to be smaller than it was this long ago.
+const WINDOW: Duration = Duration::from_secs(30);
+/// A warning stays until the backlog has shrunk for this long, so that it does not flap.
+const CLEARS_AFTER: Duration = Duration::from_secs(10);
+/// Connected time without any movement after which the link is stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(15);
+
+/// Whether the link may send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sending {
+    Up,
+    Down,
+    Paused,
+}
+
+/// One link on one node at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct BacklogSample {
+    pub sending: Sending,
+    pub messages: u64,
+    pub bytes: u64,
+    pub oldest_age: Duration,
+    /// Counts the messages that were sent or refused.
+    pub done: u64,
+    /// Counts the messages that overflowed or expired, which shrink a backlog the wrong way.
+    pub dropped: u64,
+    pub line: LineReport,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct BacklogFinding {
+    /// Why the link is not running although it is connected.
+    pub stalled: Option<Reason>,
+    pub not_shrinking: Option<Reason>,
+}
+
+/// The recent history of one buffer.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    /// Of the last [`WINDOW`]; empty without a backlog.
+    samples: VecDeque<(Instant, BacklogSample)>,
+    still_for: Duration,
+    warns_until: Option<Instant>,
+}
+
+impl Backlog {
+    /// To be called once a second.
+    pub fn look(&mut self, now: Instant, sample: BacklogSample) -> BacklogFinding {
+        if sample.oldest_age < BACKLOG_AGE {
+            *self = Self::default();
+            return BacklogFinding::default();
+        }
+        if let Some((at, last)) = self.samples.back() {
+            if sample.done != last.done || sample.line.is_moving || last.sending == Sending::Paused
+            {
+                self.still_for = Duration::ZERO;
+            } else if sample.sending == Sending::Up {
+                self.still_for += now.saturating_duration_since(*at);
+            }
+        }
+        self.samples.push_back((now, sample));
+        while self.samples.get(1).is_some_and(|(at, _)| now >= *at + WINDOW) {
+            self.samples.pop_front();
+        }
+        let then = self.samples.front().filter(|(at, _)| now >= *at + WINDOW);
+        if then.is_some_and(|(_, then)| sample.bytes >= then.bytes || sample.dropped > then.dropped)
+        {
+            self.warns_until = Some(now + CLEARS_AFTER);
+        }
+        let is_stalled = sample.sending == Sending::Up && self.still_for >= STALLED_AFTER;
+        let warns = self.warns_until.is_some_and(|until| now < until);
+        BacklogFinding {
+            stalled: is_stalled
+                .then(|| Reason::of_this_node(ReasonWord::BacklogStalled, &waiting(&sample))),
+            not_shrinking: warns.then(|| {
+                Reason::of_this_node(ReasonWord::BacklogNotShrinking, &explain(&sample, is_stalled))
+            }),
+        }
+    }
+}
+
+fn waiting(sample: &BacklogSample) -> String {
+    let (count, bytes, age) = (sample.messages, size(sample.bytes), sample.oldest_age.as_secs());
+    let noun = if count == 1 { "message" } else { "messages" };
+    format!("{count} {noun}, {bytes}, the oldest for {}", time(age))
+}
+
+fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
+    let LineReport { bytes_per_s, is_saturated, .. } = sample.line;
+    let cause = match sample.sending {
+        Sending::Down => "the link is down",
+        Sending::Paused => "the link is paused",
+        Sending::Up if is_stalled => "the remote takes nothing",
+        Sending::Up if is_saturated => "the line is saturated",
+        Sending::Up => "the line or the remote is at its limit",
+    };
+    let mut text = format!("{}; {cause}", waiting(sample));
+    if sample.sending == Sending::Up {
+        text += &format!("; the line carries {}/s", size(bytes_per_s));
+        if let Some(seconds) = sample.bytes.checked_div(bytes_per_s).filter(|_| !is_stalled) {
+            text += &format!("; without new messages it drains in about {}", time(seconds));
+        }
+    }
+    text
+}
+
+fn size(bytes: u64) -> String {
+    match bytes {
+        0..1_000 => format!("{bytes} B"),
+        1_000..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
+        _ => format!("{:.1} MB", bytes as f64 / 1e6),
+    }
+}
+
+fn time(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7_200 => format!("{} min", seconds / 60),
+        _ => format!("{} h", seconds / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The finding after a minute in which `change` shapes the sample of each second.
+    fn after_a_minute(change: impl Fn(u64, &mut BacklogSample)) -> BacklogFinding {
+        let (start, mut backlog) = (Instant::now(), Backlog::default());
+        let look = |second| {
+            let mut sample = BacklogSample {
+                sending: Sending::Up,
+                messages: 900,
+                bytes: 900_000,
+                oldest_age: Duration::from_secs(second),
+                done: second,
+                dropped: 0,
+                line: LineReport { bytes_per_s: 2_500, is_saturated: true, is_moving: false },
+            };
+            change(second, &mut sample);
+            backlog.look(start + Duration::from_secs(second), sample)
+        };
+        (0..=60).map(look).fold(BacklogFinding::default(), |_, last| last)
+    }
+
+    #[test]
+    fn a_shrinking_backlog_is_no_finding() {
+        let finding = after_a_minute(|second, sample| sample.bytes -= second);
+        assert_eq!(finding, BacklogFinding::default());
+    }
+
+    #[test]
+    fn a_growing_backlog_names_cause_rate_and_time_to_drain() {
+        let finding = after_a_minute(|second, sample| sample.bytes += second);
+        assert_eq!(finding.stalled, None);
+        assert_eq!(
+            finding.not_shrinking.unwrap().detail.unwrap(),
+            "900 messages, 900.1 kB, the oldest for 60 s; the line is saturated; the line carries \
+             2.5 kB/s; without new messages it drains in about 6 min"
+        );
+    }
+
+    #[test]
+    fn a_backlog_that_shrinks_by_dropping_messages_is_a_warning() {
+        let drops = |second, sample: &mut BacklogSample| {
+            (sample.bytes, sample.dropped) = (sample.bytes - second, second);
+        };
+        assert!(after_a_minute(drops).not_shrinking.is_some());
+    }
+
+    #[test]
+    fn a_link_is_stalled_only_while_it_is_up_and_no_byte_moves() {
+        let stalled = |sending, is_moving| {
+            let still = |_, sample: &mut BacklogSample| {
+                (sample.done, sample.sending, sample.line.is_moving) = (0, sending, is_moving);
+            };
+            after_a_minute(still).stalled.is_some()
+        };
+        assert!(stalled(Sending::Up, false));
+        assert!(!stalled(Sending::Up, true));
+        assert!(!stalled(Sending::Down, false) && !stalled(Sending::Paused, false));
+    }
+}

@@ -1,0 +1,171 @@
+//! How many bytes the connections of a link may have in their sockets.
+//!
+//! A socket takes minutes of a slow line's capacity at once. Messages there cannot expire, and pings and
+//! routes wait behind them. So the connections together hold only what the line has carried in five
+//! seconds. On a fast line that doubles with each round trip, and is soon no limit.
+
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+/// Well above the round trip of a satellite line, and well below every timeout.
+const PERIOD: Duration = Duration::from_secs(5);
+/// Allowed on top of the measured capacity, so that the measurement can grow.
+const FLOOR_BYTES: u64 = 4 * 1024;
+/// With the floor, about TCP's initial window.
+const FIRST_BYTES: u64 = 12 * 1024;
+
+/// What the connections of one link on one node know of their line.
+#[derive(Debug)]
+pub struct Line {
+    /// Bytes that it carries in a period.
+    capacity: u64,
+    /// Connections with unacknowledged bytes.
+    busy: u64,
+    period: Period,
+    last: LineReport,
+    moved_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+struct Period {
+    began: Option<Instant>,
+    acknowledged: u64,
+    /// A connection had more to send than it was allowed.
+    was_full: bool,
+}
+
+/// The state of a line, for the status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct LineReport {
+    /// Acknowledged by TCP in the last period.
+    pub bytes_per_s: u64,
+    /// The link had more to send than the line took.
+    pub is_saturated: bool,
+    /// Bytes that had to wait are getting through.
+    pub is_moving: bool,
+}
+
+impl Default for Line {
+    fn default() -> Self {
+        let (period, last) = Default::default();
+        Self { capacity: FIRST_BYTES, busy: 0, period, last, moved_at: None }
+    }
+}
+
+impl Line {
+    /// The unacknowledged bytes of a connection have changed.
+    pub fn holds(&mut self, before: u64, now: u64) {
+        self.busy = (self.busy + u64::from(now > 0)).saturating_sub((before > 0).into());
+    }
+
+    /// TCP has acknowledged more bytes.
+    pub fn acknowledged(&mut self, now: Instant, bytes: u64) {
+        self.roll(now);
+        self.period.acknowledged += bytes;
+        self.capacity = self.capacity.max(self.period.acknowledged);
+    }
+
+    /// See [`LineReport::is_moving`].
+    pub fn moved(&mut self, now: Instant) {
+        self.moved_at = Some(now);
+    }
+
+    /// Bytes that a connection with `unacknowledged` bytes may add. The last message may exceed them.
+    /// Each connection has its own share, so a large message holds up no other.
+    pub fn room(&mut self, unacknowledged: u64, is_socket_full: bool) -> usize {
+        let sharing = (self.busy + u64::from(unacknowledged == 0)).max(1);
+        let share = (FLOOR_BYTES + self.capacity).div_ceil(sharing);
+        let room = share.saturating_sub(unacknowledged);
+        // Small portions would leave in small packets.
+        let is_full = is_socket_full || room < share.div_ceil(4);
+        self.period.was_full |= is_full;
+        if is_full { 0 } else { usize::try_from(room).unwrap_or(usize::MAX) }
+    }
+
+    pub fn report(&mut self, now: Instant) -> LineReport {
+        self.roll(now);
+        let is_moving = self.moved_at.is_some_and(|at| now.saturating_duration_since(at) < PERIOD);
+        LineReport { is_moving, ..self.last }
+    }
+
+    fn roll(&mut self, now: Instant) {
+        let lasted = now.saturating_duration_since(*self.period.began.get_or_insert(now));
+        if lasted < PERIOD {
+            return;
+        }
+        let ended =
+            std::mem::replace(&mut self.period, Period { began: Some(now), ..Period::default() });
+        let bytes_per_s = (ended.acknowledged as f64 / lasted.as_secs_f64()) as u64;
+        // A line that was not full has not shown its capacity.
+        if ended.was_full {
+            self.capacity = bytes_per_s * PERIOD.as_secs();
+        }
+        self.last = LineReport { bytes_per_s, is_saturated: ended.was_full, is_moving: false };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(10);
+
+    /// Eight connections send messages of 1,000 bytes for a minute. Returns the share of the line that
+    /// they used, and the longest time that a message spent in the socket and on the line.
+    fn backlog_on(bytes_per_s: u32, round_trip: Duration) -> (f64, Duration) {
+        let (start, mut line) = (Instant::now(), Line::default());
+        let (mut held, mut on_line, mut free_at) = ([0; 8], VecDeque::new(), start);
+        let (mut crossed, mut longest) = (0, Duration::ZERO);
+        for now in (0..6_000).map(|step| start + STEP * step) {
+            while let Some((_, sent, connection)) = on_line.pop_front_if(|(at, _, _)| *at <= now) {
+                let connection: usize = connection;
+                line.holds(held[connection], held[connection] - 1_000);
+                line.acknowledged(now, 1_000);
+                held[connection] -= 1_000;
+                (crossed, longest) = (crossed + 1_000, longest.max(now - sent));
+            }
+            for (connection, held) in held.iter_mut().enumerate() {
+                for _ in 0..line.room(*held, false).div_ceil(1_000) {
+                    line.holds(*held, *held + 1_000);
+                    *held += 1_000;
+                    free_at = free_at.max(now) + Duration::from_secs(1_000) / bytes_per_s;
+                    on_line.push_back((free_at + round_trip, now, connection));
+                }
+            }
+        }
+        (f64::from(crossed) / f64::from(bytes_per_s * 60), longest)
+    }
+
+    #[test]
+    fn a_backlog_fills_the_line_without_queueing_for_long() {
+        for (bytes_per_s, round_trip_ms) in [(2_500, 1_500), (32_000, 600), (1_250_000, 100)] {
+            let (used, longest) = backlog_on(bytes_per_s, Duration::from_millis(round_trip_ms));
+            assert!(used > 0.95, "{bytes_per_s} B/s: {used}");
+            assert!(longest < Duration::from_secs(22), "{bytes_per_s} B/s: {longest:?}");
+        }
+    }
+
+    #[test]
+    fn a_large_message_leaves_room_for_other_connections() {
+        let mut line = Line::default();
+        line.holds(0, 800_000);
+        assert_eq!(line.room(800_000, false), 0);
+        assert!(line.room(0, false) > 0);
+    }
+
+    #[test]
+    fn an_idle_line_keeps_its_capacity_and_a_slower_one_loses_it() {
+        let (start, mut line) = (Instant::now(), Line::default());
+        line.acknowledged(start, 10_000_000);
+        line.acknowledged(start + PERIOD * 10, 1_000);
+        line.acknowledged(start + PERIOD * 20, 10_000);
+        assert!(line.room(0, false) > 10_000_000);
+        line.room(0, true);
+        let report = line.report(start + PERIOD * 21);
+        assert_eq!((report.bytes_per_s, report.is_saturated), (2_000, true));
+        assert!(line.room(0, false) < 20_000);
+    }
+}

@@ -1,0 +1,248 @@
+//! Whether one connection is slow or dead, and when it pings.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// A ping follows this many bytes. Its answer shows progress where a proxy acknowledges for the remote.
+const PING_AFTER_BYTES: u64 = 64 * 1024;
+/// Unanswered pings that are remembered.
+const PINGS_MAX: usize = 1_024;
+/// Acknowledgements count as progress only for so many bytes that have waited so long: the kernel of a
+/// frozen remote still acknowledges pings and other small writes at once.
+const WAITED: (u64, Duration) = (1_024, Duration::from_secs(1));
+/// A request is timed before it is written, so a ping vouches only for those that are this much older.
+const WRITE_DELAY: Duration = Duration::from_secs(1);
+/// A ping that TCP has delivered and that has no answer for this long may be in a proxy's buffer.
+const BUFFERED_AFTER: Duration = Duration::from_secs(5);
+/// The rate that is assumed behind such a proxy.
+const SLOWEST_BYTES_PER_S: u64 = 2_000;
+
+/// Bytes of one connection since it was opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Traffic {
+    pub written: u64,
+    /// By the remote's TCP.
+    pub acknowledged: u64,
+    pub received: u64,
+}
+
+/// Bytes have moved on a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    /// The remote has answered a later ping, so it has read every request up to this time.
+    pub read_until: Option<Instant>,
+}
+
+impl Progress {
+    /// Whether a request, or its answer, may still be behind the bytes that have moved.
+    pub fn delays(self, sent_at: Instant) -> bool {
+        self.read_until.is_none_or(|read_until| sent_at > read_until)
+    }
+}
+
+/// The result of one check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Verdict {
+    pub is_dead: bool,
+    pub wants_ping: bool,
+    pub progress: Option<Progress>,
+    /// The progress was of bytes that others wait behind.
+    pub is_queueing: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    at: Instant,
+    written: u64,
+}
+
+/// The keep-alive of one connection.
+#[derive(Debug)]
+pub struct Liveness {
+    ping_period: Duration,
+    silence_max: Duration,
+    is_behind_buffer: bool,
+    unanswered: VecDeque<Mark>,
+    pinged: Mark,
+    since_ping: u64,
+    pings: u64,
+    answered: Option<Mark>,
+    moved_at: Instant,
+    last: Traffic,
+    /// What had been written one and two seconds ago.
+    written: [Mark; 2],
+    was_waiting: bool,
+}
+
+impl Liveness {
+    /// `is_behind_buffer`: [`Self::suspects_buffer`] was true of an earlier connection on this line.
+    pub fn new(
+        now: Instant,
+        ping_period: Duration,
+        silence_max: Duration,
+        is_behind_buffer: bool,
+    ) -> Self {
+        let start = Mark { at: now, written: 0 };
+        Self {
+            ping_period,
+            silence_max,
+            is_behind_buffer,
+            unanswered: VecDeque::new(),
+            pinged: start,
+            since_ping: 0,
+            pings: 0,
+            answered: None,
+            moved_at: now,
+            last: Traffic::default(),
+            written: [start; 2],
+            was_waiting: false,
+        }
+    }
+
+    /// Counts the bytes of a packet. Returns whether a ping is to follow it.
+    pub fn wrote(&mut self, bytes: usize) -> bool {
+        self.since_ping += bytes as u64;
+        self.since_ping >= PING_AFTER_BYTES
+    }
+
+    pub fn pinged(&mut self, now: Instant, written: u64) {
+        if self.unanswered.len() == PINGS_MAX {
+            self.unanswered.pop_front();
+        }
+        (self.pinged, self.since_ping) = (Mark { at: now, written }, 0);
+        self.pings += 1;
+        self.unanswered.push_back(self.pinged);
+    }
+
+    /// PINGRESP.
+    pub fn answered(&mut self) {
+        self.answered = self.unanswered.pop_front().or(self.answered);
+    }
+
+    /// Pings that were answered so far, and all that were sent.
+    pub fn pings(&self) -> (u64, u64) {
+        (self.pings - self.unanswered.len() as u64, self.pings)
+    }
+
+    /// To be called at least once a second.
+    pub fn check(&mut self, now: Instant, traffic: Traffic) -> Verdict {
+        let before = std::mem::replace(&mut self.last, traffic);
+        if now >= self.written[1].at + WAITED.1 {
+            self.written = [self.written[1], Mark { at: now, written: traffic.written }];
+        }
+        let is_waiting = traffic.acknowledged + WAITED.0 <= self.written[0].written;
+        let has_waited = std::mem::replace(&mut self.was_waiting, is_waiting) || is_waiting;
+        let has_sent = (has_waited && traffic.acknowledged > before.acknowledged)
+            || (self.is_behind_buffer && self.drained_at().is_some_and(|at| now < at));
+        let has_received = traffic.received > before.received;
+        if has_sent || has_received {
+            self.moved_at = now;
+        }
+        let is_late = self.unanswered.front().is_some_and(|ping| now >= ping.at + WAITED.1);
+        let read_until = self.answered.and_then(|ping| ping.at.checked_sub(WRITE_DELAY));
+        Verdict {
+            is_dead: now >= self.moved_at + self.silence_max,
+            wants_ping: now >= self.pinged.at + self.ping_period,
+            progress: (has_sent || has_received).then_some(Progress { read_until }),
+            is_queueing: has_sent || (has_received && is_late),
+        }
+    }
+
+    /// Whether TCP has delivered a large write, and the remote has not shown that it has read it. Satellite
+    /// lines often have a proxy that acknowledges at once, and so hides all progress.
+    pub fn suspects_buffer(&self, now: Instant) -> bool {
+        let is_late = self.unanswered.front().is_some_and(|ping| now >= ping.at + BUFFERED_AFTER);
+        is_late && self.drained_at().is_some()
+    }
+
+    /// When the slowest line has carried such a write.
+    fn drained_at(&self) -> Option<Instant> {
+        let bytes = |ping: &Mark| ping.written - self.answered.map_or(0, |read| read.written);
+        let ping = self.unanswered.iter().find(|ping| bytes(ping) >= PING_AFTER_BYTES)?;
+        let is_delivered = ping.written <= self.last.acknowledged;
+        is_delivered.then(|| ping.at + Duration::from_secs(bytes(ping) / SLOWEST_BYTES_PER_S))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Checks once a second, while `step` changes the traffic. Returns the second at which the connection
+    /// counts as dead, if it does within ten minutes.
+    fn dead_after(is_behind_buffer: bool, step: impl Fn(u32, &mut Traffic)) -> (Option<u32>, bool) {
+        let (start, mut traffic) = (Instant::now(), Traffic::default());
+        let mut liveness = Liveness::new(start, 15 * SECOND, 45 * SECOND, is_behind_buffer);
+        for second in 0..600 {
+            let now = start + second * SECOND;
+            let before = traffic.written;
+            step(second, &mut traffic);
+            let verdict = liveness.check(now, traffic);
+            if verdict.is_dead {
+                return (Some(second), liveness.suspects_buffer(now));
+            }
+            if verdict.wants_ping || liveness.wrote((traffic.written - before) as usize) {
+                traffic.written += 2;
+                liveness.pinged(now, traffic.written);
+            }
+        }
+        (None, false)
+    }
+
+    #[test]
+    fn a_large_message_that_leaves_slowly_keeps_the_connection_alive() {
+        let slow = |second, traffic: &mut Traffic| match second {
+            0 => traffic.written = 2_000_000,
+            _ => traffic.acknowledged += 2_500,
+        };
+        assert_eq!(dead_after(false, slow).0, None);
+    }
+
+    #[test]
+    fn a_large_message_that_arrives_slowly_keeps_the_connection_alive() {
+        assert_eq!(dead_after(false, |_, traffic| traffic.received += 100).0, None);
+    }
+
+    #[test]
+    fn a_line_that_stops_is_dead_after_the_silence_limit() {
+        let stops = |second, traffic: &mut Traffic| match second {
+            0 => traffic.written = 2_000_000,
+            1..=100 => traffic.acknowledged += 2_500,
+            _ => {}
+        };
+        assert_eq!(dead_after(false, stops), (Some(145), false));
+    }
+
+    #[test]
+    fn a_frozen_remote_is_dead_although_its_kernel_acknowledges() {
+        let frozen = |_, traffic: &mut Traffic| {
+            traffic.acknowledged = traffic.written;
+            traffic.written += 200;
+        };
+        assert_eq!(dead_after(false, frozen), (Some(45), false));
+    }
+
+    #[test]
+    fn behind_a_buffering_proxy_the_second_attempt_waits_for_a_large_message() {
+        let buffered = |second, traffic: &mut Traffic| {
+            traffic.written += if second == 0 { 800_000 } else { 0 };
+            traffic.acknowledged = traffic.written;
+        };
+        assert_eq!(dead_after(false, buffered), (Some(45), true));
+        assert_eq!(dead_after(true, buffered).0, Some(399 + 45));
+    }
+
+    #[test]
+    fn progress_delays_only_requests_that_the_remote_has_not_read() {
+        let start = Instant::now();
+        let mut liveness = Liveness::new(start, 15 * SECOND, 45 * SECOND, false);
+        liveness.pinged(start + 15 * SECOND, 2);
+        liveness.answered();
+        let traffic = Traffic { written: 2, acknowledged: 2, received: 2 };
+        let progress = liveness.check(start + 16 * SECOND, traffic).progress.unwrap();
+        assert!(!progress.delays(start + 10 * SECOND));
+        assert!(progress.delays(start + 15 * SECOND));
+    }
+}

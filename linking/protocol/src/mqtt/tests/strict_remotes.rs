@@ -1,0 +1,94 @@
+//! One message or filter that the remote does not take never stops the others.
+
+use super::*;
+
+fn on(topic: &str, number: u8) -> MessageRecord {
+    MessageRecord { topic: topic.into(), ..record(number) }
+}
+
+fn warns(commands: &[Command], word: ReasonWord) -> bool {
+    commands.iter().any(|it| matches!(it, Command::Warn(reason) if reason.word == word))
+}
+
+/// Offers `records` again after each loss, to a remote that reads all and acknowledges those that it
+/// `answers`. Returns the results after ten minutes, and whether the link has warned.
+fn send_all(records: &[MessageRecord], answers: fn(u8) -> bool) -> (Vec<Option<SendResult>>, bool) {
+    let mut rig = Rig::new(|_| {});
+    let (mut results, mut has_warned) = (vec![None; records.len()], false);
+    let end = rig.now + Duration::from_secs(600);
+    while rig.now < end && results.contains(&None) {
+        let open: Vec<_> = (0..records.len()).filter(|it| results[*it].is_none()).collect();
+        let mut sent = rig.offer_records(open.iter().map(|it| records[*it].clone()).collect());
+        while let Some(at) = sent.iter().position(|(_, number)| answers(*number)) {
+            let (id, _) = sent.remove(at);
+            for command in rig.step(Event::PubAck { id, code: 0 }) {
+                if let Command::Publish { id: Some(id), record, .. } = command {
+                    sent.push((id, record.payload[0]));
+                }
+            }
+        }
+        rig.wait(15);
+        rig.step(Event::Progress(Progress { read_until: Some(rig.now) }));
+        has_warned |= warns(&rig.wait(15), ReasonWord::PublishUnacknowledged);
+        for (at, result) in open.into_iter().zip(rig.results()) {
+            results[at] = result.filter(|it| *it != SendResult::Unsent);
+        }
+        rig.wait(5);
+    }
+    (results, has_warned)
+}
+
+#[test]
+fn a_message_that_is_never_acknowledged_is_given_up_and_the_next_ones_cross() {
+    let records: Vec<_> = (0..=100).map(record).collect();
+    let (results, has_warned) = send_all(&records, |number| number > 0);
+    assert_eq!(results[0], Some(SendResult::Ignored));
+    assert!(has_warned && results[1..].iter().all(|it| *it == Some(SendResult::Code(0))));
+}
+
+#[test]
+fn a_window_full_of_unacknowledged_messages_does_not_block_other_topics() {
+    let records: Vec<_> = (0..100).map(|it| on(if it < 90 { "bad" } else { "good" }, it)).collect();
+    let (results, _) = send_all(&records, |number| number >= 90);
+    assert!(results[90..].iter().all(|it| *it == Some(SendResult::Code(0))), "{results:?}");
+}
+
+#[test]
+fn nothing_is_given_up_while_the_remote_acknowledges_nothing() {
+    let records: Vec<_> = (0..50).map(|it| on(&format!("up/{it}"), it)).collect();
+    assert_eq!(send_all(&records, |_| false), (vec![None; 50], true));
+}
+
+#[test]
+fn filters_that_end_the_connection_cost_few_logins_and_the_link_keeps_sending() {
+    let explicit: fn(&str) -> _ =
+        |filter| if filter.contains("ok") { Ok(1) } else { Err(ReasonWord::AclDenied) };
+    let silent: fn(&str) -> _ =
+        |filter| if filter.contains("ok") { Ok(1) } else { Err(ReasonWord::ConnectionLost) };
+    for acl in [explicit, silent] {
+        let mut rig = Rig::new(|_| {});
+        (rig.machine, rig.acl) = (Rig::machine(Filters::new(), rig.now, 100), acl);
+        rig.want(["t/ok"]);
+        rig.wait(0);
+        rig.want((0..15).map(|it| format!("t/denied/{it}")).chain(["t/ok".to_owned()]));
+        let online = (0..300).filter(|_| {
+            rig.wait(1);
+            rig.machine.phase().0 == crate::replication::Phase::Online
+        });
+        let online = online.count();
+        assert!(online > 240 && rig.logins < 20, "online for {online} s, {} logins", rig.logins);
+        assert!(rig.subscribed.contains("t/ok"));
+    }
+}
+
+#[test]
+fn a_refused_filter_falls_back_to_the_configured_one() {
+    let mut rig = Rig::new(|_| {});
+    rig.acl = |filter| Ok(if filter == "t/#" { 1 } else { 0x87 });
+    rig.want(["t/valve"]);
+    assert_eq!(rig.subscribed, Filters::from(["t/#".to_owned()]));
+    let asks = |it: &Command| matches!(it, Command::Subscribe { .. });
+    assert!(!(0..100).any(|_| rig.wait(1).iter().any(asks)), "that would double messages");
+    rig.want([""; 0]);
+    assert_eq!(rig.subscribed, Filters::new());
+}

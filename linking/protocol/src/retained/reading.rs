@@ -1,0 +1,174 @@
+//! Which filters a comparison has still to read, and how many at once.
+//!
+//! The plan outlives a connection, so an interrupted comparison goes on where it was. MQTT cannot resume
+//! the answer to one filter. When that is cut short, narrower filters get more of it.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use spanmq_topic::{is_subset, matches};
+
+use crate::reason::ReasonWord;
+
+/// Up to so many distinct endings, a filter is split by how its topics end; beyond, by how they begin.
+const ENDINGS_MAX: usize = 64;
+/// Narrower filters of one comparison.
+const NARROWER_MAX: usize = 10_000;
+/// A filter is split when so many connections have ended in its answer.
+const INTERRUPTIONS_MAX: u32 = 2;
+
+/// What a refusal in SUBACK means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// The connection has too many subscriptions; the filter is read later.
+    OverQuota,
+    Denied,
+}
+
+/// All topics and filters are spelled as at the remote.
+#[derive(Debug, Default)]
+pub struct ReadPlan {
+    pending: VecDeque<String>,
+    /// The topics whose values have come.
+    pub seen: BTreeSet<String>,
+    pub denied: Vec<String>,
+    /// A filter whose answer was cut short.
+    pub truncated: Option<String>,
+    /// Subscriptions that the remote allows on one connection, as far as is known.
+    pub at_once: usize,
+    narrower: usize,
+    /// The filter that was being read when the last connections ended, and how many they were.
+    interrupted: Option<(String, u32)>,
+}
+
+impl ReadPlan {
+    pub fn new(at_once: usize) -> Self {
+        Self { at_once: at_once.max(1), ..Self::default() }
+    }
+
+    pub fn add(&mut self, filters: impl IntoIterator<Item = String>) {
+        self.pending.extend(filters);
+    }
+
+    /// The next filters; they stay pending until they are [`Self::done`].
+    pub fn next(&self, count: usize) -> Vec<String> {
+        self.pending.iter().take(count.min(self.at_once)).cloned().collect()
+    }
+
+    pub fn done(&mut self, filter: &str) {
+        let position = self.pending.iter().position(|pending| pending == filter);
+        position.and_then(|position| self.pending.remove(position));
+    }
+
+    pub fn is_denied(&self, topic: &str) -> bool {
+        self.denied.iter().any(|filter| is_subset(topic, filter))
+    }
+
+    /// The remote has refused a filter while the connection had `granted` subscriptions.
+    pub fn refused(&mut self, filter: &str, code: u8, granted: usize) -> Refusal {
+        // MQTT 3.1.1 has one code for everything. A denied filter shows when it is asked for alone.
+        if matches!(code, 0x80 | 0x97) && granted > 0 {
+            self.at_once = self.at_once.min(granted);
+            return Refusal::OverQuota;
+        }
+        self.done(filter);
+        self.denied.push(filter.to_owned());
+        Refusal::Denied
+    }
+
+    /// The connection has ended with `held` subscriptions, made or asked for. Returns whether the next
+    /// attempt will differ.
+    pub fn interrupted(&mut self, word: ReasonWord, held: usize, was_subscribing: bool) -> bool {
+        let Some(filter) = self.pending.front().cloned() else { return false };
+        let is_refusal =
+            was_subscribing && (word.is_hang_up() || word == ReasonWord::QuotaExceeded);
+        if is_refusal && held > 1 {
+            self.at_once = held / 2;
+            return true;
+        }
+        let before = self.interrupted.take().filter(|(of, _)| *of == filter);
+        let count = before.map_or(1, |(_, count)| count + 1);
+        if count < INTERRUPTIONS_MAX {
+            self.interrupted = Some((filter, count));
+            return false;
+        }
+        if is_refusal {
+            self.refused(&filter, 0x87, 0);
+        } else if self.split(&filter) {
+            self.done(&filter);
+            self.truncated.get_or_insert(filter);
+        }
+        true
+    }
+
+    /// The remote has dropped a part of its answer.
+    pub fn cut_short(&mut self, filter: &str) {
+        self.truncated.get_or_insert_with(|| filter.to_owned());
+        self.split(filter);
+    }
+
+    /// Adds narrower filters for `PREFIX#`, by the topics that have come. Returns whether there are any.
+    fn split(&mut self, filter: &str) -> bool {
+        let Some(prefix) = filter.strip_suffix('#') else { return false };
+        let depth = prefix.matches('/').count();
+        let topics = self.seen.iter().filter(|topic| matches(topic, filter));
+        let rests = topics.filter_map(|topic| topic.splitn(depth + 1, '/').nth(depth));
+        let (beginnings, endings): (BTreeSet<_>, BTreeSet<_>) =
+            rests.filter_map(|rest| rest.split_once('/')).unzip();
+        let narrower: Vec<_> = match endings.len() <= ENDINGS_MAX {
+            true => endings.iter().map(|ending| format!("{prefix}+/{ending}")).collect(),
+            false => beginnings.iter().map(|beginning| format!("{prefix}{beginning}/#")).collect(),
+        };
+        self.narrower += narrower.len();
+        let is_split = !narrower.is_empty() && self.narrower <= NARROWER_MAX;
+        self.pending.extend(narrower.into_iter().filter(|_| is_split));
+        is_split
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(filters: &[&str], seen: impl IntoIterator<Item = String>) -> ReadPlan {
+        let mut plan = ReadPlan::new(100);
+        plan.add(filters.iter().map(ToString::to_string));
+        plan.seen.extend(seen);
+        plan
+    }
+
+    #[test]
+    fn a_truncated_answer_is_split_by_endings_or_else_by_beginnings() {
+        let narrower = |seen: Vec<String>| {
+            let mut plan = plan(&[], seen);
+            plan.cut_short("d/#");
+            assert_eq!(plan.truncated.as_deref(), Some("d/#"));
+            plan.next(100)
+        };
+        let devices = (0..100).flat_map(|n| [format!("d/{n}/config"), format!("d/{n}/state")]);
+        assert_eq!(narrower(devices.collect()), ["d/+/config", "d/+/state"]);
+        let sites = (0..100).map(|n| format!("d/{}/{n}", n % 2));
+        assert_eq!(narrower(sites.collect()), ["d/0/#", "d/1/#"]);
+        assert!(narrower((0..100).map(|n| format!("d/{n}")).collect()).is_empty());
+    }
+
+    #[test]
+    fn an_interrupted_plan_keeps_what_is_done_and_splits_what_never_finishes() {
+        let mut plan = plan(&["a/#", "b/#"], ["b/1/state".to_owned()]);
+        plan.done("a/#");
+        assert!(!plan.interrupted(ReasonWord::ConnectionLost, 1, false));
+        assert_eq!(plan.next(100), ["b/#"]);
+        assert!(plan.interrupted(ReasonWord::ConnectionLost, 1, false));
+        assert_eq!(plan.next(100), ["b/+/state"]);
+    }
+
+    #[test]
+    fn the_plan_adapts_to_a_subscription_quota() {
+        let mut plan = plan(&["a", "b"], []);
+        assert_eq!(plan.refused("b", 0x80, 50), Refusal::OverQuota);
+        assert_eq!((plan.at_once, plan.next(100).len()), (50, 2));
+        assert!(plan.interrupted(ReasonWord::ConnectionLost, 50, true));
+        assert_eq!(plan.at_once, 25);
+        assert_eq!(plan.refused("b", 0x80, 0), Refusal::Denied);
+        assert!(plan.is_denied("b") && plan.next(100) == ["a"]);
+    }
+}

@@ -1,0 +1,230 @@
+//! An open MQTT connection: its packets, its pings, and how far they have come.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use spanmq_link_protocol::line::{Liveness, Progress, Traffic};
+use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::mqtt::{Remote, Variant};
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+
+use super::decode::{Acknowledgement, Packet, Packets};
+use super::encode::{self, Purpose};
+use super::login::Login;
+use super::server::Server;
+use super::stream::Stream;
+
+/// Packets of one batch, so that the other actors of the thread get their turns.
+const BATCH_PACKETS_MAX: usize = 1_024;
+
+/// Dropping it closes the socket.
+pub(crate) struct Connection {
+    stream: Stream,
+    server: Arc<Server>,
+    pub(crate) variant: Variant,
+    is_link_protocol: bool,
+    packet_bytes_max: usize,
+    packets: RefCell<Packets>,
+    /// Packets that were taken. They count as progress, since a reader may pause between them.
+    taken: Cell<u64>,
+    liveness: RefCell<Liveness>,
+    /// As the line knows it.
+    traffic: Cell<Traffic>,
+    /// Messages of QoS 0, and the bytes written up to their end.
+    tracked: RefCell<VecDeque<(usize, u64)>>,
+}
+
+impl Connection {
+    pub(super) fn new(login: &Login, stream: Stream, packets: Packets, remote: &Remote) -> Self {
+        let seconds = |seconds: u16| Duration::from_secs(seconds.into());
+        let ours = seconds(login.keepalive_s);
+        let theirs = remote.keepalive_s.filter(|it| *it > 0).map_or(ours, seconds);
+        let ping_period = ours.min(theirs) / if login.is_link_protocol { 3 } else { 2 };
+        let is_behind_buffer = login.server.is_behind_buffer.load(Ordering::Relaxed);
+        Self {
+            stream,
+            server: login.server.clone(),
+            variant: remote.variant,
+            is_link_protocol: login.is_link_protocol,
+            packet_bytes_max: remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize),
+            packets: packets.into(),
+            taken: Cell::new(0),
+            liveness: Liveness::new(Instant::now(), ping_period, ours * 3 / 2, is_behind_buffer)
+                .into(),
+            traffic: Cell::default(),
+            tracked: RefCell::default(),
+        }
+    }
+
+    /// Waits for bytes, and returns up to `count` packets that they complete; perhaps none. Cancel-safe.
+    ///
+    /// # Errors
+    /// Why the connection has ended, after all packets that came before.
+    pub(crate) async fn receive(&self, count: usize) -> Result<Vec<Packet>, Reason> {
+        tokio::task::coop::consume_budget().await;
+        let mut first = self.next()?;
+        if first.is_none() {
+            let mut bytes = ntex_bytes::BytesMut::new();
+            self.stream.read(&mut bytes).await?;
+            self.packets.borrow_mut().bytes.extend_from_slice(&bytes);
+            first = self.next()?;
+        }
+        let more = std::iter::from_fn(|| self.next().ok()?);
+        Ok(first.into_iter().chain(more).take(count.min(BATCH_PACKETS_MAX)).collect())
+    }
+
+    fn next(&self) -> Result<Option<Packet>, Reason> {
+        let packet = self.packets.borrow_mut().next().map_err(|reason| match reason.word {
+            ReasonWord::NotMqtt if self.is_link_protocol => {
+                Reason { word: ReasonWord::ProtocolError, ..reason }
+            }
+            _ => reason,
+        })?;
+        if matches!(packet, Some(Packet::Pong)) {
+            self.liveness.borrow_mut().answered();
+        }
+        self.taken.set(self.taken.get() + u64::from(packet.is_some()));
+        Ok(packet)
+    }
+
+    /// Pings when that is due, and returns whether bytes have moved. To be called at least once a second.
+    ///
+    /// # Errors
+    /// Nothing has moved for one and a half keep-alives.
+    pub(crate) fn check(&self) -> Result<Option<Progress>, Reason> {
+        let (now, mut traffic) = (Instant::now(), self.measure());
+        traffic.received += self.taken.get();
+        let verdict = self.liveness.borrow_mut().check(now, traffic);
+        if verdict.is_dead {
+            return Err(ReasonWord::KeepAliveTimeout.into());
+        }
+        if verdict.is_queueing {
+            self.server.line.lock().moved(now);
+        }
+        if verdict.wants_ping {
+            self.ping();
+        }
+        Ok(verdict.progress)
+    }
+
+    /// Brings the line up to date.
+    fn measure(&self) -> Traffic {
+        let before = self.traffic.get();
+        if before.acknowledged == self.stream.written() {
+            return Traffic { received: self.stream.received(), ..before };
+        }
+        let now = self.stream.traffic();
+        self.traffic.set(now);
+        let mut line = self.server.line.lock();
+        line.holds(before.written - before.acknowledged, now.written - now.acknowledged);
+        line.acknowledged(Instant::now(), now.acknowledged.saturating_sub(before.acknowledged));
+        now
+    }
+
+    /// Bytes of messages that may be written now.
+    pub(crate) fn room(&self) -> usize {
+        let Traffic { written, acknowledged, .. } = self.measure();
+        self.server.line.lock().room(written - acknowledged, self.stream.is_full())
+    }
+
+    /// `count` messages of QoS 0 were written since the last call.
+    pub(crate) fn track(&self, count: usize) {
+        if count > 0 {
+            self.tracked.borrow_mut().push_back((count, self.stream.written()));
+        }
+    }
+
+    /// How many of those TCP has acknowledged since the last call.
+    pub(crate) fn departed(&self) -> usize {
+        let mut tracked = self.tracked.borrow_mut();
+        let acknowledged = if tracked.is_empty() { 0 } else { self.measure().acknowledged };
+        let departed = std::iter::from_fn(|| tracked.pop_front_if(|(_, end)| *end <= acknowledged));
+        departed.map(|(count, _)| count).sum()
+    }
+
+    fn write(&self, parts: &[&[u8]]) {
+        self.stream.write(parts);
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        if self.liveness.borrow_mut().wrote(bytes) {
+            self.ping();
+        }
+    }
+
+    fn send(&self, packet: encode::Encoded) {
+        match packet {
+            Ok(bytes) => self.write(&[&bytes]),
+            Err(error) => {
+                tracing::warn!(?error, "a packet of a link cannot be encoded");
+                self.stream.close();
+            }
+        }
+    }
+
+    /// A message of an MQTT link.
+    pub(crate) fn publish(&self, id: Option<NonZeroU16>, record: &MessageRecord) {
+        self.send(encode::publish(self.variant, id, record));
+    }
+
+    /// A message or bundle of the link protocol.
+    pub(crate) fn forward(&self, topic: &str, id: Option<NonZeroU16>, payload: &[u8]) {
+        self.write(&[&encode::forward_head(topic, id, payload.len()), payload]);
+    }
+
+    /// A control packet of the link protocol; `answer` is its Response-Topic and Correlation-Data.
+    ///
+    /// # Errors
+    /// It is larger than the remote accepts.
+    pub(crate) fn control(
+        &self,
+        topic: &str,
+        id: Option<NonZeroU16>,
+        payload: &[u8],
+        answer: Option<(&str, &str)>,
+    ) -> Result<(), Reason> {
+        let packet = encode::control(topic, id, payload, answer).ok();
+        let packet = packet.filter(|bytes| bytes.len() <= self.packet_bytes_max);
+        self.write(&[&packet.ok_or(ReasonWord::PacketTooLarge)?]);
+        Ok(())
+    }
+
+    pub(crate) fn subscribe(&self, id: NonZeroU16, filters: &[String], purpose: Purpose) {
+        self.send(encode::subscribe(self.variant, id, filters, purpose));
+    }
+
+    pub(crate) fn unsubscribe(&self, id: NonZeroU16, filters: &[String]) {
+        self.send(encode::unsubscribe(self.variant, id, filters));
+    }
+
+    pub(crate) fn acknowledge(&self, acknowledgement: Acknowledgement) {
+        self.write(&[&acknowledgement.0]);
+    }
+
+    pub(crate) fn ping(&self) {
+        self.stream.write(&[&[0xC0, 0]]);
+        self.liveness.borrow_mut().pinged(Instant::now(), self.stream.written());
+    }
+
+    /// Pings that the remote has answered so far, and all that were sent.
+    pub(crate) fn pings(&self) -> (u64, u64) {
+        self.liveness.borrow().pings()
+    }
+
+    pub(crate) fn disconnect(&self) {
+        self.stream.write(&[&[0xE0, 0]]);
+        self.stream.close();
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let Traffic { written, acknowledged, .. } = self.traffic.get();
+        self.server.line.lock().holds(written - acknowledged, 0);
+        if self.liveness.borrow().suspects_buffer(Instant::now()) {
+            self.server.is_behind_buffer.store(true, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Where a connection goes, and as whom.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::mqtt::Variant;
+
+use super::server::Server;
+
+/// Keep-alive of the link protocol (W-5).
+const LINK_KEEPALIVE_S: u16 = 60;
+/// Only answers to handshakes come in on its connections.
+const LINK_PACKET_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub(super) link: Arc<LinkConfig>,
+    pub(super) server: Arc<Server>,
+    pub(super) client_id: String,
+    pub(super) is_link_protocol: bool,
+    pub(super) keepalive_s: u16,
+    /// 0 asks for a clean session.
+    pub(super) session_expiry_s: u32,
+    pub(super) variants: Vec<Variant>,
+    pub(super) packet_bytes_max: usize,
+    /// The position of the address to try first.
+    pub(super) home: Option<usize>,
+    deadline: Option<Instant>,
+}
+
+impl Login {
+    /// The persistent session of an MQTT link.
+    pub(crate) fn ordinary(
+        link: &Arc<LinkConfig>,
+        server: Arc<Server>,
+        packet_bytes_max: usize,
+    ) -> Self {
+        let options = link.mqtt.clone().unwrap_or_default();
+        Self {
+            link: link.clone(),
+            server,
+            client_id: link.clientid.clone(),
+            is_link_protocol: false,
+            keepalive_s: u16::try_from(options.keepalive.as_ms() / 1_000).unwrap_or(u16::MAX),
+            session_expiry_s: u32::try_from(options.session_expiry.as_ms() / 1_000)
+                .unwrap_or(u32::MAX),
+            variants: options.variants(),
+            packet_bytes_max,
+            home: None,
+            deadline: None,
+        }
+    }
+
+    /// One of the connections of the link protocol (W-5).
+    pub(crate) fn link_protocol(
+        link: &Arc<LinkConfig>,
+        server: Arc<Server>,
+        client_id: String,
+    ) -> Self {
+        Self {
+            client_id,
+            is_link_protocol: true,
+            keepalive_s: LINK_KEEPALIVE_S,
+            variants: vec![Variant::V5],
+            ..Self::ordinary(link, server, LINK_PACKET_BYTES_MAX).clean()
+        }
+    }
+
+    /// A remote that derives the client id from the login ignores the suffix, and hands over the link's
+    /// own session.
+    pub(crate) fn with_suffix(self, suffix: &str) -> Self {
+        Self { client_id: self.client_id + suffix, ..self }
+    }
+
+    /// Ends the session that it finds.
+    pub(crate) fn clean(self) -> Self {
+        Self { session_expiry_s: 0, ..self }
+    }
+
+    pub(crate) fn without_bridge_bit(mut self) -> Self {
+        self.variants.retain(|variant| *variant != Variant::Bridge);
+        self
+    }
+
+    /// Limits all steps together.
+    pub(crate) fn within(self, limit: Duration) -> Self {
+        Self { deadline: Some(Instant::now() + limit), ..self }
+    }
+
+    /// What is left of that limit. Each step that it allows for adds its round trip.
+    pub(crate) fn time_left(&self) -> Duration {
+        let grace = *self.server.round_trip.lock() * 8;
+        self.deadline
+            .map_or(Duration::MAX, |at| (at + grace).saturating_duration_since(Instant::now()))
+    }
+
+    /// The client id under which the remote's messages are published here.
+    pub(crate) fn publisher_id(link: &LinkConfig) -> Arc<str> {
+        format!("$link/{}", link.name).into()
+    }
+}

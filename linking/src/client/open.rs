@@ -1,0 +1,249 @@
+//! Opening a connection: DNS, TCP, TLS, WebSocket, and the login in the best MQTT that the remote speaks.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rustls::ClientConnection;
+use spanmq_link_protocol::config::ServerAddress;
+use spanmq_link_protocol::mqtt::{Remote, Variant};
+use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
+use tokio::time::timeout;
+
+use super::breaker::Permit;
+use super::connection::Connection;
+use super::decode::{Offers, Packet, Packets};
+use super::login::Login;
+use super::stages::{Failed, Stage, Steps};
+use super::stream::Stream;
+use super::{encode, secret, socket, tls, upgrade};
+
+/// How long a step may go without a byte from the remote. Each limit grows by a few round trips.
+const STEP_LIMIT: Duration = Duration::from_secs(10);
+/// For the link protocol with several addresses: one silent node must not hold it up for long (C-14).
+const ADDRESS_LIMIT: Duration = Duration::from_secs(4);
+/// For the one connection of an MQTT link. It is short because the system's own retries back off, and
+/// the network may return at any moment.
+const TCP_LIMIT: Duration = Duration::from_secs(5);
+/// Limits in a row that a step may use while bytes trickle in.
+const TRICKLES_MAX: u32 = 12;
+
+pub(crate) struct Opened {
+    pub(crate) connection: Connection,
+    pub(crate) remote: Remote,
+    pub(crate) offers: Offers,
+    /// The position of the address in `server`.
+    pub(crate) address: usize,
+    /// From CONNECT to CONNACK.
+    pub(crate) round_trip: Duration,
+    /// Milliseconds that each step took.
+    pub(crate) stages: Vec<(Stage, u64)>,
+}
+
+/// Tries each address of the link once.
+///
+/// # Errors
+/// The failure that got furthest.
+pub(crate) async fn open(login: &Login) -> Result<Opened, Failed> {
+    let breaker = &login.server.breaker;
+    let mut permit = breaker.permit().await.map_err(|reason| Steps::new().failed(reason))?;
+    let mut furthest = Steps::new().failed(ReasonWord::NameNotFound.into());
+    for (position, address) in login.link.server.round(login.home, rand::random()) {
+        match (Attempt { login, address, position }).negotiate(&mut permit).await {
+            Ok(opened) => return Ok(opened),
+            Err(failed) if failed.done.len() >= furthest.done.len() => furthest = failed,
+            Err(_) => {}
+        }
+    }
+    if matches!(furthest.stage, Stage::Dns | Stage::Tcp) {
+        breaker.trip();
+        permit.into_iter().for_each(|permit| permit.failed(&furthest.reason));
+    }
+    if login.is_link_protocol && furthest.reason.word == ReasonWord::NotMqtt {
+        furthest.reason.word = ReasonWord::PeerNotMqtt5;
+    }
+    Err(furthest)
+}
+
+/// The attempts at one address.
+struct Attempt<'a> {
+    login: &'a Login,
+    address: &'a ServerAddress,
+    position: usize,
+}
+
+impl Attempt<'_> {
+    /// Starts with the best variant each time: the remote may have been upgraded.
+    async fn negotiate(&self, permit: &mut Option<Permit<'_>>) -> Result<Opened, Failed> {
+        let mut last = Steps::new().failed(ReasonWord::NotMqtt.into());
+        let mut unanswered = Vec::new();
+        for &variant in &self.login.variants {
+            last = match self.once(variant, permit).await {
+                Err(failed) => failed,
+                Ok(opened) => {
+                    // An old broker hangs up on what it does not know, but so does one that is starting.
+                    for better in unanswered {
+                        if let Ok(mut better) = self.once(better, permit).await {
+                            better.remote.session_present &= opened.remote.session_present;
+                            return Ok(better);
+                        }
+                    }
+                    return Ok(opened);
+                }
+            };
+            match (last.stage, last.reason.word) {
+                (Stage::Connack, ReasonWord::ConnectionLost) => unanswered.push(variant),
+                (Stage::Connack, ReasonWord::NotMqtt) => {}
+                _ => break,
+            }
+        }
+        Err(last)
+    }
+
+    async fn once(
+        &self,
+        variant: Variant,
+        permit: &mut Option<Permit<'_>>,
+    ) -> Result<Opened, Failed> {
+        let mut steps = Steps::new();
+        match self.steps(variant, permit, &mut steps).await {
+            Ok(opened) => Ok(Opened { stages: steps.done, ..opened }),
+            Err(reason) => Err(steps.failed(reason)),
+        }
+    }
+
+    async fn steps(
+        &self,
+        variant: Variant,
+        permit: &mut Option<Permit<'_>>,
+        steps: &mut Steps,
+    ) -> Result<Opened, Reason> {
+        let Login { link, server, .. } = self.login;
+        // Read at each attempt, so that a changed file counts (C-9).
+        let password = link.password.as_ref().map(secret::read).transpose()?;
+        let stream = self.dial(steps).await?;
+        permit.take().into_iter().for_each(Permit::got_through);
+        let mut asked = Arc::default();
+        if link.ssl.enable {
+            steps.next(Stage::Tls);
+            asked = self.encrypt(&stream).await?;
+        }
+        if let Some(path) = link.mqtt.as_ref().and_then(|mqtt| mqtt.websocket_path.as_ref()) {
+            steps.next(Stage::Websocket);
+            let host = self.address.to_string();
+            let host =
+                host.strip_suffix(if link.ssl.enable { ":443" } else { ":80" }).unwrap_or(&host);
+            self.while_moving(&stream, upgrade::upgrade(&stream, host, path)).await?;
+        }
+        steps.next(Stage::Connack);
+        let began = Instant::now();
+        let connect = encode::connect(variant, self.login, password);
+        let unusable =
+            |error| Reason::with_detail(ReasonWord::ProtocolError, &format!("{error:?}"));
+        stream.write(&[&connect.map_err(unusable)?]);
+        let mut packets =
+            Packets::new(variant, Login::publisher_id(link), self.login.packet_bytes_max);
+        let answer = self.while_moving(&stream, connack(&stream, &mut packets)).await;
+        let (remote, offers) = answer.map_err(|reason| self.explain(reason, variant, &asked))?;
+        steps.finish();
+        server.nodes.lock().met(offers.node);
+        let connection = Connection::new(self.login, stream, packets, &remote);
+        let (address, round_trip) = (self.position, began.elapsed());
+        Ok(Opened { connection, remote, offers, address, round_trip, stages: Vec::new() })
+    }
+
+    async fn dial(&self, steps: &mut Steps) -> Result<Stream, Reason> {
+        let Login { link, server, is_link_protocol, .. } = self.login;
+        let targets = self.within(self.limit(), socket::resolve(self.address)).await?;
+        let is_balanced = targets.windows(2).any(|pair| pair[0].is_ipv4() == pair[1].is_ipv4());
+        server.nodes.lock().has_alternatives |= is_balanced;
+        steps.next(Stage::Tcp);
+        let limit = if *is_link_protocol { self.limit() } else { TCP_LIMIT + self.grace() };
+        let connecting = socket::connect(&targets, link.tcp_opts.as_ref(), self.grace());
+        let (tcp, round_trip) = self.within(limit, connecting).await?;
+        *server.round_trip.lock() = round_trip;
+        Ok(Stream::new(tcp))
+    }
+
+    /// Returns what will tell whether the remote has asked for a certificate of ours.
+    async fn encrypt(&self, stream: &Stream) -> Result<Arc<AtomicBool>, Reason> {
+        let link = self.login.link.clone();
+        let name = tls::server_name(&link.ssl, &self.address.host)?;
+        let failed = |error: String| Reason::with_detail(ReasonWord::TlsFailed, &error);
+        // Roots of the system and encrypted keys take longer than other links should wait.
+        let preparing = tokio::task::spawn_blocking(move || tls::client_config(&link.ssl)).await;
+        let prepared = preparing.map_err(|error| failed(error.to_string()))??;
+        let tls = ClientConnection::new(prepared.config, name);
+        self.while_moving(stream, stream.encrypt(tls.map_err(|error| failed(error.to_string()))?))
+            .await?;
+        Ok(prepared.asked)
+    }
+
+    /// Says more about a connection that ends before CONNACK.
+    fn explain(&self, reason: Reason, variant: Variant, asked: &AtomicBool) -> Reason {
+        let Login { link, variants, is_link_protocol, .. } = self.login;
+        // With TLS 1.3 a server looks at our certificate after our half of the handshake, and many close
+        // without the alert that says so. Another broker may close for the MQTT version instead.
+        let is_certificate = asked.load(Ordering::Acquire)
+            && (*is_link_protocol
+                || (link.ssl.certfile.is_none() && variants.last() == Some(&variant)));
+        match reason.word {
+            ReasonWord::ConnectionLost if is_certificate => Reason::with_detail(
+                ReasonWord::TlsClientCertificate,
+                "it asked for one, and closed the connection before CONNACK",
+            ),
+            ReasonWord::ConnectionLost => Reason::with_detail(reason.word, CLOSED_EARLY),
+            _ => reason,
+        }
+    }
+
+    fn grace(&self) -> Duration {
+        (*self.login.server.round_trip.lock() * 3).min(STEP_LIMIT)
+    }
+
+    fn limit(&self) -> Duration {
+        let has_others =
+            self.login.is_link_protocol && self.login.link.server.addresses().len() > 1;
+        self.grace() + if has_others { ADDRESS_LIMIT } else { STEP_LIMIT }
+    }
+
+    async fn within<T>(
+        &self,
+        limit: Duration,
+        step: impl Future<Output = Result<T, Reason>>,
+    ) -> Result<T, Reason> {
+        let limit = limit.min(self.login.time_left());
+        timeout(limit, step).await.unwrap_or_else(|_| {
+            let detail = format!("{}: no answer within {limit:.0?}", self.address);
+            Err(Reason::with_detail(ReasonWord::ConnectTimeout, &detail))
+        })
+    }
+
+    /// Gives up a step only when a whole limit has passed without a byte.
+    async fn while_moving<T>(
+        &self,
+        stream: &Stream,
+        step: impl Future<Output = Result<T, Reason>>,
+    ) -> Result<T, Reason> {
+        let (mut step, mut trickles) = (pin!(step), 0);
+        loop {
+            let before = stream.received();
+            let result = self.within(self.limit(), &mut step).await;
+            let is_late = result.as_ref().is_err_and(|it| it.word == ReasonWord::ConnectTimeout);
+            trickles += 1;
+            if !is_late || stream.received() == before || trickles == TRICKLES_MAX {
+                return result;
+            }
+        }
+    }
+}
+
+async fn connack(stream: &Stream, packets: &mut Packets) -> Result<(Remote, Offers), Reason> {
+    loop {
+        stream.read(&mut packets.bytes).await?;
+        if let Some(Packet::ConnAck(remote, offers)) = packets.next()? {
+            return Ok((remote, offers));
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! The bytes of one connection, through WebSocket and TLS to TCP, counted where they meet the socket.
+//!
+//! Writing never waits. What one turn of the thread has written leaves together, by a task of its own.
+
+use std::cell::{Cell, RefCell};
+use std::io::{self, BufRead as _, Write as _};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Buf as _;
+use ntex_bytes::BytesMut;
+use rustls::ClientConnection;
+use spanmq_link_protocol::line::Traffic;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+use super::failure;
+use super::websocket::Frames;
+
+const READ_BYTES: usize = 64 * 1024;
+/// With so many bytes that the socket has not taken, the connection is full.
+const UNSENT_BYTES_MAX: usize = 64 * 1024;
+/// Memory that an empty output keeps.
+const KEPT_BYTES_MAX: usize = 512 * 1024;
+/// How long a closed connection may take to deliver its last bytes.
+const CLOSE_LIMIT: Duration = Duration::from_secs(1);
+/// If more than this is left then, it is dropped: it would take the line from the next connection.
+const LEFT_BYTES_MAX: u64 = 1_024;
+
+/// Dropping it closes the connection.
+pub(super) struct Stream(Rc<Socket>);
+
+struct Socket {
+    tcp: TcpStream,
+    layers: RefCell<Layers>,
+    /// The kernel's count of acknowledged bytes at the start; none if it does not count.
+    acknowledged_before: Option<u64>,
+    received: Cell<u64>,
+    has_output: Notify,
+    is_closed: Notify,
+}
+
+#[derive(Default)]
+struct Layers {
+    frames: Option<Frames>,
+    tls: Option<ClientConnection>,
+    /// Written, and not yet framed or encrypted.
+    plain: Vec<u8>,
+    unsent: bytes::BytesMut,
+    /// Bytes that the socket has taken.
+    sent: u64,
+    /// Ends the input, after the bytes that came before it.
+    failure: Option<Reason>,
+}
+
+impl Layers {
+    /// Passes all output through the layers. Returns the bytes written since the connection was opened.
+    fn seal(&mut self) -> u64 {
+        let plain = std::mem::take(&mut self.plain);
+        let framed = self.frames.as_mut().map(|frames| frames.wrap(&plain)).unwrap_or(plain);
+        match &mut self.tls {
+            None => self.unsent.extend_from_slice(&framed),
+            Some(tls) => {
+                // Neither fails: the library's buffer has no limit, and ours is memory.
+                let _ = tls.writer().write_all(&framed);
+                let mut out = bytes::BufMut::writer(&mut self.unsent);
+                while tls.wants_write() && tls.write_tls(&mut out).is_ok() {}
+            }
+        }
+        self.sent + self.unsent.len() as u64
+    }
+
+    fn open(&mut self, mut bytes: &[u8], into: &mut BytesMut) -> Result<(), Reason> {
+        let frames = &mut self.frames;
+        let mut pass = |plain: &[u8]| match frames {
+            Some(frames) => frames.unwrap_into(plain, into),
+            None => {
+                into.extend_from_slice(plain);
+                Ok(())
+            }
+        };
+        let Some(tls) = &mut self.tls else { return pass(bytes) };
+        // Nothing is read behind the remote's close_notify.
+        while !bytes.is_empty() && tls.read_tls(&mut bytes).map_err(|error| lost(&error))? > 0 {
+            let processed = tls.process_new_packets();
+            let mut reader = tls.reader();
+            while let Ok(plain @ [_, ..]) = reader.fill_buf() {
+                let count = plain.len();
+                pass(plain)?;
+                reader.consume(count);
+            }
+            processed.map_err(|error| failure::tls(&error, tls.is_handshaking()))?;
+        }
+        Ok(())
+    }
+}
+
+fn lost(error: &io::Error) -> Reason {
+    Reason::with_detail(ReasonWord::ConnectionLost, &error.to_string())
+}
+
+impl Stream {
+    pub(super) fn new(tcp: TcpStream) -> Self {
+        // A kernel that counts has counted the SYN.
+        let counted = spanmq_tcp::counters(&tcp).map(|it| it.acknowledged);
+        let socket = Rc::new(Socket {
+            acknowledged_before: counted.filter(|bytes| *bytes > 0),
+            tcp,
+            layers: RefCell::default(),
+            received: Cell::new(0),
+            has_output: Notify::new(),
+            is_closed: Notify::new(),
+        });
+        actix::spawn(socket.clone().run());
+        Self(socket)
+    }
+
+    /// # Errors
+    /// Why the server is refused or refuses, or that it is gone.
+    pub(super) async fn encrypt(&self, mut tls: ClientConnection) -> Result<(), Reason> {
+        tls.set_buffer_limit(None);
+        self.0.layers.borrow_mut().tls = Some(tls);
+        self.0.has_output.notify_one();
+        while self.0.layers.borrow().tls.as_ref().is_some_and(|tls| tls.is_handshaking()) {
+            // A server does not speak first, in MQTT or in HTTP.
+            self.read(&mut BytesMut::new()).await.map_err(|reason| match reason.word {
+                ReasonWord::ConnectionLost => Reason::with_detail(
+                    ReasonWord::TlsFailed,
+                    "the other side closed the connection during the TLS handshake; perhaps its port does not speak TLS",
+                ),
+                _ => reason,
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn use_frames(&self, frames: Frames) {
+        self.0.layers.borrow_mut().frames = Some(frames);
+    }
+
+    /// A connection that is gone says so to its reader.
+    pub(super) fn write(&self, parts: &[&[u8]]) {
+        let layers = &mut *self.0.layers.borrow_mut();
+        match layers.tls.is_some() || layers.frames.is_some() {
+            true => parts.iter().for_each(|part| layers.plain.extend_from_slice(part)),
+            false => parts.iter().for_each(|part| layers.unsent.extend_from_slice(part)),
+        }
+        self.0.has_output.notify_one();
+    }
+
+    /// Waits for bytes, and appends what they yield; perhaps nothing. Cancel-safe.
+    pub(super) async fn read(&self, into: &mut BytesMut) -> Result<(), Reason> {
+        let Socket { tcp, layers, received, has_output, .. } = &*self.0;
+        layers.borrow().failure.clone().map_or(Ok(()), Err)?;
+        let bytes = loop {
+            tcp.readable().await.map_err(|error| lost(&error))?;
+            let mut bytes = Vec::with_capacity(READ_BYTES);
+            match tcp.try_read_buf(&mut bytes) {
+                Ok(0) => return Err(ReasonWord::ConnectionLost.into()),
+                Ok(_) => break bytes,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) => return Err(lost(&error)),
+            }
+        };
+        received.set(received.get() + bytes.len() as u64);
+        let layers = &mut *layers.borrow_mut();
+        let before = into.len();
+        layers.failure = layers.open(&bytes, into).err();
+        // TLS and WebSocket may have something to answer.
+        if layers.tls.is_some() || layers.frames.is_some() {
+            has_output.notify_one();
+        }
+        layers.failure.clone().filter(|_| into.len() == before).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn received(&self) -> u64 {
+        self.0.received.get()
+    }
+
+    pub(super) fn written(&self) -> u64 {
+        self.0.layers.borrow_mut().seal()
+    }
+
+    /// Costs a system call.
+    pub(super) fn traffic(&self) -> Traffic {
+        self.0.traffic()
+    }
+
+    /// Whether much more is written than the socket takes.
+    pub(super) fn is_full(&self) -> bool {
+        self.0.layers.borrow().unsent.len() >= UNSENT_BYTES_MAX
+    }
+
+    /// What was written is handed to the socket now, so a later connection does not overtake it.
+    pub(super) fn close(&self) {
+        let mut layers = self.0.layers.borrow_mut();
+        layers.seal();
+        layers.tls.iter_mut().for_each(|tls| tls.send_close_notify());
+        drop(layers);
+        let _ = self.0.send();
+        self.0.is_closed.notify_one();
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Socket {
+    /// Where the kernel does not count, bytes count as acknowledged when it takes them.
+    fn traffic(&self) -> Traffic {
+        let mut layers = self.layers.borrow_mut();
+        let counted = self.acknowledged_before.and_then(|before| {
+            Some(spanmq_tcp::counters(&self.tcp)?.acknowledged.saturating_sub(before))
+        });
+        let acknowledged = counted.map_or(layers.sent, |counted| counted.min(layers.sent));
+        Traffic { written: layers.seal(), acknowledged, received: self.received.get() }
+    }
+
+    /// Writes what the socket takes. Returns whether that was all.
+    fn send(&self) -> io::Result<bool> {
+        let layers = &mut *self.layers.borrow_mut();
+        layers.seal();
+        let was_large = layers.unsent.capacity() > KEPT_BYTES_MAX;
+        while !layers.unsent.is_empty() {
+            match self.tcp.try_write(&layers.unsent) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                written => {
+                    let count = written?;
+                    layers.unsent.advance(count);
+                    layers.sent += count as u64;
+                }
+            }
+        }
+        if was_large {
+            layers.unsent = bytes::BytesMut::new();
+        }
+        Ok(true)
+    }
+
+    async fn flush(&self) -> io::Result<()> {
+        while !self.send()? {
+            self.tcp.writable().await?;
+        }
+        Ok(())
+    }
+
+    async fn run(self: Rc<Self>) {
+        let writing = async {
+            while self.flush().await.is_ok() {
+                self.has_output.notified().await;
+            }
+        };
+        tokio::select! {
+            () = writing => return,
+            () = self.is_closed.notified() => {}
+        }
+        let _ = tokio::time::timeout(CLOSE_LIMIT, self.finish()).await;
+        let Traffic { written, acknowledged, .. } = self.traffic();
+        if written - acknowledged > LEFT_BYTES_MAX {
+            let _ = self.tcp.set_zero_linger();
+        }
+    }
+
+    /// Ends our half and reads to the remote's end, since unread input would turn the close into a reset.
+    async fn finish(&self) -> io::Result<()> {
+        self.flush().await?;
+        socket2::SockRef::from(&self.tcp).shutdown(std::net::Shutdown::Write)?;
+        let mut discarded = Vec::with_capacity(READ_BYTES);
+        loop {
+            self.tcp.readable().await?;
+            match self.tcp.try_read_buf(&mut discarded) {
+                Ok(0) => return Ok(()),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                _ => discarded.clear(),
+            }
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Reads the remote's retained messages by subscribing to them, in a short session of its own.
+//!
+//! MQTT does not mark the last retained message. An UNSUBSCRIBE serves as a barrier: its answer comes
+//! behind all that the remote has queued, and unlike a ping it has an id, so a lost one shows.
+
+use std::collections::{BTreeSet, HashMap};
+use std::num::NonZeroU16;
+use std::time::{Duration, Instant};
+
+use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::mqtt::FILTERS_PER_PACKET;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::retained::READER_SUFFIX;
+
+use crate::client::{self, Connection, Login, Opened, Packet, Purpose};
+use crate::context::LinkContext;
+
+/// The values count as complete when none has come for this long and for a round trip after it.
+pub(super) const QUIET: Duration = Duration::from_millis(300);
+/// The same for a remote that may pace them. EMQX's limiter pauses for up to 10 s.
+pub(super) const PACED_QUIET: Duration = Duration::from_secs(12);
+/// A barrier is repeated after this long, then after twice as long.
+const BARRIER_PAUSE: Duration = Duration::from_secs(2);
+/// How long an answer may take without progress.
+const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+/// Nobody subscribes to it.
+const BARRIER: &str = "spanmq/barrier";
+
+fn login(context: &LinkContext) -> Login {
+    context.login().with_suffix(READER_SUFFIX).without_bridge_bit()
+}
+
+/// Logs in and out without touching the session. The next [`Reader`] ends one that this has made.
+pub(super) async fn trial(context: &LinkContext) -> Result<(), Reason> {
+    let opened = client::open(&login(context)).await.map_err(|failed| failed.reason)?;
+    opened.connection.disconnect();
+    Ok(())
+}
+
+/// Takes retained messages as they come.
+pub(super) trait Sink {
+    async fn take(&mut self, values: Vec<MessageRecord>) -> Result<(), Reason>;
+}
+
+pub(super) struct Reader<'c> {
+    context: &'c LinkContext,
+    connection: Connection,
+    /// Whether the remote keeps retained messages at all.
+    pub(super) retains: bool,
+    /// The remote is SpanMQ, which sends them without pauses.
+    pub(super) is_prompt: bool,
+    /// The filters that the remote has granted.
+    pub(super) held: Vec<String>,
+    /// By packet id, those that it has not answered yet.
+    subscribing: HashMap<NonZeroU16, Vec<String>>,
+    /// Those that it has refused, with the code.
+    pub(super) refused: Vec<(String, u8)>,
+    /// Unanswered UNSUBSCRIBEs, in order.
+    barriers: Vec<NonZeroU16>,
+    /// The remote has answered a barrier, and not an earlier one: it drops packets.
+    pub(super) has_dropped: bool,
+    /// Topics whose values are waited for.
+    pub(super) expected: BTreeSet<String>,
+    last_id: u16,
+    asked_at: Instant,
+    moved_at: Instant,
+    value_at: Instant,
+}
+
+impl<'c> Reader<'c> {
+    pub(super) async fn open(context: &'c LinkContext) -> Result<Self, Reason> {
+        let opened = client::open(&login(context).clean()).await;
+        let Opened { connection, remote, offers, .. } = opened.map_err(|failed| failed.reason)?;
+        let now = Instant::now();
+        Ok(Self {
+            context,
+            connection,
+            retains: remote.retain_available,
+            is_prompt: offers.node.is_some(),
+            held: Vec::new(),
+            subscribing: HashMap::new(),
+            refused: Vec::new(),
+            barriers: Vec::new(),
+            has_dropped: false,
+            expected: BTreeSet::new(),
+            last_id: 0,
+            asked_at: now,
+            moved_at: now,
+            value_at: now,
+        })
+    }
+
+    /// Filters whose SUBSCRIBE is unanswered.
+    pub(super) fn unanswered(&self) -> usize {
+        self.subscribing.values().map(Vec::len).sum()
+    }
+
+    fn next_id(&mut self) -> NonZeroU16 {
+        let is_used =
+            |id: &NonZeroU16| self.subscribing.contains_key(id) || self.barriers.contains(id);
+        self.asked_at = Instant::now();
+        client::free_id(&mut self.last_id, is_used)
+    }
+
+    fn unsubscribe(&mut self, filters: &[String]) {
+        let id = self.next_id();
+        self.connection.unsubscribe(id, filters);
+        self.barriers.push(id);
+    }
+
+    /// Subscribes, and reads what the remote queues in answer.
+    pub(super) async fn subscribe(
+        &mut self,
+        filters: &[String],
+        sink: &mut impl Sink,
+    ) -> Result<(), Reason> {
+        for filters in filters.chunks(FILTERS_PER_PACKET) {
+            let id = self.next_id();
+            self.connection.subscribe(id, filters, Purpose::Retained);
+            self.subscribing.insert(id, filters.to_vec());
+        }
+        self.barrier(sink).await
+    }
+
+    pub(super) async fn unsubscribe_all(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
+        std::mem::take(&mut self.held)
+            .chunks(FILTERS_PER_PACKET)
+            .for_each(|it| self.unsubscribe(it));
+        self.barrier(sink).await
+    }
+
+    /// Reads until every request so far has its answer, or has lost it.
+    async fn barrier(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
+        self.unsubscribe(&[BARRIER.to_owned()]);
+        let (asked_at, mut pause) = (self.asked_at, BARRIER_PAUSE);
+        while !self.barriers.is_empty() || !self.subscribing.is_empty() {
+            self.receive(sink).await?;
+            if asked_at.max(self.moved_at).elapsed() >= ANSWER_LIMIT {
+                return Err(Reason::with_detail(ReasonWord::BatchTimeout, "no SUBACK or UNSUBACK"));
+            }
+            if !self.barriers.is_empty() && self.asked_at.max(self.value_at).elapsed() >= pause {
+                self.unsubscribe(&[BARRIER.to_owned()]);
+                pause *= 2;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads until no value has come for `quiet` and a round trip, or until `is_done`.
+    pub(super) async fn until_quiet(
+        &mut self,
+        quiet: Duration,
+        is_done: impl Fn(&Self) -> bool,
+        sink: &mut impl Sink,
+    ) -> Result<(), Reason> {
+        let began = Instant::now();
+        while !is_done(self) {
+            let last = self.value_at;
+            if last.max(began).elapsed() < quiet {
+                self.receive(sink).await?;
+                continue;
+            }
+            self.barrier(sink).await?;
+            if self.value_at == last {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles what comes within a moment.
+    async fn receive(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
+        let packets = tokio::time::timeout(CHECK_PERIOD, self.connection.receive(usize::MAX)).await;
+        let mut values = Vec::new();
+        for packet in packets.unwrap_or(Ok(Vec::new()))? {
+            match packet {
+                Packet::Answer { id, codes } => self.answered(id, &codes),
+                Packet::Publish(message, acknowledgement) => {
+                    acknowledgement.into_iter().for_each(|it| self.connection.acknowledge(it));
+                    match message {
+                        Ok(record) => values.extend(record.retain.then_some(*record)),
+                        Err(reason) => self.context.warn(reason),
+                    }
+                }
+                _ => {}
+            }
+        }
+        if self.connection.check()?.is_some_and(|progress| progress.delays(self.asked_at)) {
+            self.moved_at = Instant::now();
+        }
+        if !values.is_empty() {
+            values.iter().for_each(|value| _ = self.expected.remove(&*value.topic));
+            sink.take(values).await?;
+            (self.value_at, self.moved_at) = (Instant::now(), Instant::now());
+        }
+        Ok(())
+    }
+
+    fn answered(&mut self, id: NonZeroU16, codes: &[u8]) {
+        if let Some(position) = self.barriers.iter().position(|barrier| *barrier == id) {
+            self.has_dropped |= position > 0;
+            self.barriers.drain(..=position);
+        }
+        let codes = codes.iter().copied().chain(std::iter::repeat(0x80));
+        for (filter, code) in self.subscribing.remove(&id).into_iter().flatten().zip(codes) {
+            if code < 0x80 {
+                self.held.push(filter);
+            } else {
+                self.expected.remove(&filter);
+                self.refused.push((filter, code));
+            }
+        }
+    }
+}
+
+impl Drop for Reader<'_> {
+    fn drop(&mut self) {
+        self.connection.disconnect();
+    }
+}

@@ -1,0 +1,231 @@
+//! Makes a retained message equal on both sides, once it is known what the remote has.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use spanmq_link_protocol::crossing::{self, Trail};
+use spanmq_link_protocol::message::{MessageRecord, Qos, Sender};
+use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::retained::{Direction, Provenance, Repair, Value, repair};
+use spanmq_state::{Retained, Stamp};
+
+use crate::client::Login;
+use crate::context::LinkContext;
+use crate::store::Outbound;
+
+/// Topics between two turns of the thread's other tasks.
+const PORTION: usize = 128;
+
+/// The local value of a topic, or its deletion, with the time of the write.
+struct Ours {
+    record: MessageRecord,
+    came_over: Option<Arc<str>>,
+    provenance: Provenance,
+}
+
+/// A local topic, and the remote's value with the time of its write.
+type Theirs = (Arc<str>, Option<(MessageRecord, Option<u64>)>);
+
+/// The repairs of one comparison.
+pub(super) struct Repairs {
+    context: Arc<LinkContext>,
+    /// The local values before the remote was asked.
+    before: Retained,
+    pub(super) remote_retains: bool,
+    /// The local topics that were repaired.
+    pub(super) done: BTreeSet<Arc<str>>,
+}
+
+impl Repairs {
+    pub(super) fn new(context: Arc<LinkContext>) -> Self {
+        Self { context, before: Retained::default(), remote_retains: true, done: BTreeSet::new() }
+    }
+
+    /// To be called before each connection asks the remote.
+    pub(super) fn begin(&mut self) {
+        self.before = self.context.common.ports.cluster.get(|state| state.retained().clone());
+    }
+
+    /// The local topics where it matters if the remote has no value.
+    pub(super) async fn listed(&self) -> BTreeSet<Arc<str>> {
+        let (context, before, retains) =
+            (self.context.clone(), self.before.clone(), self.remote_retains);
+        tokio::task::spawn_blocking(move || listed(&context, &before, retains))
+            .await
+            .unwrap_or_default()
+    }
+
+    /// Whether the link receives a topic of the remote; with `only_synced`, also whether the local value
+    /// has come from there.
+    pub(super) fn is_from_remote(&self, topic: &str, only_synced: bool) -> bool {
+        let link = &self.context.link;
+        let Some(topic) = link.prefixes.inward(topic, Some(&link.topics)) else { return false };
+        let ours = || ours(&self.context, &self.before, &topic.into());
+        !only_synced || ours().is_some_and(|ours| ours.provenance == Provenance::ThisLink)
+    }
+
+    /// The remote has these values.
+    pub(super) async fn found(&mut self, values: Vec<MessageRecord>) -> Result<(), Reason> {
+        let LinkContext { link, common, .. } = &*self.context;
+        let entered = values.into_iter().filter_map(|mut record| {
+            let written_ms = Trail::of(&record).and_then(|trail| trail.written_ms);
+            // A value that was written here counts too.
+            Trail::default().put_on(&mut record);
+            let topic = match crossing::enter(link, &mut record, &common.registry.signature) {
+                Ok(()) => record.topic.clone(),
+                Err(_) => link.prefixes.inward(&record.topic, Some(link.send()?))?.into(),
+            };
+            Some((topic, Some((MessageRecord { qos: Qos::AtLeastOnce, ..record }, written_ms))))
+        });
+        self.repair(entered.collect()).await
+    }
+
+    /// The remote has no value for these topics of its own.
+    pub(super) async fn missing(&mut self, topics: &[String]) -> Result<(), Reason> {
+        let local = topics.iter().filter_map(|it| self.context.link.prefixes.inward(it, None));
+        self.repair(local.map(|topic| (topic.into(), None)).collect()).await
+    }
+
+    async fn repair(&mut self, topics: Vec<Theirs>) -> Result<(), Reason> {
+        let (context, before) = (&*self.context, &self.before);
+        // A write during the comparison is newer than anything that it has seen.
+        let stamp_now =
+            |topic: &str| context.common.ports.cluster.get(|now| now.retained().stamp(topic));
+        let mut topics =
+            topics.into_iter().filter(|(it, _)| stamp_now(it) == before.stamp(it)).peekable();
+        while topics.peek().is_some() {
+            let (mut taken, mut given) = (Vec::new(), Vec::new());
+            for (topic, theirs) in topics.by_ref().take(PORTION) {
+                let ours = ours(context, before, &topic);
+                let there = theirs.as_ref().map(|(record, written_ms)| Value {
+                    payload: &record.payload,
+                    written_ms: *written_ms,
+                });
+                let here = ours.as_ref().map(Ours::value);
+                match repair(&context.link, self.remote_retains, &topic, here, there) {
+                    Some(Repair::Take) => {
+                        taken.push(adopted(context, &topic, theirs, before.stamp(&topic)))
+                    }
+                    Some(Repair::Give) => given.extend(ours),
+                    None => continue,
+                }
+                self.done.insert(topic);
+            }
+            let count = (taken.len() + given.len()) as u64;
+            context.state.status.inbound.retained_synced.fetch_add(count, Ordering::Relaxed);
+            taken.iter().for_each(|record| super::crossed(context, &record.topic, Direction::In));
+            give(context, given).await;
+            context.deliver(taken).await?;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}
+
+fn listed(context: &LinkContext, retained: &Retained, remote_retains: bool) -> BTreeSet<Arc<str>> {
+    let link = &context.link;
+    let filters = [Some(&link.topics), link.send()].into_iter().flatten();
+    let topics = filters
+        .flat_map(|filters| link.prefixes.here(filters))
+        .flat_map(|filter| retained.page(&filter, 0, usize::MAX).0)
+        .map(|(topic, _)| topic.into());
+    let matters = |topic: &Arc<str>| {
+        let ours = ours(context, retained, topic);
+        repair(link, remote_retains, topic, ours.as_ref().map(Ours::value), None).is_some()
+    };
+    topics.filter(matters).collect()
+}
+
+impl Ours {
+    fn value(&self) -> (Value<'_>, Provenance) {
+        (
+            Value {
+                payload: &self.record.payload,
+                written_ms: Some(self.record.timestamp_ms.cast_unsigned()),
+            },
+            self.provenance,
+        )
+    }
+}
+
+fn ours(context: &LinkContext, retained: &Retained, topic: &Arc<str>) -> Option<Ours> {
+    let (stamp, name) = (retained.stamp(topic)?, context.link.name.as_str());
+    let (mut record, came_over) = match retained.get(topic) {
+        Some(stored) if stored.expiry_at_ms.is_some_and(|at| at <= spanmq_clock::wall_ms()) => {
+            return None;
+        }
+        Some(stored) => context.common.ports.cluster.decode(stored)?,
+        None => (deletion(context, topic), None),
+    };
+    if stamp.at_ms > 0 {
+        redate(&mut record, stamp.at_ms);
+    }
+    let is_transit = |link: &str| {
+        context.common.registry.get(link).is_some_and(|it| it.entry.read().config.transit)
+    };
+    let provenance = match came_over.as_deref() {
+        link if link == Some(name) || stamp.came_over(Some(name)) => Provenance::ThisLink,
+        Some(link) if is_transit(link) => Provenance::Here,
+        None if stamp.came_over(None) => Provenance::Here,
+        _ => Provenance::OtherLink,
+    };
+    Some(Ours { record, came_over, provenance })
+}
+
+fn deletion(context: &LinkContext, topic: &Arc<str>) -> MessageRecord {
+    MessageRecord {
+        id: rand::random(),
+        qos: Qos::AtLeastOnce,
+        from: Sender::Client(Login::publisher_id(&context.link)),
+        retain: true,
+        dup: false,
+        topic: topic.clone(),
+        payload: bytes::Bytes::new(),
+        timestamp_ms: 0,
+        publisher: Default::default(),
+        properties: Default::default(),
+    }
+}
+
+/// The remote's value, dated just late enough to replace ours: a later write may be on its way.
+fn adopted(
+    context: &LinkContext,
+    topic: &Arc<str>,
+    theirs: Option<(MessageRecord, Option<u64>)>,
+    ours: Option<Stamp>,
+) -> MessageRecord {
+    let (mut record, written_ms) = theirs.unwrap_or_else(|| (deletion(context, topic), Some(0)));
+    let written_ms = written_ms.unwrap_or(record.timestamp_ms.cast_unsigned());
+    redate(&mut record, written_ms.max(ours.map_or(0, |stamp| stamp.at_ms.saturating_add(1))));
+    record
+}
+
+/// Changes when a message was written, but not when it expires.
+fn redate(record: &mut MessageRecord, at_ms: u64) {
+    let left_s = record.ends_ms().map(|ends| ends.saturating_sub(at_ms).div_ceil(1_000));
+    record.properties.message_expiry_interval_s =
+        left_s.map(|s| u32::try_from(s).unwrap_or(u32::MAX));
+    record.timestamp_ms = i64::try_from(at_ms).unwrap_or(i64::MAX);
+}
+
+async fn give(context: &LinkContext, values: Vec<Ours>) {
+    if values.is_empty() {
+        return;
+    }
+    let (link, count): (Arc<str>, _) = (context.link.name.as_str().into(), values.len());
+    let outbound = move |Ours { record, came_over, .. }| Outbound {
+        links: [link.clone()].into(),
+        lane: 0,
+        record,
+        came_over,
+    };
+    let (tell, told) = tokio::sync::oneshot::channel();
+    context.common.store.append(
+        count,
+        Box::new(|all| all.extend(values.into_iter().map(outbound))),
+        Box::new(|kept| drop(tell.send(kept))),
+    );
+    // What a full buffer refuses is found again by the next comparison.
+    let _ = told.await;
+}
