@@ -12,7 +12,7 @@ use crate::report::{Numbers, Run};
 use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
-use crate::{boot, cluster, cut, listing, logins, logins_http, overseas, retained};
+use crate::{boot, cluster, cut, listing, logins, logins_http, overseas, retained, slow_line};
 
 /// Names and meanings, as shown by `bench list` and in the report.
 const WORKLOADS: &[(&str, &str)] = &[
@@ -39,6 +39,9 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("lwan0", "l0 over 150 ms of round trip that lose one packet in a thousand; needs root"),
     ("lwan1", "l1 the same way"),
     ("lwancut", "lcut the same way, silent; --cut-seconds says how long"),
+    ("lwan20k", "a backlog of --seconds over 20 kbit/s with 1.5 s of round trip; needs root"),
+    ("lwan256k", "the same over 256 kbit/s with 600 ms and 1 % loss"),
+    ("lwan10m", "the same over 10 Mbit/s with 100 ms"),
 ];
 
 /// Those of this module, and those of a cluster.
@@ -64,6 +67,9 @@ pub(crate) struct Options {
     /// How long lcut cuts it.
     #[arg(long, default_value_t = 3)]
     pub(crate) cut_seconds: u64,
+    /// Only the rows of lwan20k, lwan256k and lwan10m whose names contain this.
+    #[arg(long)]
+    pub(crate) carrier: Option<String>,
 }
 
 /// What `workload` is run with, ours first.
@@ -86,6 +92,12 @@ pub(crate) fn setups(
         "lwan0" | "lwan1" | "lwancut" => {
             let setups = [Some(Some(binary)), peer.then_some(None)];
             return setups.into_iter().flatten().map(|binary| Setup::Overseas { binary }).collect();
+        }
+        _ if slow_line::line(workload).is_some() => {
+            let all = slow_line::Carrier::all(&binary, peer).into_iter();
+            let is_chosen =
+                |name: String| options.carrier.as_ref().is_none_or(|it| name.contains(it));
+            return all.filter(|it| is_chosen(it.name())).map(Setup::SlowLine).collect();
         }
         _ if workload.starts_with('x') => {
             let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
@@ -122,6 +134,9 @@ pub(crate) fn run(
 ) -> anyhow::Result<Vec<Run>> {
     let named = |workload: String, numbers| Run { workload, setup: setup.name(), numbers };
     let one = |numbers| vec![named(workload.to_owned(), numbers)];
+    if let (Setup::SlowLine(carrier), Some(line)) = (setup, slow_line::line(workload)) {
+        return slow_line::run(line, carrier, version, length).map(one);
+    }
     match workload {
         "ret" => {
             let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };

@@ -99,14 +99,17 @@ impl Recipe {
 
     /// [`Recipe::mosquitto`] with a bridge that sends what matches `filter` to `remote`.
     pub(crate) fn mosquitto_bridge(filter: &str, remote: SocketAddr) -> Self {
-        let mut recipe = Self::mosquitto();
+        Self::mosquitto().bridged(filter, remote, 5)
+    }
+
+    /// Adds a bridge to the recipe of a mosquitto.
+    pub(crate) fn bridged(self, filter: &str, remote: SocketAddr, keepalive_s: u16) -> Self {
         let bridge = format!(
             "connection bench\naddress {remote}\ntopic {filter} out 1\ncleansession false\n\
              bridge_protocol_version mqttv50\nnotifications false\nrestart_timeout 1\n\
-             keepalive_interval 5\n"
+             keepalive_interval {keepalive_s}\n"
         );
-        recipe.config = recipe.config.map(|config| config + &bridge);
-        recipe
+        Self { config: self.config.map(|config| config + &bridge), ..self }
     }
 
     /// One SpanMQ node in `--dev`, with the window that the peer has.

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 
 use crate::clients::FILTER;
 use crate::event_loop::{Net, Outputs, Scenario};
-use crate::ocean::Ocean;
+use crate::ocean::{Line, Ocean};
 use crate::pair::{Pair, Setup};
 use crate::proxy::{Cut, Proxy};
 use crate::report::Numbers;
@@ -45,7 +45,7 @@ impl Way<'_> {
     fn cut(&self) -> anyhow::Result<()> {
         match self {
             Self::Proxies(proxies, cut) => proxies.iter().for_each(|proxy| proxy.cut(*cut)),
-            Self::Ocean => Ocean::cut(true)?,
+            Self::Ocean => Ocean::lose(Some(1))?,
         }
         Ok(())
     }
@@ -53,7 +53,7 @@ impl Way<'_> {
     fn heal(&self) -> anyhow::Result<()> {
         match self {
             Self::Proxies(proxies, _) => proxies.iter().for_each(Proxy::heal),
-            Self::Ocean => Ocean::cut(false)?,
+            Self::Ocean => Ocean::lose(Line::OCEAN.lost_of)?,
         }
         Ok(())
     }

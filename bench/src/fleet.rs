@@ -278,13 +278,20 @@ impl Fleet {
         servers: &[SocketAddr],
         topics: &[&str],
     ) -> anyhow::Result<()> {
+        self.link_with(remote, servers, json!({ "topics": topics }))
+    }
+
+    /// [`Fleet::link`] with any settings.
+    pub(crate) fn link_with(
+        &self,
+        remote: &str,
+        servers: &[SocketAddr],
+        mut body: Value,
+    ) -> anyhow::Result<()> {
         let servers: Vec<String> = servers.iter().map(SocketAddr::to_string).collect();
-        let body = json!({
-            "name": remote,
-            "server": servers.join(","),
-            "clientid": format!("clink-{}-", self.name),
-            "topics": topics,
-        });
+        body["name"] = remote.into();
+        body["server"] = servers.join(",").into();
+        body["clientid"] = format!("clink-{}-", self.name).into();
         let url = self.url("/cluster/links");
         let request = agent().post(url).header("authorization", authorization());
         let mut response = ocean::beside(self.host, || request.send_json(body))??;

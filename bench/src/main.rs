@@ -27,6 +27,7 @@ mod report;
 mod retained;
 mod scale;
 mod scenario;
+mod slow_line;
 mod steal;
 mod tls;
 mod train;

@@ -1,5 +1,5 @@
-//! lwan0, lwan1: two places in network namespaces of their own, with a wire between them that takes 75 ms
-//! each way and loses one packet in a thousand.
+//! The lwan workloads: two places in network namespaces of their own, with a wire between them that delays,
+//! loses and limits packets.
 //!
 //! A place is known by its loopback address, so nodes run there as everywhere (`--dev`).
 
@@ -18,17 +18,16 @@ use tempfile::TempDir;
 
 use crate::process::Process;
 
-/// One way.
-const DELAY_MS: u32 = 75;
-/// Of so many packets one is lost, each way.
-const LOST_OF: u32 = 1_000;
+/// A limited line queues two round trips of data, and at least 16 full packets.
+const QUEUE_BYTES_MIN: u32 = 24_000;
 const NEAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 1));
 const FAR: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 213, 0, 2));
 /// Set for the program that runs in a network of its own.
 const INSIDE: &str = "SPANMQ_BENCH_NETNS";
-const TOOLS: [(&str, &str); 5] = [
+const TOOLS: [(&str, &str); 6] = [
     ("unshare", "util-linux"),
     ("ip", "iproute2"),
+    ("tc", "iproute2"),
     ("nft", "nftables"),
     ("vde_switch", "vde2"),
     ("wirefilter", "vde2"),
@@ -36,6 +35,21 @@ const TOOLS: [(&str, &str); 5] = [
 
 /// The far namespace, and who keeps it.
 static BEYOND: Mutex<Option<(File, u32)>> = Mutex::new(None);
+
+/// The wire, which is the same both ways.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Line {
+    /// Counting all headers, from Ethernet's on.
+    pub(crate) kbit_per_s: Option<u32>,
+    pub(crate) round_trip_ms: u32,
+    /// Of so many packets one is lost.
+    pub(crate) lost_of: Option<u32>,
+}
+
+impl Line {
+    pub(crate) const OCEAN: Self =
+        Self { kbit_per_s: None, round_trip_ms: 150, lost_of: Some(1_000) };
+}
 
 /// Both places and the wire; dropped, all of it is gone.
 pub(crate) struct Ocean {
@@ -58,12 +72,12 @@ pub(crate) fn enter() -> anyhow::Result<()> {
         let found = Command::new("sh").args(["-c", "command -v \"$0\"", tool]).output()?;
         anyhow::ensure!(
             found.status.success(),
-            "lwan0 and lwan1 need `{tool}` (Debian: {package})"
+            "the lwan workloads need `{tool}` (Debian: {package})"
         );
     }
     anyhow::ensure!(
         nix::unistd::geteuid().is_root(),
-        "lwan0 and lwan1 need root, for network namespaces"
+        "the lwan workloads need root, for network namespaces"
     );
     let error = Command::new("unshare")
         .args(["--net", "sh", "-c", "ip link set lo up && exec \"$0\" \"$@\""])
@@ -75,7 +89,7 @@ pub(crate) fn enter() -> anyhow::Result<()> {
 }
 
 impl Ocean {
-    pub(crate) fn start() -> anyhow::Result<Self> {
+    pub(crate) fn start(line: Line) -> anyhow::Result<Self> {
         let dir = tempfile::tempdir()?;
         let at = |name: &str| dir.path().join(name);
         // Each ends when its input closes, also when this program is killed.
@@ -91,17 +105,31 @@ impl Ocean {
         }
         run(&format!("ip link set far0 netns {pid}"))?;
         *lock() = Some((File::open(format!("/proc/{pid}/ns/net"))?, pid));
-        land("near0", NEAR)?;
-        beside(FAR, || land("far0", FAR))??;
+        land("near0", NEAR, line)?;
+        beside(FAR, || land("far0", FAR, line))??;
         let (near, far) = (at("near"), at("far"));
-        let wire = format!("wirefilter -v {}:{} -d {DELAY_MS}", near.display(), far.display());
+        let delay_ms = line.round_trip_ms / 2;
+        let wire = format!("wirefilter -v {}:{} -d {delay_ms}", near.display(), far.display());
         processes.push(Process::start(&wire, &at("wire"))?);
         Ok(Self { near: NEAR, far: FAR, _processes: processes, _dir: dir })
     }
 
-    /// Nothing passes any more, and nobody is told; or all is as before.
-    pub(crate) fn cut(is_cut: bool) -> anyhow::Result<()> {
-        filter("near0", if is_cut { 1 } else { LOST_OF })
+    /// Changes the loss towards the near place. With 1, nothing passes and nobody is told.
+    pub(crate) fn lose(lost_of: Option<u32>) -> anyhow::Result<()> {
+        filter("near0", lost_of)
+    }
+
+    /// TCP connections that both places have opened so far.
+    pub(crate) fn connections_opened() -> anyhow::Result<u64> {
+        let opened = |place| {
+            let text = beside(place, || std::fs::read_to_string("/proc/thread-self/net/snmp"))??;
+            let mut rows = text.lines().filter(|row| row.starts_with("Tcp:"));
+            let (names, values) = rows.next().zip(rows.next()).context("no TCP counters")?;
+            let mut counters = names.split(' ').zip(values.split(' '));
+            let opened = counters.find(|(name, _)| *name == "ActiveOpens");
+            anyhow::Ok(opened.context("no count of connections")?.1.parse::<u64>()?)
+        };
+        Ok(opened(NEAR)? + opened(FAR)?)
     }
 }
 
@@ -141,7 +169,7 @@ pub(crate) fn command_at(place: IpAddr, command: &str) -> String {
 
 /// Gives the network that this thread is in its end of the wire. What is no address of its own must
 /// leave over the wire, though the kernel takes all of 127.0.0.0/8 for its own.
-fn land(device: &str, address: IpAddr) -> anyhow::Result<()> {
+fn land(device: &str, address: IpAddr, line: Line) -> anyhow::Result<()> {
     run("ip link set lo up")?;
     std::fs::write(format!("/proc/sys/net/ipv4/conf/{device}/route_localnet"), "1")?;
     run(
@@ -150,14 +178,24 @@ fn land(device: &str, address: IpAddr) -> anyhow::Result<()> {
     run("ip route flush table local exact 127.0.0.0/8")?;
     run(&format!("ip addr add {address}/24 dev {device}"))?;
     run(&format!("ip link set {device} up"))?;
-    filter(device, LOST_OF)
+    if let Some(rate) = line.kbit_per_s {
+        let limit = (rate * line.round_trip_ms / 4).max(QUEUE_BYTES_MIN);
+        // One full packet, or 10 ms of a faster line.
+        let burst = (rate * 10 / 8).max(1_600);
+        run(&format!(
+            "tc qdisc add dev {device} root tbf rate {rate}kbit burst {burst} limit {limit}"
+        ))?;
+    }
+    filter(device, line.lost_of)
 }
 
 /// Of `lost_of` packets that come in one is dropped.
-fn filter(device: &str, lost_of: u32) -> anyhow::Result<()> {
+fn filter(device: &str, lost_of: Option<u32>) -> anyhow::Result<()> {
+    let drop = lost_of.map(|of| format!("iifname {device} numgen random mod {of} < 1 drop"));
+    let drop = drop.unwrap_or_default();
     let rules = format!(
         "table inet ocean\ndelete table inet ocean\ntable inet ocean {{\nchain loss {{\n\
-         type filter hook input priority 0\niifname {device} numgen random mod {lost_of} < 1 drop\n\
+         type filter hook input priority 0\n{drop}\n\
          }}\n}}\n"
     );
     let mut nft = Command::new("nft").args(["-f", "-"]).stdin(Stdio::piped()).spawn()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::broker::{Broker, Recipe};
 use crate::fleet::Fleet;
-use crate::ocean::Ocean;
+use crate::ocean::{Line, Ocean};
 use crate::process::Watched;
 use crate::proxy::Proxy;
 
@@ -23,6 +23,8 @@ pub(crate) enum Setup {
     Bridge { everything: bool },
     /// Two linked nodes, or two mosquittos with a bridge, with an ocean between them.
     Overseas { binary: Option<String> },
+    /// A row of the tables of slow lines, which start their own places.
+    SlowLine(crate::slow_line::Carrier),
 }
 
 impl Setup {
@@ -38,6 +40,7 @@ impl Setup {
             Self::Bridge { everything: false } => "mosquitto bridge, exact filter".to_owned(),
             Self::Overseas { binary: Some(_) } => "SpanMQ link".to_owned(),
             Self::Overseas { binary: None } => "mosquitto bridge".to_owned(),
+            Self::SlowLine(carrier) => carrier.name(),
         }
     }
 }
@@ -106,19 +109,20 @@ impl Pair {
                 (Parts::Bridge(local, remote), from, to)
             }
             Setup::Overseas { binary: Some(binary) } => {
-                let Ocean { near, far, .. } = *ocean.insert(Ocean::start()?);
+                let Ocean { near, far, .. } = *ocean.insert(Ocean::start(Line::OCEAN)?);
                 let a = Fleet::start_at(binary, "bench-a", 1, near)?;
                 let b = Fleet::start_at(binary, "bench-b", 1, far)?;
                 linked(a, b, filter, |servers| Ok(servers.to_vec()))?
             }
             Setup::Overseas { binary: None } => {
-                let Ocean { near, far, .. } = *ocean.insert(Ocean::start()?);
+                let Ocean { near, far, .. } = *ocean.insert(Ocean::start(Line::OCEAN)?);
                 let remote = Broker::start_at(&Recipe::mosquitto(), far)?;
                 let bridge = Recipe::mosquitto_bridge(filter, remote.address);
                 let local = Broker::start_at(&bridge, near)?;
                 let (from, to) = (vec![local.address], vec![remote.address]);
                 (Parts::Bridge(local, remote), from, to)
             }
+            Setup::SlowLine(carrier) => anyhow::bail!("{} is no pair", carrier.name()),
         };
         Ok(Self { parts, from, to, proxies, _ocean: ocean })
     }

@@ -290,7 +290,7 @@ pub(crate) struct Probing {
     id: u16,
     /// By subscriber.
     heard: Vec<bool>,
-    first_subscriber: usize,
+    pub(crate) first_subscriber: usize,
 }
 
 impl Probing {

@@ -22,7 +22,8 @@ const LENGTH: Duration = Duration::from_secs(1);
 pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
     let recipes = [Recipe::spanmq(binary)];
     let (routes, cut) = (vec![100_000], Cut::Silent);
-    let options = across::Options { older: None, three: false, routes, cut, cut_seconds: 0 };
+    let options =
+        across::Options { older: None, three: false, routes, cut, cut_seconds: 0, carrier: None };
     for version in [Version::V311, Version::V5] {
         let (_, failures) = compare::run(&compare::select(&[])?, &recipes, 1, version, LENGTH);
         ensure!(failures.is_empty(), "these runs failed:\n{}", failures.join("\n"));

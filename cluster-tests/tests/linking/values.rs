@@ -48,6 +48,11 @@ fn what_expires_while_the_link_waits_does_not_cross() -> anyhow::Result<()> {
     std::thread::sleep(Duration::from_millis(1_100).saturating_sub(begun.elapsed()));
     a.nodes[0].rest().post("/cluster/links/link/b/resume", &json!({}))?.expect(200)?;
     assert_eq!(subscriber.payload()?, b"lasting");
+    // The remote drops an expired message too, so only the sender shows that it has not crossed.
+    let sent = |metrics: &serde_json::Value| {
+        metrics["forwarding"]["success"] == 1 && metrics["forwarding"]["dropped_expired"] == 1
+    };
+    cluster_tests::harness::links::metrics_become(&a.nodes[0], "b", sent)?;
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::brokers::{Foreign, Remote};
 use crate::*;
 
 /// Writes `topic=payload` one after the other, in different milliseconds.
-fn retain(port: u16, values: &[&str]) -> Result<()> {
+pub(crate) fn retain(port: u16, values: &[&str]) -> Result<()> {
     let mut client = client(port)?;
     for (topic, payload) in values.iter().filter_map(|value| value.split_once('=')) {
         ensure!(client.publish_retained(topic, payload.as_bytes(), 1)? < 0x80);
@@ -20,7 +20,7 @@ fn retain(port: u16, values: &[&str]) -> Result<()> {
 }
 
 /// Waits until a new subscriber gets exactly these retained messages.
-fn retains(port: u16, expected: &[&str]) -> Result<()> {
+pub(crate) fn retains(port: u16, expected: &[&str]) -> Result<()> {
     eventually(SETTLE, || {
         let (mut client, mut found) = (client(port)?, Vec::new());
         client.subscribe("#", 0)?;
@@ -36,7 +36,7 @@ fn retains(port: u16, expected: &[&str]) -> Result<()> {
 }
 
 /// Asks without subscribing.
-fn counts(cluster: &Cluster, count: usize) -> Result<()> {
+pub(crate) fn counts(cluster: &Cluster, count: usize) -> Result<()> {
     eventually(SETTLE, || {
         let found = cluster.nodes[0].rest().get("/retainer/messages?limit=10000")?.expect(200)?;
         let found = found["data"].as_array().map_or(0, Vec::len);

@@ -1,4 +1,5 @@
 use super::*;
+use crate::line::Progress;
 use crate::reason::ReasonWord;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -283,4 +284,42 @@ fn after_stop_nothing_is_sent() {
     assert!(rig.feed(Event::Stop).contains(&Command::Close));
     assert_eq!(rig.feed(Event::Available), []);
     assert_eq!(rig.after(60 * SECOND), []);
+}
+
+#[test]
+fn a_message_has_no_timeout_while_its_bytes_move() {
+    let (mut rig, _) = Rig::with(8, items(1..=2));
+    for _ in 0..600 {
+        rig.feed(Event::Progress(Progress { read_until: None }));
+        assert!(!rig.after(SECOND).contains(&Command::Close));
+    }
+    assert!(rig.after(WATCHDOG_MIN).contains(&Command::Close));
+}
+
+#[test]
+fn qos_0_succeeds_when_it_has_left_the_machine_and_fails_with_its_connection() {
+    let (mut rig, _) = Rig::with(8, (1..=3).map(|seq| item(seq, Qos::AtMostOnce)).collect());
+    assert_eq!(rig.forwarder.counters().success, 0);
+    rig.feed(Event::Departed(1));
+    rig.lose();
+    let counters = rig.forwarder.counters();
+    assert_eq!((counters.success, counters.failed), (1, 2));
+}
+
+#[test]
+fn a_message_is_given_up_only_if_the_remote_acknowledges_later_ones() {
+    let (mut rig, _) = Rig::with(8, items(1..=2));
+    for _ in 0..10 {
+        assert_eq!(settled(&rig.after(WATCHDOG_MIN)), []);
+        rig.now += 10 * SECOND;
+        rig.connect();
+    }
+    rig.ack(2, 0);
+    for _ in 1..SILENCES_MAX {
+        let commands = rig.after(WATCHDOG_MIN);
+        assert!(commands.iter().any(|it| matches!(it, Command::Unacknowledged { .. })));
+        rig.now += 10 * SECOND;
+        rig.connect();
+    }
+    assert_eq!(settled(&rig.after(WATCHDOG_MIN)), [(1, Outcome::Refused(UNACKNOWLEDGED))]);
 }

@@ -467,3 +467,14 @@ fn after_stop_nothing_happens_any_more() {
     }
     assert_eq!(rig.actor.next_deadline(), None);
 }
+
+#[test]
+fn a_handshake_has_no_timeout_while_bytes_move() {
+    let mut rig = Rig::new();
+    rig.handshake();
+    for _ in 0..600 {
+        rig.feed(Event::Progress(crate::line::Progress { read_until: None }));
+        assert!(!rig.after(SECOND).contains(&Command::Close));
+    }
+    assert!(rig.after(ANSWER_LIMIT).contains(&Command::Close));
+}

@@ -1,0 +1,112 @@
+//! A client subscribes to its response topic and publishes a request as soon as it has the SUBACK.
+
+use std::time::Duration;
+
+use cluster_tests::harness::Fault;
+use cluster_tests::harness::links::link_body;
+
+use crate::brokers::Foreign;
+use crate::*;
+
+const CLIENTS: usize = 40;
+const REQUESTS_EACH: usize = 25;
+const UNANNOUNCED: &str = "spanmq_subscribes_unannounced_total";
+
+/// Publishes to the topic that each request names, until one is empty.
+fn respond(mut responder: Client) -> Result<()> {
+    loop {
+        let topic = String::from_utf8(responder.received()?.payload)?;
+        if topic.is_empty() {
+            return Ok(());
+        }
+        responder.send_publish(&topic, b"reply", 0, false, &[])?;
+    }
+}
+
+/// Every second client has its session on another node than its connection.
+fn requester(local: &Cluster, name: &str, number: usize) -> Result<Client> {
+    let port = |number: usize| local.nodes[number % local.nodes.len()].mqtt_port();
+    let connect = Connect::new(name).persistent();
+    Client::connect(port(number), &connect)?.0.disconnect()?;
+    Ok(Client::connect(port(number + number % 2), &connect)?.0)
+}
+
+/// A thousand requests without delay, and a thousand with a round trip of 150 ms.
+fn all_are_answered(local: &Cluster, remote_port: u16, lines: &[FaultProxy]) -> Result<()> {
+    let mut responder = client(remote_port)?;
+    responder.subscribe("up/request", 0)?;
+    let responder = std::thread::spawn(|| respond(responder));
+    let ask = |name: String, number| -> Result<()> {
+        let mut client = requester(local, &name, number)?;
+        for request in 0..REQUESTS_EACH {
+            let topic = format!("down/{name}/{request}");
+            client.subscribe(&topic, 0)?;
+            client.send_publish("up/request", topic.as_bytes(), 1, false, &[])?;
+            // While one subscription replaces another, a reply may come twice.
+            while client.received().map_err(|it| it.context(topic.clone()))?.topic != topic {}
+            client.unsubscribe(&topic)?;
+        }
+        Ok(())
+    };
+    for delay in [0, 75].map(Duration::from_millis) {
+        lines.iter().for_each(|line| line.set(Fault { delay, ..Fault::default() }));
+        std::thread::scope(|scope| {
+            let name = |number| format!("{}-{number}", delay.as_millis());
+            let start = |number| scope.spawn(move || ask(name(number), number));
+            let clients: Vec<_> = (0..CLIENTS).map(start).collect();
+            clients.into_iter().try_for_each(|client| client.join().expect("no panic"))
+        })?;
+    }
+    publish(remote_port, "up/request", "")?;
+    responder.join().expect("no panic")
+}
+
+/// Links `local` for `down/#` and `remote` for `up/#`, each through a line of its own.
+fn cluster_link(local: &Cluster, remote: &Cluster) -> Result<[FaultProxy; 2]> {
+    let half = |from: &Cluster, to: &Cluster, topic| -> Result<FaultProxy> {
+        let (line, mut body) = (proxy(port(to))?, link_body(&from.name, to, &[topic]));
+        body["server"] = line.address().to_string().into();
+        create_link(from, &body)?;
+        Ok(line)
+    };
+    let lines = [half(local, remote, "down/#")?, half(remote, local, "up/#")?];
+    running(local, &remote.name)?;
+    running(remote, &local.name)?;
+    Ok(lines)
+}
+
+#[test]
+fn every_request_over_a_cluster_link_is_answered() -> Result<()> {
+    let (local, remote) = (Setup::default().start("site", 3)?, Setup::default().start(HUB, 2)?);
+    let lines = cluster_link(&local, &remote)?;
+    all_are_answered(&local, remote.nodes[1].mqtt_port(), &lines)
+}
+
+#[test]
+fn every_request_over_an_mqtt_link_to_mosquitto_is_answered() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("set_tcp_nodelay true", &[])? else { return Ok(()) };
+    let (local, line) = (Setup::default().start("site", 3)?, proxy(broker.port)?);
+    link(&local, line.address().port(), json!({}))?;
+    all_are_answered(&local, broker.port, &[line])
+}
+
+#[test]
+fn a_suback_waits_only_for_a_link_that_is_up_and_covers_its_filter() -> Result<()> {
+    let (local, remote) = (single("site")?, single(HUB)?);
+    let lines = cluster_link(&local, &remote)?;
+    let mut client = client(port(&local))?;
+    let mut waits_in_vain = |filter| -> Result<bool> {
+        let before = local.nodes[0].metric(UNANNOUNCED)?;
+        client.subscribe(filter, 1)?;
+        Ok(local.nodes[0].metric(UNANNOUNCED)? > before)
+    };
+    lines[0].set(Fault::partition());
+    assert!(waits_in_vain("down/1")?);
+    assert!(!waits_in_vain("elsewhere")?);
+    lines[0].set(Fault::reset());
+    link_becomes(&local, HUB, |link| link["status"] != "running")?;
+    eventually(SETTLE, || {
+        ensure!(!waits_in_vain("down/2")?, "the link is down, and still holds a SUBACK");
+        Ok(())
+    })
+}

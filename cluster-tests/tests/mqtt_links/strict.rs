@@ -1,0 +1,217 @@
+//! Remotes that echo, pace or limit. Each is a mosquitto behind a relay that changes its packets.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
+
+use cluster_tests::harness::Fault;
+
+use crate::brokers::{Foreign, Remote};
+use crate::retained::{counts, retain, retains};
+use crate::*;
+
+const CONNECT: u8 = 1;
+const PUBLISH: u8 = 3;
+const SUBSCRIBE: u8 = 8;
+const UNSUBSCRIBE: u8 = 10;
+
+/// Sees the type and body of each packet in one direction of one connection. False ends the connection.
+type Filter = Box<dyn FnMut(u8, &mut Vec<u8>) -> bool + Send>;
+
+fn passes() -> Filter {
+    Box::new(|_, _| true)
+}
+
+/// Returns the port of a relay to `broker`. `filters` makes those towards it and from it.
+fn relay(broker: &Foreign, filters: fn() -> (Filter, Filter)) -> Result<u16> {
+    let (listener, target) = (TcpListener::bind("127.0.0.1:0")?, broker.port);
+    let port = listener.local_addr()?.port();
+    std::thread::spawn(move || -> Result<()> {
+        loop {
+            let (link, _) = listener.accept()?;
+            let (broker, (towards, from)) = (TcpStream::connect(("127.0.0.1", target))?, filters());
+            for (input, output, mut filter) in
+                [(link.try_clone()?, broker.try_clone()?, towards), (broker, link, from)]
+            {
+                std::thread::spawn(move || {
+                    while let Ok(true) = pass_packet(&input, &output, &mut filter) {}
+                    [input, output].iter().for_each(|it| _ = it.shutdown(Shutdown::Both));
+                });
+            }
+        }
+    });
+    Ok(port)
+}
+
+fn pass_packet(mut input: &TcpStream, mut output: &TcpStream, filter: &mut Filter) -> Result<bool> {
+    let mut byte = || {
+        let mut byte = [0];
+        input.read_exact(&mut byte).map(|()| byte[0])
+    };
+    let (first, mut length) = (byte()?, 0);
+    for shift in [0, 7, 14, 21] {
+        let next = byte()?;
+        length |= usize::from(next & 0x7F) << shift;
+        if next < 0x80 {
+            break;
+        }
+    }
+    let (mut body, mut packet) = (vec![0; length], Vec::new());
+    input.read_exact(&mut body)?;
+    if !filter(first >> 4, &mut body) {
+        return Ok(false);
+    }
+    cluster_tests::client::frame(&mut packet, first, &body);
+    output.set_nodelay(true)?;
+    output.write_all(&packet)?;
+    Ok(true)
+}
+
+fn sync_ends(site: &Cluster, state: &str) -> Result<Value> {
+    link_becomes(site, HUB, |link| link["retained_sync"]["state"] == state)
+}
+
+fn store(port: u16, topics: impl Iterator<Item = String>) -> Result<()> {
+    let mut writer = client(port)?;
+    topics.map(|topic| writer.publish_retained(&topic, b"x", 1)).try_for_each(|it| it.map(drop))
+}
+
+#[test]
+fn a_remote_that_echoes_despite_the_bridge_bit_doubles_nothing() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let echoing = relay(&broker, || {
+        let clear_bit = |kind, body: &mut Vec<u8>| {
+            body.iter_mut().skip(6).take(1).filter(|_| kind == CONNECT).for_each(|it| *it &= 0x7F);
+            true
+        };
+        (Box::new(clear_bit), passes())
+    })?;
+    let both = json!({ "topics": ["t/#"], "send": ["t/#"], "mqtt": { "version": "3.1.1" } });
+    let site = site(echoing, both)?;
+    let (mut here, mut there) = (listener(port(&site), "t/#")?, listener(broker.port, "t/#")?);
+    for payload in ["1", "1", "2"] {
+        publish(port(&site), "t/a", payload)?;
+    }
+    hears(&mut there, &["t/a=1", "t/a=1", "t/a=2"])?;
+    publish(broker.port, "t/a", "from there")?;
+    hears(&mut here, &["t/a=1", "t/a=1", "t/a=2", "t/a=from there"])?;
+    assert_eq!(warns(&site, "remote_echoes")?["session"]["loop_prevention"], "echo_filter");
+    Ok(())
+}
+
+#[test]
+fn retained_sync_waits_for_a_remote_that_paces_its_values() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    store(broker.port, (0..300).map(|number| format!("down/{number}")))?;
+    let pacing = relay(&broker, || {
+        let mut count = 0;
+        let pause = move |kind, _: &mut Vec<u8>| {
+            count += usize::from(kind == PUBLISH);
+            if kind == PUBLISH && count % 100 == 1 {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            true
+        };
+        (passes(), Box::new(pause))
+    })?;
+    let site = site(pacing, json!({ "retained": "sync" }))?;
+    assert_eq!(sync_ends(&site, "complete")?["retained_sync"]["received"], 300);
+    counts(&site, 300)
+}
+
+#[test]
+fn retained_sync_keeps_what_it_got_from_a_connection_that_broke() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    store(broker.port, (0..300).map(|number| format!("down/{number}")))?;
+    let breaking = relay(&broker, || {
+        let mut count = 0;
+        let cut = move |kind, _: &mut Vec<u8>| {
+            count += usize::from(kind == PUBLISH);
+            count <= 200
+        };
+        (passes(), Box::new(cut))
+    })?;
+    let site = site(breaking, json!({ "retained": "sync" }))?;
+    sync_ends(&site, "incomplete")?;
+    counts(&site, 200)
+}
+
+/// The filters of a SUBSCRIBE or UNSUBSCRIBE of MQTT 3.1.1.
+fn filters(kind: u8, body: &[u8]) -> Vec<Vec<u8>> {
+    let mut rest = &body[2..];
+    std::iter::from_fn(|| {
+        let (length, after) = rest.split_first_chunk()?;
+        let (filter, after) = after.split_at(u16::from_be_bytes(*length).into());
+        rest = &after[usize::from(kind == SUBSCRIBE)..];
+        Some(filter.to_vec())
+    })
+    .collect()
+}
+
+/// As AWS IoT Core is documented: 50 subscriptions, and no retained messages for a wildcard.
+fn hosted_broker() -> (Filter, Filter) {
+    let mut held = BTreeSet::new();
+    let limit = move |kind, body: &mut Vec<u8>| {
+        if kind == SUBSCRIBE {
+            held.extend(filters(kind, body));
+            // The filter then matches nothing.
+            body.iter_mut().skip(2).filter(|it| **it == b'#').for_each(|it| *it = b'-');
+        } else if kind == UNSUBSCRIBE {
+            filters(kind, body).iter().for_each(|filter| _ = held.remove(filter));
+        }
+        held.len() <= 50
+    };
+    (Box::new(limit), passes())
+}
+
+#[test]
+fn retained_sync_adapts_to_a_quota_and_warns_of_unanswered_wildcards() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let site = single("site")?;
+    let topics = || (0..130).map(|number| format!("down/{number}"));
+    store(broker.port, topics())?;
+    let mut writer = client(port(&site))?;
+    topics().try_for_each(|topic| writer.publish_retained(&topic, b"old", 1).map(drop))?;
+    let sync = json!({ "retained": "sync", "mqtt": { "version": "3.1.1" } });
+    link(&site, relay(&broker, hosted_broker)?, sync)?;
+    warns(&site, "retained_wildcards_ignored")?;
+    assert_eq!(sync_ends(&site, "incomplete")?["retained_sync"]["repaired"], 130);
+    Ok(())
+}
+
+#[test]
+fn a_link_that_only_sends_restores_its_values_at_a_remote_that_starts_empty() -> Result<()> {
+    let Some(mut broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let site = single("site")?;
+    retain(port(&site), &["up/a=1", "up/b=2", "other=3"])?;
+    link(&site, broker.port, json!({ "topics": [], "retained": "sync" }))?;
+    retains(broker.port, &["up/a=1", "up/b=2"])?;
+    broker.stop()?;
+    broker.start()?;
+    retains(broker.port, &["up/a=1", "up/b=2"])
+}
+
+#[test]
+fn a_backlog_at_the_remote_comes_in_at_the_pace_of_a_subscriber() -> Result<()> {
+    const COUNT: usize = 3_000;
+    let config = "max_queued_messages 0\nmax_inflight_messages 0";
+    let Some(broker) = Foreign::mosquitto(config, &[])? else { return Ok(()) };
+    let line = proxy(broker.port)?;
+    let site = site(line.address().port(), json!({}))?;
+    let mut subscriber = listener(port(&site), "down/#")?;
+    subscribed(&site, 1)?;
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    let mut publisher = client(broker.port)?;
+    (0..COUNT).try_for_each(|it| publisher.publish("down/t", &it.to_be_bytes(), 1).map(drop))?;
+    line.heal();
+    for number in 0..COUNT {
+        assert_eq!(next(&mut subscriber)?.payload, number.to_be_bytes());
+        // 1 ms for each message, in few enough sleeps that a busy machine does not stretch them.
+        if number % 50 == 0 {
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    Ok(())
+}
