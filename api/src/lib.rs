@@ -10,6 +10,7 @@
 //! OpenAPI document are made; what is shown without a majority is marked.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod addresses;
 mod audit;
 mod auth;
 mod body;

@@ -6,6 +6,7 @@
 mod access;
 mod clients;
 mod homes;
+mod link_summary;
 mod links;
 mod messages;
 mod operations;
@@ -16,6 +17,7 @@ mod web;
 pub use access::*;
 pub use clients::*;
 pub use homes::*;
+pub use link_summary::LinkSummary;
 pub use links::*;
 pub use messages::*;
 pub use operations::*;

@@ -104,7 +104,8 @@ pub struct LinkView {
     pub paused: bool,
     /// Hidden counter of EMQX's configuration.
     pub ps_actor_incarnation: u64,
-    /// Words of the dialect.
+    /// `running`, `stalled`, `connecting`, `disconnected` or `stopped`; in EMQX's dialect `connected`,
+    /// `connecting` or `disconnected`. `inconsistent` if the nodes differ, or one does not answer.
     pub status: String,
     /// Per node.
     pub node_status: Vec<serde_json::Value>,
@@ -113,11 +114,25 @@ pub struct LinkView {
     /// Of an MQTT link that is connected: the node that runs it, and what the remote supports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<serde_json::Value>,
+    /// With `retained = sync`: the comparison that is under way, or else the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_sync: Option<RetainedSyncView>,
     /// What is dangerous or doubtful about the configuration, and what the nodes see that is not as
     /// it should be.
     pub warnings: Vec<LinkWarning>,
     /// Learnt from the remote, as in the metrics.
     pub routes: u64,
+}
+
+/// Progress of a comparison of retained messages.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RetainedSyncView {
+    /// `comparing`, `complete` or `incomplete`. A warning says why it is incomplete.
+    pub state: String,
+    /// Topics whose value the remote has sent.
+    pub received: u64,
+    /// Values that were stored or deleted here, or sent to the remote.
+    pub repaired: u64,
 }
 
 /// What is dangerous or doubtful.
@@ -275,6 +290,13 @@ pub struct LinkExplanation {
     pub wanted: Vec<String>,
     /// In words: why, or why not.
     pub because: String,
+    /// Of an enabled link that is not running, by the nodes that answer: `stalled`, `connecting`,
+    /// `waiting` (for its other half), `disconnected` or `inconsistent`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<String>,
+    /// The cause of that status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<LinkWarning>,
 }
 
 /// How far a test connection got.

@@ -162,6 +162,19 @@ pub struct ClusterInfo {
     /// Whether all members vote that are to. After nodes have joined or left this takes a moment, in
     /// which the cluster survives fewer failures: wait for it before you stop a node.
     pub settled: bool,
+    /// For `server` of a link that leads to this cluster.
+    #[serde(default)]
+    pub mqtt_addresses: MqttAddresses,
+}
+
+/// `HOST:PORT` of one MQTT listener of each member. A listener on all interfaces has the host of the
+/// node's name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MqttAddresses {
+    /// Without TLS.
+    pub tcp: Vec<String>,
+    /// With TLS.
+    pub tls: Vec<String>,
 }
 
 /// What can be changed of the cluster.

@@ -150,6 +150,7 @@ fn info(shared: &Shared) -> ClusterInfo {
         quorum: view.quorum,
         failures_tolerated: view.failures_tolerated,
         settled: view.settled,
+        mqtt_addresses: shared.node.get(crate::addresses::of_members),
     }
 }
 

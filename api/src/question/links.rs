@@ -246,7 +246,9 @@ fn explain(
         holder: speaker.map(|speaker| &speaker.principal),
         holder_prefix: speaker.map(|speaker| &*speaker.prefix),
     };
-    ReasonReport::of(reason, &context)
+    let report = ReasonReport::of(reason, &context);
+    let advice = node.get(|state| crate::addresses::fill_in(state, &report.advice));
+    ReasonReport { advice, ..report }
 }
 
 pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<LinkMetrics> {

@@ -318,9 +318,15 @@ fn explain_says_where_a_topic_goes_and_why() {
     learn(&rig, &["a/+"]);
     let yes = json!({
         "name": "eu", "forwarded": true, "matching": ["a/+"], "wanted": [],
-        "because": "the remote asked for it",
+        "because": "the remote asked for it; the link is down, so it is kept",
     });
-    assert_eq!(explain("a/1"), yes);
+    let mut told = explain("a/1");
+    // Nothing listens at the link's server, and its first attempt may still be under way.
+    let fields = told.as_object_mut().unwrap();
+    let status = fields.remove("status").unwrap();
+    assert!(status == "disconnected" || status == "connecting", "{status}");
+    fields.remove("reason");
+    assert_eq!(told, yes);
     let no = explain("t/1");
     assert_eq!((&no["forwarded"], &no["wanted"]), (&json!(false), &json!(["t/#"])));
     assert_eq!(no["because"], "no filter that the remote asked for matches");
@@ -338,6 +344,7 @@ fn explain_says_where_a_topic_goes_and_why() {
     http.put(EU, &off).expect(200);
     assert_eq!(explain("a/1")["because"], "the link is disabled here");
     assert_eq!(explain("a/1")["forwarded"], false);
+    assert_eq!(explain("a/1").get("status"), None);
 }
 
 #[test]

@@ -1,14 +1,17 @@
 //! What happens to a message of a topic: which local filters match, and what each link does with it.
 
 use actix_web::{HttpResponse, web};
-use spanmq_api_model::{ExplainQuery, Explanation, LinkExplanation};
+use serde_json::json;
+use spanmq_api_model::{ExplainQuery, Explanation, LinkExplanation, LinkSummary, LinkWarning};
 use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::status::{Dialect, NodeLinkState, PoolState, roll_up};
 use spanmq_link_protocol::topics::{may_cross, may_leave};
 use spanmq_state::{Link, State};
 use spanmq_topic::{TopicFilter, matches};
 
 use super::read;
 use crate::error::{ApiError, ApiResult};
+use crate::question::links::link_states;
 use crate::route_table::RouteTable;
 use crate::shared::Shared;
 
@@ -22,15 +25,21 @@ pub(super) async fn explain(
     let topic = query.into_inner().topic;
     spanmq_topic::check_name(&topic)
         .map_err(|error| ApiError::bad_request(format!("topic: {topic:?}: {error}")))?;
+    let links = read::all(&shared);
+    let names: Vec<_> = links.iter().map(|link| link.name.to_string()).collect();
     let mut parsed = Vec::new();
-    for link in &read::all(&shared) {
-        parsed.push((link.clone(), read::parsed(&shared, link)?));
+    for (link, nodes) in links.iter().zip(link_states(&*shared.node, &names).await) {
+        parsed.push((link.clone(), read::parsed(&shared, link)?, nodes));
     }
     let node = shared.node.clone();
     // All filters are looked at: beside the HTTP workers.
     let answer = web::block(move || {
         let table = RouteTable::of(&*node);
-        let links = parsed.iter().map(|(link, config)| one(&table.state, link, config, &topic));
+        let links = parsed.into_iter().map(|(link, config, nodes)| {
+            let explanation = one(&table.state, &link, &config, &topic, is_down(&nodes));
+            let (status, reason) = link.enable.then(|| trouble(nodes)).flatten().unzip();
+            LinkExplanation { status, reason: reason.flatten(), ..explanation }
+        });
         Explanation { local: local(&table, &topic), links: links.collect(), topic }
     });
     let answer = answer.await.map_err(|_| ApiError::internal("The routes cannot be read"))?;
@@ -48,7 +57,26 @@ fn sorted(filters: impl Iterator<Item = String>) -> Vec<String> {
     filters
 }
 
-fn one(state: &State, link: &Link, config: &LinkConfig, topic: &str) -> LinkExplanation {
+/// Whether none of the nodes that answer has its connections to the remote.
+fn is_down(nodes: &[NodeLinkState]) -> bool {
+    nodes.iter().flat_map(|node| &node.report).all(|report| report.pool != PoolState::Connected)
+}
+
+/// Status and reason of a link that is not running.
+fn trouble(nodes: Vec<NodeLinkState>) -> Option<(String, Option<LinkWarning>)> {
+    let link = json!(roll_up(nodes, Dialect::Guide));
+    let LinkSummary { status, reason, .. } = LinkSummary::of(&link);
+    let reason = reason.and_then(|reason| serde_json::from_value(reason.clone()).ok());
+    (status != "running").then(|| (status.to_owned(), reason))
+}
+
+fn one(
+    state: &State,
+    link: &Link,
+    config: &LinkConfig,
+    topic: &str,
+    is_down: bool,
+) -> LinkExplanation {
     let peer = state.remotes().peer(&link.name);
     let learnt = peer.into_iter().flat_map(|peer| peer.filters());
     let there = config.prefixes.outward(topic, None);
@@ -72,10 +100,12 @@ fn one(state: &State, link: &Link, config: &LinkConfig, topic: &str) -> LinkExpl
         () if there.is_none() => "it is not under the link's local_prefix",
         () if is_mqtt && matching.is_empty() => "no filter of send matches",
         () if is_mqtt && link.paused => "it matches send; the link is paused, so it is kept",
+        () if is_mqtt && is_down => "it matches send; the link is down, so it is kept",
         () if is_mqtt => "it matches send",
         () if peer.is_none() => "the remote has not told us any route yet",
         () if matching.is_empty() => "no filter that the remote asked for matches",
         () if link.paused => "the remote asked for it; the link is paused, so it is kept",
+        () if is_down => "the remote asked for it; the link is down, so it is kept",
         () if held => "the remote asked for it and is silent now, so it is kept",
         () => "the remote asked for it",
     };
@@ -87,5 +117,7 @@ fn one(state: &State, link: &Link, config: &LinkConfig, topic: &str) -> LinkExpl
         matching,
         wanted: wanted.map(|filter| filter.as_str().to_owned()).collect(),
         because: because.to_owned() + &renamed.unwrap_or_default(),
+        status: None,
+        reason: None,
     }
 }

@@ -52,7 +52,9 @@ fn view(shared: &Shared, link: &LinkConfig, report: ProbeReport) -> ProbeView {
         holder_prefix: None,
     };
     let reason = report.failed.map(|(_, _, reason)| reason);
-    let advice = reason.as_ref().map(|reason| reason.advice(&context).to_string());
+    let advice = reason.as_ref().map(|reason| {
+        shared.node.get(|state| crate::addresses::fill_in(state, &reason.advice(&context)))
+    });
     let text = |(reason, advice)| format!("{reason} {advice}");
     ProbeView {
         ok: reason.is_none(),

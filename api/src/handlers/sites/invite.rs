@@ -110,11 +110,8 @@ async fn terms(
 }
 
 fn own_addresses(state: &State, plaintext: bool) -> ApiResult<String> {
-    let scheme = if plaintext { "tcp://" } else { "tls://" };
-    let members = state.cluster().members();
-    let addresses: Vec<_> = members
-        .filter_map(|member| member.mqtt_addrs.iter().find_map(|url| url.strip_prefix(scheme)))
-        .collect();
+    let all = crate::addresses::of_members(state);
+    let addresses = if plaintext { all.tcp } else { all.tls };
     match (addresses.is_empty(), plaintext) {
         (false, _) => Ok(addresses.join(",")),
         (true, true) => Err(ApiError::bad_request("server: give the address that the site dials")),

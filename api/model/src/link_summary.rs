@@ -1,0 +1,134 @@
+//! The status of a link as people see it: that of the nodes that answer.
+//!
+//! The `status` of the REST API is EMQX's, and is `inconsistent` whenever a node is down. The
+//! web UI has the rules of this module in `dashboard/src/model/status.ts`.
+
+use serde_json::Value;
+
+const UNREACHABLE: &str = "node_unreachable";
+
+/// One link in one word, with its cause.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LinkSummary<'a> {
+    /// `running`, `stalled`, `connecting`, `waiting`, `disconnected` or `stopped`; `inconsistent` if
+    /// the nodes that answer disagree. A pause does not change it.
+    pub status: &'a str,
+    /// The first reason of a node that answers.
+    pub reason: Option<&'a Value>,
+    /// Names of the nodes that do not answer.
+    pub unreachable: Vec<&'a str>,
+}
+
+impl<'a> LinkSummary<'a> {
+    /// Reads a link object of either dialect, or a link of the event stream.
+    #[must_use]
+    pub fn of(link: &'a Value) -> Self {
+        let nodes = link["node_status"].as_array().into_iter().flatten();
+        let (silent, mut answering): (Vec<_>, Vec<_>) =
+            nodes.partition(|node| Self::code(&node["reason"]) == Some(UNREACHABLE));
+        if answering.is_empty() {
+            answering.push(link);
+        }
+        let words = answering.iter().map(|node| Self::of_node(node));
+        let status = words.reduce(|all, word| match (all, word) {
+            _ if all == word => all,
+            // Only the nodes that have a backlog can be stalled.
+            ("running", "stalled") | ("stalled", "running") => "stalled",
+            _ => "inconsistent",
+        });
+        Self {
+            status: status.unwrap_or_default(),
+            reason: answering.into_iter().map(|node| &node["reason"]).find(|it| !it.is_null()),
+            unreachable: silent.into_iter().filter_map(|node| node["node"].as_str()).collect(),
+        }
+    }
+
+    /// The word for one row of `node_status`; `unreachable` if the node does not answer.
+    #[must_use]
+    pub fn of_node(node: &Value) -> &str {
+        let status = match (node["status"].as_str(), node["replication_status"].as_str()) {
+            (Some("connected"), None | Some("online")) => "running",
+            (Some("connected"), Some("connecting" | "handshaking" | "bootstrapping")) => {
+                "connecting"
+            }
+            (Some("connected") | None, _) => "disconnected",
+            (Some(status), _) => status,
+        };
+        match (status, Self::code(&node["reason"])) {
+            (_, Some(UNREACHABLE)) => "unreachable",
+            (_, Some("disabled")) => "stopped",
+            ("running", Some("backlog_stalled")) => "stalled",
+            ("connecting" | "disconnected", Some("unknown_cluster")) => "waiting",
+            ("connecting", None | Some("starting" | "sync_overflow" | "paused")) => "connecting",
+            // A link that retries after a failure stays disconnected between its attempts.
+            ("connecting", _) => "disconnected",
+            _ => status,
+        }
+    }
+
+    /// The machine word of a reason. The event stream sends it without the texts.
+    #[must_use]
+    pub fn code(reason: &Value) -> Option<&str> {
+        reason.as_str().or(reason["code"].as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn node(status: &str, replication: &str, code: Option<&str>) -> Value {
+        let reason = code.map(|code| json!({ "code": code }));
+        json!({ "node": "n", "status": status, "replication_status": replication, "reason": reason })
+    }
+
+    fn link(nodes: &[&Value]) -> Value {
+        json!({ "status": "inconsistent", "reason": nodes[0]["reason"], "node_status": nodes })
+    }
+
+    #[test]
+    fn both_dialects_give_the_same_word() {
+        for (emqx, guide, replication, code, word) in [
+            ("connected", "running", "online", None, "running"),
+            ("connected", "running", "online", Some("paused"), "running"),
+            ("connected", "stalled", "online", Some("backlog_stalled"), "stalled"),
+            ("connected", "connecting", "bootstrapping", None, "connecting"),
+            ("connected", "disconnected", "rejected", Some("acl_denied"), "disconnected"),
+            ("connected", "disconnected", "rejected", Some("unknown_cluster"), "waiting"),
+            ("connecting", "connecting", "connecting", Some("starting"), "connecting"),
+            ("connecting", "connecting", "connecting", Some("connect_timeout"), "disconnected"),
+            ("disconnected", "stopped", "disabled", Some("disabled"), "stopped"),
+        ] {
+            for status in [emqx, guide] {
+                assert_eq!(
+                    LinkSummary::of_node(&node(status, replication, code)),
+                    word,
+                    "{code:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_unreachable_node_changes_neither_status_nor_reason() {
+        let silent = node("inconsistent", "inconsistent", Some(UNREACHABLE));
+        let working = link(&[&silent, &node("running", "online", None)]);
+        let expected = LinkSummary { status: "running", reason: None, unreachable: vec!["n"] };
+        assert_eq!(LinkSummary::of(&working), expected);
+        let down = link(&[&silent, &node("disconnected", "disconnected", Some("banned"))]);
+        let summary = LinkSummary::of(&down);
+        assert_eq!(summary.status, "disconnected");
+        assert_eq!(summary.reason.and_then(LinkSummary::code), Some("banned"));
+    }
+
+    #[test]
+    fn nodes_that_disagree_are_inconsistent_unless_one_is_only_stalled() {
+        let running = node("running", "online", None);
+        let stalled = node("stalled", "online", Some("backlog_stalled"));
+        let down = node("disconnected", "online", None);
+        assert_eq!(LinkSummary::of(&link(&[&running, &stalled, &running])).status, "stalled");
+        assert_eq!(LinkSummary::of(&link(&[&running, &down, &stalled])).status, "inconsistent");
+    }
+}
