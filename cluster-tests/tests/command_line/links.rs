@@ -237,7 +237,7 @@ fn a_watch_ends_with_whoever_reads_it_though_nothing_changes() -> anyhow::Result
 }
 
 /// A folder with contexts `east` and `west`.
-fn contexts(home: &Path, east: &Node, west: &Node) -> anyhow::Result<()> {
+pub(crate) fn contexts(home: &Path, east: &Node, west: &Node) -> anyhow::Result<()> {
     let home = home.to_string_lossy();
     let env = [("HOME", &*home), ("SPANMQ_API_SECRET", API_SECRET)];
     for (name, node) in [("east", east), ("west", west)] {
@@ -264,7 +264,10 @@ fn both_sides_are_made_at_once_or_not_at_all_and_watched() -> anyhow::Result<()>
     let (_, refused) = command(&[&base[..], &sides, &bad].concat(), &env, b"", 1)?;
     assert!(refused.contains("nothing was changed") && refused.contains("a/#/b"), "{refused}");
     on_node(east, &["link", "show", "w"], 3)?;
-    command(&[&base[..], &sides[..2]].concat(), &env, b"", 2)?;
+    let (_, refused) = command(&[&base[..], &sides[..2], &["--tls"]].concat(), &env, b"", 2)?;
+    assert!(refused.contains("does not inherit TLS"), "{refused}");
+    let (_, refused) = command(&[&base[..], &sides[2..], &["--tls"]].concat(), &env, b"", 2)?;
+    assert!(refused.contains("w announces no addresses"), "{refused}");
     let same = ["link", "add", "--both", "east", "east", "--topic", "t/#"];
     command(&[&same[..], &sides].concat(), &env, b"", 2)?;
 

@@ -6,6 +6,8 @@ mod basics;
 mod demo;
 mod doctor;
 mod documents;
+mod link_addresses;
+mod link_status;
 mod links;
 mod mqtt;
 mod suite_command;

@@ -42,6 +42,7 @@ use commands::users::{UsersArgs, run_users};
 use commands::version::{VersionArgs, run_version};
 pub use exit::Exit;
 pub use mqtt::Connection as MqttConnection;
+pub use spanmq_api_model::LinkSummary;
 pub use terminal::failure::Failure;
 pub use terminal::out::fail;
 

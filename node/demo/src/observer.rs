@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::Value;
+use spanmq_cli::LinkSummary;
 
 use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::model::{ClusterView, Event};
@@ -40,7 +41,7 @@ fn look(rest: &Rest, cluster: usize) -> anyhow::Result<ClusterView> {
 
 fn view(nodes: &Value, link: &Value) -> ClusterView {
     let mut view = ClusterView {
-        link: link["status"].as_str().unwrap_or("?").to_owned(),
+        link: LinkSummary::of(link).status.to_owned(),
         routes: link["routes"].as_u64().unwrap_or(0),
         ..ClusterView::default()
     };

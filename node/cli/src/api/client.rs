@@ -43,6 +43,11 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Whether the node is reached at a loopback address.
+    pub(crate) fn is_local(&self) -> bool {
+        reach(&self.base).is_ok_and(|way| way.stays_here)
+    }
+
     /// Logs in where the arguments or the context name a user.
     ///
     /// # Errors
@@ -251,14 +256,18 @@ fn reach(base: &str) -> Result<Reach, Failure> {
         );
         return Err(Failure::new(Exit::Usage, what));
     };
-    let host = rest.split('/').next().unwrap_or_default();
-    let host = match host.rsplit_once(':') {
+    let stays_here = is_loopback(rest.split('/').next().unwrap_or_default());
+    Ok(Reach { encrypted: scheme == "https", stays_here })
+}
+
+/// Whether `HOST[:PORT]` names the machine that dials it.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    let host = match address.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
+        _ => address,
     };
     let ip = host.trim_start_matches('[').trim_end_matches(']').parse::<std::net::IpAddr>();
-    let stays_here = host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback());
-    Ok(Reach { encrypted: scheme == "https", stays_here })
+    host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
 }
 
 /// A name as one segment of a path.
@@ -302,7 +311,7 @@ fn waiting(seen: &Answer, until: Instant) -> String {
     let left = until.saturating_duration_since(Instant::now()).as_secs();
     let seen = match seen {
         Ok(seen) => match (seen["status"].as_str(), seen["nodes"].as_array()) {
-            (Some(status), _) => format!("it is {status}"),
+            (Some(_), _) => format!("it is {}", spanmq_api_model::LinkSummary::of(seen).status),
             (None, Some(nodes)) => {
                 let runs = nodes.iter().filter(|node| node["node_status"] == "running").count();
                 format!("{runs} of {} nodes run", nodes.len())

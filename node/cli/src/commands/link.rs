@@ -13,6 +13,7 @@ pub(crate) mod watch;
 use std::path::PathBuf;
 
 use sites::{AcceptArgs, InviteArgs, RevokeArgs, SitesArgs};
+use spanmq_api_model::LinkSummary;
 
 use crate::api::remote::RemoteArgs;
 
@@ -51,7 +52,7 @@ pub(crate) enum LinkCommand {
     Revoke(RevokeArgs),
 }
 
-/// Lists links with their status.
+/// Lists links with their status on the nodes that answer.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -59,12 +60,23 @@ Examples:
   spanmq link ls -o json")]
 pub(crate) struct LsArgs {}
 
-/// What `--wait` waits for: the status that the whole link has.
+/// What `--wait` waits for: the status of the link on all nodes that answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum WaitFor {
     Running,
     Disconnected,
     Stopped,
+}
+
+impl WaitFor {
+    fn is_met_by(self, link: &serde_json::Value) -> bool {
+        matches!(
+            (self, LinkSummary::of(link).status),
+            (Self::Running, "running")
+                | (Self::Disconnected, "disconnected" | "waiting")
+                | (Self::Stopped, "stopped")
+        )
+    }
 }
 
 /// Shows one link: settings, status per node, counters, and what to do if it does not run.
@@ -76,7 +88,7 @@ Examples:
 pub(crate) struct ShowArgs {
     /// Name of the link
     pub name: String,
-    /// Wait until the link has this status
+    /// Wait until the link has this status on all nodes that answer
     #[arg(long, value_name = "STATUS")]
     pub wait: Option<WaitFor>,
 }
@@ -84,7 +96,7 @@ pub(crate) struct ShowArgs {
 /// The settings of a link that have flags of their own.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Settings {
-    /// Address of an MQTT listener of the remote: HOST[:PORT], several separated by commas
+    /// Address of an MQTT listener of the remote: HOST[:PORT]; list all its nodes, separated by commas
     #[arg(long, value_name = "ADDR")]
     pub server: Option<String>,
     /// Topic filter that this cluster wants to receive; may be repeated
@@ -170,17 +182,19 @@ fn inbound(text: &str) -> Result<Inbound, String> {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  spanmq link add eu-west --server mqtt.eu.example:1883 --topic 'global/#' --clientid clink-us-east-
+  spanmq link add eu-west --server n1.eu.example,n2.eu.example,n3.eu.example --topic 'global/#'
   spanmq link add eu-west -f eu-west.json
   spanmq link add cloud --protocol mqtt --server broker.example --topic 'cmd/#' --send 'data/#'
-  spanmq link add --both us eu --server eu.example:1883 --server-back us.example:1883 --topic 'g/#'")]
+  spanmq link add --both us eu --topic 'g/#'   each side dials all members of the other
+  spanmq link add --both us eu --server lb.eu.example --server-back lb.us.example --topic 'g/#'")]
 pub(crate) struct AddArgs {
     /// Name of the remote cluster, as it calls itself
     #[arg(required_unless_present = "both", conflicts_with = "both")]
     pub name: Option<String>,
     #[command(flatten)]
     pub settings: Settings,
-    /// Contexts of two clusters: make the link on the first and its counterpart on the second
+    /// Contexts of two clusters: make the link on the first and its counterpart on the second.
+    /// --server defaults to the addresses of all members of the second
     #[arg(
         long,
         num_args = 2,
@@ -189,7 +203,7 @@ pub(crate) struct AddArgs {
         help_heading = "Both sides"
     )]
     pub both: Vec<String>,
-    /// Address of the first cluster, as the second one dials it
+    /// Addresses of the first cluster, as the second one dials it [default: those of its members]
     #[arg(long, value_name = "ADDR", requires = "both", help_heading = "Both sides")]
     pub server_back: Option<String>,
     /// Topic filter that the second cluster wants [default: those of --topic]

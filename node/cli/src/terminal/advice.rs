@@ -22,6 +22,7 @@ pub(crate) fn for_link(name: &str, code: &str, advice: &str) -> Option<Vec<Strin
         "tls_client_certificate" => edit(&["--certfile", "FILE", "--keyfile", "FILE"]),
         "login_refused" => edit(&["--username", "NAME", "--password-file", "FILE"]),
         "client_id_refused" | "clientid_conflict" => edit(&["--clientid", "PREFIX-"]),
+        "single_address" => edit(&["--server", "ADDR,ADDR,ADDR"]),
         "peer_not_bound" => {
             let wanted: Value = serde_json::from_str(advice.get(advice.find('{')?..)?).ok()?;
             let (key, value) = wanted.get("inbound")?.as_object()?.iter().next()?;
@@ -82,7 +83,7 @@ mod tests {
             parses(&command(&words)).unwrap();
             found += 1;
         }
-        assert_eq!(found, 9);
+        assert_eq!(found, 10);
     }
 
     fn sources(folder: &Path, into: &mut Vec<PathBuf>) {

@@ -1,12 +1,13 @@
 //! Carries out `spanmq link add --both`: a link and its counterpart on two clusters.
 
 use serde_json::{Map, Value, json};
+use spanmq_api_model::MqttAddresses;
 use spanmq_config::ClusterName;
 
 use super::settings::settings;
 use super::{AddArgs, Settings};
 use crate::Exit;
-use crate::api::client::{Client, segment};
+use crate::api::client::{Client, is_loopback, segment};
 use crate::api::contexts::Contexts;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::advice::command;
@@ -19,6 +20,7 @@ struct Side {
     context: String,
     client: Client,
     cluster: String,
+    addresses: MqttAddresses,
     link: Map<String, Value>,
 }
 
@@ -29,7 +31,10 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         let client = Client::for_links(&contexts.target(context)?, remote).map_err(at)?;
         let answer = client.get("/cluster").map_err(at)?;
         let cluster = answer["name"].as_str().ok_or_else(|| Failure::unexpected("/cluster"))?;
-        Ok(Side { context: context.clone(), client, cluster: cluster.to_owned(), link })
+        // A node before 0.3.0 does not list them.
+        let addresses =
+            serde_json::from_value(answer["mqtt_addresses"].clone()).unwrap_or_default();
+        Ok(Side { context: context.clone(), client, cluster: cluster.to_owned(), addresses, link })
     };
     let [a, b] = args.both.as_slice() else {
         return Err(Failure::new(Exit::Usage, "--both needs two contexts"));
@@ -38,7 +43,7 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
     if there.get("protocol").is_some_and(|protocol| protocol == "mqtt") {
         return Err(Failure::new(Exit::Usage, "an MQTT link has no counterpart; leave out --both"));
     }
-    let back = back(args)?;
+    let back = back(args, &there)?;
     let (mut a, mut b) = (open(a, there)?, open(b, back)?);
     if a.cluster == b.cluster {
         if a.cluster == ClusterName::DEFAULT {
@@ -48,8 +53,8 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
             format!("both contexts are the cluster {:?}; a link leads to another one", a.cluster);
         return Err(Failure::new(Exit::Usage, what));
     }
-    a.link.insert("name".to_owned(), json!(b.cluster));
-    b.link.insert("name".to_owned(), json!(a.cluster));
+    aim(&mut a, &b, "--server")?;
+    aim(&mut b, &a, "--server-back")?;
     for side in [&a, &b] {
         free(side)?;
     }
@@ -58,6 +63,8 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         Ok(second) => second,
         Err(failure) => return Err(undo(&a, &first, failure)),
     };
+    offer_all_addresses(&a, &b);
+    offer_all_addresses(&b, &a);
     if remote.output != Format::Table {
         let both = json!({ &a.context: first, &b.context: second });
         return Ok(out::document(&both, remote.output));
@@ -72,11 +79,10 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
 }
 
 /// The counterpart: what is not said of it is as on this side.
-fn back(args: &AddArgs) -> Result<Map<String, Value>, Failure> {
-    let server = args.server_back.as_ref().filter(|_| args.settings.server.is_some());
-    if server.is_none() && (args.file_back.is_none() || args.settings.file.is_none()) {
-        let what = "--both needs --server (the second cluster, as the first one dials it) and \
-                    --server-back (the first cluster, as the second one dials it)";
+fn back(args: &AddArgs, there: &Map<String, Value>) -> Result<Map<String, Value>, Failure> {
+    if uses_tls(there) && args.server_back.is_none() && args.file_back.is_none() {
+        let what = "the counterpart does not inherit TLS; give its settings with --file-back, or \
+                    an address without TLS with --server-back";
         return Err(Failure::new(Exit::Usage, what));
     }
     let mut topics = args.topics_back.clone();
@@ -90,6 +96,44 @@ fn back(args: &AddArgs) -> Result<Map<String, Value>, Failure> {
         retained: args.settings.retained.clone().filter(|_| args.file_back.is_none()),
         ..Settings::default()
     })
+}
+
+fn uses_tls(link: &Map<String, Value>) -> bool {
+    link.get("ssl").is_some_and(|ssl| ssl["enable"] == true)
+}
+
+/// The listeners of the members of `to` that fit the link of `from`.
+fn members<'a>(from: &Side, to: &'a Side) -> &'a [String] {
+    if uses_tls(&from.link) { &to.addresses.tls } else { &to.addresses.tcp }
+}
+
+/// Names the link of `from` after `to`. Without a server, it dials all members of `to`.
+fn aim(from: &mut Side, to: &Side, flag: &str) -> Result<(), Failure> {
+    from.link.insert("name".to_owned(), json!(to.cluster));
+    if from.link.contains_key("server") {
+        return Ok(());
+    }
+    let members = members(from, to);
+    let is_one_machine = from.client.is_local() && to.client.is_local();
+    if members.is_empty() || (!is_one_machine && members.iter().any(|it| is_loopback(it))) {
+        let what = format!(
+            "{} announces no addresses that {} can dial; give those of all its nodes with {flag}",
+            to.cluster, from.cluster
+        );
+        return Err(Failure::new(Exit::Usage, what));
+    }
+    from.link.insert("server".to_owned(), json!(members.join(",")));
+    Ok(())
+}
+
+/// Warns of a link to one member out of several. Any other address may be a load balancer.
+fn offer_all_addresses(from: &Side, to: &Side) {
+    let members = members(from, to);
+    if members.len() > 1 && members.iter().any(|member| from.link["server"] == *member) {
+        let (name, all) = (&to.cluster, members.join(","));
+        let edit = command(&["link", "edit", name, "--context", &from.context, "--server", &all]);
+        out::warning(None, format!("link {name} depends on one node; `{edit}` adds the others"));
+    }
 }
 
 /// Nothing is begun where one of them exists already.

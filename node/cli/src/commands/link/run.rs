@@ -1,6 +1,5 @@
 //! Carries out `spanmq link …`.
 
-use clap::ValueEnum as _;
 use serde_json::{Map, Value, json};
 use spanmq_config::ClusterName;
 use spanmq_link_protocol::config::edit;
@@ -8,7 +7,7 @@ use spanmq_link_protocol::config::edit;
 use super::apply::run_apply;
 use super::both::run_both;
 use super::settings::{from_file, from_flags, settings};
-use super::show::{explained, list, shown, warned};
+use super::show::{explained, list, shown, status, warned};
 use super::sites::{run_accept, run_invite, run_revoke, run_sites};
 use super::watch::run_watch;
 use super::{AddArgs, LinkArgs, LinkCommand, ShowArgs};
@@ -123,7 +122,7 @@ fn set_enabled(remote: &RemoteArgs, name: &str, enable: bool) -> Result<Exit, Fa
 fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     // The dialect whose status is one word: running, disconnected, …
     let look = |client: &Client| client.get(&format!("/cluster/links/{}", segment(&args.name)));
-    let Some(wanted) = args.wait.and_then(|wait| wait.to_possible_value()) else {
+    let Some(wanted) = args.wait else {
         let client = Client::new(remote)?;
         let link = look(&client)?;
         let printed = shown(&link, remote);
@@ -132,9 +131,9 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         }
         return Ok(printed);
     };
-    let (link, met) = wait_for(remote, look, |link| link["status"] == wanted.get_name())?;
+    let (link, met) = wait_for(remote, look, |link| wanted.is_met_by(link))?;
     let printed = shown(&link, remote);
-    let what = || format!("link {} is {}", args.name, cell(&link["status"]));
+    let what = || format!("link {} is {}", args.name, status(&link));
     if met { Ok(printed) } else { Err(Failure::new(Exit::ConditionNotMet, what())) }
 }
 

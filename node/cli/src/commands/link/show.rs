@@ -1,6 +1,7 @@
 //! Prints links.
 
 use serde_json::Value;
+use spanmq_api_model::LinkSummary;
 
 use crate::Exit;
 use crate::api::remote::RemoteArgs;
@@ -21,12 +22,13 @@ pub(crate) fn topics(link: &Value) -> String {
     topics.join(" ")
 }
 
-/// The one word of either dialect.
-fn status(link: &Value) -> String {
+/// The status by the nodes that answer, as in the web UI.
+pub(crate) fn status(link: &Value) -> String {
+    let word = printable(LinkSummary::of(link).status);
     match (link["enable"] == false, link["paused"] == true) {
         (true, _) => "disabled".to_owned(),
-        (false, true) => format!("{}, paused", cell(&link["status"])),
-        (false, false) => cell(&link["status"]),
+        (false, true) => format!("{word}, paused"),
+        (false, false) => word,
     }
 }
 
@@ -35,10 +37,21 @@ pub(crate) fn list(links: &Value, format: Format) -> Exit {
         return out::document(links, format);
     }
     let row = |link: &Value| {
-        let reason = link["reason"]["code"].as_str().unwrap_or_default().to_owned();
+        let reason = LinkSummary::of(link).reason.and_then(LinkSummary::code);
+        let reason = printable(reason.unwrap_or_default());
         vec![cell(&link["name"]), status(link), cell(&link["server"]), topics(link), reason]
     };
-    table(&["NAME", "STATUS", "SERVER", "TOPICS", "REASON"], items(links).iter().map(row))
+    let printed =
+        table(&["NAME", "STATUS", "SERVER", "TOPICS", "REASON"], items(links).iter().map(row));
+    // The same nodes are unreachable for every link.
+    for node in LinkSummary::of(&links[0]).unreachable {
+        let node = printable(node);
+        out::warning(
+            None,
+            format!("{node} does not answer; the status is that of the other nodes"),
+        );
+    }
+    printed
 }
 
 pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
@@ -61,7 +74,8 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
     );
     lines += &optional_lines(link);
     for node in items(&link["node_status"]) {
-        lines += &format!("  {:<20} {}", cell(&node["node"]), cell(&node["status"]));
+        lines +=
+            &format!("  {:<20} {}", cell(&node["node"]), printable(LinkSummary::of_node(node)));
         if let Some(message) = node["reason"]["message"].as_str() {
             lines += &format!("\n    why:    {}", printable(message));
             if let Some(advice) = node["reason"]["advice"].as_str().filter(|a| !a.is_empty()) {
@@ -81,7 +95,7 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
     printed
 }
 
-/// Settings that most links do not have, and the session of an MQTT link.
+/// Settings that most links do not have, the progress of retained sync, and the session of an MQTT link.
 fn optional_lines(link: &Value) -> String {
     let mut lines = String::new();
     for field in ["protocol", "send", "local_prefix", "remote_prefix", "retained", "transit"] {
@@ -91,6 +105,11 @@ fn optional_lines(link: &Value) -> String {
             value => cell(value),
         };
         lines += &format!("  {:<9} {text}\n", field.replace('_', " "));
+    }
+    if let Some(sync) = link.get("retained_sync") {
+        let [state, received, repaired] =
+            ["state", "received", "repaired"].map(|field| cell(&sync[field]));
+        lines += &format!("  sync      {state}, received: {received}, repaired: {repaired}\n");
     }
     if let Some(session) = link.get("session") {
         let [version, node, count] =
@@ -108,6 +127,12 @@ pub(crate) fn explained(answer: &Value, format: Format) -> Exit {
     for link in items(&answer["links"]) {
         let word = if link["forwarded"] == true { "forwarded" } else { "not forwarded" };
         lines += &format!("  {}: {word}: {}\n", cell(&link["name"]), cell(&link["because"]));
+        if let Some(status) = link["status"].as_str() {
+            lines += &format!("    status: {}\n", printable(status));
+        }
+        if let Some(message) = link["reason"]["message"].as_str() {
+            lines += &format!("    why:    {}\n", printable(message));
+        }
     }
     if items(&answer["links"]).is_empty() {
         lines += "  there is no link\n";

@@ -5,10 +5,11 @@ use std::io::{BufRead, BufReader, Read as _};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant, SystemTime};
 
-use clap::ValueEnum as _;
 use serde_json::{Value, json};
+use spanmq_api_model::LinkSummary;
 
-use super::WatchArgs;
+use super::show::status;
+use super::{WaitFor, WatchArgs};
 use crate::Exit;
 use crate::api::client::Client;
 use crate::api::remote::RemoteArgs;
@@ -70,11 +71,8 @@ fn follow(
                 return Ok(Some(Exit::Failed));
             }
         }
-        let until = args.until.and_then(|until| until.to_possible_value());
-        let so = |until: &clap::builder::PossibleValue| {
-            !told.is_empty() && told.values().all(|link| link["status"] == until.get_name())
-        };
-        if until.as_ref().is_some_and(so) {
+        let so = |until: WaitFor| !told.is_empty() && told.values().all(|it| until.is_met_by(it));
+        if args.until.is_some_and(so) {
             return Ok(Some(Exit::Ok));
         }
     }
@@ -143,16 +141,16 @@ fn line(link: &Value, format: Format) -> String {
             _ => format!("{link}\n"),
         };
     }
-    let mut text = format!("{now} {:<20} {}", cell(&link["name"]), cell(&link["status"]));
-    if link["paused"] == true {
-        text += ", paused";
-    }
-    if let Some(reason) = link["reason"].as_str() {
+    let mut text = format!("{now} {:<20} {}", cell(&link["name"]), status(link));
+    let summary = LinkSummary::of(link);
+    if let Some(reason) = summary.reason.and_then(LinkSummary::code) {
         text += &format!(" ({})", printable(reason));
     }
-    let status = &link["status"];
-    for node in items(&link["node_status"]).iter().filter(|node| node["status"] != *status) {
-        text += &format!("; {} {}", cell(&node["node"]), cell(&node["status"]));
+    for node in items(&link["node_status"]) {
+        let word = LinkSummary::of_node(node);
+        if word != summary.status {
+            text += &format!("; {} {}", cell(&node["node"]), printable(word));
+        }
     }
     text + "\n"
 }
