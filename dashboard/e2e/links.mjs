@@ -69,7 +69,7 @@ async function firstHalf({ page, A, B_MQTT }) {
   await toast("Created Successfully");
 }
 
-async function secondHalf({ page, westPage, B, A_MQTT, restA, shots }) {
+async function secondHalf({ page, westPage, B, A_MQTT, A2_MQTT, restA, shots }) {
   const [east, west] = [controls(page), controls(westPage)];
   step("one half is amber, and what it copies makes the other half");
   await east.see(".notice.warn", "west is reachable. Next: create its half");
@@ -89,7 +89,9 @@ async function secondHalf({ page, westPage, B, A_MQTT, restA, shots }) {
   await west.confirmed("Fill in the form");
   await west.button("Add topic").click();
   await west.fill({ "topics.0": "e2e/#" });
-  assert.equal(await west.field("server").inputValue(), A_MQTT);
+  const offered = (await west.field("server").inputValue()).split(",");
+  assert.equal(offered.length, (await restA("GET", "/cluster")).nodes.length);
+  assert.ok(offered.includes(A_MQTT) && offered.includes(A2_MQTT), offered.join());
   await west.button("Create").click();
   await west.see(".page-actions .tag", "Running");
   await westPage.goto("about:blank");

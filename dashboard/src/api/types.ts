@@ -52,6 +52,13 @@ export interface LinkSession {
   session_expiry_s?: number | null;
 }
 
+/** The comparison of retained messages that is under way, or else the last one. */
+export interface RetainedSync {
+  state: string;
+  received: number;
+  repaired: number;
+}
+
 /** R-4: the configuration, and the status of R-5 beside it. */
 export interface Link {
   name: string;
@@ -69,6 +76,7 @@ export interface Link {
   transit?: boolean;
   mqtt?: Record<string, unknown>;
   session?: LinkSession;
+  retained_sync?: RetainedSync;
   ssl?: SslJson;
   pool_size?: number;
   retry_interval?: string | number;
@@ -206,7 +214,8 @@ export interface Explain {
   topic: string;
   /** Filters with subscribers in this cluster. */
   local: string[];
-  links: { name: string; forwarded: boolean; matching: string[]; wanted: string[]; because: string }[];
+  /** `status` and `reason` are those of an enabled link that is not running. */
+  links: { name: string; forwarded: boolean; matching: string[]; wanted: string[]; because: string; status?: string; reason?: Reason }[];
 }
 
 /** GET /stats and /metrics: one row per node. */
@@ -226,6 +235,8 @@ export interface ClusterInfo {
   quorum?: boolean;
   failures_tolerated?: number;
   settled?: boolean;
+  /** One listener of each member, as HOST:PORT. */
+  mqtt_addresses?: { tcp: string[]; tls: string[] };
 }
 
 export interface NodeInfo {

@@ -163,6 +163,18 @@ export const REASONS: Record<string, Entry> = {
     en: ["The buffer of the link is full.", "Raise the buffer limit, or find out why the remote takes so long."],
     zh: ["该连接的缓存已满。", "请提高缓存上限，或查明远程集群处理缓慢的原因。"],
   },
+  backlog_not_shrinking: {
+    en: ["The backlog of the link does not shrink.", "See the detail for the cause. Send less over this link, or remove what limits it; otherwise the buffer fills up."],
+    zh: ["该连接积压的消息没有减少。", "原因见详情。请减少经该连接发送的消息，或消除瓶颈，否则缓存将被占满。"],
+  },
+  backlog_stalled: {
+    en: ["The link is connected, but the messages that wait do not move.", "Check the load, the disks and the log of the remote, and any proxy on the way."],
+    zh: ["连接已建立，但等待中的消息没有发出。", "请检查远程的负载、磁盘和日志，以及途经的代理。"],
+  },
+  single_address: {
+    en: ["The link has one address of a remote with several nodes, so it is down whenever that node is.", "List the addresses of all its nodes in server, separated by commas. If {server} is a load balancer, nothing needs to be done."],
+    zh: ["远程有多个节点，而该连接只有其中一个地址；该节点停机时连接就会中断。", "请在服务器地址中列出远程所有节点的地址，以逗号分隔。若 {server} 是负载均衡器，则无需处理。"],
+  },
   buffer_unusable: {
     en: ["The buffer of the link cannot be opened on this node; QoS 1 and 2 messages for it are refused.", "See the detail: mend or move away the folder that it names; the link tries again every second."],
     zh: ["本节点无法打开该连接的缓存，发往该连接的 QoS 1 和 2 消息会被拒绝。", "请根据详情修复或移走其中提到的目录，连接每秒会重试一次。"],
@@ -217,6 +229,14 @@ export const REASONS: Record<string, Entry> = {
     en: ["The remote refuses a message.", "Check the remote's access rules for the topics of send, its quotas and its size limit. If it cannot retain messages, set mqtt.retain = false."],
     zh: ["远程拒绝了消息。", "请检查远程的访问规则、配额和报文大小限制。若远程不支持保留消息，请关闭“发送保留标志”。"],
   },
+  publish_unacknowledged: {
+    en: ["The remote has received a message, and does not acknowledge it.", "Check the remote's access rules and limits for this topic: some brokers drop a message that they refuse without an answer."],
+    zh: ["远程已收到一条消息，但始终未确认。", "请检查远程对该主题的访问规则和限制：有些 Broker 会直接丢弃被拒绝的消息而不作应答。"],
+  },
+  remote_echoes: {
+    en: ["The remote accepts the bridge bit, but sends the link's own messages back. The link drops these copies.", "Use mqtt.version = 5.0 if the remote has it, or change topics or send so that no topic matches both."],
+    zh: ["远程接受了桥接标志，却仍回传该连接发出的消息。连接会丢弃这些副本。", "若远程支持，请将 MQTT 版本设为 5.0；或修改接收或发送主题，使两者互不重叠。"],
+  },
   inbound_unusable: {
     en: ["A message from the remote was too large or malformed, and was dropped.", "Raise mqtt.max_packet_size of this cluster, or correct the publisher at the remote."],
     zh: ["来自远程的消息过大或格式错误，已丢弃。", "请调大本集群的 mqtt.max_packet_size，或修正远程的发布者。"],
@@ -226,8 +246,8 @@ export const REASONS: Record<string, Entry> = {
     zh: ["远程拒绝了订阅，相应消息无法到达。", "请在远程的访问规则中放行，或缩小主题范围。若远程限制订阅数，请调低“最大订阅数”。"],
   },
   subscriptions_widened: {
-    en: ["More filters are wanted than the link may subscribe to. It uses whole filters of topics instead, so unwanted messages cross too.", "If that traffic matters, raise mqtt.max_subscriptions and the remote's limit, or narrow topics."],
-    zh: ["所需的过滤器超过了订阅数上限，连接改为订阅完整的主题过滤器，无人需要的消息也会传来。", "若在意这部分流量，请调高“最大订阅数”及远程的限制，或缩小主题范围。"],
+    en: ["The link may not subscribe to each filter that is wanted. It uses whole filters of topics instead, so unwanted messages cross too.", "If that traffic matters, narrow topics. Or see the detail, and raise mqtt.max_subscriptions and the remote's limit, or allow the filter there."],
+    zh: ["该连接无法逐个订阅所需的过滤器，改为订阅完整的主题过滤器，无人需要的消息也会传来。", "若在意这部分流量，请缩小主题范围；或根据详情调高“最大订阅数”及远程的限制，或在远程放行该过滤器。"],
   },
   qos_downgraded: {
     en: ["The remote grants only QoS 0, so messages can be lost when the connection breaks.", "Allow QoS 1 at the remote."],
@@ -250,8 +270,16 @@ export const REASONS: Record<string, Entry> = {
     zh: ["无论客户端 ID 是什么，远程只为该登录保留一个会话，第二个连接会挤掉本连接。", "若要同步保留消息或完整测试连接，请让远程使用客户端发送的 ID（mosquitto：use_username_as_clientid false）。"],
   },
   retained_sync_failed: {
-    en: ["The retained messages could not be compared with the remote's.", "The remote must let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."],
-    zh: ["无法与远程比对保留消息。", "远程须允许该用户以客户端 ID {clientid}:retained 连接并订阅这些主题。"],
+    en: ["The retained messages could not be compared with the remote's.", "See the detail. If the remote refuses the login or a subscription, let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."],
+    zh: ["无法与远程比对保留消息。", "请查看详情。若远程拒绝登录或订阅，请允许该用户以客户端 ID {clientid}:retained 连接并订阅这些主题。"],
+  },
+  retained_sync_incomplete: {
+    en: ["The remote has left out some of its retained messages, so values may be missing here.", "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split topics into narrower filters."],
+    zh: ["远程遗漏了部分保留消息，本集群可能缺少一些值。", "请将远程的队列上限调到高于其保留消息数（mosquitto：max_queued_messages），或把主题拆分为范围更小的过滤器。"],
+  },
+  retained_wildcards_ignored: {
+    en: ["The remote sends no retained messages for filters with wildcards, so only topics that are known here are synced.", "List the retained topics in topics by name."],
+    zh: ["远程不为含通配符的过滤器发送保留消息，因此只同步本集群已知的主题。", "请在接收主题中逐个列出保留消息的主题名。"],
   },
   retained_sync_limited: {
     en: ["The remote does not mark live messages as retained, so retained messages follow only at each comparison.", "Use a remote with MQTT 5, or lower links.resync_interval."],
@@ -331,10 +359,12 @@ export const BECAUSE: Record<string, string> = {
   "it is not under the link's local_prefix": "该主题不在连接的本地前缀之下。",
   "no filter of send matches": "发送主题均不匹配。",
   "it matches send; the link is paused, so it is kept": "匹配发送主题；连接已暂停，消息会被缓存。",
+  "it matches send; the link is down, so it is kept": "匹配发送主题；连接已断开，消息会被缓存。",
   "it matches send": "匹配发送主题。",
   "the remote has not told us any route yet": "远程集群尚未告知任何路由。",
   "no filter that the remote asked for matches": "远程集群请求的主题过滤器均不匹配。",
   "the remote asked for it; the link is paused, so it is kept": "远程集群需要此主题；连接已暂停，消息会被缓存。",
+  "the remote asked for it; the link is down, so it is kept": "远程集群需要此主题；连接已断开，消息会被缓存。",
   "the remote asked for it and is silent now, so it is kept": "远程集群需要此主题但目前没有响应，消息会被缓存。",
   "the remote asked for it": "远程集群需要此主题。",
 };

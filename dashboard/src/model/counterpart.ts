@@ -1,12 +1,21 @@
 /** The link that the other side needs, as JSON to paste there. */
-import type { Link } from "../api/types";
+import type { ClusterInfo, Link } from "../api/types";
 
 export const ADDRESS_PLACEHOLDER = "ADDRESS-OF-THIS-CLUSTER:1883";
 
-/** A guess at where the other side reaches us: a listener of the link's kind, at the host of this page. */
-export function ownAddress(listeners: Record<string, string>, tls: boolean, pageHost: string): string {
+const WILDCARD = /^(0\.0\.0\.0|\[::\])(?=:)/;
+const LOOPBACK = /^(127\.[\d.]+|\[::1\]|localhost)(?=:)/;
+
+/**
+ * A guess at where the other side reaches us: the addresses that the members announce. A single node
+ * offers its listener of the link's kind, at the host of this page.
+ */
+export function ownAddress(listeners: Record<string, string>, tls: boolean, pageHost: string, announced?: ClusterInfo["mqtt_addresses"]): string {
   const bound = Object.entries(listeners).find(([name]) => name.startsWith(tls ? "ssl:" : "tcp:"))?.[1];
-  return bound?.replace(/^(0\.0\.0\.0|\[::\])(?=:)/, pageHost) ?? ADDRESS_PLACEHOLDER;
+  const members = announced?.[tls ? "tls" : "tcp"] ?? [];
+  if (members.length < 2) return bound?.replace(WILDCARD, pageHost) ?? members[0] ?? ADDRESS_PLACEHOLDER;
+  // Members with a loopback host in their names share the machine that serves this page.
+  return members.map((member) => (WILDCARD.test(bound ?? "") ? member.replace(LOOPBACK, pageHost) : member)).join(",");
 }
 
 /**

@@ -184,6 +184,7 @@ const READ_ONLY = [
   "reason",
   "since",
   "session",
+  "retained_sync",
   "warnings",
   "revision",
   "paused",

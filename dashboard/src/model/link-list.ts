@@ -2,7 +2,7 @@
 import type { Link, Reason } from "../api/types";
 import { linkReason, linkWord, type GuideWord } from "./status";
 
-export const WORST_FIRST: readonly GuideWord[] = ["disconnected", "inconsistent", "waiting", "connecting", "paused", "running", "stopped"];
+export const WORST_FIRST: readonly GuideWord[] = ["disconnected", "inconsistent", "stalled", "waiting", "connecting", "paused", "running", "stopped"];
 /** Enabled links that are not running: those that the overview counts. */
 export const NOT_RUNNING = "not_running";
 

@@ -1,11 +1,11 @@
 /**
  * What a link's state is called and which colour it has. The same tables as the server's roll-up
  * (R-5, R-10): the dashboard reads the words of EMQX, which tell pool and replication apart, and
- * shows the words of the guide.
+ * shows the words of the guide. The command line has these rules in api/model/src/link_summary.rs.
  */
 import type { Link, NodeStatus, Reason } from "../api/types";
 
-export type GuideWord = "running" | "connecting" | "disconnected" | "stopped" | "inconsistent" | "waiting" | "paused" | "unreachable";
+export type GuideWord = "running" | "stalled" | "connecting" | "disconnected" | "stopped" | "inconsistent" | "waiting" | "paused" | "unreachable";
 export type Tone = "good" | "busy" | "bad" | "warn" | "off";
 
 const TONES: Record<string, Tone> = {
@@ -18,6 +18,7 @@ const TONES: Record<string, Tone> = {
   starting: "busy",
   disconnected: "bad",
   rejected: "bad",
+  stalled: "bad",
   inconsistent: "warn",
   stale: "warn",
   waiting: "warn",
@@ -36,6 +37,7 @@ const REASON_TONES: Record<string, Tone> = {
   disabled: "off",
   paused: "warn",
   node_unreachable: "warn",
+  backlog_not_shrinking: "warn",
   // The next step of a setup rather than a fault.
   unknown_cluster: "warn",
 };
@@ -53,14 +55,15 @@ export function byReason<T extends string>(state: T, reason: Reason | undefined)
 export function nodeWord(node: NodeStatus, enabled: boolean, paused = false): GuideWord {
   if (node.reason?.code === "node_unreachable") return "unreachable";
   const state = byReason(rolledUp(node, enabled), node.reason);
-  return paused && state === "running" ? "paused" : state;
+  if (state !== "running") return state;
+  return paused ? "paused" : node.reason?.code === "backlog_stalled" ? "stalled" : state;
 }
 
 function rolledUp(node: NodeStatus, enabled: boolean): GuideWord {
   const pool = node.status;
   if (pool === "inconsistent") return "inconsistent";
   if (!enabled || pool === "stopped") return "stopped";
-  if (pool === "running") return "running";
+  if (pool === "running" || pool === "stalled") return pool;
   if (pool !== "connected") return pool === "connecting" ? "connecting" : "disconnected";
   switch (node.replication_status) {
     case undefined:
@@ -85,7 +88,9 @@ export function linkWord(link: Link): GuideWord {
   }
   const words = nodes.map((node) => nodeWord(node, link.enable, link.paused));
   const first = words[0] ?? "disconnected";
-  return words.every((one) => one === first) ? first : "inconsistent";
+  if (words.every((one) => one === first)) return first;
+  // Only the nodes that have a backlog can be stalled.
+  return words.every((one) => one === "running" || one === "stalled") ? "stalled" : "inconsistent";
 }
 
 /** The nodes that answer; a silent one is told by itself, and not again with each link. */
@@ -131,7 +136,8 @@ export function directions(link: Link): Directions {
     return { out: { state: "stopped", tone: "off" }, in: { state: "stopped", tone: "off" } };
   }
   // Connections may be up while the remote has no link for them: nothing can be sent yet.
-  const out = link.paused ? "paused" : linkWord(link) === "waiting" ? "waiting" : agreed(link, (node) => node.status, link.status);
+  const whole = linkWord(link);
+  const out = link.paused ? "paused" : whole === "waiting" || whole === "stalled" ? whole : agreed(link, (node) => node.status, link.status);
   const inbound = agreed(link, (node) => node.replication_status, link.replication_status ?? link.status);
   // An empty list of topics is a choice, not a fault: such a link only sends.
   const receives = link.topics.length > 0;
@@ -184,7 +190,7 @@ export function health(
   if (down > 0 && ill > 0) return { tone: "bad", key: "health.both", params };
   if (down > 0) return { tone: "warn", key: "health.nodes", params };
   if (ill > 0) {
-    const hard = words.some((one) => one === "disconnected" || one === "inconsistent");
+    const hard = words.some((one) => one === "disconnected" || one === "inconsistent" || one === "stalled");
     return { tone: hard ? "bad" : words.includes("connecting") ? "busy" : "warn", key: "health.links", params };
   }
   return { tone: "good", key: words.length === 0 ? "health.good.nolinks" : "health.good", params };

@@ -2,9 +2,10 @@
 import { useEffect, useState } from "preact/hooks";
 import { api } from "../api/endpoints";
 import type { Explain, Route } from "../api/types";
-import { t } from "../i18n";
-import { because } from "../i18n/reasons";
+import { t, word } from "../i18n";
+import { because, tell } from "../i18n/reasons";
 import { topicProblem } from "../model/messages";
+import { toneOf } from "../model/status";
 import { at } from "../root";
 import { go, linkHref } from "../router";
 import { Card, Empty, Failure, PageHead } from "../ui/blocks";
@@ -135,10 +136,11 @@ function Answer({ found }: { found: Found }) {
           {links.slice(0, ROWS_MAX).map((row) => (
             <li key={row.name}>
               <p>
-                <Tag tone={row.forwarded ? "good" : "off"}>{t(row.forwarded ? "tester.carries" : "tester.not")}</Tag>{" "}
-                <a href={linkHref(row.name)}>{row.name}</a>
+                <Tag tone={row.forwarded ? (row.status ? "warn" : "good") : "off"}>{t(row.forwarded ? "tester.carries" : "tester.not")}</Tag>{" "}
+                <a href={linkHref(row.name)}>{row.name}</a> {row.status ? <Tag tone={toneOf(row.status)}>{word("state", row.status)}</Tag> : null}
               </p>
               <p class="soft">{because(row.because)}</p>
+              {row.reason ? <p class="soft">{tell(row.reason).sentence}</p> : null}
               <Filters filters={row.matching} />
             </li>
           ))}

@@ -91,6 +91,13 @@ test("every alarm of a node is translated, and those of links by their reason", 
   expect(sayAlarm({ name, message: "resource down: The link is starting." })).toBe("The link is starting.");
 });
 
+test("a backlog alarm is translated and keeps its figures", () => {
+  lang.value = "zh";
+  const said = sayAlarm({ name: "cluster_link_backlog:eu", message: "The backlog of the link does not shrink. (the line carries 2.5 kB/s)" });
+  lang.value = "en";
+  expect(said).toMatch(/^该连接积压.*2\.5 kB\/s/);
+});
+
 test("an alarm about full queues names them in each language", () => {
   const queues = [{ node: "n1@h", sessions: ["a", "b"], count: 5 }];
   const alarm = { name: "session_queue_full", message: "queues are full", details: { queues } };

@@ -21,6 +21,17 @@ test("the other side is never told to dial a wildcard address", () => {
   expect(ownAddress({}, false, "mq.example")).toBe(ADDRESS_PLACEHOLDER);
 });
 
+test("the other side is told the address of every member", () => {
+  const announced = { tcp: ["n1:1883", "n2:1883", "n3:1883"], tls: ["n1:8883", "n2:8883"] };
+  const listeners = { "ssl:a": "0.0.0.0:8883", "tcp:a": "0.0.0.0:1883" };
+  expect(ownAddress(listeners, false, "mq.example", announced)).toBe("n1:1883,n2:1883,n3:1883");
+  expect(ownAddress(listeners, true, "mq.example", announced)).toBe("n1:8883,n2:8883");
+  const oneMachine = { tcp: ["127.0.0.1:1883", "127.0.0.1:1884"], tls: ["127.0.0.1:8883"] };
+  expect(ownAddress(listeners, false, "mq.example", oneMachine)).toBe("mq.example:1883,mq.example:1884");
+  expect(ownAddress({ "tcp:a": "127.0.0.1:1883" }, false, "mq.example", oneMachine)).toBe("127.0.0.1:1883,127.0.0.1:1884");
+  expect(ownAddress(listeners, true, "mq.example", oneMachine)).toBe("mq.example:8883");
+});
+
 test("the advised rule is read from the advice", () => {
   expect(advisedRule('Add: {"inbound":{"username":"eu"}}')).toEqual({ field: "username", value: "eu" });
   expect(advisedRule("Nothing to paste.")).toBeUndefined();

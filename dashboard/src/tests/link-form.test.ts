@@ -117,6 +117,11 @@ test("advanced fields are told from the others", () => {
   for (const field of ["name", "server", "topics.0", "ssl.certfile", ""]) expect(isAdvanced(field)).toBe(false);
 });
 
+test("the progress of retained sync is not sent back", () => {
+  const syncing = { ...stored, retained_sync: { state: "comparing", received: 1, repaired: 0 } };
+  expect(toJson(toForm(syncing), syncing)).not.toHaveProperty("retained_sync");
+});
+
 test("the counterpart is named like this cluster and carries no secret", () => {
   const other = counterpart(stored, "us-east");
   expect(other).toMatchObject({ name: "us-east", clientid: "eu-west", topics: [], ssl: { enable: true } });

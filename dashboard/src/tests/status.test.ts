@@ -42,6 +42,21 @@ test("nodes that differ make the link inconsistent", () => {
   expect(linkWord(link({}))).toBe("running");
 });
 
+test("one stalled node makes the link stalled, in the sending direction", () => {
+  const stalled = { ...node("connected", "online"), reason: { code: "backlog_stalled", message: "" } };
+  const stuck = link({ node_status: [node("connected", "online"), stalled] });
+  expect(linkWord(stuck)).toBe("stalled");
+  expect(directions(stuck)).toEqual({ out: { state: "stalled", tone: "bad" }, in: { state: "online", tone: "good" } });
+  expect(health([], true, [stuck]).tone).toBe("bad");
+  expect(nodeWord(node("stalled", "online"), true)).toBe("stalled");
+  expect(linkWord(link({ node_status: [stalled, node("disconnected", "online")] }))).toBe("inconsistent");
+});
+
+test("backlog alarms name their link, and differ only in the detail", () => {
+  const alarm = (node: string, count: number) => ({ name: "cluster_link_backlog:eu", node, message: `The backlog of the link does not shrink. (${count} messages)` });
+  expect(causes([alarm("n1", 5), alarm("n2", 7)])).toMatchObject([{ links: ["eu"], nodes: ["n1", "n2"] }]);
+});
+
 test("each direction has its own state, and a link without topics only sends", () => {
   expect(directions(link({ replication_status: "rejected" }))).toEqual({
     out: { state: "connected", tone: "good" },

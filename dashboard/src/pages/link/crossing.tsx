@@ -66,6 +66,7 @@ export function CrossingFacts({ link }: { link: Link }) {
     ["form.local_prefix", link.local_prefix],
     ["form.remote_prefix", link.remote_prefix],
     ["form.retained", link.retained === "sync" && t("choice.true")],
+    ["sync.title", link.retained_sync && t("sync.progress", { ...link.retained_sync, state: word("choice.sync", link.retained_sync.state) })],
     ["form.transit", link.transit && t("choice.true")],
     ...(link.session ? sessionFacts(link.session) : []),
   ];

@@ -42,7 +42,7 @@ function whose(link: Link, reason: Reason): string {
 
 /** The one thing to copy; "Paste settings" on the other side takes it. */
 export function OtherHalf({ link }: { link: Link }) {
-  const server = ownAddress(about.value?.listeners ?? {}, link.ssl?.enable === true, location.hostname);
+  const server = ownAddress(about.value?.listeners ?? {}, link.ssl?.enable === true, location.hostname, cluster.value?.mqtt_addresses);
   const json = JSON.stringify(counterpart(link, cluster.value?.name ?? "", server));
   return (
     <>
