@@ -73,6 +73,7 @@ struct Ours {
 /// What the proxies did so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effect {
+    pub connections: u64,
     pub held: u64,
     pub resets: u64,
     pub bytes: u64,
@@ -368,6 +369,7 @@ impl Grid {
         let mut sum = Effect::default();
         for proxied in self.proxies.iter().filter(|p| chosen(p.way)) {
             let effects = &proxied.proxy.effects;
+            sum.connections += effects.connections.load(Ordering::Relaxed);
             sum.held += effects.held_pieces.load(Ordering::Relaxed);
             sum.resets += effects.resets.load(Ordering::Relaxed);
             sum.bytes += effects.bytes.load(Ordering::Relaxed);

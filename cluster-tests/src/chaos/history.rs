@@ -43,6 +43,8 @@ pub enum Op {
     LinkUpdate,
     LinkDelete,
     LinkRead,
+    /// A link opened a connection to `node`, at most `value.within_us` ago.
+    LinkDialed,
     /// A fault begins; `value` is the step of the plan, `key` its number.
     Fault,
     /// A fault ended; `value.effect` tells what it really did.
@@ -196,6 +198,15 @@ pub fn faults(history: &[Event]) -> Vec<(u64, u64, &Event)> {
     };
     let begun = history.iter().filter(|event| event.op == Op::Fault);
     begun.map(|event| (event.t_us, ended(event), event)).collect()
+}
+
+/// The connections that links opened between two times, as far as the observer can tell.
+pub fn dials(history: &[Event], from_us: u64, until_us: u64) -> impl Iterator<Item = &Event> {
+    history.iter().filter(move |event| {
+        event.op == Op::LinkDialed
+            && from_us <= event.t_us
+            && event.t_us.saturating_sub(event.number("within_us")) <= until_us
+    })
 }
 
 /// When a phase began.

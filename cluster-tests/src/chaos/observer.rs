@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::arena::Arena;
 use super::check;
+use super::grid::Way;
 use super::history::{Kind, Op};
 use super::workload::ping;
 use crate::client::Client;
@@ -16,10 +17,13 @@ use crate::client::Packet;
 /// Samples of Raft's state per node: ten a second would cost more than they show on two cores.
 const SAMPLE: Duration = Duration::from_millis(200);
 const ASK: Duration = Duration::from_millis(700);
+/// How often the connection counts of the link proxies are read.
+const DIAL_SAMPLE: Duration = Duration::from_millis(20);
 
-/// Samples Raft's state until the run ends, one thread per node.
+/// Samples Raft's state, one thread per node, and the connections of links until the run ends.
 pub(crate) fn sample(arena: &Arena) {
     thread::scope(|scope| {
+        scope.spawn(|| dials(arena));
         for place in 0..arena.grid.places.len() {
             scope.spawn(move || {
                 while !arena.done() {
@@ -32,6 +36,26 @@ pub(crate) fn sample(arena: &Arena) {
             });
         }
     });
+}
+
+/// Records when a link opens a connection, and to which node.
+fn dials(arena: &Arena) {
+    let mut counts = vec![0; arena.grid.places.len()];
+    let mut previous = Instant::now();
+    while !arena.done() {
+        let begun = Instant::now();
+        for (to, known) in counts.iter_mut().enumerate() {
+            let count = arena.grid.effect(|way| way == Way::Link { to }).connections;
+            if count > *known {
+                let within_us = u64::try_from(previous.elapsed().as_micros()).unwrap_or(u64::MAX);
+                let value = json!({"count": count - *known, "within_us": within_us});
+                note(arena, Op::LinkDialed, to, value);
+                *known = count;
+            }
+        }
+        previous = begun;
+        thread::sleep(DIAL_SAMPLE);
+    }
 }
 
 fn note(arena: &Arena, op: Op, place: usize, value: Value) {

@@ -247,3 +247,31 @@ fn what_is_published_while_there_is_no_link_is_not_claimed_and_all_else_is() {
         assert!(found.iter().all(|violation| violation.promise == Promise::P7));
     }
 }
+
+/// Two messages of `origin` reach `a/n1` in reverse order, at 30 and 40 ms. A link dials `node`.
+fn reordered(origin: &str, qos: u64, dialed_at: u64, node: &str) -> Vec<Promise> {
+    let mut history = subscribed();
+    history.extend(published(10, 1, qos, 0).map(|event| event.on(origin)));
+    history.extend(published(20, 2, qos, 0).map(|event| event.on(origin)));
+    history.extend([received(30, 2, qos), received(40, 1, qos)]);
+    let dial = json!({"count": 1, "within_us": 2_000});
+    history.push(event(dialed_at, Kind::State, "observer", Op::LinkDialed, "", dial).on(node));
+    history.sort_by_key(|event| event.t_us);
+    promises(&order::check(&history))
+}
+
+#[test]
+fn qos_0_may_be_reordered_by_a_new_link_connection() {
+    assert_eq!(reordered("b/n1", 0, 15, "a/n2"), []);
+    assert_eq!(reordered("b/n1", 0, 31, "a/n2"), [], "the observer sees it late");
+}
+
+#[test]
+fn a_new_link_connection_excuses_no_other_reordering() {
+    assert_eq!(reordered("b/n1", 0, 5, "a/n2"), [Promise::P7], "opened earlier");
+    assert_eq!(reordered("b/n1", 0, 35, "a/n2"), [Promise::P7], "opened later");
+    assert_eq!(reordered("b/n1", 1, 15, "a/n2"), [Promise::P7], "QoS 1");
+    assert_eq!(reordered("b/n1", 0, 15, "a/n1"), [Promise::P7], "a cluster of one");
+    assert_eq!(reordered("b/n1", 0, 15, "b/n2"), [Promise::P7], "the other direction");
+    assert_eq!(reordered("a/n1", 0, 15, "a/n2"), [Promise::P3], "no link crossed");
+}
