@@ -47,6 +47,9 @@ struct Args {
     /// Runs with new seeds for so long: 90s, 30m, 8h
     #[arg(long, value_name = "TIME", group = "what")]
     soak: Option<String>,
+    /// One run whose only fault is a limit of 20 kB/s on the links, for so long: 10s, 50s
+    #[arg(long, value_name = "TIME", group = "what", conflicts_with = "seed")]
+    slow_line: Option<String>,
     /// A plan.json of an earlier run
     #[arg(long, value_name = "FILE", group = "what")]
     plan: Option<PathBuf>,
@@ -124,7 +127,7 @@ Faults:
   N1  partition (leader alone, follower alone, bridge, all)   N10 wall clock jumps an hour (libfaketime)
   N2  one direction lost, clients unanswered                  N11 disk full, short writes, slow
   N3  half-open      N4 resets      N5 flapping               N12 power loss: what was not synced is gone
-  N6  latency, small pieces                                   N13 damaged Raft log
+  N6  latency, small pieces, slow links                       N13 damaged Raft log
   N7  lost packets (--netns)                                  N14 a member joins and leaves, leadership moves
   N8  kill -9 (one, leader, majority, all; torn tail)         N15 snapshot and log purge while a node is down
   N9  SIGSTOP, SIGCONT; a member applies late                 N16 link silent, reset, remote restarted, paused,
@@ -202,6 +205,10 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
     }
     // Said before a cluster is started, not after.
     binary()?;
+    if let Some(time) = &args.slow_line {
+        let plan = Plan::slow_line(u64::try_from(duration(time)?.as_millis())?);
+        return Ok(told(&runs(&[one(plan, &out)?])));
+    }
     let plan = |seed| match Plan::of_seed(seed, mode(args)) {
         plan if args.netns => plan.with_packet_loss(),
         plan => plan,
@@ -331,8 +338,8 @@ fn simulate(first: u64, time: Duration) -> Part {
 }
 
 fn one(plan: Plan, out: &Path) -> anyhow::Result<Done> {
-    let seed = plan.seed;
-    run(plan, &out.join(seed.to_string()), &teller(&format!("seed {seed}: ")))
+    let (seed, dir) = (plan.seed, out.join(plan.folder()));
+    run(plan, &dir, &teller(&format!("seed {seed}: ")))
         .with_context(|| format!("the run with seed {seed} could not be made"))
 }
 

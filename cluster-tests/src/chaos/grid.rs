@@ -75,6 +75,7 @@ struct Ours {
 pub struct Effect {
     pub connections: u64,
     pub held: u64,
+    pub paced: u64,
     pub resets: u64,
     pub bytes: u64,
 }
@@ -101,7 +102,7 @@ impl Grid {
         for (index, (cluster, _)) in names.iter().enumerate() {
             let peers = (0..names.len()).filter(|to| *to != index && names[*to].0 == *cluster);
             let ways = peers.map(|to| Way::Peer { from: index, to });
-            let own = [Way::Mqtt { to: index }, Way::Rest { to: index }, Way::Link { to: index }];
+            let own = [Way::Mqtt { to: index }, Way::Rest { to: index }];
             for way in ways.chain(own) {
                 let proxy = FaultProxy::unaimed()?;
                 grid.proxies.push(Proxied { way, proxy, faults: Mutex::default() });
@@ -177,11 +178,15 @@ impl Grid {
         let mqtt = *addresses.mqtt.get("tcp:default").context("a TCP listener")?;
         for proxied in &self.proxies {
             match proxied.way {
-                Way::Mqtt { to } | Way::Link { to } if to == me => proxied.proxy.aim(mqtt),
+                Way::Mqtt { to } if to == me => proxied.proxy.aim(mqtt),
                 Way::Rest { to } if to == me => proxied.proxy.aim(addresses.api),
                 _ => {}
             }
         }
+        // Large socket buffers would hide a bandwidth limit from the sender.
+        let proxy =
+            if plan.limits_bandwidth() { FaultProxy::line(mqtt) } else { FaultProxy::start(mqtt) }?;
+        self.proxies.push(Proxied { way: Way::Link { to: me }, proxy, faults: Mutex::default() });
         let name = format!("{cluster}/n{number}");
         let ours = Some(Ours { api: addresses.api, node: Mutex::new(node) });
         self.places.push(Place { name, cluster: cluster.to_owned(), ours });
@@ -371,6 +376,7 @@ impl Grid {
             let effects = &proxied.proxy.effects;
             sum.connections += effects.connections.load(Ordering::Relaxed);
             sum.held += effects.held_pieces.load(Ordering::Relaxed);
+            sum.paced += effects.paced_pieces.load(Ordering::Relaxed);
             sum.resets += effects.resets.load(Ordering::Relaxed);
             sum.bytes += effects.bytes.load(Ordering::Relaxed);
         }

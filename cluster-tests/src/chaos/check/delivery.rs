@@ -66,7 +66,7 @@ fn origin<'a>(message: &Message<'a>) -> &'a str {
 }
 
 /// What the workload `link` publishes.
-fn crosses(topic: &str) -> bool {
+pub(super) fn crosses(topic: &str) -> bool {
     topic.split('/').any(|level| level == "x")
 }
 

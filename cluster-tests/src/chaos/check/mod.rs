@@ -1,6 +1,7 @@
 //! The checkers: each is a pure function over a history and tells what breaks its promise.
 
 mod availability;
+mod bandwidth;
 mod config;
 mod coverage;
 mod delivery;
@@ -141,6 +142,7 @@ pub fn all(history: &[Event], plan: &Plan) -> Findings {
     let order = order::check(history);
     counts.order_breaks = order.len() as u64;
     found.extend(order);
+    found.extend(bandwidth::check(history));
     found.extend(retained::check(history));
     found.extend(routes::check(history));
     found.extend(config::check(history));

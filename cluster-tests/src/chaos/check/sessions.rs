@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::chaos::history::{Event, Kind, Op, Operation, Outcome, faults, operations};
+use crate::chaos::plan::BANDWIDTH;
 
 /// Publisher and number: no two messages share it.
 pub(crate) type MessageId<'a> = (&'a str, u64);
@@ -70,7 +71,7 @@ pub(crate) struct Session<'a> {
 pub(crate) struct Overview<'a> {
     pub(crate) sessions: BTreeMap<&'a str, Session<'a>>,
     pub(crate) messages: HashMap<MessageId<'a>, Message<'a>>,
-    /// Begin and end of each fault.
+    /// Begin and end of each fault that may break a connection.
     pub(crate) faults: Vec<(u64, u64)>,
     /// Those in which a process died and came back.
     pub(crate) restarts: Vec<(u64, u64)>,
@@ -80,14 +81,24 @@ pub(crate) struct Overview<'a> {
     pub(crate) disks: Vec<(u64, u64)>,
     /// Those in which there was no link between the clusters.
     pub(crate) unlinked: Vec<(u64, u64)>,
+    /// Begin and end of each bandwidth limit. These excuse nothing.
+    pub(crate) slow_lines: Vec<(u64, u64)>,
     /// A home of this cluster got a new server between these two times.
     pub(crate) moves: Vec<(&'a str, u64, u64)>,
 }
 
 impl<'a> Overview<'a> {
     pub(crate) fn of(history: &'a [Event]) -> Self {
-        let windows: Vec<(u64, u64)> =
-            faults(history).iter().map(|(from, until, _)| (*from, *until)).collect();
+        let those = |starts: &[&str]| -> Vec<(u64, u64)> {
+            let named = faults(history).into_iter().filter(|(_, _, event)| {
+                let name = event.value["fault"].as_str().unwrap_or_default();
+                starts.iter().any(|start| name.starts_with(start))
+            });
+            named.map(|(from, until, _)| (from, until)).collect()
+        };
+        let slow_lines = those(&[BANDWIDTH]);
+        let mut windows = those(&[""]);
+        windows.retain(|window| !slow_lines.contains(window));
         let mut sessions: BTreeMap<&str, Session<'_>> = BTreeMap::new();
         for event in history {
             sessions.entry(&event.proc).or_default().take(event, &windows);
@@ -100,13 +111,6 @@ impl<'a> Overview<'a> {
             let (qos, connection) = (invoke.number("qos"), invoke.number("c"));
             ((invoke.proc.as_str(), invoke.number("s")), Message { operation, qos, connection })
         });
-        let those = |starts: &[&str]| -> Vec<(u64, u64)> {
-            let named = faults(history).into_iter().filter(|(_, _, event)| {
-                let name = event.value["fault"].as_str().unwrap_or_default();
-                starts.iter().any(|start| name.starts_with(start))
-            });
-            named.map(|(from, until, _)| (from, until)).collect()
-        };
         let restarts = those(&["N8", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
         let stops = those(&["N8", "N9", "N11", "N12", "N13", "N15", "N16 link RemoteRestarts"]);
         let disks = those(&["N11"]);
@@ -119,6 +123,7 @@ impl<'a> Overview<'a> {
             stops,
             disks,
             unlinked,
+            slow_lines,
             moves: moves(history),
         }
     }

@@ -1,23 +1,49 @@
-//! What befalls the link from cluster `a` to `b` (N16).
+//! What befalls the link from cluster `a` to `b` (N16), and the bandwidth of all links (N6).
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Act, BACK_LIMIT, PROCESSES, told};
+use super::{Act, BACK_LIMIT, PROCESSES, details, told};
 use crate::chaos::grid::Way;
 use crate::chaos::history::Op;
 use crate::chaos::observer::links_run;
 use crate::chaos::plan::LinkFault;
 use crate::chaos::run::crossed;
+use crate::chaos::workload::publish_bulk;
 use crate::harness::{Answer, Fault, Rest, within};
 
 /// A change is answered when its link has settled.
 const REST_LIMIT: Duration = Duration::from_secs(12);
 const LINK: &str = "/cluster/links/link/b";
+/// Largest message that fills a line; below the default `mqtt.max_packet_size`.
+const BULK_BYTES_MAX: u64 = 900_000;
 
 impl Act<'_> {
+    /// Limits all links, and sends one message each way that needs nine tenths of the step to cross.
+    pub(super) fn bandwidth(&self, bytes_per_s: u32) {
+        let grid = &self.arena.grid;
+        let links = |way: Way| matches!(way, Way::Link { .. });
+        let before = grid.effect(links);
+        self.begin(&[]);
+        let begun = Instant::now();
+        grid.apply(self.number, Fault::bandwidth(bytes_per_s), links);
+        let capacity = u64::from(bytes_per_s).saturating_mul(self.step.for_ms) / 1_000;
+        let bytes = usize::try_from(BULK_BYTES_MAX.min(capacity / 10 * 9)).unwrap_or(0);
+        let sent = ["a", "b"].into_iter().try_for_each(|cluster| {
+            let name = format!("bulk-{cluster}-{}", self.number);
+            publish_bulk(self.arena, &name, cluster, bytes, BACK_LIMIT)
+        });
+        thread::sleep(self.time.saturating_sub(begun.elapsed()));
+        grid.lift(self.number);
+        let after = grid.effect(links);
+        let effective = sent.is_ok() && after.paced > before.paced;
+        let mut details = details(before, after);
+        details["bulk_sent"] = json!(told(sent.map_err(|error| format!("{error:#}"))));
+        self.end(effective, details);
+    }
+
     pub(super) fn link(&self, what: LinkFault) {
         let grid = &self.arena.grid;
         let Some(remote) = grid.in_cluster("b").first().copied() else {

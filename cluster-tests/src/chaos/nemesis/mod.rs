@@ -66,6 +66,7 @@ fn one(arena: &Arena, number: usize, step: &Step) {
             let fault = Fault { delay, slice_bytes: *slice_bytes, ..Fault::default() };
             act.net(*target, fault, false);
         }
+        Planned::Bandwidth { bytes_per_s } => act.bandwidth(*bytes_per_s),
         Planned::Loss { target, percent } => act.loss(*target, *percent),
         Planned::Kill { target, torn } => act.kill_one(*target, *torn),
         Planned::KillMajority => act.kill_many(2),
@@ -359,6 +360,7 @@ fn had_effect(fault: Fault, before: Effect, after: Effect) -> bool {
 fn details(before: Effect, after: Effect) -> Value {
     json!({
         "pieces_held": after.held - before.held,
+        "pieces_paced": after.paced - before.paced,
         "resets": after.resets - before.resets,
         "bytes": after.bytes - before.bytes,
     })

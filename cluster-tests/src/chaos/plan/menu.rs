@@ -4,6 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// How the name of [`Fault::Bandwidth`] begins in a history.
+pub const BANDWIDTH: &str = "N6 link limited to";
+
 /// Which node a fault is aimed at; decided when it begins, because leaders move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -88,6 +91,8 @@ pub enum Fault {
     Flapping { target: Target, period_ms: u64 },
     /// N6: latency, and bytes in small pieces.
     Slow { target: Target, delay_ms: u64, slice_bytes: usize },
+    /// N6: the links are limited in each direction, and a large message fills the line.
+    Bandwidth { bytes_per_s: u32 },
     /// N7: so many packets in a hundred to and from the target are lost. Needs `--netns`.
     Loss { target: Target, percent: u8 },
     /// N8: kill -9; `torn` damages what was written last.
@@ -134,6 +139,7 @@ impl fmt::Display for Fault {
             Self::Slow { target, delay_ms, slice_bytes } => {
                 write!(f, "N6 {target:?} slow, {delay_ms} ms, {slice_bytes} B")
             }
+            Self::Bandwidth { bytes_per_s } => write!(f, "{BANDWIDTH} {bytes_per_s} B/s"),
             Self::Loss { target, percent } => write!(f, "N7 {percent} % loss at {target:?}"),
             Self::Kill { target, torn } => {
                 write!(f, "N8 kill {target:?}{}", if *torn { ", torn tail" } else { "" })

@@ -17,12 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{Promise, Violation};
 use draw::{Menu, draw, last_of};
-pub use menu::{DiskFault, Fault, LinkFault, Lost, Shape, Target};
+pub use menu::{BANDWIDTH, DiskFault, Fault, LinkFault, Lost, Shape, Target};
 
 /// Seeds of `--long`, from 1 on; they reach the whole menu.
 pub const LONG_SEEDS: u64 = 10;
 /// Version of `plan.json`.
 pub const VERSION: u32 = 1;
+/// The bandwidth limit of all plans: a slow cellular line.
+const SLOW_LINE: Fault = Fault::Bandwidth { bytes_per_s: 20_000 };
 
 /// A fault with its time, counted from the beginning of the fault phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,6 +200,34 @@ impl Default for Plan {
 }
 
 impl Plan {
+    /// A plan whose only fault is a bandwidth limit on the links, for `for_ms`.
+    #[must_use]
+    pub fn slow_line(for_ms: u64) -> Self {
+        let mut plan = Self {
+            workloads: vec![Workload::Link],
+            faults_ms: for_ms,
+            steps: vec![Step { at_ms: 0, for_ms, fault: SLOW_LINE }],
+            ..Self::default()
+        };
+        plan.claim_for_copies();
+        plan
+    }
+
+    /// Name of the folder for its run.
+    #[must_use]
+    pub fn folder(&self) -> String {
+        match self.steps[..] {
+            [Step { fault: Fault::Bandwidth { .. }, .. }] => "slow-line".to_owned(),
+            _ => self.seed.to_string(),
+        }
+    }
+
+    /// Whether any step limits the bandwidth of the links.
+    #[must_use]
+    pub fn limits_bandwidth(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step.fault, Fault::Bandwidth { .. }))
+    }
+
     /// The same plan with lost packets (N7) in the place of slow and half-open connections, and once
     /// at least: for a run in a network of its own.
     #[must_use]
@@ -292,6 +322,8 @@ impl Plan {
         if mode == Mode::Long {
             plan.steps.push(Step { at_ms: plan.faults_ms, for_ms: 4_000, fault: last_of(seed) });
             plan.faults_ms += 5_000;
+            // Overlaps the drawn faults, and is listed last so that they keep their numbers.
+            plan.steps.push(Step { at_ms: 25_000, for_ms: 10_000, fault: SLOW_LINE });
         }
         plan
     }

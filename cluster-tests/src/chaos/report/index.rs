@@ -21,9 +21,10 @@ pub fn index(
     let mut body = String::new();
     for done in runs {
         let (seed, faults) = (done.plan.seed, done.findings.counts.faults);
+        let folder = done.plan.folder();
         let _ = write!(
             body,
-            "<li class='{verdict:?}'><a href='{seed}/report.html'>seed {seed}</a>: {verdict:?}, \
+            "<li class='{verdict:?}'><a href='{folder}/report.html'>seed {seed}</a>: {verdict:?}, \
              {faults} faults",
             verdict = done.findings.verdict
         );

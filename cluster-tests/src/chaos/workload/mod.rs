@@ -1,5 +1,6 @@
 //! What clients do while faults go on. Every operation is written into the history.
 
+mod bulk;
 mod config;
 mod peer;
 mod publisher;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use super::arena::Arena;
 use super::plan::Workload;
 use crate::client::Version;
+pub(crate) use bulk::publish_bulk;
 pub(crate) use peer::ping;
 use publisher::Publisher;
 pub(crate) use storm::storm;
