@@ -14,7 +14,7 @@ use cluster_tests::chaos::grid::NO_PLANTED_BUGS;
 use cluster_tests::chaos::history;
 use cluster_tests::chaos::mutants::{MUTANTS, Mutant, SEEDS_MAX};
 use cluster_tests::chaos::netns;
-use cluster_tests::chaos::plan::{LONG_SEEDS, Mode, Plan, VERSION};
+use cluster_tests::chaos::plan::{LONG_SEEDS, LinkKind, Mode, Plan, VERSION};
 use cluster_tests::chaos::prove::{self, prove};
 use cluster_tests::chaos::report::{self, Part};
 use cluster_tests::chaos::run::{Done, run};
@@ -47,7 +47,7 @@ struct Args {
     /// Runs with new seeds for so long: 90s, 30m, 8h
     #[arg(long, value_name = "TIME", group = "what")]
     soak: Option<String>,
-    /// One run whose only fault is a limit of 20 kB/s on the links, for so long: 10s, 50s
+    /// One run whose only fault is a limit of 20 kB/s on the links, for so long: 10s, 55s
     #[arg(long, value_name = "TIME", group = "what", conflicts_with = "seed")]
     slow_line: Option<String>,
     /// A plan.json of an earlier run
@@ -62,6 +62,9 @@ struct Args {
     /// One run with this seed; with --long the long plan of it
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
+    /// How the two clusters are linked
+    #[arg(long, value_name = "KIND", value_enum, default_value_t, conflicts_with_all = ["plan", "target"])]
+    link: LinkKind,
     /// Where runs are kept
     #[arg(long, global = true, value_name = "DIR", default_value = "target/chaos")]
     out: PathBuf,
@@ -182,7 +185,7 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
             return serve_site(*number, token).map(|()| Verdict::Pass);
         }
         Some(Command::Plan { seed }) => {
-            println!("{}", serde_json::to_string_pretty(&Plan::of_seed(*seed, mode(args)))?);
+            println!("{}", serde_json::to_string_pretty(&plan_of(args, *seed))?);
             return Ok(Verdict::Pass);
         }
         Some(Command::Scenarios { names }) => {
@@ -207,15 +210,15 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
     binary()?;
     if let Some(time) = &args.slow_line {
         let plan = Plan::slow_line(u64::try_from(duration(time)?.as_millis())?);
-        return Ok(told(&runs(&[one(plan, &out)?])));
+        return Ok(told(&runs(&[one(Plan { link: args.link, ..plan }, &out)?])));
     }
-    let plan = |seed| match Plan::of_seed(seed, mode(args)) {
+    let plan = |seed| match plan_of(args, seed) {
         plan if args.netns => plan.with_packet_loss(),
         plan => plan,
     };
     match (&args.plan, &args.soak, args.seed) {
         (Some(path), ..) => Ok(told(&runs(&[one(read_plan(path)?, &out)?]))),
-        (_, Some(time), _) => soak(duration(time)?, &out),
+        (_, Some(time), _) => soak(duration(time)?, args.link, &out),
         (.., Some(seed)) => Ok(told(&runs(&[one(plan(seed), &out)?]))),
         _ if args.short => whole(SHORT_SEEDS.map(plan).to_vec(), false, &out),
         _ if args.long => whole((1..=LONG_SEEDS).map(plan).collect(), true, &out),
@@ -225,8 +228,9 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
     }
 }
 
-fn mode(args: &Args) -> Mode {
-    if args.long { Mode::Long } else { Mode::Short }
+fn plan_of(args: &Args, seed: u64) -> Plan {
+    let mode = if args.long { Mode::Long } else { Mode::Short };
+    Plan { link: args.link, ..Plan::of_seed(seed, mode) }
 }
 
 /// Tells how far a run is, with the seconds since it began.
@@ -349,13 +353,13 @@ fn runs(all: &[Done]) -> Part {
     Part { title: "Runs", verdict, text: report::table(all) }
 }
 
-fn soak(time: Duration, out: &Path) -> anyhow::Result<Verdict> {
+fn soak(time: Duration, link: LinkKind, out: &Path) -> anyhow::Result<Verdict> {
     let begun = Instant::now();
     let first = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let mut verdict = Verdict::Pass;
     let mut number = 0;
     while begun.elapsed() < time {
-        let done = one(Plan::of_seed(first + number, Mode::Long), out)?;
+        let done = one(Plan { link, ..Plan::of_seed(first + number, Mode::Long) }, out)?;
         verdict = verdict.and(told(&runs(&[done])));
         number += 1;
     }

@@ -3,6 +3,8 @@
 //! Per directed pair of nodes one proxy (`--dial-map` by node name), per node one for its MQTT
 //! clients, one for REST, and one for the links that lead to it.
 
+mod link;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -10,8 +12,9 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use self::link::Link;
 use super::clock;
 use super::plan::{Fault as Planned, Plan};
 use crate::harness::links::ACL;
@@ -84,6 +87,8 @@ pub struct Effect {
 pub struct Grid {
     pub places: Vec<Place>,
     proxies: Vec<Proxied>,
+    /// None unless the suite has linked two clusters.
+    pub(super) link: Option<Link>,
     /// Name and password of all clients, where the cluster wants them.
     pub login: Option<(String, String)>,
 }
@@ -98,7 +103,7 @@ impl Grid {
         for (cluster, size) in [("a", plan.nodes), ("b", plan.remote_nodes)] {
             names.extend((1..=size).map(|number| (cluster, number)));
         }
-        let mut grid = Self { places: Vec::new(), proxies: Vec::new(), login: None };
+        let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
         for (index, (cluster, _)) in names.iter().enumerate() {
             let peers = (0..names.len()).filter(|to| *to != index && names[*to].0 == *cluster);
             let ways = peers.map(|to| Way::Peer { from: index, to });
@@ -116,8 +121,7 @@ impl Grid {
         }
         grid.stands()?;
         if plan.remote_nodes > 0 {
-            grid.link("a", "b")?;
-            grid.link("b", "a")?;
+            grid.link = Some(Link::start(&grid, plan.link)?);
         }
         Ok(grid)
     }
@@ -127,7 +131,7 @@ impl Grid {
     /// # Errors
     /// When no port is free for a proxy.
     pub fn of_others(nodes: &[(&str, SocketAddr)]) -> anyhow::Result<Self> {
-        let mut grid = Self { places: Vec::new(), proxies: Vec::new(), login: None };
+        let mut grid = Self { places: Vec::new(), proxies: Vec::new(), link: None, login: None };
         for (place, (cluster, address)) in nodes.iter().enumerate() {
             let way = Way::Mqtt { to: place };
             let proxy = FaultProxy::start(*address)?;
@@ -243,26 +247,6 @@ impl Grid {
             }
             Ok(())
         })
-    }
-
-    /// The link between two clusters of this grid.
-    pub(super) fn link_body(&self, from: &str, to: &str) -> Value {
-        let servers: Vec<String> = self
-            .in_cluster(to)
-            .into_iter()
-            .filter_map(|to| Some(self.address(Way::Link { to })?.to_string()))
-            .collect();
-        json!({
-            "name": to, "server": servers.join(","), "clientid": format!("clink-{from}-"),
-            "topics": ["x/#"], "pool_size": 2,
-        })
-    }
-
-    fn link(&self, from: &str, to: &str) -> anyhow::Result<()> {
-        let body = self.link_body(from, to);
-        let place = *self.in_cluster(from).first().context("a node")?;
-        self.direct(place, STAND_LIMIT).post("/cluster/links", &body)?.expect(201)?;
-        Ok(())
     }
 
     /// Nodes of a cluster.

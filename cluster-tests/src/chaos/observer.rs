@@ -101,9 +101,9 @@ fn clients_served(arena: &Arena) -> bool {
         .all(|place| ping(arena.grid.mqtt_port(place), &format!("observer-{place}")))
 }
 
-/// Whether every node of every cluster says that its link runs.
+/// Whether every node of every dialing cluster says that its link runs.
 pub(crate) fn links_run(arena: &Arena) -> bool {
-    [("a", "b"), ("b", "a")].iter().all(|(cluster, link)| {
+    arena.plan.link.halves().iter().all(|(cluster, link)| {
         let Some(place) = arena.grid.in_cluster(cluster).first().copied() else { return false };
         let nodes = arena.grid.in_cluster(cluster).len();
         let answer = arena.grid.direct(place, ASK).get(&format!("/cluster/links/{link}"));
@@ -122,7 +122,7 @@ fn routes_equal(arena: &Arena) -> bool {
             Err(_) => all = false,
         }
     }
-    all && check::routes_hold(&arena.recorder.history())
+    all && check::routes_hold(&arena.recorder.history(), &arena.plan)
 }
 
 /// Node names as the history has them: `n1@127.0.0.1` of cluster a is `a/n1`.

@@ -24,6 +24,9 @@ fn wrong_input_is_told_in_one_sentence_and_is_not_a_pass() -> anyhow::Result<()>
     for (arguments, told) in [
         (&[][..], "say what to run"),
         (&["--soak", "soon"], "is no time"),
+        (&["--slow-line", "soon"], "is no time"),
+        (&["--seed", "1", "--link", "smoke"], "cluster, mqtt, site"),
+        (&["--plan", "plan.json", "--link", "site"], "cannot be used with"),
         (&["--plan", "/nowhere/plan.json"], "cannot read the plan"),
         (&["check", "/nowhere"], "cannot read /nowhere/history.jsonl"),
         (&["--shrt"], "unexpected argument '--shrt'"),

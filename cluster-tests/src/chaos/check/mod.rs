@@ -144,7 +144,7 @@ pub fn all(history: &[Event], plan: &Plan) -> Findings {
     found.extend(order);
     found.extend(bandwidth::check(history));
     found.extend(retained::check(history));
-    found.extend(routes::check(history));
+    found.extend(routes::check(history, plan.link));
     found.extend(config::check(history));
     found.extend(raft::check(history));
     found.extend(disk::check(history));
@@ -183,8 +183,8 @@ fn from_outside(history: &[Event], plan: &Plan) -> Findings {
 
 /// Whether the last route tables that were written down equal the subscriptions that live.
 #[must_use]
-pub fn routes_hold(history: &[Event]) -> bool {
-    routes::check(history).is_empty()
+pub fn routes_hold(history: &[Event], plan: &Plan) -> bool {
+    routes::check(history, plan.link).is_empty()
 }
 
 #[cfg(test)]

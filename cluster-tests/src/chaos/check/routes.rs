@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Promise, Violation};
 use crate::chaos::history::{Event, Kind, Op};
+use crate::chaos::plan::{LINKED_FILTER, LinkKind};
 
 /// At most so many entries of each sort are listed per node.
 const EXAMPLES: usize = 5;
@@ -22,7 +23,7 @@ struct Holder<'a> {
     perhaps: Option<&'a str>,
 }
 
-pub(super) fn check(history: &[Event]) -> Vec<Violation> {
+pub(super) fn check(history: &[Event], link: LinkKind) -> Vec<Violation> {
     let mut last: BTreeMap<&str, &Event> = BTreeMap::new();
     for event in history.iter().filter(|event| event.op == Op::Routes) {
         last.insert(&event.node, event);
@@ -39,7 +40,13 @@ pub(super) fn check(history: &[Event]) -> Vec<Violation> {
             here.extend(nodes.iter().filter_map(|n| Some((filter.as_str(), n.as_str()?))));
         }
         let own = |node: &str| node.split('/').next() == Some(event.cluster());
-        let stale: Vec<_> = here.difference(&may).copied().collect();
+        let mut stale: Vec<_> = here.difference(&may).copied().collect();
+        // The session of an MQTT link is not in the history. It has one route, at any node.
+        if link.session_cluster() == Some(event.cluster())
+            && let Some(at) = stale.iter().position(|(filter, _)| *filter == LINKED_FILTER)
+        {
+            stale.remove(at);
+        }
         let is_missing = |(filter, places): &&(&str, BTreeSet<&str>)| {
             places.iter().all(|node| own(node) && !here.contains(&(*filter, *node)))
         };
@@ -123,6 +130,20 @@ mod tests {
     use super::*;
     use crate::chaos::history::build::event;
     use serde_json::{Value, json};
+
+    fn check(history: &[Event]) -> Vec<Violation> {
+        super::check(history, LinkKind::Cluster)
+    }
+
+    #[test]
+    fn an_mqtt_link_has_one_route_in_the_cluster_that_it_dials() {
+        let one = [table(json!({"x/#": ["a/n2"]}))];
+        assert_eq!(super::check(&one, LinkKind::Site), []);
+        assert_eq!(super::check(&one, LinkKind::Mqtt).len(), 1);
+        assert_eq!(check(&one).len(), 1);
+        let two = [table(json!({"x/#": ["a/n2", "a/n3"]}))];
+        assert_eq!(super::check(&two, LinkKind::Site).len(), 1);
+    }
 
     fn table(value: Value) -> Event {
         event(99, Kind::State, "observer", Op::Routes, "", value)

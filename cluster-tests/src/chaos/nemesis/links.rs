@@ -1,5 +1,6 @@
-//! What befalls the link from cluster `a` to `b` (N16), and the bandwidth of all links (N6).
+//! What befalls the link between the clusters (N16), and the bandwidth of all links (N6).
 
+use std::collections::HashSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -7,18 +8,17 @@ use serde_json::{Value, json};
 
 use super::{Act, BACK_LIMIT, PROCESSES, details, told};
 use crate::chaos::grid::Way;
-use crate::chaos::history::Op;
+use crate::chaos::history::{Kind, Op, Outcome, operations, phase};
 use crate::chaos::observer::links_run;
-use crate::chaos::plan::LinkFault;
+use crate::chaos::plan::{LinkFault, LinkKind};
 use crate::chaos::run::crossed;
 use crate::chaos::workload::publish_bulk;
 use crate::harness::{Answer, Fault, Rest, within};
 
 /// A change is answered when its link has settled.
 const REST_LIMIT: Duration = Duration::from_secs(12);
-const LINK: &str = "/cluster/links/link/b";
 /// Largest message that fills a line; below the default `mqtt.max_packet_size`.
-const BULK_BYTES_MAX: u64 = 900_000;
+const BULK_BYTES_MAX: u64 = 1_000_000;
 
 impl Act<'_> {
     /// Limits all links, and sends one message each way that needs nine tenths of the step to cross.
@@ -46,11 +46,14 @@ impl Act<'_> {
 
     pub(super) fn link(&self, what: LinkFault) {
         let grid = &self.arena.grid;
-        let Some(remote) = grid.in_cluster("b").first().copied() else {
+        let (Some(link), Some(remote)) = (&grid.link, grid.in_cluster("b").first().copied()) else {
             self.begin(&[]);
             return self.end(false, json!("the plan has no remote cluster"));
         };
-        let to_remote = move |way: Way| matches!(way, Way::Link { to } if to == remote);
+        // An MQTT link has one connection, which may lead to any node.
+        let is_mqtt = self.arena.plan.link != LinkKind::Cluster;
+        let to_remote = move |way: Way| matches!(way, Way::Link { to } if is_mqtt || to == remote);
+        let path = &link.path;
         match what {
             LinkFault::Silent => self.through(&[], Fault::partition(), to_remote),
             LinkFault::Reset => self.through(&[], Fault::reset(), to_remote),
@@ -64,23 +67,23 @@ impl Act<'_> {
             }
             LinkFault::Paused => self.changed(false, &|rest, back| {
                 let verb = if back { "resume" } else { "pause" };
-                rest.post(&format!("{LINK}/{verb}"), &Value::Null)
+                rest.post(&format!("{path}/{verb}"), &Value::Null)
             }),
             LinkFault::Edited => self.changed(false, &|rest, back| {
-                let mut link = grid.link_body("a", "b");
+                let mut settings = link.settings.clone();
                 if !back {
-                    (link["pool_size"], link["max_inflight"]) = (json!(3), json!(7));
+                    (settings["pool_size"], settings["max_inflight"]) = (json!(3), json!(7));
                 }
-                rest.put(LINK, &link)
+                rest.put(path, &settings)
             }),
             LinkFault::Disabled => self.changed(true, &|rest, back| {
-                let mut link = grid.link_body("a", "b");
-                link["enable"] = json!(back);
-                rest.put(LINK, &link)
+                let mut settings = link.settings.clone();
+                settings["enable"] = json!(back);
+                rest.put(path, &settings)
             }),
             LinkFault::Recreated => self.changed(true, &|rest, back| match back {
-                true => rest.post("/cluster/links", &grid.link_body("a", "b")),
-                false => rest.delete(LINK),
+                true => link.create(rest),
+                false => rest.delete(path),
             }),
         }
     }
@@ -92,8 +95,13 @@ impl Act<'_> {
         let begun = Instant::now();
         let play = || -> anyhow::Result<()> {
             if drops {
-                self.emptied("a", "b", begun)?;
-                self.emptied("b", "a", begun)?;
+                let kind = self.arena.plan.link;
+                for (from, to) in kind.halves() {
+                    self.emptied(from, to, begun)?;
+                    if kind != LinkKind::Cluster {
+                        self.fetched(from, to)?;
+                    }
+                }
             }
             self.ask(|rest| change(rest, false))?;
             thread::sleep(self.time);
@@ -121,10 +129,37 @@ impl Act<'_> {
         })
     }
 
+    /// Waits until `cluster` has the messages that `remote` has acknowledged so far. They wait in the
+    /// session of an MQTT link, which ends with the link.
+    fn fetched(&self, cluster: &str, remote: &str) -> anyhow::Result<()> {
+        let (publishers, subscriber) = (format!("link-{remote}-"), format!("link-{cluster}-s0"));
+        let history = self.arena.recorder.history();
+        let acknowledged = operations(&history).into_iter().filter(|publish| {
+            publish.outcome == Outcome::Ok
+                && publish.invoke.op == Op::Publish
+                && publish.invoke.proc.starts_with(&publishers)
+                && publish.invoke.number("qos") > 0
+                && phase(&history, "load").is_some_and(|load| load <= publish.start_us())
+        });
+        let mut missing: HashSet<(String, u64)> =
+            acknowledged.map(|o| (o.invoke.proc.clone(), o.invoke.number("s"))).collect();
+        within(BACK_LIMIT, || {
+            for event in self.arena.recorder.history() {
+                if event.kind == Kind::Recv && event.proc == subscriber {
+                    let publisher = event.value["p"].as_str().unwrap_or_default();
+                    missing.remove(&(publisher.to_owned(), event.number("s")));
+                }
+            }
+            anyhow::ensure!(missing.is_empty(), "{} messages have not crossed", missing.len());
+            Ok(())
+        })
+    }
+
     /// Asks one node after the other until one has made the change, now or when it was asked before.
     fn ask(&self, change: impl Fn(&Rest) -> anyhow::Result<Answer>) -> anyhow::Result<()> {
         let grid = &self.arena.grid;
-        let mut places = grid.in_cluster("a").into_iter().cycle();
+        let (dialing, _) = self.arena.plan.link.halves()[0];
+        let mut places = grid.in_cluster(dialing).into_iter().cycle();
         within(BACK_LIMIT, || {
             let answer = change(&grid.direct(places.next().unwrap_or(0), REST_LIMIT))?;
             let made = answer.status < 300

@@ -4,6 +4,7 @@
 //! the plan, not the interleaving of threads and packets.
 
 mod draw;
+mod link;
 mod menu;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{Promise, Violation};
 use draw::{Menu, draw, last_of};
+pub use link::{LINKED_FILTER, LinkKind};
 pub use menu::{BANDWIDTH, DiskFault, Fault, LinkFault, Lost, Shape, Target};
 
 /// Seeds of `--long`, from 1 on; they reach the whole menu.
@@ -103,6 +105,8 @@ pub struct Plan {
     pub nodes: usize,
     /// Nodes of cluster `b`, linked both ways with `a`; 0 = no link.
     pub remote_nodes: usize,
+    #[serde(default)]
+    pub link: LinkKind,
     /// `memory`, `local` or `local+fsync`.
     pub durability: String,
     /// Messages that wait for one session, in memory and once more in the store.
@@ -172,6 +176,7 @@ impl Default for Plan {
             mode: Mode::Short,
             nodes: 3,
             remote_nodes: 1,
+            link: LinkKind::Cluster,
             durability: "local".into(),
             queue: queue(),
             without_copies: false,
@@ -216,9 +221,14 @@ impl Plan {
     /// Name of the folder for its run.
     #[must_use]
     pub fn folder(&self) -> String {
-        match self.steps[..] {
+        let name = match self.steps[..] {
             [Step { fault: Fault::Bandwidth { .. }, .. }] => "slow-line".to_owned(),
             _ => self.seed.to_string(),
+        };
+        match self.link {
+            LinkKind::Cluster => name,
+            LinkKind::Mqtt => format!("{name}-mqtt"),
+            LinkKind::Site => format!("{name}-site"),
         }
     }
 

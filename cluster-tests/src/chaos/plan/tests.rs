@@ -28,3 +28,18 @@ fn the_seeds_reach_the_whole_menu() {
     ];
     assert_eq!(seen.into_iter().collect::<Vec<_>>(), menu);
 }
+
+#[test]
+fn a_stored_plan_without_a_link_kind_has_cluster_links() {
+    let plan = Plan::of_seed(1, Mode::Short);
+    let mut stored = serde_json::to_value(&plan).expect("a plan is JSON");
+    stored.as_object_mut().and_then(|fields| fields.remove("link")).expect("it has the field");
+    assert_eq!(serde_json::from_value::<Plan>(stored).expect("reads back"), plan);
+}
+
+#[test]
+fn each_link_kind_has_its_own_folder() {
+    assert_eq!(Plan::of_seed(7, Mode::Long).folder(), "7");
+    assert_eq!(Plan { link: LinkKind::Mqtt, ..Plan::of_seed(7, Mode::Short) }.folder(), "7-mqtt");
+    assert_eq!(Plan { link: LinkKind::Site, ..Plan::slow_line(1) }.folder(), "slow-line-site");
+}
