@@ -119,7 +119,7 @@ home_standbys_used: Counter,
     closed_too_large: Counter,
     /// Closed: silent for 1.5 × keep-alive, or idle.
     closed_keep_alive: Counter,
-    /// Closed: output buffer full.
+    /// Closed: output buffer full, and no progress.
     closed_slow: Counter,
     /// Closed without waiting for the peer to read our last words: too many were waited for.
     closed_unread: Counter,

@@ -122,13 +122,14 @@ impl Opening {
             has_auth_method: false,
         };
         let listener = Arc::new(ListenerState::new(config, None, &shared.limits));
-        let io = socket::open_relayed(
+        let (io, socket) = socket::open_relayed(
             Box::new(pipe),
             listener.io_config.clone(),
             shared.metrics.clone(),
         );
         let opened = Opened {
             io: io.seal(),
+            socket,
             plain: None,
             listener,
             permit: None,

@@ -105,6 +105,10 @@ impl RequestHandler for Queries {
                     .map_err(stopping)?
                     .map(|answer| codec::encode(&answer).into())
             }
+            kinds::HEARTBEAT => {
+                core.raft.append_entries(body_of(&body)?).await.map_err(stopping)?;
+                Ok(Bytes::new())
+            }
             kinds::ELECT => {
                 core.raft.trigger().elect().await.map_err(stopping)?;
                 Ok(Bytes::new())

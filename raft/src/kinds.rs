@@ -13,6 +13,9 @@ pub(crate) const ELECT: u16 = 4;
 /// A member that no leader reaches any more tells its new address to whom it can reach; also on join
 /// connections.
 pub(crate) const MOVED: u16 = 5;
+/// An append without entries, while a large one occupies the raft connection. Releases up to 0.3.0 answer
+/// that they do not know it.
+pub(crate) const HEARTBEAT: u16 = 6;
 
 /// On join connections.
 pub(crate) const JOIN: u16 = 1;

@@ -1,7 +1,10 @@
 //! How openraft reaches the other members: requests on the port's raft connections, snapshots on
 //! the query connections, where they do not delay a heartbeat.
+//!
+//! A voter that hears no heartbeat stands for election, and then rejects the entry or snapshot that was on its
+//! way in the old term. So while either is on a slow line, heartbeats take the other connection.
 
-use std::{future::Future, time::Duration};
+use std::{convert::Infallible, future::Future, time::Duration};
 
 use bytes::Bytes;
 use openraft::{
@@ -15,13 +18,13 @@ use openraft::{
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
-use spanmq_port::{NodeId as PortNodeId, PeerPool, RequestError};
+use spanmq_port::{NodeId as PortNodeId, Peer, PeerPool, RequestError};
 
 use crate::{
     codec, kinds,
     pace::Pace,
     transfer,
-    types::{LogId, NodeId, NodeInfo, Snapshot, TypeConfig},
+    types::{LogId, NodeId, NodeInfo, Snapshot, TypeConfig, Vote},
 };
 
 /// Pause before a peer that is not connected is tried again; the port dials meanwhile.
@@ -33,6 +36,8 @@ type RpcError = RPCError<NodeId, NodeInfo, RaftError<NodeId>>;
 #[derive(Clone)]
 pub(crate) struct Networks {
     pub(crate) pool: PeerPool,
+    /// Pause between two heartbeats.
+    pub(crate) heartbeat: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Networks {
@@ -40,7 +45,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
 
     async fn new_client(&mut self, target: NodeId, node: &NodeInfo) -> Network {
         self.pool.add(PortNodeId(target), &node.name, &node.addr);
-        Network { pool: self.pool.clone(), target, pace: Pace::new() }
+        Network { pool: self.pool.clone(), target, heartbeat: self.heartbeat, pace: Pace::new() }
     }
 }
 
@@ -48,6 +53,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
 pub(crate) struct Network {
     pool: PeerPool,
     target: NodeId,
+    heartbeat: Duration,
     pace: Pace,
 }
 
@@ -66,6 +72,36 @@ impl Network {
         let body = Bytes::from(codec::encode(request));
         let answer = peer.raft(kind, body, timeout).await.map_err(rpc_error)?;
         codec::decode(&answer).map_err(|error| NetworkError::new(&error).into())
+    }
+
+    /// Sends one heartbeat past an unanswered append. Not while the raft connection is down: a leader that
+    /// cannot replicate must not keep the member from electing another.
+    fn heartbeat_past_append(&self, vote: Vote) {
+        let peer = self.pool.get(PortNodeId(self.target));
+        if let Some(peer) = peer.filter(|peer| peer.state().borrow().is_up()) {
+            let limit = self.heartbeat;
+            tokio::spawn(async move { peer.query(kinds::HEARTBEAT, heartbeat(vote), limit).await });
+        }
+    }
+}
+
+/// An append that says nothing about the log, so it may overtake any other.
+fn heartbeat(vote: Vote) -> Bytes {
+    let request = AppendEntriesRequest::<TypeConfig> {
+        vote,
+        prev_log_id: None,
+        leader_commit: None,
+        entries: Vec::new(),
+    };
+    codec::encode(&request).into()
+}
+
+/// openraft sends no heartbeats to a member while a snapshot is on its way there.
+async fn heartbeats_past_snapshot(peer: &Peer, vote: Vote, pause: Duration) -> Infallible {
+    loop {
+        tokio::time::sleep(pause).await;
+        // The transfer itself reports a member that is gone or has a later term.
+        drop(peer.raft(kinds::APPEND, heartbeat(vote), pause).await);
     }
 }
 
@@ -99,6 +135,7 @@ impl RaftNetwork<TypeConfig> for Network {
         let unanswered =
             unanswered.filter(|last| request.entries.iter().any(|entry| entry.log_id == *last));
         if let Some(last) = unanswered {
+            self.heartbeat_past_append(request.vote);
             // Safe to ask: openraft has an append on disk before it looks at the next request, so a
             // member that says yes will keep it.
             let question = AppendEntriesRequest::<TypeConfig> {
@@ -148,6 +185,7 @@ impl RaftNetwork<TypeConfig> for Network {
         };
         tokio::select! {
             closed = cancel => Err(closed.into()),
+            never = heartbeats_past_snapshot(&peer, vote, self.heartbeat) => match never {},
             sent = transfer::send(&peer, vote, &snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => Err(StreamingError::Network(NetworkError::new(&error))),

@@ -4,7 +4,7 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use spanmq_port::{NodeId as PortNodeId, PeerState, RequestError, Wire, WireHandler};
+use spanmq_port::{NodeId as PortNodeId, Peer, PeerState, RequestError, Wire, WireHandler};
 use tokio::{runtime::Handle, sync::watch};
 
 use crate::{core::Core, kinds::APPLICATION_KINDS, types::NodeId};
@@ -29,12 +29,32 @@ impl Peers {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
-        let peer = self.core.pool.get(PortNodeId(node)).ok_or_else(|| {
-            RequestError::NotConnected { reason: format!("node {node} is not a member") }
-        })?;
+        let peer = self.member(node)?;
         // The port's timers need its runtime, whoever calls.
         let asked = self.handle.spawn(async move { peer.query(kind, body, timeout).await });
         asked.await.unwrap_or(Err(RequestError::Disconnected))
+    }
+
+    /// As [`Peers::query`], for a request or answer that may be large: see [`Peer::transfer`].
+    ///
+    /// # Errors
+    /// As [`Peers::query`].
+    pub async fn transfer(
+        &self,
+        node: NodeId,
+        kind: u16,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RequestError> {
+        let peer = self.member(node)?;
+        let asked = self.handle.spawn(async move { peer.transfer(kind, body, timeout).await });
+        asked.await.unwrap_or(Err(RequestError::Disconnected))
+    }
+
+    fn member(&self, node: NodeId) -> Result<Peer, RequestError> {
+        self.core.pool.get(PortNodeId(node)).ok_or_else(|| RequestError::NotConnected {
+            reason: format!("node {node} is not a member"),
+        })
     }
 
     /// From now on `handler` answers queries of `kind`, on the threads of Raft: it must not

@@ -84,7 +84,7 @@ pub(crate) async fn open(
     let pool = PeerPool::new(context.clone());
     let config = options.raft_config().validate();
     let config = config.map_err(|error| StartError::Raft(error.to_string()))?;
-    let network = Networks { pool: pool.clone() };
+    let network = Networks { pool: pool.clone(), heartbeat: options.heartbeat };
     let raft = Raft::new(me, Arc::new(config), network, log.clone(), state_machine)
         .await
         .map_err(|error| StartError::Raft(error.to_string()))?;

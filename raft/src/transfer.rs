@@ -16,6 +16,7 @@ use crate::types::{NodeId, Raft, Snapshot, SnapshotFile, Vote};
 use crate::{codec, kinds};
 
 const PART_BYTES: usize = 512 << 10;
+/// How long the member may take to store a part that has arrived.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reading a snapshot of millions of routes takes seconds.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(110);
@@ -70,7 +71,7 @@ pub(crate) async fn send(peer: &Peer, vote: Vote, snapshot: &Snapshot) -> Result
 async fn ask_patiently(peer: &Peer, kind: u16, body: Bytes) -> Result<(), RequestError> {
     let mut attempt = 1;
     loop {
-        match peer.query(kind, body.clone(), PART_TIMEOUT).await {
+        match peer.transfer(kind, body.clone(), PART_TIMEOUT).await {
             Ok(_) => return Ok(()),
             Err(error @ RequestError::Failed { .. }) => return Err(error),
             Err(error) if attempt == ATTEMPTS => return Err(error),

@@ -13,6 +13,7 @@ mod rest;
 mod session_follows;
 mod shared_groups;
 mod shared_restart;
+mod slow_lines;
 mod takeover;
 mod visibility;
 mod wills;

@@ -318,7 +318,7 @@ fn aliases_and_unfinished_publishes_far_beyond_what_was_announced_close() -> any
     let (mut client, most) = announced(0x21)?;
     assert_eq!(most, 32);
     // Clients that send all they have queued at once are borne with, up to `mqtt.max_awaiting_rel`.
-    let borne = 100;
+    let borne = 2_000;
     for id in 1..=borne {
         client.send(&publish(Version::V5, 0x34, b"unfinished", Some(id), &[], b"x"))?;
         client.ack_code(5, id)?;

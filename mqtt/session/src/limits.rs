@@ -42,7 +42,7 @@ pub struct Limits {
     pub receive_v3_max: u16,
     /// QoS 2 ids of a client whose PUBREL has not come. One more PUBLISH is refused (0x97; 3.1.1:
     /// the connection ends), or, where CONNACK has allowed fewer, ends the connection (0x93).
-    /// 1–65,535. Default: 100.
+    /// 1–65,535. Default: 2,000, twice the queue that a default mosquitto bridge sends at once.
     pub awaiting_release_max: u32,
     /// How long a connected client may leave such an id, which is forgotten then. Default: 5 min.
     pub awaiting_release_time: Duration,
@@ -90,7 +90,7 @@ impl Default for Limits {
             topic_aliases_max: 64,
             receive_max: 32,
             receive_v3_max: 1_000,
-            awaiting_release_max: 100,
+            awaiting_release_max: 2_000,
             awaiting_release_time: Duration::from_secs(5 * 60),
             in_flight_max: 100,
             inbox_messages_max: 1_000,

@@ -79,7 +79,7 @@ impl Admitted {
         shared: &Arc<Shared>,
         opened: Opened,
     ) -> (Io<Sealed>, SlotKey, u64) {
-        let Opened { io, plain, mut permit, listener, peer, via, .. } = opened;
+        let Opened { io, socket, plain, mut permit, listener, peer, via, .. } = opened;
         permit.iter_mut().for_each(Permit::authenticated);
         let (parts, is_relayed) = (self.attach, via.is_some());
         let number = shared.next_connection();
@@ -88,6 +88,7 @@ impl Admitted {
             number,
             lane: lane_of(&parts.client.client_id),
             output: Output::new(io.get_ref(), plain),
+            socket,
             encoder: parts.encoder,
             is_bridge: parts.is_bridge,
             listener,
@@ -429,7 +430,7 @@ fn link_offer(connect: &Connect, shared: &Shared) -> Option<LinkOffer> {
 }
 
 /// The keep-alive in force: the client's, cut by the listener's cap; with a cap, "none" is cut too.
-fn granted_keep_alive(connect: &Connect, opened: &Opened) -> u16 {
+pub(super) fn granted_keep_alive(connect: &Connect, opened: &Opened) -> u16 {
     match (connect.keep_alive, opened.listener.config.keep_alive_max_s) {
         (asked, 0) => asked,
         (0, cap) => cap,

@@ -18,7 +18,7 @@ use std::time::Duration;
 use ntex_io::{Io, IoStatusUpdate, Sealed};
 use tokio::time::timeout;
 
-use self::connect::Destination;
+use self::connect::{Destination, granted_keep_alive};
 use self::refusal::Refusal;
 use self::relay::{Relay, RelayedConnection};
 use crate::codec::{self, BadPacket, ConnAck, Connect, Encoder, Packet, Version, kind};
@@ -238,13 +238,13 @@ async fn admit(
     known: Option<Arc<Client>>,
 ) -> Option<Served> {
     let (encoder, client_id) = (Encoder::of(&connect), connect.client_id.clone());
-    let version = encoder.version;
+    let (version, keep_alive_s) = (encoder.version, granted_keep_alive(&connect, &opened));
     if shared.ports.authenticate.uses_services() {
         opened.permit.iter_mut().for_each(Permit::authenticated);
     }
     match crate::connection::connect::admit(&worker, &shared, &opened, *connect, known).await {
         Ok(Destination::Elsewhere(pipe)) => {
-            Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder))))
+            Some(Served::Elsewhere(Box::new(Relay::new(opened, pipe, encoder, keep_alive_s))))
         }
         Ok(Destination::Here(admitted)) => {
             let plain = opened.plain.clone();

@@ -6,6 +6,7 @@
 //! the client of one with copies waits for the next server of its home.
 
 mod boundary;
+mod reporter;
 
 use std::future::poll_fn;
 use std::mem::MaybeUninit;
@@ -23,6 +24,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use self::boundary::Boundary;
+use self::reporter::Reporter;
 use super::left::abandoned;
 use crate::codec::{Connect, Disconnect, Encoder};
 use crate::net::greeting::Greeting;
@@ -100,12 +102,19 @@ pub(crate) struct Relay {
     permit: Option<Permit>,
     encoder: Encoder,
     behind: Boundary,
+    reporter: Reporter,
 }
 
 impl Relay {
-    pub(crate) fn new(opened: Opened, pipe: Box<dyn Pipe>, encoder: Encoder) -> Self {
-        let Opened { io, permit, .. } = opened;
-        Self { io, pipe, permit, encoder, behind: Boundary::default() }
+    pub(crate) fn new(
+        opened: Opened,
+        pipe: Box<dyn Pipe>,
+        encoder: Encoder,
+        keep_alive_s: u16,
+    ) -> Self {
+        let Opened { io, socket, permit, .. } = opened;
+        let reporter = Reporter::new(socket, keep_alive_s);
+        Self { io, pipe, permit, encoder, behind: Boundary::default(), reporter }
     }
 
     /// Passes bytes on until one side closes, or this node sends its clients away.
@@ -139,6 +148,9 @@ impl Relay {
         if self.poll_from_client(cx).is_ready() || self.poll_to_client(cx).is_ready() {
             return Poll::Ready(None);
         }
+        if self.reporter.poll(cx, self.io.is_wr_backpressure()) {
+            self.pipe.report_progress();
+        }
         // Between two packets behind CONNACK, so that the client can read why.
         if self.behind.is_whole()
             && let Poll::Ready(Ok(close)) = std::pin::Pin::new(leave).poll(cx)
@@ -169,6 +181,7 @@ impl Relay {
                 written
             });
             if written > 0 {
+                self.reporter.has_passed_input = true;
                 continue;
             }
             match self.io.poll_read_ready(cx) {
@@ -226,10 +239,18 @@ impl RelayedConnection {
         }
         let listener = shared.remote_listeners.find(&greeting, &shared.limits);
         let config = listener.io_config.clone();
-        let io = socket::open_relayed(pipe, config, shared.metrics.clone()).seal();
+        let (io, socket) = socket::open_relayed(pipe, config, shared.metrics.clone());
         let peer = greeting.client.peer?;
-        let opened =
-            Opened { io, plain: None, listener, permit: None, peer, subject: None, via: Some(via) };
+        let opened = Opened {
+            io: io.seal(),
+            socket,
+            plain: None,
+            listener,
+            permit: None,
+            peer,
+            subject: None,
+            via: Some(via),
+        };
         Some((opened, Box::new(greeting.connect), Arc::new(greeting.client)))
     }
 }

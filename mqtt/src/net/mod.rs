@@ -7,6 +7,7 @@ pub(crate) mod fuzz;
 pub(crate) mod greeting;
 pub(crate) mod listener;
 pub(crate) mod plain;
+pub(crate) mod progress;
 mod proxy;
 pub(crate) mod socket;
 pub(crate) mod tls;

@@ -28,6 +28,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::bypass::Bypass;
+use super::progress::Traffic;
 use crate::config::{ListenerConfig, Transport};
 use crate::metrics::Metrics;
 use crate::ports::Pipe;
@@ -112,13 +113,15 @@ struct Socket {
 }
 
 /// What the task of a socket and its handle share.
-pub(super) struct SocketState {
+pub(crate) struct SocketState {
     /// Borrowed for single calls only: reading wants it whole.
     stream: RefCell<Stream>,
     /// The peer has closed or an error came: nobody reads what we say.
     gone: Cell<bool>,
     /// The last read was long, so a large packet may be under way.
     read_much: Cell<bool>,
+    /// Bytes that the stream has taken.
+    written: Cell<u64>,
     pub(super) bypass: Bypass,
 }
 
@@ -154,9 +157,13 @@ pub(super) fn open(
 }
 
 /// The same for a connection that another node relays here; that one lets the client read to the end.
-pub(crate) fn open_relayed(pipe: Box<dyn Pipe>, config: SharedCfg, metrics: Arc<Metrics>) -> Io {
+pub(crate) fn open_relayed(
+    pipe: Box<dyn Pipe>,
+    config: SharedCfg,
+    metrics: Arc<Metrics>,
+) -> (Io, Rc<SocketState>) {
     let state = SocketState::new(Stream::Relayed(Some(pipe)));
-    Io::new(Socket { state, lingering: Arc::default(), metrics }, config)
+    (Io::new(Socket { state: state.clone(), lingering: Arc::default(), metrics }, config), state)
 }
 
 impl IoStream for Socket {
@@ -193,12 +200,31 @@ impl Handle for Direct {
 
 impl SocketState {
     fn new(stream: Stream) -> Rc<Self> {
-        let (gone, read_much, bypass) = Default::default();
-        Rc::new(Self { stream: RefCell::new(stream), gone, read_much, bypass })
+        let (gone, read_much, written, bypass) = Default::default();
+        Rc::new(Self { stream: RefCell::new(stream), gone, read_much, written, bypass })
     }
 
     pub(super) fn try_write(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.stream.borrow_mut().try_write(pieces)
+        let count = self.stream.borrow_mut().try_write(pieces)?;
+        self.written.set(self.written.get() + count as u64);
+        Ok(count)
+    }
+
+    /// Costs a system call. Where the system has no counters, bytes that it took count as acknowledged.
+    pub(crate) fn traffic(&self) -> Traffic {
+        let written = self.written.get();
+        let taken = Traffic { written, acknowledged: written, ..Traffic::default() };
+        match &*self.stream.borrow() {
+            Stream::Tcp(stream) => {
+                spanmq_tcp::counters(stream).filter(|it| it.received > 0).map_or(taken, |it| {
+                    Traffic { acknowledged: it.acknowledged, received: it.received, ..taken }
+                })
+            }
+            Stream::Relayed(pipe) => {
+                let (received, reports) = pipe.as_ref().map_or((0, 0), |pipe| pipe.arrivals());
+                Traffic { received, reports, ..taken }
+            }
+        }
     }
 
     /// Reads until the connection ends.

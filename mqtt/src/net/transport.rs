@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ntex_io::{Filter, Io, Layer, Sealed};
@@ -11,6 +12,7 @@ use tokio::time::timeout;
 
 use super::listener::{Accepted, ListenerState, Permit};
 use super::plain::PlainSocket;
+use super::socket::SocketState;
 use super::tls::{self, Subject};
 use super::{proxy, socket, ws};
 use crate::config::{TlsConfig, Transport};
@@ -18,7 +20,8 @@ use crate::config::{TlsConfig, Transport};
 /// A byte stream that is ready for MQTT.
 pub(crate) struct Opened {
     pub(crate) io: Io<Sealed>,
-    /// The socket under it, if nothing lies between the two.
+    pub(crate) socket: Rc<SocketState>,
+    /// The same socket, if nothing lies between it and `io`.
     pub(crate) plain: Option<PlainSocket>,
     pub(crate) listener: Arc<ListenerState>,
     /// None: another node relays it here, and counts it.
@@ -37,7 +40,8 @@ pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
     let Accepted { stream, mut peer, listener, mut permit } = accepted;
     let (lingering, metrics) = permit.lingering();
     let (io, socket) = socket::open(stream, listener.io_config.clone(), lingering, metrics)?;
-    let plain = matches!(listener.config.transport, Transport::Tcp).then_some(PlainSocket(socket));
+    let plain =
+        matches!(listener.config.transport, Transport::Tcp).then(|| PlainSocket(socket.clone()));
     if let Some(limit) = listener.config.proxy_timeout {
         peer = proxy::client_address(&io, limit).await?.unwrap_or(peer);
         permit.comes_from(peer.ip())?;
@@ -56,7 +60,7 @@ pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
             (ws::accept(io, config).await?.seal(), subject)
         }
     };
-    Ok(Opened { io, plain, listener, permit: Some(permit), peer, subject, via: None })
+    Ok(Opened { io, socket, plain, listener, permit: Some(permit), peer, subject, via: None })
 }
 
 async fn tls_handshake<F: Filter>(

@@ -213,6 +213,14 @@ pub trait Pipe: Send {
 
     /// Writes what there is room for; yields how much that is.
     fn try_write(&mut self, bytes: &[u8]) -> std::io::Result<usize>;
+
+    /// Tells the other end that the client's line is moving, which it cannot see in the stream.
+    fn report_progress(&self) {}
+
+    /// The bytes that have arrived so far, read or not, and the number of progress reports.
+    fn arrivals(&self) -> (u64, u64) {
+        (0, 0)
+    }
 }
 
 /// Wires to the other nodes.

@@ -107,6 +107,8 @@ impl Worker {
                 "a refusal that MQTT 3.1.1 cannot tell its client: it was closed"
             }
             CloseReason::Expired => "a client was disconnected",
+            CloseReason::KeepAlive => "a client was silent for too long and was closed",
+            CloseReason::Slow => "a client stopped reading and was closed",
             _ => return,
         };
         if let Some(suppressed) = self.shared.log_limit.allow() {

@@ -3,7 +3,6 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use spanmq_clock::Instant;
 use spanmq_session::{
     AliasUse, Delivered, DropReason, Drops, MatchedOptions, Message, Outgoing, OutgoingPublish, QoS,
 };
@@ -274,12 +273,6 @@ impl Worker {
         {
             self.mark_dirty(key);
         }
-    }
-
-    /// Since when the output of a connection is full.
-    pub(super) fn stalled_for(&self, key: SlotKey, now: Instant) -> Option<std::time::Duration> {
-        let conn = self.slots.get(key)?.conn.as_ref()?;
-        Some(now.saturating_duration_since(conn.stalled_since?))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::num::NonZeroU16;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use super::mail::SlotKey;
 use super::output::Output;
 use crate::codec::{Encoder, Version};
 use crate::net::listener::{ListenerState, Permit};
+use crate::net::progress::Sampler;
+use crate::net::socket::SocketState;
 use crate::ports::{Action, Client, ControlPublish, LinkClient, Retained, Ruling, UserProperty};
 use crate::routing::table::Subscriber;
 
@@ -108,6 +111,7 @@ pub(crate) struct Conn {
     /// Of its publishes, see [`super::lane_of`].
     pub(crate) lane: u64,
     pub(crate) output: Output,
+    pub(crate) socket: Rc<SocketState>,
     pub(crate) encoder: Encoder,
     /// Another broker that passes on what its clients publish.
     pub(crate) is_bridge: bool,
@@ -118,9 +122,12 @@ pub(crate) struct Conn {
     pub(crate) keep_alive_s: u16,
     /// Silence after which the connection ends.
     pub(crate) silence_max: Duration,
+    /// Time of its last input, or of the last progress of a slow transfer.
     pub(crate) last_seen: Instant,
+    /// Only while it is close to a timeout or has a backlog.
+    pub(super) sampler: Option<Box<Sampler>>,
     pub(crate) connected_at_ms: u64,
-    /// The output is full since then; pumping waits until it has drained.
+    /// The output is full, and has made no progress since then; pumping waits until it has drained.
     pub(crate) stalled_since: Option<Instant>,
     /// Its next PUBLISH or SUBSCRIBE stays in the socket until an earlier one is answered.
     pub(crate) waits_for_room: bool,
@@ -169,6 +176,7 @@ pub(crate) struct ConnStart {
     pub(crate) number: u64,
     pub(crate) lane: u64,
     pub(crate) output: Output,
+    pub(crate) socket: Rc<SocketState>,
     pub(crate) encoder: Encoder,
     pub(crate) is_bridge: bool,
     pub(crate) listener: Arc<ListenerState>,
@@ -185,6 +193,7 @@ impl Conn {
             number: start.number,
             lane: start.lane,
             output: start.output,
+            socket: start.socket,
             encoder: start.encoder,
             is_bridge: start.is_bridge,
             listener: start.listener,
@@ -193,6 +202,7 @@ impl Conn {
             keep_alive_s: start.keep_alive_s,
             silence_max: start.silence_max,
             last_seen: now,
+            sampler: None,
             connected_at_ms: crate::clock::expiry_clock_ms(),
             stalled_since: None,
             waits_for_room: false,

@@ -8,7 +8,9 @@ use spanmq_clock::Instant;
 
 use super::close_reason::Close;
 use super::mail::SlotKey;
+use super::slot::Conn;
 use super::{Worker, WorkerCell};
+use crate::net::progress::{Sampler, is_nearly_silent};
 
 /// Pause between two looks at the clock.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -18,8 +20,6 @@ const SCAN_EVERY: u32 = 5;
 const SWEEP_EVERY: u32 = 300;
 /// A pause between two housekeeping passes in which clients may have said something that is still to be read.
 const MISSED: Duration = Duration::from_secs(1);
-/// How long a full output may stay full (L9).
-const SLOW_READER_MAX: Duration = Duration::from_secs(30);
 
 /// What is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,24 +126,26 @@ impl Worker {
     /// Ends connections that are silent for too long (L5), do not read (L9) or whose login has
     /// expired, and forgets QoS 2 ids that are not released (L7).
     fn scan_connections(&mut self, now: Instant) {
-        let (mut ended, mut unreleased) = (Vec::new(), Vec::new());
+        let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
         let unix_ms = crate::clock::unix_ms();
         for (key, slot) in self.slots.iter() {
             let Some(conn) = &slot.conn else { continue };
-            // Of a client whose packets wait in the socket nothing is read.
-            let is_silent = !conn.waits_for_room
-                && !conn.lookups.as_ref().is_some_and(|lookups| lookups.is_waiting())
-                && now.saturating_duration_since(conn.last_seen) >= conn.silence_max;
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());
             if expires_at_ms.is_some_and(|at| at <= unix_ms) {
                 ended.push((key, Close::expired()));
-            } else if is_silent {
-                ended.push((key, Close::keep_alive()));
-            } else if self.stalled_for(key, now).is_some_and(|time| time >= SLOW_READER_MAX) {
-                ended.push((key, Close::slow()));
-            } else if slot.session.awaits_release() {
+                continue;
+            }
+            if conn.sampler.is_some() || conn.is_suspect(now) {
+                suspects.push(key);
+            }
+            // A PUBREL is not read while the output is full.
+            if conn.stalled_since.is_none() && slot.session.awaits_release() {
                 unreleased.push(key);
             }
+        }
+        for key in suspects {
+            let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
+            ended.extend(conn.and_then(|conn| conn.check_progress(now)).map(|close| (key, close)));
         }
         for key in unreleased {
             if let Some(slot) = self.slots.get_mut(key) {
@@ -167,6 +169,45 @@ impl Worker {
             }
             self.journal(key);
         }
+    }
+}
+
+impl Conn {
+    /// Whether its output is full or its keep-alive is about to run out.
+    fn is_suspect(&self, now: Instant) -> bool {
+        self.stalled_since.is_some() || is_nearly_silent(self.silence(now), self.silence_max)
+    }
+
+    fn silence(&self, now: Instant) -> Duration {
+        // Of a client whose packets wait in the socket nothing is read.
+        if self.waits_for_room || self.lookups.as_ref().is_some_and(|it| it.is_waiting()) {
+            return Duration::ZERO;
+        }
+        now.saturating_duration_since(self.last_seen)
+    }
+
+    /// Samples the connection, and restarts its timeouts if it has moved. Returns the one that has run out.
+    fn check_progress(&mut self, now: Instant) -> Option<Close> {
+        let (traffic, is_stalled) = (self.socket.traffic(), self.stalled_since.is_some());
+        let mut sampler = self.sampler.take();
+        let progress =
+            sampler.as_mut().map(|it| it.sample(traffic, is_stalled)).unwrap_or_default();
+        let sampler = sampler.unwrap_or_else(|| Box::new(Sampler::new(traffic, is_stalled)));
+        if progress.is_reading || progress.is_sending {
+            self.last_seen = now;
+        }
+        if progress.is_reading && is_stalled {
+            self.stalled_since = Some(now);
+        }
+        if self.silence(now) >= self.silence_max {
+            return Some(Close::keep_alive());
+        }
+        let stall = self.stalled_since.map(|since| now.saturating_duration_since(since));
+        if stall.is_some_and(|stall| stall >= sampler.stall_max(self.silence_max)) {
+            return Some(Close::slow());
+        }
+        self.sampler = (sampler.is_busy() || self.is_suspect(now)).then_some(sampler);
+        None
     }
 }
 

@@ -129,7 +129,7 @@ fn a_client_that_sends_all_that_it_has_queued_at_once_loses_nothing() {
 fn whoever_leaves_far_more_qos_2_ids_open_than_its_receive_maximum_is_closed() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
-    for id in 1..=101 {
+    for id in 1..=2_001 {
         client.publish(4, "t", id, b"");
     }
     assert_eq!(client.closed(), Some(0x93));

@@ -1,5 +1,8 @@
 //! TLS, client certificates, WebSocket and the PROXY protocol.
 
+mod slow_lines;
+
+use std::collections::VecDeque;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -183,7 +186,7 @@ fn a_stranger_on_a_tls_port_is_closed_and_nobody_else_notices() {
 /// A WebSocket client that sends one frame per write.
 struct WebSocket {
     stream: TcpStream,
-    payload: Vec<u8>,
+    payload: VecDeque<u8>,
 }
 
 impl WebSocket {
@@ -201,7 +204,7 @@ impl WebSocket {
             response.push(byte[0]);
         }
         assert!(response.starts_with(b"HTTP/1.1 101"));
-        Self { stream, payload: Vec::new() }
+        Self { stream, payload: VecDeque::new() }
     }
 }
 
@@ -241,12 +244,9 @@ impl Read for WebSocket {
                 len => usize::from(len),
             };
             self.payload.resize(len, 0);
-            self.stream.read_exact(&mut self.payload)?;
+            self.stream.read_exact(self.payload.make_contiguous())?;
         }
-        let len = into.len().min(self.payload.len());
-        into[..len].copy_from_slice(&self.payload[..len]);
-        self.payload.drain(..len);
-        Ok(len)
+        self.payload.read(into)
     }
 }
 

@@ -108,7 +108,7 @@ impl LinkCopies {
                     .homes
                     .raft
                     .peers()
-                    .query(home.server, KEEP, body.into(), ANSWER_LIMIT)
+                    .transfer(home.server, KEEP, body.into(), ANSWER_LIMIT)
                     .await;
                 if answer.is_ok_and(|answer| answer == json(&true)) {
                     return;

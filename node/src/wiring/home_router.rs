@@ -208,4 +208,12 @@ impl ports::Pipe for RelayedPipe {
     fn try_write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.try_write(bytes)
     }
+
+    fn report_progress(&self) {
+        self.0.report_progress();
+    }
+
+    fn arrivals(&self) -> (u64, u64) {
+        self.0.arrivals()
+    }
 }

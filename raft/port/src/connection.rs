@@ -1,5 +1,7 @@
 //! One connection after its handshake: batched writes, frames in, pings, and the end of it.
 
+mod duplex;
+
 use std::{
     io,
     os::fd::AsFd,
@@ -15,6 +17,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior},
 };
 
+use self::duplex::Duplex;
 use crate::counters::{Counters, count};
 use crate::frame::{self, Frame, FrameDecoder, FrameError, FrameKind};
 use crate::queue::{Held, QueueRx};
@@ -94,7 +97,12 @@ impl FrameIo {
 
     /// The next frame. The caller bounds the wait.
     pub(crate) async fn read(&mut self) -> Result<Frame, CloseReason> {
-        read_frame(&mut self.io, &mut self.decoder, None, None).await
+        loop {
+            if let Some(frame) = self.decoder.decode()? {
+                return Ok(frame);
+            }
+            read_more(&mut self.io, &mut self.decoder).await?;
+        }
     }
 
     pub(crate) async fn write(&mut self, frame: &Frame) -> io::Result<()> {
@@ -105,31 +113,40 @@ impl FrameIo {
     }
 }
 
-/// Reads until a whole frame is there. With `silence_max`, a longer wait for *any* byte is death:
-/// a slow path may take long for one frame. Safe to cancel.
-async fn read_frame<R: AsyncRead + Unpin>(
+/// One read. Safe to cancel.
+async fn read_more<R: AsyncRead + Unpin>(
     io: &mut R,
     decoder: &mut FrameDecoder,
-    silence_max: Option<Duration>,
-    counters: Option<&Counters>,
+) -> Result<(), CloseReason> {
+    decoder.buffer_mut().reserve(READ_BYTES);
+    match io.read_buf(decoder.buffer_mut()).await? {
+        0 => Err(CloseReason::Eof),
+        _ => Ok(()),
+    }
+}
+
+/// Reads until a whole frame is there. The peer is dead when no byte arrives for `silence_max`. A slow path
+/// may take longer for one frame, and for one TLS record, of which only the kernel sees the parts.
+async fn read_frame(
+    mut io: &Duplex<Box<dyn Io>>,
+    decoder: &mut FrameDecoder,
+    silence_max: Duration,
 ) -> Result<Frame, CloseReason> {
+    let (mut received, mut silent_halves) = (None, 0);
     loop {
         if let Some(frame) = decoder.decode()? {
-            if let Some(counters) = counters {
-                count(&counters.frames_in);
-            }
             return Ok(frame);
         }
-        decoder.buffer_mut().reserve(READ_BYTES);
-        let read = io.read_buf(decoder.buffer_mut());
-        let n = match silence_max {
-            None => read.await?,
-            Some(limit) => {
-                tokio::time::timeout(limit, read).await.map_err(|_| CloseReason::Dead(limit))??
-            }
-        };
-        if n == 0 {
-            return Err(CloseReason::Eof);
+        if let Ok(read) = tokio::time::timeout(silence_max / 2, read_more(&mut io, decoder)).await {
+            read?;
+            (received, silent_halves) = (None, 0);
+            continue;
+        }
+        let counters = io.0.lock().socket().and_then(|socket| spanmq_tcp::counters(&*socket));
+        let before = std::mem::replace(&mut received, counters.map(|it| it.received));
+        silent_halves = if before.is_some() && received > before { 0 } else { silent_halves + 1 };
+        if silent_halves == 2 {
+            return Err(CloseReason::Dead(silence_max));
         }
     }
 }
@@ -201,13 +218,13 @@ pub(crate) async fn run(
 ) -> CloseReason {
     let FrameIo { io, mut decoder } = connection;
     decoder.set_length_max(tuning.frame_bytes_max);
-    let (mut read_half, write_half) = tokio::io::split(io);
+    let io = Duplex(parking_lot::Mutex::new(io));
     let (pongs_tx, pongs_rx) = mpsc::channel(PONGS_MAX);
     let epoch = Instant::now();
     let reading = async {
         loop {
-            let silence = Some(tuning.dead_after);
-            let frame = read_frame(&mut read_half, &mut decoder, silence, Some(counters)).await?;
+            let frame = read_frame(&io, &mut decoder, tuning.dead_after).await?;
+            count(&counters.frames_in);
             match frame.kind {
                 FrameKind::Ping => drop(pongs_tx.try_send(stamp(&frame.body, "ping")?)),
                 FrameKind::Pong => {
@@ -219,7 +236,7 @@ pub(crate) async fn run(
             }
         }
     };
-    let mut writer = Writer { io: write_half, out: BytesMut::new(), epoch };
+    let mut writer = Writer { io: &io, out: BytesMut::new(), epoch };
     let ended: Result<(), CloseReason> = tokio::select! {
         ended = reading => ended,
         ended = writer.run(outbox, pongs_rx, tuning) => ended,

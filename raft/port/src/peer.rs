@@ -25,6 +25,9 @@ use crate::request::{AnswerSink, RequestClient};
 use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
 
+/// Longest time of a [`Peer::transfer`] on the line: the largest frame at 5 kB/s.
+const TRAVEL_MAX: Duration = Duration::from_secs(3_600);
+
 /// How a peer stands, by its raft connection. This is reachability, not membership or liveness.
 #[derive(Debug, Clone)]
 pub enum PeerState {
@@ -224,7 +227,7 @@ impl Peer {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
-        request(self.0.raft.clone(), kind, body, timeout).await
+        request(self.0.raft.clone(), kind, body, timeout, Duration::ZERO).await
     }
 
     /// Sends a request over the query connection; otherwise as [`Peer::raft`].
@@ -237,7 +240,21 @@ impl Peer {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
-        request(self.0.query.clone(), kind, body, timeout).await
+        request(self.0.query.clone(), kind, body, timeout, Duration::ZERO).await
+    }
+
+    /// A query whose request or answer may be large. `timeout` bounds the work of the peer's handler, but
+    /// not the time on the line: a dead peer ends the connection, and with it the request.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn transfer(
+        &self,
+        kind: u16,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, RequestError> {
+        request(self.0.query.clone(), kind, body, timeout, TRAVEL_MAX).await
     }
 
     pub(crate) fn shared(&self) -> &Arc<PeerShared> {
@@ -268,6 +285,7 @@ async fn request(
     kind: u16,
     body: Bytes,
     timeout: Duration,
+    travel: Duration,
 ) -> Result<Bytes, RequestError> {
     let deadline = TokioInstant::now() + timeout;
     let known = |state: &StreamState| !matches!(state, StreamState::Connecting);
@@ -277,7 +295,7 @@ async fn request(
         Err(_) => StreamState::Down("the first dial has not ended yet".into()),
     };
     match state {
-        StreamState::Up(client) => client.request(kind, body, deadline).await,
+        StreamState::Up(client) => client.request(kind, body, deadline, travel).await,
         StreamState::Down(reason) => Err(RequestError::NotConnected { reason: (*reason).into() }),
         StreamState::Connecting => Err(RequestError::NotConnected { reason: "connecting".into() }),
     }

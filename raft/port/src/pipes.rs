@@ -69,6 +69,10 @@ struct End {
     read: usize,
     /// What the other side has room for.
     room: usize,
+    /// Bytes that have come in all.
+    received: u64,
+    /// See [`Pipe::report_progress`].
+    reports: u64,
     /// Nothing comes any more, and nobody reads what is written.
     is_over: bool,
     reader: Option<Waker>,
@@ -131,12 +135,15 @@ impl Shared {
             let mut end = end.lock();
             match kind {
                 BYTES => {
+                    end.received += body.len() as u64;
                     end.came.push_back(body);
                     end.reader.take().into_iter().for_each(Waker::wake);
                 }
                 ROOM => {
                     let room = body.as_ref().try_into().map(u32::from_be_bytes);
-                    end.room += room.map_err(|_| FrameError::Body { kind: "pipe" })? as usize;
+                    let room = room.map_err(|_| FrameError::Body { kind: "pipe" })?;
+                    end.room += room as usize;
+                    end.reports += u64::from(room == 0);
                     end.writer.take().into_iter().for_each(Waker::wake);
                 }
                 END => end.over(),
@@ -226,6 +233,18 @@ impl Pipe {
             self.shared.say(BYTES, self.pipe, Bytes::copy_from_slice(fits));
         }
         Ok(fits.len())
+    }
+
+    /// Tells the other side that the connection behind this end is moving. The report is room for zero
+    /// bytes, which every release accepts.
+    pub fn report_progress(&self) {
+        self.shared.say(ROOM, self.pipe, Bytes::from_static(&[0; 4]));
+    }
+
+    /// The bytes that have arrived so far, read or not, and the number of progress reports.
+    pub fn arrivals(&self) -> (u64, u64) {
+        let end = self.end.lock();
+        (end.received, end.reports)
     }
 }
 

@@ -137,7 +137,7 @@ async fn ask(
     };
     let (client, outbox) = RequestClient::new(context.tuning());
     let mut sink = AnswerSink(Arc::clone(&client));
-    let mut request = pin!(client.request(kind, body, deadline));
+    let mut request = pin!(client.request(kind, body, deadline, Duration::ZERO));
     let answer = tokio::select! {
         answer = &mut request => answer,
         _ = connection::run(io, outbox, context.tuning(), context.counters(), &mut sink) => {

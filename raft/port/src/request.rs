@@ -130,12 +130,14 @@ impl RequestClient {
         (Arc::new(client), Outbox { first: first_rx, rest: Some(rest_rx) })
     }
 
-    /// Sends one request and waits for its answer until `deadline`.
+    /// Sends one request and waits for its answer until `deadline`. The handler gets the time that is
+    /// left now, counted from the request's arrival; `travel` is how much longer the caller waits.
     pub(crate) async fn request(
         &self,
         kind: u16,
         body: Bytes,
         deadline: Instant,
+        travel: Duration,
     ) -> Result<Bytes, RequestError> {
         if body.len() > self.body_bytes_max {
             let (bytes, limit) = (body.len(), self.body_bytes_max);
@@ -153,7 +155,9 @@ impl RequestClient {
             queue.push(frame, cost).await.map_err(|_| RequestError::Disconnected)?;
             rx.await.unwrap_or(Err(RequestError::Disconnected))
         };
-        tokio::time::timeout_at(deadline, exchange).await.unwrap_or(Err(RequestError::Deadline))
+        tokio::time::timeout_at(deadline + travel, exchange)
+            .await
+            .unwrap_or(Err(RequestError::Deadline))
     }
 
     /// Ends all waiting requests: the connection is gone.

@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
-use spanmq_raft::RaftNode;
+use spanmq_raft::{RaftNode, StartMode};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
-use crate::common::{Site, agree, free_port, holds, join, put, ready, value};
+use crate::common::{Site, agree, eventually, free_port, holds, join, put, ready, value, voters};
 
-/// Passes on so many bytes every 10 ms, of each connection.
-const SLICE: usize = 20_000;
-
-/// Connections to `port` go to the same node, slowly.
-async fn slow_way_to(port: u16) -> u16 {
+/// Connections to `port` go to the same node, each with `slice_bytes` every 10 ms.
+async fn slow_way_to(port: u16, slice_bytes: usize) -> u16 {
     let slow = free_port();
     let listener = TcpListener::bind(("127.0.0.1", slow)).await.unwrap();
     tokio::spawn(async move {
@@ -24,7 +21,7 @@ async fn slow_way_to(port: u16) -> u16 {
                 (near.into_split(), far.into_split());
             tokio::spawn(async move { tokio::io::copy(&mut answers, &mut back).await });
             tokio::spawn(async move {
-                let mut slice = vec![0; SLICE];
+                let mut slice = vec![0; slice_bytes];
                 while let Ok(n @ 1..) = from.read(&mut slice).await {
                     if to.write_all(&slice[..n]).await.is_err() {
                         return;
@@ -48,10 +45,56 @@ async fn entries_that_travel_for_longer_than_a_heartbeat_arrive() {
         put(&leader, &format!("long.{n}"), &text).await;
     }
     let mut options = second.options(join(&[&leader]));
-    options.advertise = Some(format!("127.0.0.1:{}", slow_way_to(second.port).await));
+    options.advertise = Some(format!("127.0.0.1:{}", slow_way_to(second.port, 20_000).await));
     let member = RaftNode::start(options).unwrap();
     ready(&[&member]).await;
     holds("it has all", || value(&member, "long.4").is_some_and(|long| long == text)).await;
     put(&leader, "long.5", &text).await;
     agree(&[&leader, &member]).await;
+}
+
+/// Three voters, and the address at which the third is reached at less than 50 kB/s.
+async fn with_slow_voter(sites: &[Site; 3]) -> ([RaftNode; 3], String) {
+    let first = sites[0].init();
+    ready(&[&first]).await;
+    let second = sites[1].join(&[&first]);
+    ready(&[&second]).await;
+    let address = format!("127.0.0.1:{}", slow_way_to(sites[2].port, 500).await);
+    let mut options = sites[2].options(join(&[&first]));
+    options.advertise = Some(address.clone());
+    let third = RaftNode::start(options).unwrap();
+    ready(&[&third]).await;
+    voters(&first, 3).await;
+    ([first, second, third], address)
+}
+
+#[tokio::test]
+async fn an_entry_that_travels_for_longer_than_the_election_timeout_arrives() {
+    let sites = ["n1", "n2", "n3"].map(Site::new);
+    let ([first, _second, third], _) = with_slow_voter(&sites).await;
+    let text = "x".repeat(300_000);
+    put(&first, "long", &text).await;
+    holds("it arrives", || value(&third, "long").is_some_and(|long| long == text)).await;
+}
+
+/// Its first part alone takes more than 10 s.
+#[tokio::test]
+async fn a_snapshot_reaches_a_voter_behind_a_slow_line() {
+    let sites =
+        ["n1", "n2", "n3"].map(|name| Site::tuned(name, |options| options.snapshot_after = 10));
+    let ([first, second, third], address) = with_slow_voter(&sites).await;
+    third.shutdown().await;
+    drop(third);
+    let text = "x".repeat(530_000);
+    put(&first, "long", &text).await;
+    let index = first.status().applied;
+    for n in 0..40 {
+        put(&first, "n", &n.to_string()).await;
+    }
+    holds("the log is purged", || [&first, &second].iter().all(|it| it.status().purged > index))
+        .await;
+    let mut options = sites[2].options(StartMode::Wait);
+    options.advertise = Some(address);
+    let third = eventually("it starts", async || RaftNode::start(options.clone()).ok()).await;
+    holds("it arrives", || value(&third, "long").is_some_and(|long| long == text)).await;
 }

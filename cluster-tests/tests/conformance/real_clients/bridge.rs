@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use cluster_tests::client::{Client, Connect};
-use cluster_tests::harness::{Node, NodeOptions, eventually, free_port};
+use cluster_tests::harness::{Fault, FaultProxy, Node, NodeOptions, eventually, free_port};
 
 use super::node;
 use cluster_tests::harness::tools::{LIMIT, Running, missing, program};
@@ -202,6 +202,34 @@ fn what_a_bridge_missed_crosses_when_it_is_back() -> anyhow::Result<()> {
             anyhow::ensure!(came == all, "{version}: {came:?}");
             Ok(())
         })?;
+    }
+    Ok(())
+}
+
+// L7. After a reconnect, mosquitto 2.0 sends its whole queue at once, whatever our Receive Maximum.
+#[test]
+fn a_full_qos_2_backlog_of_a_bridge_arrives_once_and_in_order() -> anyhow::Result<()> {
+    const QUEUED: u16 = 1_000;
+    let node = node();
+    for version in ["mqttv311", "mqttv50"] {
+        let (name, topic) = (format!("backlog-{version}"), format!("up/backlog/{version}"));
+        let line = FaultProxy::start(([127, 0, 0, 1], node.mqtt_port()).into())?;
+        let Some(site) = Site::new(&name, version, line.address().port())? else { return Ok(()) };
+        site.wait_for(&node)?;
+        let mut here = Client::simple(node.mqtt_port(), &format!("reader-{version}"))?;
+        here.subscribe(&topic, 1)?;
+        line.set(Fault::reset());
+        let mut there = Client::simple(site.port, "there")?;
+        for number in 0..QUEUED {
+            there.publish(&topic, &number.to_be_bytes(), 2)?;
+        }
+        line.heal();
+        for number in 0..QUEUED {
+            assert_eq!(here.payload()?, number.to_be_bytes(), "{version}");
+        }
+        here.expect_silence()?;
+        let log = node.log();
+        assert!(!log.lines().any(|it| it.contains(&name) && it.contains("broke a rule")), "{log}");
     }
     Ok(())
 }

@@ -58,7 +58,7 @@ settings! {
         "max_subscriptions" => max_subscriptions: OrInfinity<u32> = OrInfinity::Finite(10_000),
         /// QoS 2 ids that a client may leave unreleased; one more ends the connection (0x93). Where
         /// `max_inflight` allows more, it is refused (0x97; 3.1.1: closed).
-        "max_awaiting_rel" => max_awaiting_rel: u32 = 100 => 1..=65_535,
+        "max_awaiting_rel" => max_awaiting_rel: u32 = 2_000 => 1..=65_535,
         /// Time after which the QoS 2 id that a connected client does not release is forgotten.
         "await_rel_timeout" => await_rel_timeout: Duration = Duration::from_secs(300)
             => Duration::from_secs(1)..=Duration::from_secs(86_400),

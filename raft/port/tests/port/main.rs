@@ -7,4 +7,5 @@ mod frames;
 mod pipes;
 mod runtimes;
 mod security;
+mod slow_line;
 mod streams;

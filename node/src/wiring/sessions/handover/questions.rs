@@ -21,7 +21,7 @@ const LATE: u16 = spanmq_raft::APPLICATION_KINDS + 6;
 
 /// Version of all of them.
 const VERSION: u8 = 2;
-/// How long the previous owner of a session may take for one answer.
+/// How long the previous owner of a session may take for one answer, without its time on the line.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 /// How long a node may take to flush its wire; one that does not is without its lease soon.
 const FENCE_LIMIT: Duration = Duration::from_secs(2);
@@ -83,7 +83,7 @@ pub(crate) async fn freeze(
     epoch: Epoch,
 ) -> Option<Bytes> {
     let question = Question { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
-    let answer = raft.peers().query(from.node, FREEZE, question, ANSWER_LIMIT).await.ok()?;
+    let answer = raft.peers().transfer(from.node, FREEZE, question, ANSWER_LIMIT).await.ok()?;
     (!answer.is_empty()).then_some(answer)
 }
 
@@ -101,7 +101,8 @@ pub(crate) async fn take_over(
         let question =
             Question { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
-        let answer = raft.peers().query(from.node, TAKE_OVER, question, ANSWER_LIMIT).await.ok()?;
+        let answer =
+            raft.peers().transfer(from.node, TAKE_OVER, question, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
             return None;
@@ -170,7 +171,7 @@ pub(crate) async fn give_late(
     if server == raft.id() {
         return broker.take_late_in(home, &batch).await;
     }
-    let answer = raft.peers().query(server, LATE, batch.into(), ANSWER_LIMIT).await;
+    let answer = raft.peers().transfer(server, LATE, batch.into(), ANSWER_LIMIT).await;
     answer.is_ok_and(|answer| *answer == [1])
 }
 

@@ -1,0 +1,89 @@
+//! Slow lines to a client whose session is on another node, and between nodes.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::{Cluster, Fault, FaultProxy, NodeOptions, eventually, free_port};
+
+const SETTLE: Duration = Duration::from_secs(20);
+
+// L5
+#[test]
+fn a_relayed_client_stays_during_a_slow_download_and_is_closed_when_it_stops() -> Result<()> {
+    let cluster = Cluster::start("download", 2)?;
+    let (home, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let connect = Connect { keep_alive_s: 4, ..Connect::new("device").persistent() };
+    Client::connect(home.mqtt_port(), &connect)?.0.subscribe("firmware", 1)?;
+    let line = FaultProxy::line(([127, 0, 0, 1], other.mqtt_port()).into())?;
+    line.set(Fault::bandwidth(100_000));
+    let mut server = Client::simple(home.mqtt_port(), "server")?;
+    let (mut device, _) = Client::connect(line.address().port(), &connect)?;
+    let client = home.rest().get("/clients/device")?.expect(200)?;
+    assert_eq!(client["via"], other.options.name.as_str(), "{client}");
+
+    let firmware = vec![7; 900_000];
+    server.publish("firmware", &firmware, 1)?;
+    assert!(device.payload()? == firmware);
+    device.expect_silence()?;
+
+    line.set(Fault::partition());
+    server.publish("firmware", &firmware, 1)?;
+    eventually(SETTLE, || {
+        let log = home.log();
+        ensure!(log.lines().any(|it| it.contains("was silent") && it.contains("device")), "{log}");
+        Ok(())
+    })
+}
+
+/// Three nodes. The first two dial the third through the proxy.
+fn with_remote_node(name: &str, mut options: NodeOptions) -> Result<(Cluster, FaultProxy)> {
+    let (address, dial_map) = (free_port()?, tempfile::NamedTempFile::new()?);
+    let line = FaultProxy::line(address)?;
+    std::fs::write(&dial_map, format!("n3@127.0.0.1 = {}\n", line.address()))?;
+    options.flags.extend(["--dial-map".to_owned(), dial_map.path().display().to_string()]);
+    let mut cluster = Cluster::start_with(name, 2, &options)?;
+    cluster.add(&NodeOptions { listen_cluster: Some(address), ..options })?;
+    eventually(SETTLE, || {
+        let view = cluster.nodes[2].rest().get("/cluster")?.expect(200)?;
+        ensure!(view["settled"] == true && view["failures_tolerated"] == 1, "{view}");
+        Ok(())
+    })?;
+    cluster.wait_for_copies()?;
+    Ok((cluster, line))
+}
+
+#[test]
+fn a_large_message_and_a_session_copy_cross_a_slow_line_between_nodes() -> Result<()> {
+    let (cluster, line) = with_remote_node("message", NodeOptions::default())?;
+    let (near, far) = (cluster.nodes[0].mqtt_port(), cluster.nodes[2].mqtt_port());
+    Client::connect(near, &Connect::new("keeper").persistent())?.0.subscribe("t", 1)?;
+    let mut subscriber = Client::simple(far, "subscriber")?;
+    subscriber.subscribe("t", 1)?;
+    let mut publisher = Client::simple(near, "publisher")?;
+    line.set(Fault::bandwidth(50_000));
+    let large = vec![7; 250_000];
+    assert_eq!(publisher.publish("t", &large, 1)?, 0);
+    assert!(subscriber.payload()? == large);
+    cluster.wait_for_copies()
+}
+
+#[test]
+fn a_session_without_copies_moves_over_a_slow_line_with_its_queue() -> Result<()> {
+    let (cluster, line) = with_remote_node("move", NodeOptions::without_copies())?;
+    let (near, far) = (&cluster.nodes[0], &cluster.nodes[2]);
+    let connect = Connect::new("rover").persistent();
+    let (mut rover, _) = Client::connect(far.mqtt_port(), &connect)?;
+    rover.subscribe("t", 1)?;
+    rover.disconnect()?;
+    let large = vec![7; 600_000];
+    assert_eq!(Client::simple(far.mqtt_port(), "publisher")?.publish("t", &large, 1)?, 0);
+    let drain = format!("/nodes/{}/drain", far.options.name);
+    far.rest().post(&drain, &serde_json::json!({}))?.expect(200)?;
+    // The move takes longer than a CONNECT may, so the first attempt is refused.
+    line.set(Fault::bandwidth(50_000));
+    let (mut rover, present) = eventually(SETTLE, || Client::connect(near.mqtt_port(), &connect))?;
+    assert!(present);
+    assert!(rover.payload()? == large);
+    Ok(())
+}

@@ -1,0 +1,51 @@
+//! Watches the line to a relayed client. Its timeouts run on the node of its session, which cannot see that
+//! the client is draining this node's buffers or is in the middle of a TLS record.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::Context;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::net::progress::Sampler;
+use crate::net::socket::SocketState;
+
+/// Pause between two samples during a transfer.
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// Otherwise it is a third of the keep-alive, and at most this: well within the 30 s of a stall.
+const IDLE_PAUSE_MAX: Duration = Duration::from_secs(20);
+
+pub(super) struct Reporter {
+    socket: Rc<SocketState>,
+    sampler: Sampler,
+    idle_pause: Duration,
+    timer: Pin<Box<Sleep>>,
+    /// Input was passed on since the last sample, which is a sign of life in itself.
+    pub(super) has_passed_input: bool,
+}
+
+impl Reporter {
+    pub(super) fn new(socket: Rc<SocketState>, keep_alive_s: u16) -> Self {
+        let idle_pause = match keep_alive_s {
+            0 => IDLE_PAUSE_MAX,
+            seconds => (Duration::from_secs(seconds.into()) / 3).clamp(BUSY_PAUSE, IDLE_PAUSE_MAX),
+        };
+        let (sampler, timer) = (Sampler::new(socket.traffic(), false), Box::pin(sleep(idle_pause)));
+        Self { socket, sampler, idle_pause, timer, has_passed_input: false }
+    }
+
+    /// Takes a sample if one is due. Returns whether there is progress to report.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, is_stalled: bool) -> bool {
+        let mut has_moved = false;
+        while self.timer.as_mut().poll(cx).is_ready() {
+            let progress = self.sampler.sample(self.socket.traffic(), is_stalled);
+            // Unlike the node of the session, this one reads on during a stall.
+            let is_hidden = !std::mem::take(&mut self.has_passed_input) && !is_stalled;
+            has_moved |= progress.is_reading || (progress.is_sending && is_hidden);
+            let pause = if self.sampler.is_busy() { BUSY_PAUSE } else { self.idle_pause };
+            self.timer.as_mut().reset(Instant::now() + pause);
+        }
+        has_moved
+    }
+}

@@ -1,0 +1,142 @@
+//! L5, L9: a client on a slow line stays connected on every transport, and a stuck one does not.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use spanmq_mqtt::config::{Transport, WsConfig};
+
+use super::{Authority, WebSocket};
+use crate::support::client::{Client, Connect};
+use crate::support::{TestBroker, eventually, listener};
+
+/// A line for one connection to `target`, with `bytes_per_s` in each direction and small buffers.
+fn line(target: SocketAddr, bytes_per_s: usize) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let carry = move |mut from: &TcpStream, mut to: &TcpStream| {
+        let mut slice = vec![0; bytes_per_s / 10];
+        while let Ok(count @ 1..) = from.read(&mut slice)
+            && to.write_all(&slice[..count]).is_ok()
+        {
+            thread::sleep(Duration::from_micros((count * 1_000_000 / bytes_per_s) as u64));
+        }
+        let _ = to.shutdown(Shutdown::Write);
+    };
+    thread::spawn(move || {
+        let (near, far) = (listener.accept().unwrap().0, dial_with_small_buffer(target));
+        thread::scope(|scope| {
+            scope.spawn(|| carry(&near, &far));
+            carry(&far, &near);
+        });
+    });
+    address
+}
+
+fn dial_with_small_buffer(target: SocketAddr) -> TcpStream {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.set_recv_buffer_size(16 * 1024).unwrap();
+    socket.connect(&target.into()).unwrap();
+    socket.into()
+}
+
+/// It may be silent for 4.5 s.
+fn device<S: Read + Write>(stream: S, id: &str) -> Client<S> {
+    let mut client = Client::over(stream, true);
+    client.connect(&Connect { keep_alive: 3, ..Connect::new(id) });
+    client
+}
+
+trait Stream: Read + Write {}
+impl<S: Read + Write> Stream for S {}
+
+/// Runs `test` over TCP, TLS and WebSocket at the same time, each on a line of its own.
+fn on_every_transport(
+    bytes_per_s: usize,
+    test: impl Fn(&TestBroker, &str, Client<Box<dyn Stream>>) + Sync,
+) {
+    let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+    let tls = authority.write(dir.path());
+    let broker = TestBroker::with(|config| {
+        config.listeners = vec![
+            listener("tcp", Transport::Tcp),
+            listener("tls", Transport::Tls(tls)),
+            listener("ws", Transport::Ws(WsConfig::default())),
+        ];
+        for listener in &mut config.listeners {
+            listener.packet_bytes_max = 16 << 20;
+        }
+    });
+    let run = |name| {
+        let address = line(broker.address_of(name), bytes_per_s);
+        let stream: Box<dyn Stream> = match name {
+            "tcp" => Box::new(TcpStream::connect(address).unwrap()),
+            "tls" => Box::new(authority.dial(address, None)),
+            _ => Box::new(WebSocket::dial(address)),
+        };
+        test(&broker, name, device(stream, name));
+    };
+    thread::scope(|scope| {
+        for name in ["tcp", "tls", "ws"] {
+            let run = &run;
+            scope.spawn(move || run(name));
+        }
+    });
+}
+
+/// The device sends nothing meanwhile.
+fn download(bytes: usize, bytes_per_s: usize) {
+    on_every_transport(bytes_per_s, |broker, name, mut device| {
+        device.subscribe(name, 0);
+        let mut server = Client::v5(broker.address_of("tcp"), &format!("server-{name}"));
+        server.publish(0, name, 0, &vec![7; bytes]);
+        assert_eq!(device.read_publish().payload.len(), bytes);
+        device.assert_silent();
+    });
+}
+
+#[test]
+fn a_slow_download_from_the_kernels_buffer_outlasts_the_keep_alive() {
+    download(200_000, 25_000);
+}
+
+#[test]
+fn a_slow_download_from_a_full_output_outlasts_the_keep_alive() {
+    download(8_000_000, 800_000);
+}
+
+/// Over TLS it is one record, of which nothing can be read before its end.
+#[test]
+fn a_slow_upload_of_one_packet_outlasts_the_keep_alive() {
+    on_every_transport(2_000, |_, name, mut device| {
+        device.publish(2, name, 1, &[7; 14_000]);
+        // The streams give up on a read after 5 s.
+        let puback = std::iter::repeat_with(|| device.try_read()).take(10).find_map(Result::ok);
+        assert_eq!(puback.flatten().map(|raw| raw.kind()), Some(4), "{name}");
+    });
+}
+
+#[test]
+fn a_frozen_client_is_closed_although_its_kernel_acknowledges() {
+    let broker = TestBroker::start();
+    let mut frozen = device(TcpStream::connect(broker.address()).unwrap(), "frozen");
+    frozen.subscribe("t", 0);
+    let mut server = Client::v5(broker.address(), "server");
+    eventually("its end", || {
+        server.publish(0, "t", 0, b"x");
+        broker.handle.metrics().closed_keep_alive.get() == 1
+    });
+}
+
+#[test]
+fn a_client_that_pings_and_does_not_read_is_closed() {
+    let broker = TestBroker::with(|config| config.listeners[0].packet_bytes_max = 16 << 20);
+    let mut stuck = device(dial_with_small_buffer(broker.address()), "stuck");
+    stuck.subscribe("t", 0);
+    Client::v5(broker.address(), "server").publish(0, "t", 0, &vec![7; 8_000_000]);
+    eventually("its end", || {
+        let _ = stuck.stream().write_all(&[0xc0, 0]);
+        broker.handle.metrics().closed_slow.get() == 1
+    });
+}
