@@ -18,6 +18,8 @@ fn a_remote_without_qos_1_and_retained_messages_still_gets_everything() -> Resul
     hears(&mut there, &["up/x=1"])?;
     warns(&site, "qos_downgraded")?;
     warns(&site, "retain_unavailable")?;
+    // Until TCP has acknowledged it, the next connection would send it again, at QoS 1.
+    metrics_become(&site.nodes[0], HUB, |it| it["forwarding"]["success"] == 1)?;
     // MQTT 3.1.1 cannot tell, so the link has to be told.
     change_link(
         &site,

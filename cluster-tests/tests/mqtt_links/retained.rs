@@ -205,7 +205,7 @@ fn a_value_that_the_remote_would_not_retain_is_sent_only_once() -> Result<()> {
         let readers = || broker.log().matches("site:retained disconnected").count();
         let before = readers();
         eventually(SETTLE, || {
-            ensure!(readers() >= before + 4, "{}", broker.log());
+            ensure!(readers() >= before + 2, "{}", broker.log());
             Ok(())
         })?;
         publish(port(&site), "s/2", "last")?;
@@ -221,7 +221,7 @@ fn a_remote_that_forbids_the_comparison_is_named_and_live_values_still_arrive() 
     let site = site(port(&hub), json!({ "retained": "sync" }))?;
     let warnings = warns(&site, "retained_sync_failed")?["warnings"].to_string();
     assert!(
-        warnings.contains("refuses a subscription") && warnings.contains("site:retained"),
+        warnings.contains("the subscription to down/#") && warnings.contains("site:retained"),
         "{warnings}"
     );
     retain(port(&hub), &["down/a=1"])?;

@@ -6,6 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use cluster_tests::harness::Fault;
+use cluster_tests::harness::links::change_link;
 
 use crate::brokers::{Foreign, Remote};
 use crate::retained::{counts, retain, retains};
@@ -168,13 +169,16 @@ fn hosted_broker() -> (Filter, Filter) {
 #[test]
 fn retained_sync_adapts_to_a_quota_and_warns_of_unanswered_wildcards() -> Result<()> {
     let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
-    let site = single("site")?;
     let topics = || (0..130).map(|number| format!("down/{number}"));
     store(broker.port, topics())?;
-    let mut writer = client(port(&site))?;
-    topics().try_for_each(|topic| writer.publish_retained(&topic, b"old", 1).map(drop))?;
-    let sync = json!({ "retained": "sync", "mqtt": { "version": "3.1.1" } });
-    link(&site, relay(&broker, hosted_broker)?, sync)?;
+    let site = site(broker.port, json!({ "retained": "sync", "mqtt": { "version": "3.1.1" } }))?;
+    sync_ends(&site, "complete")?;
+    change_link(&site, HUB, &json!({ "enable": false }))?;
+    link_becomes(&site, HUB, |link| link["status"] != "running")?;
+    let mut writer = client(broker.port)?;
+    topics().try_for_each(|topic| writer.publish_retained(&topic, b"new", 0).map(drop))?;
+    let server = format!("127.0.0.1:{}", relay(&broker, hosted_broker)?);
+    change_link(&site, HUB, &json!({ "enable": true, "server": server }))?;
     warns(&site, "retained_wildcards_ignored")?;
     assert_eq!(sync_ends(&site, "incomplete")?["retained_sync"]["repaired"], 130);
     Ok(())

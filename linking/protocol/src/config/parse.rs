@@ -11,8 +11,9 @@ use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
 
 /// Fields of answers that a client may send back; they are ignored.
-const READ_ONLY: [&str; 13] = [
+const READ_ONLY: [&str; 14] = [
     "session",
+    "retained_sync",
     "status",
     "node_status",
     "replication_status",
