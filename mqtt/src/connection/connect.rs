@@ -81,8 +81,7 @@ impl Admitted {
     ) -> (Io<Sealed>, SlotKey, u64) {
         let Opened { io, socket, plain, mut permit, listener, peer, via, .. } = opened;
         permit.iter_mut().for_each(Permit::authenticated);
-        let (parts, is_relayed) = (self.attach, via.is_some());
-        let number = shared.next_connection();
+        let (parts, is_relayed, number) = (self.attach, via.is_some(), shared.next_connection());
         let (username, version) = (parts.client.username.clone(), parts.client.version);
         let conn = ConnStart {
             number,
