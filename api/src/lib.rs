@@ -13,11 +13,13 @@
 mod addresses;
 mod audit;
 mod auth;
+pub mod bans;
 mod body;
 mod config;
 mod error;
 mod faults;
 mod handlers;
+mod health_checks;
 mod history;
 mod logins;
 mod paging;
@@ -39,6 +41,7 @@ pub use audit::AuditLog;
 pub use config::{ApiConfig, HttpsConfig, OidcConfig};
 pub use handlers::access::{BootstrapError, FirstAdmin, bootstrap_admin};
 pub use handlers::links::spec as link_spec;
+pub use health_checks::HealthChecks;
 pub use history::History;
 pub use question::{
     answer,

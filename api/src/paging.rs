@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use spanmq_api_model::{Page, PageMeta, PageQuery};
 
 use crate::error::{ApiError, ApiResult};
 
@@ -15,8 +16,65 @@ pub(crate) fn limit_of(limit: Option<usize>) -> ApiResult<usize> {
     }
 }
 
+/// The page that a caller has asked for, by number or by cursor.
+pub(crate) struct Paging {
+    limit: usize,
+    /// `None` with a cursor.
+    number: Option<usize>,
+    cursor: Option<String>,
+}
+
+impl Paging {
+    pub(crate) fn of(query: &PageQuery) -> ApiResult<Self> {
+        let cursor = query.cursor.clone().filter(|cursor| !cursor.is_empty());
+        let number = match (query.page, &cursor) {
+            (Some(0), _) => return Err(ApiError::bad_request("page: the first page is 1")),
+            (Some(2..), Some(_)) => {
+                return Err(ApiError::bad_request("page: give either this or cursor"));
+            }
+            (_, Some(_)) => None,
+            (number, None) => number.or(Some(1)),
+        };
+        Ok(Self { limit: limit_of(query.limit)?, number, cursor })
+    }
+
+    /// The key of the last row of the page before.
+    pub(crate) fn after<const N: usize>(&self) -> ApiResult<Option<[String; N]>> {
+        decode(self.cursor.as_deref())
+    }
+
+    fn skipped(&self) -> usize {
+        self.number.map_or(0, |number| (number - 1).saturating_mul(self.limit))
+    }
+
+    /// The page of `rows`, which are all rows after the cursor.
+    pub(crate) fn counted<T>(
+        &self,
+        mut rows: impl Iterator<Item = T>,
+        key: impl Fn(&T) -> Vec<String>,
+    ) -> Page<T> {
+        let before = rows.by_ref().take(self.skipped()).count();
+        let data: Vec<T> = rows.by_ref().take(self.limit).collect();
+        let behind = if self.number.is_some() { rows.count() } else { rows.take(1).count() };
+        let cursor = data.last().filter(|_| behind > 0).map(|last| encode(&key(last)));
+        let (limit, page, count) =
+            (self.limit, self.number, self.number.map(|_| before + data.len() + behind));
+        Page {
+            data,
+            meta: PageMeta {
+                limit,
+                page,
+                count,
+                hasnext: behind > 0,
+                cursor,
+                ..PageMeta::default()
+            },
+        }
+    }
+}
+
 /// A key of several texts as one opaque word.
-pub(crate) fn encode(parts: &[&str]) -> String {
+pub(crate) fn encode(parts: &[impl serde::Serialize]) -> String {
     URL_SAFE_NO_PAD.encode(serde_json::to_vec(parts).unwrap_or_default())
 }
 

@@ -9,8 +9,15 @@ pub(crate) fn is_page(path: &str) -> bool {
 }
 
 /// Records that this node must not show or change as they were a moment ago. Links see to it themselves.
-const FOLLOWED: &[&str] =
-    &["/users", "/api_key", "/authentication", "/authorization/rules", "/retainer", "/sites"];
+const FOLLOWED: &[&str] = &[
+    "/users",
+    "/api_key",
+    "/authentication",
+    "/authorization/rules",
+    "/retainer",
+    "/sites",
+    "/banned",
+];
 
 /// Whether a read there is linearizable unless the caller says `?consistency=local`.
 pub(crate) fn is_followed(path: &str) -> bool {

@@ -54,6 +54,8 @@ pub enum NotChanged {
 pub struct JoinTokenView {
     /// One line of text.
     pub token: String,
+    /// Names it.
+    pub serial: u32,
     /// Seconds since 1970; `None`: it does not expire.
     pub expires_unix_s: Option<u64>,
 }
@@ -214,6 +216,15 @@ pub trait Node: Send + Sync + 'static {
     /// # Errors
     /// Why this cluster has none.
     fn join_token(&self, valid_s: Option<u64>) -> Result<JoinTokenView, String>;
+    /// A new cluster secret, or the given one in its plain spelling.
+    ///
+    /// # Errors
+    /// The text is no secret.
+    fn cluster_secret(&self, given: Option<&str>) -> Result<String, String>;
+    /// Makes this node act on one ban of its replicated state, or on all.
+    fn update_bans(&self, name: Option<String>) -> BoxFuture<()>;
+    /// Who asks this node's `/readyz`; one for its whole run.
+    fn health_checks(&self) -> &crate::HealthChecks;
     /// Removes a member, dead or alive.
     fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>>;
     /// Lets another voter lead.

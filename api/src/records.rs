@@ -270,10 +270,7 @@ fn with_prefix<'a>(
     kind: AccessKind,
     prefix: &'a str,
 ) -> impl Iterator<Item = (String, &'a AccessRecord)> + 'a {
-    state.access().iter().filter_map(move |((of, name), record)| {
-        let rest = name.strip_prefix(prefix).filter(|_| *of == kind)?;
-        Some((rest.to_owned(), record))
-    })
+    state.access().below(kind, prefix, "").map(|(rest, record)| (rest.to_owned(), record))
 }
 
 pub(crate) fn put_command(

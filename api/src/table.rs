@@ -212,8 +212,10 @@ impl Table {
         let mut schemas = BTreeMap::new();
         for entry in self.entries {
             schemas.extend(entry.op.schemas.iter().cloned());
-            let operation = operation(entry.path, &entry.method, entry.op);
-            paths = paths.path(entry.path, PathItem::new(entry.method, operation));
+            // OpenAPI has no patterns in a path.
+            let path = entry.path.replace(":.+}", "}");
+            let operation = operation(&path, &entry.method, entry.op);
+            paths = paths.path(path, PathItem::new(entry.method, operation));
         }
         let components = ComponentsBuilder::new()
             .schemas_from_iter(schemas)
@@ -291,7 +293,7 @@ fn consistency() -> Parameter {
 }
 
 fn path_parameters(path: &str) -> Vec<Parameter> {
-    let names = path.split('{').skip(1).filter_map(|rest| rest.split(['}', ':']).next());
+    let names = path.split('{').skip(1).filter_map(|rest| rest.split('}').next());
     let parameter = |name: &str| {
         ParameterBuilder::new()
             .name(name)

@@ -2,6 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
 pub(crate) use spanmq_mqtt::unix_ms as now_ms;
 
 pub(crate) fn rfc3339(at: SystemTime) -> String {
@@ -10,4 +13,17 @@ pub(crate) fn rfc3339(at: SystemTime) -> String {
 
 pub(crate) fn rfc3339_ms(ms: u64) -> String {
     rfc3339(SystemTime::UNIX_EPOCH + Duration::from_millis(ms))
+}
+
+pub(crate) fn rfc3339_s(seconds: u64) -> String {
+    humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+        .to_string()
+}
+
+/// Reads seconds since 1970, or RFC 3339 with any offset. `None` also after the year 9999, as for milliseconds.
+pub(crate) fn parse_unix_s(text: &str) -> Option<u64> {
+    const END_OF_9999_S: u64 = 253_402_300_799;
+    let of_date =
+        || OffsetDateTime::parse(text.trim(), &Rfc3339).ok()?.unix_timestamp().try_into().ok();
+    text.trim().parse().ok().or_else(of_date).filter(|seconds| *seconds <= END_OF_9999_S)
 }

@@ -12,7 +12,9 @@ use crate::report::{Numbers, Run};
 use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
-use crate::{boot, cluster, cut, listing, logins, logins_http, overseas, retained, slow_line};
+use crate::{
+    boot, cluster, cut, listing, logins, logins_http, noisy, overseas, retained, slow_line,
+};
 
 /// Names and meanings, as shown by `bench list` and in the report.
 const WORKLOADS: &[(&str, &str)] = &[
@@ -22,6 +24,7 @@ const WORKLOADS: &[(&str, &str)] = &[
         "10,000 clients with passwords that give up after 8 s: new ones, then the same again",
     ),
     ("loginhttp", "10,000 logins through an HTTP service that takes 100 ms, with pool_size = 128"),
+    ("noisy", "connects and retained publishes on a node of three, beside each kind of flood"),
     ("dur", "q1 to persistent sessions, by what an acknowledgement survives"),
     ("x0", "q0 with publisher and subscriber on different nodes of three"),
     ("x1", "q1 the same way"),
@@ -67,9 +70,15 @@ pub(crate) struct Options {
     /// How long lcut cuts it.
     #[arg(long, default_value_t = 3)]
     pub(crate) cut_seconds: u64,
-    /// Only the rows of lwan20k, lwan256k and lwan10m whose names contain this.
+    /// Only the rows of noisy, lwan20k, lwan256k and lwan10m whose names contain this.
     #[arg(long)]
-    pub(crate) carrier: Option<String>,
+    pub(crate) row: Option<String>,
+}
+
+impl Options {
+    fn has_row(&self, name: &str) -> bool {
+        self.row.as_ref().is_none_or(|part| name.contains(part))
+    }
 }
 
 /// What `workload` is run with, ours first.
@@ -85,6 +94,11 @@ pub(crate) fn setups(
         "ret" => return recipes.iter().cloned().map(Setup::Single).collect(),
         // The last one is what the others are compared with.
         "login" | "loginhttp" => return vec![Setup::Single(Recipe::spanmq(&binary))],
+        "noisy" => {
+            let floods =
+                noisy::Flood::ALL.into_iter().filter(|flood| options.has_row(flood.name()));
+            return floods.map(|flood| Setup::Noisy { binary: binary.clone(), flood }).collect();
+        }
         "dur" => {
             let each = ["local_fsync", "local", "memory"];
             return each.map(|survives| Setup::Single(Recipe::durable(&binary, survives))).into();
@@ -95,9 +109,7 @@ pub(crate) fn setups(
         }
         _ if slow_line::line(workload).is_some() => {
             let all = slow_line::Carrier::all(&binary, peer).into_iter();
-            let is_chosen =
-                |name: String| options.carrier.as_ref().is_none_or(|it| name.contains(it));
-            return all.filter(|it| is_chosen(it.name())).map(Setup::SlowLine).collect();
+            return all.filter(|it| options.has_row(&it.name())).map(Setup::SlowLine).collect();
         }
         _ if workload.starts_with('x') => {
             let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
@@ -136,6 +148,9 @@ pub(crate) fn run(
     let one = |numbers| vec![named(workload.to_owned(), numbers)];
     if let (Setup::SlowLine(carrier), Some(line)) = (setup, slow_line::line(workload)) {
         return slow_line::run(line, carrier, version, length).map(one);
+    }
+    if let Setup::Noisy { binary, flood } = setup {
+        return noisy::run(binary, *flood, length).map(one);
     }
     match workload {
         "ret" => {

@@ -16,6 +16,7 @@ mod handshakes;
 mod listing;
 mod logins;
 mod logins_http;
+mod noisy;
 mod ocean;
 mod overseas;
 mod page;

@@ -25,12 +25,15 @@ pub(crate) enum Setup {
     Overseas { binary: Option<String> },
     /// A row of the tables of slow lines, which start their own places.
     SlowLine(crate::slow_line::Carrier),
+    /// A cluster of three, with one client that floods it.
+    Noisy { binary: String, flood: crate::noisy::Flood },
 }
 
 impl Setup {
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Single(recipe) => recipe.name.clone(),
+            Self::Noisy { flood, .. } => flood.name().to_owned(),
             Self::Linked { nodes, is_older, .. } => {
                 format!("{}SpanMQ link {nodes}+{nodes}", if *is_older { "older " } else { "" })
             }
@@ -123,6 +126,7 @@ impl Pair {
                 (Parts::Bridge(local, remote), from, to)
             }
             Setup::SlowLine(carrier) => anyhow::bail!("{} is no pair", carrier.name()),
+            Setup::Noisy { flood, .. } => anyhow::bail!("{} is no pair", flood.name()),
         };
         Ok(Self { parts, from, to, proxies, _ocean: ocean })
     }

@@ -23,7 +23,7 @@ pub(crate) fn run(binary: &str) -> anyhow::Result<()> {
     let recipes = [Recipe::spanmq(binary)];
     let (routes, cut) = (vec![100_000], Cut::Silent);
     let options =
-        across::Options { older: None, three: false, routes, cut, cut_seconds: 0, carrier: None };
+        across::Options { older: None, three: false, routes, cut, cut_seconds: 0, row: None };
     for version in [Version::V311, Version::V5] {
         let (_, failures) = compare::run(&compare::select(&[])?, &recipes, 1, version, LENGTH);
         ensure!(failures.is_empty(), "these runs failed:\n{}", failures.join("\n"));

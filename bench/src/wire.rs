@@ -77,6 +77,24 @@ pub(crate) fn subscribe(out: &mut Vec<u8>, version: Version, id: u16, filters: &
     out.extend_from_slice(&body);
 }
 
+/// Appends the CONNECT of a persistent session with a will.
+pub(crate) fn connect_with_will_v311(out: &mut Vec<u8>, client_id: &str, payload: &[u8]) {
+    let mut body = b"\0\x04MQTT\x04\x04\xff\xff".to_vec();
+    string(&mut body, client_id);
+    string(&mut body, "will");
+    body.extend_from_slice(&(payload.len() as u16).to_be_bytes());
+    out.push(0x10);
+    remaining_length(out, body.len() + payload.len());
+    out.extend_from_slice(&[&body, payload].concat());
+}
+
+pub(crate) fn unsubscribe_v311(out: &mut Vec<u8>, id: u16, filter: &str) {
+    out.push(0xa2);
+    remaining_length(out, 4 + filter.len());
+    out.extend_from_slice(&id.to_be_bytes());
+    string(out, filter);
+}
+
 /// Appends PUBLISH; `id` is used when `qos > 0`.
 pub(crate) fn publish(
     out: &mut Vec<u8>,

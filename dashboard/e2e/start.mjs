@@ -7,6 +7,7 @@ import { parseArgs } from "node:util";
 import { access, firstLogin, viewer } from "./access.mjs";
 import { faults, openBrowser, openPage, shot, trace } from "./browser.mjs";
 import { clients, messages } from "./clients.mjs";
+import { limits } from "./limits.mjs";
 import { linkPages, nodeDown, setUpLink } from "./links.mjs";
 import { configure, folder, node, password, run, tellLogs } from "./nodes.mjs";
 import { sites } from "./sites.mjs";
@@ -19,7 +20,7 @@ import { tour } from "./tour.mjs";
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** Each of these needs only the first login and the link. */
-const SCENES = { numbers, refusedPassword, linkPages, clients, messages, access, singleSignOn, viewer, manyLinks, sites, tour, nodeDown };
+const SCENES = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, sites, tour, nodeDown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

@@ -30,6 +30,9 @@ import { Console } from "./pages/console";
 import { RetainedMessages } from "./pages/retained";
 import { ApiKeys } from "./pages/access/keys";
 import { Audit } from "./pages/access/audit";
+import { Bans } from "./pages/access/bans";
+import { Joining } from "./pages/access/joining";
+import { Listeners } from "./pages/listeners";
 import { MqttUsers } from "./pages/access/mqtt-users";
 import { PasswordDialog } from "./pages/access/password";
 import { Rules } from "./pages/access/rules";
@@ -59,6 +62,7 @@ const MENU: { title: Key; items: Item[] }[] = [
       item("subscriptions", "menu.subscriptions", "subscriptions"),
       item("routes", "menu.routes", "routes"),
       item("retained", "menu.retained", "box"),
+      item("listeners", "menu.listeners", "gear"),
     ],
   },
   {
@@ -66,8 +70,10 @@ const MENU: { title: Key; items: Item[] }[] = [
     items: [
       item("mqtt-users", "menu.mqtt_users", "device"),
       item("rules", "menu.rules", "shield"),
+      item("banned", "menu.bans", "ban"),
       item("users", "menu.users", "user"),
       item("api-keys", "menu.keys", "key"),
+      item("join-tokens", "menu.joining", "plus"),
       item("audit", "menu.audit", "file"),
     ],
   },
@@ -88,6 +94,9 @@ const PLAIN: Record<PlainPage, FunctionComponent> = {
   "mqtt-users": MqttUsers,
   "rules": Rules,
   "certificates": Certificates,
+  "banned": Bans,
+  "listeners": Listeners,
+  "join-tokens": Joining,
 };
 
 function Current() {

@@ -1,4 +1,5 @@
-import { render } from "preact";
+import { options, render } from "preact";
+import { visible } from "./model/visible";
 import { App } from "./app";
 import { startRouter } from "./router";
 import { start as followEvents } from "./state/live";
@@ -16,6 +17,13 @@ import "./styles/link.css";
 import "./styles/forms.css";
 import "./styles/admin.css";
 import "./styles/narrow.css";
+
+// Every text node of every page passes here.
+const nextHook = options.vnode;
+options.vnode = (node) => {
+  if (node.type === null && typeof node.props === "string") Object.assign(node, { props: visible(node.props) });
+  nextHook?.(node);
+};
 
 // Moving between pages changes the address without a load, and with it what is named relative to it.
 const icon = document.querySelector<HTMLLinkElement>("link[rel=icon]");

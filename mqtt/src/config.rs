@@ -8,6 +8,7 @@ use std::time::Duration;
 use spanmq_session::{Limits, SharedStrategy};
 use spanmq_state::SecretText;
 
+use crate::rate::Rates;
 use crate::rules::ClientRules;
 
 /// Everything the broker is started with.
@@ -208,6 +209,8 @@ pub struct ListenerConfig {
     /// A proxy in front tells the client's address (PROXY protocol 1 or 2) within this time.
     /// Default: none does.
     pub proxy_timeout: Option<Duration>,
+    /// Rate limits. Default: none.
+    pub rates: Rates,
 }
 
 impl ListenerConfig {
@@ -228,6 +231,7 @@ impl ListenerConfig {
             backlog: 4_096,
             nodelay: true,
             proxy_timeout: None,
+            rates: Rates::default(),
         }
     }
 }
@@ -254,6 +258,17 @@ pub struct TlsConfig {
     pub versions: Vec<TlsVersion>,
     /// Longest time for the handshake.
     pub handshake_timeout: Duration,
+    /// How client certificates are checked for revocation.
+    pub revocation: RevocationConfig,
+}
+
+/// Where the revocation lists of a listener come from. The default checks nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RevocationConfig {
+    /// A file with lists.
+    pub file: Option<PathBuf>,
+    /// Whether the list that a certificate names is fetched.
+    pub fetches: bool,
 }
 
 /// Whether clients show certificates.

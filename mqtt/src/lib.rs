@@ -16,6 +16,8 @@ pub mod metrics;
 mod net;
 pub mod ports;
 pub mod query;
+pub mod rate;
+mod reconnects;
 mod routing;
 pub mod rules;
 mod session_store;
@@ -33,6 +35,7 @@ pub use config::{CertificateFiles, ClientEvents};
 pub use net::certificate::ServerCertificate;
 #[cfg(any(test, feature = "fuzz"))]
 pub use net::fuzz::{proxy_header, ws_frames};
+pub use net::revocation::Revocation;
 pub use net::tls::TlsError;
 pub use ports::UNCLAIMED;
 pub use routing::interest::{InterestChange, InterestEvent, InterestStream};

@@ -93,8 +93,8 @@ metrics! {
     home_copies_missing: Gauge,
     /// Times that this node took over a home whose server had failed or restarted.
     home_takeovers: Counter,
-/// Times that this node began to serve a home whose sessions it had built in advance.
-home_standbys_used: Counter,
+    /// Times that this node began to serve a home whose sessions it had built in advance.
+    home_standbys_used: Counter,
     /// Bytes of session journals sent to copies on other nodes.
     home_bytes_copied: Counter,
     /// Writes of link buffers whose publishers were refused, as too much waited for its copies.
@@ -107,10 +107,14 @@ home_standbys_used: Counter,
     refused_pending: Counter,
     /// Refused by limits per address.
     refused_address: Counter,
-    /// Times that the accept rate or the limit of pending connections made a listener wait.
+    /// Times that a connection rate or the limit of pending connections made a listener wait.
     accepts_delayed: Counter,
     /// Refused: memory high-water mark.
     refused_memory: Counter,
+    /// Refused: the client's certificate is revoked.
+    refused_revoked: Counter,
+    /// Refused: there is no revocation list for the client's certificate.
+    refused_without_crl: Counter,
     /// Closed: no TLS, upgrade or CONNECT in time.
     closed_connect_timeout: Counter,
     /// Closed: malformed packets and protocol errors.
@@ -127,6 +131,10 @@ home_standbys_used: Counter,
     closed_taken_over: Counter,
     /// Closed by an operator.
     closed_kicked: Counter,
+    /// Closed by a new ban.
+    closed_banned: Counter,
+    /// Closed because their certificate was revoked.
+    closed_revoked: Counter,
     /// Closed because their token or HTTP login expired.
     closed_expired: Counter,
     /// HTTP authorization decisions evicted from the full cache of a connection.
@@ -139,6 +147,12 @@ home_standbys_used: Counter,
     connects_accepted: Counter,
     /// CONNECTs refused for bad credentials or rights.
     connects_denied: Counter,
+    /// CONNECTs refused by a ban.
+    connects_banned: Counter,
+    /// Bans of the cluster that this node knows.
+    bans: Gauge,
+    /// Clients that this node has banned for connecting too often.
+    flapping_detected: Counter,
     /// CONNECTs refused because the cluster could not answer, or too many waited.
     connects_unavailable: Counter,
     /// CONNECTs whose client left before the answer.
@@ -149,6 +163,10 @@ home_standbys_used: Counter,
     publishes_denied: Counter,
     /// Publishes refused by a limit.
     publishes_refused: Counter,
+    /// Times that a PUBLISH stayed in its socket because of a rate limit.
+    publishes_rate_limited: Counter,
+    /// Times that a retained PUBLISH or a change of subscriptions stayed in its socket, as too many were uncommitted.
+    writes_delayed: Counter,
     /// Publishes that found no subscriber.
     publishes_unmatched: Counter,
     /// Control publishes handed to linking.

@@ -24,14 +24,59 @@ pub struct ClientQuery {
     pub links: Option<bool>,
     /// Only sessions that are slow or full (true), or only the others (false).
     pub congested: Option<bool>,
+    /// The highest by this measure come first, in place of the order by client id.
+    pub ranking: Option<Ranking>,
     /// Only those after this client id.
     pub after: Option<Arc<str>>,
     /// At most so many, 0 = all.
     pub limit: usize,
 }
 
+/// What a client has done on its present connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Activity {
+    /// PUBLISH packets from it.
+    pub messages_received: u64,
+    /// PUBLISH packets to it.
+    pub messages_sent: u64,
+    /// Of all packets from it.
+    pub bytes_received: u64,
+    /// Of the PUBLISH packets to it.
+    pub bytes_sent: u64,
+    /// Messages for it that were dropped.
+    pub dropped: u64,
+    /// Connects after the first one, in the last five to ten minutes.
+    pub reconnects: u64,
+}
+
+/// What clients are ranked by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ranking {
+    /// Received and sent.
+    Messages,
+    /// Received and sent.
+    Bytes,
+    /// [`Activity::dropped`].
+    Drops,
+    /// [`Activity::reconnects`].
+    Reconnects,
+}
+
+impl Ranking {
+    /// The higher, the earlier in the list.
+    #[must_use]
+    pub fn score(self, activity: &Activity) -> u64 {
+        match self {
+            Self::Messages => activity.messages_received + activity.messages_sent,
+            Self::Bytes => activity.bytes_received + activity.bytes_sent,
+            Self::Drops => activity.dropped,
+            Self::Reconnects => activity.reconnects,
+        }
+    }
+}
+
 /// One client or its waiting session.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientInfo {
     /// Client id.
     pub client_id: Arc<str>,
@@ -67,6 +112,8 @@ pub struct ClientInfo {
     pub congestion: Option<Congestion>,
     /// What it was refused since it last connected, newest first.
     pub denied: Vec<DeniedAction>,
+    /// Its traffic.
+    pub activity: Activity,
 }
 
 /// How a session fails to keep up.

@@ -12,6 +12,7 @@ use spanmq_state::Command;
 use spanmq_state::command::AlarmCommand;
 use spanmq_supervisor::Supervisor;
 
+use crate::revocation::CrlProblems;
 use crate::wiring::access::Access;
 use crate::wiring::peers::PeerPort;
 
@@ -36,6 +37,8 @@ enum Trigger {
     Hits(fn(&Sources) -> u64),
     /// Queues that are full now, by the name of their node.
     Queues(fn(&Sources) -> Full),
+    /// What is wrong now.
+    Problems(fn(&Sources) -> Vec<String>),
 }
 
 type Full = Vec<(Arc<str>, FullQueues)>;
@@ -46,6 +49,7 @@ struct Sources {
     peers: Arc<PeerPort>,
     broker: BrokerHandle,
     access: Arc<Access>,
+    crls: Arc<CrlProblems>,
 }
 
 impl Sources {
@@ -66,7 +70,13 @@ impl Sources {
     }
 }
 
-const LIMITS: [Limit; 10] = [
+const LIMITS: [Limit; 11] = [
+    Limit {
+        name: "crl_unusable",
+        message: "a certificate revocation list is missing, unreadable or outdated: the last good one stays in use, \
+                  and clients without one are refused",
+        trigger: Trigger::Problems(|of| of.crls.list()),
+    },
     Limit {
         name: "auth_service_failing",
         message: "an HTTP authentication, authorization or JWKS service is down, too slow or sends \
@@ -142,8 +152,8 @@ struct Watch {
     hits: u64,
     last: Option<Instant>,
     stands: bool,
-    /// What the alarm says of full queues, and since when.
-    told: Option<(Full, Instant)>,
+    /// What the alarm names, and since when.
+    told: Option<(String, Instant)>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -168,12 +178,11 @@ impl Watch {
         }
     }
 
-    fn look_at_queues(&mut self, now: Instant, full: &Full) -> Option<Change> {
-        let is_news = self
-            .told
-            .as_ref()
-            .is_none_or(|(told, at)| told != full && now.saturating_duration_since(*at) >= RENEWED);
-        match (self.stands, full.is_empty()) {
+    fn look_at_names(&mut self, now: Instant, names: &str) -> Option<Change> {
+        let is_news = self.told.as_ref().is_none_or(|(told, at)| {
+            told != names && now.saturating_duration_since(*at) >= RENEWED
+        });
+        match (self.stands, names.is_empty()) {
             (true, true) => Some(Change::End),
             (false, false) => Some(Change::Raise),
             (true, false) if is_news => Some(Change::Renew),
@@ -188,12 +197,13 @@ pub(crate) fn watch(
     broker: &BrokerHandle,
     peers: Arc<PeerPort>,
     access: Arc<Access>,
+    crls: Arc<CrlProblems>,
     supervisor: &Supervisor,
 ) {
     let raft = raft.clone();
     let broker = broker.clone();
     let metrics = broker.metrics();
-    let sources = Sources { raft: raft.clone(), metrics, peers, broker, access };
+    let sources = Sources { raft: raft.clone(), metrics, peers, broker, access, crls };
     let sources = Arc::new(sources);
     supervisor.spawn("alarms", move || look(raft.clone(), sources.clone()));
 }
@@ -210,26 +220,32 @@ async fn look(raft: RaftNode, sources: Arc<Sources>) {
         tokio::time::sleep(PERIOD).await;
         for (limit, watch) in LIMITS.iter().zip(&mut watches) {
             let now = Instant::now();
-            let (change, full) = match limit.trigger {
-                Trigger::Hits(hits) => (watch.look(now, hits(&sources)), Full::new()),
+            let (full, names) = match limit.trigger {
+                Trigger::Hits(_) => Default::default(),
                 Trigger::Queues(queues) => {
                     let full = queues(&sources);
-                    (watch.look_at_queues(now, &full), full)
+                    let names = named(&full);
+                    (full, names)
                 }
+                Trigger::Problems(problems) => (Full::new(), bracketed(&problems(&sources))),
+            };
+            let change = match limit.trigger {
+                Trigger::Hits(hits) => watch.look(now, hits(&sources)),
+                Trigger::Queues(_) | Trigger::Problems(_) => watch.look_at_names(now, &names),
             };
             let Some(change) = change else { continue };
-            let command = command(limit, &change, &full, raft.id());
+            let command = command(limit, &change, &full, &names, raft.id());
             // Without a quorum nothing is stored; the next look tries again.
             if raft.propose(vec![Command::Alarm(command)]).await.is_ok() {
                 watch.stands = change != Change::End;
                 match change {
                     Change::Raise => {
-                        tracing::warn!(alarm = limit.name, "{}{}", limit.message, named(&full));
+                        tracing::warn!(alarm = limit.name, "{}{names}", limit.message);
                     }
                     Change::Renew => {}
                     Change::End => tracing::info!(alarm = limit.name, "not hit any more"),
                 }
-                watch.told = Some((full, now));
+                watch.told = Some((names, now));
             }
         }
     }
@@ -246,8 +262,11 @@ fn named(full: &Full) -> String {
         };
         format!("{}{more} on {node}", names.join(", "))
     };
-    let nodes: Vec<_> = full.iter().map(of_node).collect();
-    if nodes.is_empty() { String::new() } else { format!(" ({})", nodes.join("; ")) }
+    bracketed(&Vec::from_iter(full.iter().map(of_node)))
+}
+
+fn bracketed(parts: &[String]) -> String {
+    if parts.is_empty() { String::new() } else { format!(" ({})", parts.join("; ")) }
 }
 
 /// Client ids may have 64 KiB.
@@ -259,7 +278,7 @@ fn shortened(name: &str) -> String {
     short
 }
 
-fn command(limit: &Limit, change: &Change, full: &Full, node: u64) -> AlarmCommand {
+fn command(limit: &Limit, change: &Change, full: &Full, names: &str, node: u64) -> AlarmCommand {
     let at_ms = spanmq_clock::wall_ms();
     let name = limit.name.into();
     match change {
@@ -272,7 +291,7 @@ fn command(limit: &Limit, change: &Change, full: &Full, node: u64) -> AlarmComma
                 });
                 details["queues"] = queues.collect();
             }
-            let message = format!("{}{}", limit.message, named(full)).into();
+            let message = format!("{}{names}", limit.message).into();
             let details = details.to_string().into();
             AlarmCommand::Activate { name, node, message, details, at_ms }
         }
@@ -311,13 +330,13 @@ mod tests {
             vec![(Arc::from("n1@h"), queues)]
         };
         let mut watch = Watch::default();
-        assert_eq!(watch.look_at_queues(at(0), &Full::new()), None);
-        assert_eq!(watch.look_at_queues(at(1), &full(2)), Some(Change::Raise));
-        (watch.stands, watch.told) = (true, Some((full(2), at(1))));
-        assert_eq!(watch.look_at_queues(at(2), &full(3)), None, "not with each look");
-        assert_eq!(watch.look_at_queues(at(11), &full(2)), None);
-        assert_eq!(watch.look_at_queues(at(11), &full(3)), Some(Change::Renew));
-        assert_eq!(watch.look_at_queues(at(12), &Full::new()), Some(Change::End));
+        assert_eq!(watch.look_at_names(at(0), &named(&Full::new())), None);
+        assert_eq!(watch.look_at_names(at(1), &named(&full(2))), Some(Change::Raise));
+        (watch.stands, watch.told) = (true, Some((named(&full(2)), at(1))));
+        assert_eq!(watch.look_at_names(at(2), &named(&full(3))), None, "not with each look");
+        assert_eq!(watch.look_at_names(at(11), &named(&full(2))), None);
+        assert_eq!(watch.look_at_names(at(11), &named(&full(3))), Some(Change::Renew));
+        assert_eq!(watch.look_at_names(at(12), &named(&Full::new())), Some(Change::End));
         assert_eq!(named(&full(2)), r#" ("s0000", "s0001" on n1@h)"#);
         assert!(named(&full(5_000)).ends_with(r#""s0009" and 4990 more on n1@h)"#));
         let long = vec![(Arc::from("n1@h"), {

@@ -17,10 +17,10 @@ use spanmq_api::ports::{
     BoxFuture, CertificateView, ClusterView, HashWork, JoinTokenView, MemberView, NoQuorum, Node,
     NotChanged, NotMade, OwnAlarm, PasswordsView, ProcessView, RulesView,
 };
-use spanmq_api::{AuditLog, History};
+use spanmq_api::{AuditLog, HealthChecks, History};
 use spanmq_linking::Linking;
 use spanmq_mqtt::BrokerHandle;
-use spanmq_raft::{MembershipError, ProposeError, RaftNode};
+use spanmq_raft::{ClusterSecret, MembershipError, ProposeError, RaftNode};
 use spanmq_state::{Applied, Command, NodeId, State};
 
 use crate::disk::Disk;
@@ -39,6 +39,7 @@ pub(crate) struct ApiPort {
     pub(crate) cluster: Arc<str>,
     pub(crate) quorum_loss: QuorumLoss,
     pub(crate) history: Arc<History>,
+    pub(crate) health_checks: HealthChecks,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) disk: Disk,
     pub(crate) homes: Arc<crate::homes::Homes>,
@@ -219,7 +220,24 @@ impl Node for ApiPort {
         let valid_for = valid_s.map(std::time::Duration::from_secs);
         let token = self.raft.join_token(valid_for).map_err(|error| error.to_string())?;
         let expires_unix_s = (token.expires_unix_s > 0).then_some(token.expires_unix_s);
-        Ok(JoinTokenView { token: token.reveal(), expires_unix_s })
+        Ok(JoinTokenView { token: token.reveal(), serial: token.serial, expires_unix_s })
+    }
+
+    fn cluster_secret(&self, given: Option<&str>) -> Result<String, String> {
+        let secret = given.map_or_else(|| Ok(ClusterSecret::generate()), ClusterSecret::parse);
+        secret
+            .map(|it| it.reveal())
+            .map_err(|_| "give a whole line of `spanmq cluster secret`".to_owned())
+    }
+
+    fn update_bans(&self, name: Option<String>) -> BoxFuture<()> {
+        let (bans, raft) = (self.access.bans.clone(), self.raft.clone());
+        let updating = tokio::task::spawn_blocking(move || bans.update(&raft, name.as_deref()));
+        Box::pin(async { drop(updating.await) })
+    }
+
+    fn health_checks(&self) -> &HealthChecks {
+        &self.health_checks
     }
 
     fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>> {

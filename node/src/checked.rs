@@ -52,6 +52,7 @@ fn others(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
         wrong.extend(error.map(|error| (KeyPath::of(key), error)));
     };
     check("api_key.bootstrap_file", access::api_keys(config).err());
+    check("banned.bootstrap_file", crate::seed::bans::read(config).err());
     check("dashboard.listeners.https.ssl_options", https::certificate(config).err());
     check("dashboard.oidc", config.dashboard.oidc.as_ref().and_then(|set| oidc::config(set).err()));
     check("cluster", settings::raft(config).err());

@@ -22,6 +22,7 @@ use spanmq_supervisor::Supervisor;
 use tokio::sync::oneshot;
 
 use crate::api_port::ApiPort;
+use crate::wiring::access::AccessPort;
 use crate::wiring::sessions::countdown::{self, Key};
 use crate::wiring::sessions::lost_clients;
 
@@ -130,6 +131,7 @@ impl WithoutLease {
 
 /// A will whose node does not publish it any more.
 struct DueWill {
+    principal: Arc<str>,
     client_id: Arc<str>,
     epoch: Epoch,
     message: Option<Message>,
@@ -231,9 +233,9 @@ impl Housekeeping {
         let (mut done, mut under_way) = (Vec::new(), Vec::new());
         let mut earlier = std::mem::take(&mut self.under_way);
         let running = self.running_wills().await;
-        for DueWill { client_id, epoch, message } in self.left_wills(&running) {
+        for DueWill { client_id, epoch, message, principal } in self.left_wills(&running) {
             let key = (client_id, epoch);
-            match message.filter(|message| self.is_allowed(message)) {
+            match message.filter(|message| self.is_allowed(message, &principal)) {
                 Some(message) => under_way
                     .push((earlier.remove(&key).unwrap_or_else(|| self.publish(message)), key)),
                 None => done.push(key),
@@ -306,7 +308,7 @@ impl Housekeeping {
                 true => None,
                 false => decoded(&client_id, epoch, &pending.will.message.0),
             };
-            left.push(DueWill { client_id, epoch, message });
+            left.push(DueWill { client_id, epoch, message, principal: pending.principal.clone() });
         }
         left
     }
@@ -327,9 +329,12 @@ impl Housekeeping {
 
     /// Rights are asked for again when a will is published (A6), as far as its node told
     /// who the client was.
-    fn is_allowed(&self, message: &Message) -> bool {
-        if self.port.access.has_external_sources() {
-            // What a token or service allowed was known to that node only: the check at CONNECT stands.
+    fn is_allowed(&self, message: &Message, principal: &str) -> bool {
+        let access = AccessPort { access: self.port.access.clone(), raft: self.raft.clone() };
+        if access.access.has_external_sources()
+            || access.access.rules.in_force.load().acl.needs_connection()
+        {
+            // Its token, listener and certificate were known to that node only: the check at CONNECT stands.
             return true;
         }
         let publisher = &message.publisher;
@@ -342,7 +347,7 @@ impl Housekeeping {
             client_attrs: Default::default(),
             listener: "".into(),
             zone: "default".into(),
-            is_superuser: false,
+            is_superuser: access.is_superuser(principal),
         };
         let action = Action::Publish { qos: message.qos.as_u8(), retain: message.retain };
         self.port.check_access(&client, action, &message.topic).permission == Permission::Allow

@@ -1,10 +1,13 @@
 //! What the operating system reports about this process and its memory, and what it is asked for.
 
+use std::path::Path;
 use std::time::Duration;
 
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike as _;
 use spanmq_api::ports::ProcessView;
+
+use crate::cgroup;
 
 /// Descriptors that the kernel's table has room for from the start; that takes 1 MiB.
 const DESCRIPTORS_RESERVED: u64 = 131_072;
@@ -23,23 +26,14 @@ pub(crate) fn reserve_descriptors() {
 
 /// Of the container, else of the machine; none where neither can be read.
 pub(crate) fn machine_memory() -> Option<u64> {
-    let cgroup = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
-    let cgroup = cgroup.and_then(|text| text.trim().parse().ok());
-    cgroup.or_else(|| kibibytes("/proc/meminfo", "MemTotal:"))
+    let container = cgroup::memory(Path::new("/")).map(|memory| memory.limit);
+    container.into_iter().chain(kibibytes("/proc/meminfo", "MemTotal:")).min()
 }
 
 /// What could still be used, of the container or of the machine, whichever has less.
 pub(crate) fn available_memory() -> Option<u64> {
-    let cgroup = |name: &str| std::fs::read_to_string(format!("/sys/fs/cgroup/memory.{name}")).ok();
-    let bytes = |text: String| text.trim().parse::<u64>().ok();
-    let container = || {
-        let (max, used) = (bytes(cgroup("max")?)?, bytes(cgroup("current")?)?);
-        // Cached files make room when somebody needs it.
-        let stat = cgroup("stat")?;
-        let cached = stat.lines().find_map(|line| line.strip_prefix("file "))?.parse().ok()?;
-        Some(max.saturating_sub(used.saturating_sub(cached)))
-    };
-    container().into_iter().chain(kibibytes("/proc/meminfo", "MemAvailable:")).min()
+    let container = cgroup::memory(Path::new("/")).map(|it| it.limit.saturating_sub(it.used));
+    container.into_iter().chain(kibibytes("/proc/meminfo", "MemAvailable:")).min()
 }
 
 pub(crate) fn resident_memory() -> Option<u64> {

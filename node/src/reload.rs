@@ -144,7 +144,7 @@ fn follow(inputs: &Inputs, followers: &Followers) -> Option<Loaded> {
             return None;
         }
     }
-    for certificate in followers.broker.certificates().iter().chain(&followers.https) {
+    for certificate in followers.broker.certificates().chain(&followers.https) {
         let file = certificate.file().display().to_string();
         match certificate.renew() {
             Ok(true) => tracing::info!(file, "certificate renewed"),

@@ -1,5 +1,6 @@
 //! What the configuration puts into the replicated state when a node starts.
 
+pub(crate) mod bans;
 mod invitation;
 mod keys;
 
@@ -65,6 +66,7 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     #[cfg(feature = "testing")]
     fail::fail_point!("node::seed", |_| Err(ProposeError::Unknown.into()));
     seed_keys(raft, config).await?;
+    bans::seed(raft, config).await?;
     let mut commands: Vec<Command> = Vec::new();
     let first = raft.state().links().revision() == 0;
     if config.cluster.links_source == LinksSource::File {

@@ -23,7 +23,7 @@ const MEMORY_PERIOD: Duration = Duration::from_secs(1);
 /// Below so many percent of the mark, memory counts as low again.
 const LOW_PERCENT: u64 = 90;
 
-/// Takes over the rules of the cluster whenever they change; what they forbid ends. Also keeps the
+/// Takes over the rules and bans of the cluster whenever they change; what they forbid ends. Also keeps the
 /// keys of JWKS endpoints fresh.
 pub(crate) fn follow_rules(
     raft: &RaftNode,
@@ -33,6 +33,12 @@ pub(crate) fn follow_rules(
 ) {
     let keys = access.clone();
     supervisor.spawn("JWKS", move || keys.clone().refresh_keys());
+    let (bans, node) = (access.bans.clone(), raft.clone());
+    supervisor.spawn("bans", move || bans.clone().follow(node.clone()));
+    let (bans, node) = (access.bans.clone(), raft.clone());
+    supervisor.spawn("expiry of bans", move || bans.clone().expire(node.clone()));
+    let (bans, clients) = (access.bans.clone(), broker.clone());
+    supervisor.spawn("banned connections", move || bans.clone().sweep(clients.clone()));
     let (hub, sessions) = (raft.clone(), broker.clone());
     supervisor
         .spawn("sites", move || crate::wiring::access::sites::sweep(hub.clone(), sessions.clone()));

@@ -1,31 +1,100 @@
 //! Renews this node's certificate of the cluster CA before it ends. Every member holds the CA's key, so
-//! nobody has to be asked; standing connections stay, new ones show the new certificate.
+//! nobody has to be asked; standing connections stay, new ones show the new certificate. Also takes the steps
+//! to the CA of a new cluster secret.
 
 use std::{sync::Arc, time::Duration};
 
-use spanmq_port::{CaError, Credentials, Security};
+use spanmq_port::{CaError, ClusterSecret, Credentials, Security};
+use spanmq_state::Command;
+use spanmq_state::joining::{Replacement, Step};
 use time::OffsetDateTime;
 
+use crate::address;
 use crate::core::{Core, Phase};
+use crate::leader::{self, LeaderRequest};
 use crate::options::PortSecurity;
 use crate::stage::CERTIFICATES;
+use crate::types::NodeId;
 
 /// Pause between two looks; a third of the certificate's year is left when it is renewed.
 const PAUSE: Duration = Duration::from_secs(6 * 3_600);
+/// Pause between two looks for a replacement of the secret, and between two attempts at one of its steps.
+const STEP_PAUSE: Duration = Duration::from_millis(500);
 
-pub(crate) async fn renew_in_time(core: Arc<Core>) {
+pub(crate) async fn keep(core: Arc<Core>) {
     let PortSecurity::ClusterCa = core.options.security else { return };
     // Before that there may be none.
     if core.phase.subscribe().wait_for(|phase| *phase == Phase::Member).await.is_err() {
         return;
     }
+    let (mut renewals, mut has_failed) = (tokio::time::interval(PAUSE), false);
+    renewals.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        if let Err(error) = renew(&core, OffsetDateTime::now_utc()) {
-            let error = &error as &dyn std::error::Error;
-            tracing::error!(error, "this node's certificate cannot be renewed; tried again in 6 h");
+        tokio::select! {
+            _ = renewals.tick() => if let Err(error) = renew(&core, OffsetDateTime::now_utc()) {
+                let error = &error as &dyn std::error::Error;
+                tracing::error!(error, "this node's certificate cannot be renewed; tried again in 6 h");
+            },
+            () = tokio::time::sleep(STEP_PAUSE) => {
+                let failure = follow_replacement(&core).await.err();
+                if let Some(error) = failure.as_deref().filter(|_| !has_failed) {
+                    tracing::error!(error, "this node cannot change to the new cluster secret, and keeps trying");
+                }
+                has_failed = failure.is_some();
+            }
         }
-        tokio::time::sleep(PAUSE).await;
     }
+}
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+async fn follow_replacement(core: &Arc<Core>) -> Result<(), Failure> {
+    // A node that replays its log must not repeat the steps of an earlier replacement.
+    if Replacement::find(&core.replica.read()).is_none()
+        || address::read_barrier(core).await.is_err()
+    {
+        return Ok(());
+    }
+    let state = core.replica.read().clone();
+    let Some(replacement) = Replacement::find(&state) else { return Ok(()) };
+    let is_done = |node| replacement.is_done_by(&state, node);
+    let command: Command = if !is_done(core.me) {
+        let (own, step) = (core.clone(), replacement.clone());
+        tokio::task::spawn_blocking(move || take_step(&own, &step)).await??;
+        replacement.done_by(core.me)
+    } else if core.is_leader() && members(core).into_iter().all(is_done) {
+        replacement.advance()
+    } else {
+        return Ok(());
+    };
+    // The next look tries again.
+    let _ = leader::ask(core, LeaderRequest::Propose(command.into()), core.options.propose_timeout)
+        .await;
+    Ok(())
+}
+
+fn members(core: &Core) -> Vec<NodeId> {
+    core.metrics.borrow().membership_config.membership().nodes().map(|(id, _)| *id).collect()
+}
+
+/// Includes the earlier steps, which a node that has joined meanwhile has missed.
+fn take_step(core: &Core, Replacement { step, secret, .. }: &Replacement) -> Result<(), Failure> {
+    let (dir, options) = (core.dir.join(CERTIFICATES), &core.options);
+    let secret = ClusterSecret::parse(secret.reveal())?;
+    match step {
+        Step::Trust => Credentials::trust_next(&dir, &options.cluster_name, &secret)?,
+        Step::Switch | Step::Retire => {
+            Credentials::switch_to(&dir, &options.cluster_name, &options.node_name, &secret)?
+        }
+    }
+    if *step == Step::Retire {
+        Credentials::retire_former(&dir)?;
+    }
+    if let Some(credentials) = Credentials::load(&dir)? {
+        core.context.replace_security(Security::Tls(credentials));
+    }
+    tracing::info!(?step, "this node has taken a step to the new cluster secret");
+    Ok(())
 }
 
 /// Whether it was due at `now`.

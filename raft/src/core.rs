@@ -19,6 +19,7 @@ use spanmq_port::{
 use spanmq_state::{
     Batch, Command,
     command::{FEATURES, JOINT_LEVEL, NUMBERED_LEVEL},
+    joining::TokenRecord,
 };
 use tokio::sync::{Notify, watch};
 
@@ -285,10 +286,15 @@ impl KnownMembers {
 pub(crate) struct PortMembership {
     pub(crate) known: Arc<KnownMembers>,
     pub(crate) lease: Arc<HeldLease>,
+    pub(crate) replica: Arc<Replica>,
     pub(crate) me: NodeId,
 }
 
 impl Membership for PortMembership {
+    fn is_token_revoked(&self, serial: u32) -> bool {
+        TokenRecord::is_void(&self.replica.read(), serial)
+    }
+
     fn known(&self, node: PortNodeId) -> Known {
         match self.known.members.load().get(&node.0) {
             Some(instance) => Known::Member(InstanceId(*instance)),

@@ -280,6 +280,11 @@ impl RaftNode {
         waited.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
+    /// The feature level of the cluster.
+    pub fn level(&self) -> u32 {
+        self.0.core.level()
+    }
+
     /// Tells the other members more of this node, such as addresses that are known only now.
     pub fn announce(&self, change: impl FnOnce(&mut Announcement)) {
         let core = self.0.core.clone();

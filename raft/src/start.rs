@@ -79,7 +79,8 @@ pub(crate) async fn open(
     let lease = Arc::new(HeldLease::default());
     let me = identity.node_id;
     log.resign(me);
-    let acquainted = PortMembership { known: known.clone(), lease: lease.clone(), me };
+    let acquainted =
+        PortMembership { known: known.clone(), lease: lease.clone(), replica: replica.clone(), me };
     let context = port_context(&options, &identity, acquainted);
     let pool = PeerPool::new(context.clone());
     let config = options.raft_config().validate();

@@ -34,7 +34,7 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) {
     spawn(runtime, core, "older cluster", bootstrap::detect_duplicate);
     spawn(runtime, core, "place", address::hold);
     spawn(runtime, core, "levels", levels::follow);
-    spawn(runtime, core, "certificates", certificates::renew_in_time);
+    spawn(runtime, core, "certificates", certificates::keep);
     spawn(runtime, core, "leadership", lease_tasks::follow_leadership);
     spawn(runtime, core, "confirmation", lease_tasks::confirm_leadership);
     spawn(runtime, core, "lease", lease_tasks::renew_lease);

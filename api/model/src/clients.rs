@@ -21,12 +21,42 @@ pub struct ClientsQuery {
     pub links: Option<bool>,
     /// True: slow and full sessions come before the others. Default: false.
     pub congested_first: Option<bool>,
+    /// The clients with the most `messages`, `bytes`, `drops` or `reconnects` come first, on one page.
+    #[param(inline)]
+    pub sort: Option<ClientSort>,
     /// Only clients of this node.
     pub node: Option<String>,
     /// Rows per page, 1 to 10,000. Default: 100.
     pub limit: Option<usize>,
     /// From the last page's `meta.cursor`.
     pub cursor: Option<String>,
+}
+
+/// What clients are ranked by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientSort {
+    /// Received and sent.
+    Messages,
+    /// Received and sent.
+    Bytes,
+    /// Messages for it that were dropped.
+    Drops,
+    /// In the last five to ten minutes.
+    Reconnects,
+}
+
+impl ClientSort {
+    /// The higher, the earlier in the list.
+    #[must_use]
+    pub fn score(self, client: &Client) -> u64 {
+        match self {
+            Self::Messages => client.recv_msg + client.send_msg,
+            Self::Bytes => client.recv_oct + client.send_oct,
+            Self::Drops => client.mqueue_dropped,
+            Self::Reconnects => client.reconnects,
+        }
+    }
 }
 
 /// One client, or its waiting session.
@@ -72,6 +102,24 @@ pub struct Client {
     pub spilled_cnt: usize,
     /// QoS 1 and 2 messages on their way to it.
     pub inflight_cnt: usize,
+    /// Messages from it, on its present connection.
+    #[serde(default)]
+    pub recv_msg: u64,
+    /// Messages to it, on its present connection.
+    #[serde(default)]
+    pub send_msg: u64,
+    /// Bytes from it, on its present connection.
+    #[serde(default)]
+    pub recv_oct: u64,
+    /// Bytes of the messages to it, on its present connection.
+    #[serde(default)]
+    pub send_oct: u64,
+    /// Messages for it that were dropped.
+    #[serde(default)]
+    pub mqueue_dropped: u64,
+    /// Its connects to this node after the first one, in the last five to ten minutes.
+    #[serde(default)]
+    pub reconnects: u64,
     /// Number of the ownership of the client id.
     pub epoch: u64,
     /// Whether its client id has the form that cluster links use.

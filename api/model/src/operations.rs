@@ -245,10 +245,43 @@ pub struct JoinTokenRequest {
 pub struct JoinTokenAnswer {
     /// For `spanmq start --join-token`. Whoever has it may become a member.
     pub token: String,
+    /// Names it, for revoking.
+    #[serde(default)]
+    pub id: String,
     /// Cluster port of the answering node, for `--join`.
     pub seed: String,
     /// RFC 3339, or `infinity`.
     pub expires_at: String,
+}
+
+/// A join token, without its secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct JoinTokenInfo {
+    /// Names it.
+    pub id: String,
+    /// RFC 3339, or `infinity`.
+    pub expires_at: String,
+}
+
+/// POST `/cluster/secret`.
+#[derive(Debug, Clone, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceSecret {
+    /// What `spanmq cluster secret` has printed. Default: a new one.
+    #[schema(value_type = Option<String>)]
+    pub secret: Option<crate::Secret>,
+}
+
+/// The replacement of the cluster secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SecretState {
+    /// Whether one is under way. The old secret is valid until it ends.
+    pub replacing: bool,
+    /// Members that have not taken its present step.
+    pub waiting_for: Vec<String>,
+    /// The new secret; only in the answer that begins the replacement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
 }
 
 /// POST `/cluster/transfer_leader`.
@@ -299,13 +332,19 @@ pub struct DrainNode {
     pub redirect_to: Option<String>,
     /// Connections closed per second, so that the others are not overrun. Default: 1,000.
     pub per_second: Option<u32>,
+    /// Seconds in which `/readyz` fails and clients are still served, so that load balancers notice first.
+    /// Default: four periods of the regular checks of `/readyz`, from 8 to 40; without such checks, 0.
+    pub wait_health_check: Option<u16>,
 }
 
 /// How far a node that is drained has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DrainState {
-    /// Whether it turns clients away.
+    /// Whether a drain has begun.
     pub draining: bool,
+    /// Whether it still serves clients, until load balancers have noticed.
+    #[serde(default)]
+    pub waiting: bool,
     /// Clients that are still connected.
     pub connections: u64,
     /// Persistent sessions that wait here for their clients; they follow when these connect to

@@ -8,7 +8,7 @@ use spanmq_api_model::{
     Subscription, SubscriptionsQuery,
 };
 use spanmq_mqtt::query::first;
-use spanmq_state::{NodeId, RouteEntry, State};
+use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 
 use crate::error::{ApiError, ApiResult};
 use crate::paging::{self, limit_of};
@@ -90,6 +90,13 @@ async fn clients(
         ..ClientFilter::default()
     };
     let (node, cursor) = (query.node.as_deref(), query.cursor.as_deref());
+    if let Some(sort) = query.sort {
+        let (mut data, unreachable) =
+            sorted(&shared, ClientFilter { sort: Some(sort), ..filter }, node).await;
+        data.sort_by_key(|client| std::cmp::Reverse(sort.score(client)));
+        data.truncate(limit);
+        return Ok(HttpResponse::Ok().json(page(data, limit, unreachable, |_| String::new())));
+    }
     if query.congested_first == Some(true) {
         return Ok(HttpResponse::Ok().json(congested_first(&shared, filter, node, cursor).await?));
     }
@@ -149,7 +156,7 @@ pub(crate) fn page<T>(
     let hasnext = data.len() > limit;
     data.truncate(limit);
     let cursor = data.last().filter(|_| hasnext).map(cursor);
-    Page { data, meta: PageMeta { limit, hasnext, cursor, unreachable } }
+    Page { data, meta: PageMeta { limit, hasnext, cursor, unreachable, ..PageMeta::default() } }
 }
 
 async fn find(shared: &Shared, client_id: &str) -> ApiResult<Client> {
@@ -289,7 +296,7 @@ fn route(state: &State, filter: &str, entry: &RouteEntry) -> Route {
     let group = |group: &std::sync::Arc<spanmq_state::SharedGroup>| {
         let members = group.members.iter().map(|(node, members)| GroupMembers {
             node: node_name(state, *node),
-            members: *members,
+            members: MemberCount::from(*members).all,
         });
         let mut nodes: Vec<GroupMembers> = members.collect();
         nodes.sort_by(|a, b| a.node.cmp(&b.node));

@@ -1,9 +1,9 @@
 //! `/livez`, `/readyz`, `/status`: never need a quorum.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 use spanmq_api_model::{NodeStatus, Readiness, ReadyQuery};
 
 use crate::shared::Shared;
@@ -37,7 +37,14 @@ async fn live() -> &'static str {
 }
 
 /// `?verbose` names states only, nothing that a stranger could use.
-async fn ready(shared: web::Data<Shared>, query: web::Query<ReadyQuery>) -> HttpResponse {
+async fn ready(
+    shared: web::Data<Shared>,
+    request: HttpRequest,
+    query: web::Query<ReadyQuery>,
+) -> HttpResponse {
+    if let Some(peer) = request.peer_addr() {
+        shared.node.health_checks().note(Instant::now(), peer.ip());
+    }
     let ready = shared.node.ready().and_then(|()| takes_clients(&shared));
     let mut response = match &ready {
         Ok(()) => HttpResponse::Ok(),

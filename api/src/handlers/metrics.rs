@@ -11,7 +11,8 @@ use crate::shared::Shared;
 use crate::table::{Table, op};
 
 /// Numbers of the broker that go up and down; the rest only grows.
-pub(crate) const GAUGES: [&str; 8] = [
+pub(crate) const GAUGES: [&str; 9] = [
+    "bans",
     "connections",
     "connections_pending",
     "clients",

@@ -2,13 +2,16 @@
 
 pub(crate) mod about;
 pub(crate) mod access;
+pub(crate) mod bans;
 pub(crate) mod clients;
 pub(crate) mod console;
 #[cfg(feature = "testing")]
 pub(crate) mod debug;
 pub(crate) mod health;
 pub(crate) mod history;
+pub(crate) mod joining;
 pub(crate) mod links;
+pub(crate) mod listeners;
 pub(crate) mod live;
 pub(crate) mod maintenance;
 pub(crate) mod messages;

@@ -1,11 +1,9 @@
 //! `/cluster` and `/nodes`. What only shows never needs a quorum.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use actix_web::{HttpResponse, web};
 use spanmq_api_model::{
-    ChangeCluster, ClusterInfo, HomesInfo, InitCluster, InitClusterAnswer, JoinCluster,
-    JoinTokenAnswer, JoinTokenRequest, NodeInfo, TransferLeaderRequest,
+    ChangeCluster, ClusterInfo, HomesInfo, InitCluster, InitClusterAnswer, JoinCluster, NodeInfo,
+    TransferLeaderRequest,
 };
 use spanmq_state::Command;
 use spanmq_state::command::ClusterCommand;
@@ -16,13 +14,10 @@ use crate::ports::{ClusterView, MemberView};
 use crate::question::{Facts, facts};
 use crate::shared::Shared;
 use crate::table::{Table, op};
-use crate::time::rfc3339;
 
 /// Setting of the replicated state.
 const DESCRIPTION: &str = "cluster.description";
 const DESCRIPTION_BYTES_MAX: usize = 1_024;
-const DAY_S: u64 = 86_400;
-const TOKEN_S_MAX: u64 = 3_650 * DAY_S;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.get("/cluster", op("cluster", "Shows the cluster.").json::<ClusterInfo>(200), cluster);
@@ -83,14 +78,6 @@ fn membership(table: &mut Table) {
             .empty(204)
             .fails(&[409]),
         join,
-    );
-    table.post(
-        "/cluster/join_token",
-        op("cluster", "Makes a token with which nodes join.")
-            .body::<JoinTokenRequest>()
-            .json::<JoinTokenAnswer>(200)
-            .fails(&[409]),
-        join_token,
     );
     table.delete(
         "/cluster/{node}/force_leave",
@@ -216,31 +203,6 @@ async fn node(shared: web::Data<Shared>, name: web::Path<String>) -> ApiResult<H
 fn member<'a>(view: &'a ClusterView, name: &str) -> ApiResult<&'a MemberView> {
     let member = view.members.iter().find(|member| *member.name == *name);
     member.ok_or_else(|| ApiError::not_found(format!("Node not found: {name}")))
-}
-
-async fn join_token(
-    shared: web::Data<Shared>,
-    Body(request): Body<JoinTokenRequest>,
-) -> ApiResult<HttpResponse> {
-    let valid_s = match request.expires_in {
-        Some(0) => None,
-        Some(long) if long > TOKEN_S_MAX => {
-            let message = format!("expires_in: {long} is not between 1 and {TOKEN_S_MAX}, nor 0");
-            return Err(ApiError::bad_request(message));
-        }
-        other => Some(other.unwrap_or(DAY_S)),
-    };
-    let refused = |why| ApiError::new(409, "CONFLICT", why);
-    let made = shared.node.join_token(valid_s).map_err(refused)?;
-    let at = |unix_s| rfc3339(UNIX_EPOCH + Duration::from_secs(unix_s));
-    let own = shared.node.id();
-    let view = shared.node.cluster();
-    let seed = view.members.iter().find(|member| member.id == own);
-    Ok(HttpResponse::Ok().json(JoinTokenAnswer {
-        token: made.token,
-        seed: seed.map(|member| member.cluster_addr.to_string()).unwrap_or_default(),
-        expires_at: made.expires_unix_s.map_or_else(|| "infinity".to_owned(), at),
-    }))
 }
 
 async fn force_leave(

@@ -71,7 +71,7 @@ async fn retained(
         Some(link) => of_link(&shared, link, (filter, cursor, limit)).await,
     };
     let cursor = next.map(|shard| paging::encode(&[&shard.to_string()]));
-    let meta = PageMeta { limit, hasnext: cursor.is_some(), cursor, unreachable: Vec::new() };
+    let meta = PageMeta { limit, hasnext: cursor.is_some(), cursor, ..PageMeta::default() };
     Ok(HttpResponse::Ok().json(Page { data, meta }))
 }
 

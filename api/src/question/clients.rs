@@ -1,9 +1,9 @@
 //! Clients and subscriptions of one node, in the order of their pages.
 
 use serde::{Deserialize, Serialize};
-use spanmq_api_model::{Client, DeniedAction, Subscription};
+use spanmq_api_model::{Client, ClientSort, DeniedAction, Subscription};
 use spanmq_mqtt::query::{
-    self, ClientInfo, ClientQuery, Congestion, SubscriptionInfo, SubscriptionQuery,
+    self, ClientInfo, ClientQuery, Congestion, Ranking, SubscriptionInfo, SubscriptionQuery,
 };
 use spanmq_session::ProtocolVersion;
 
@@ -23,6 +23,8 @@ pub(crate) struct ClientFilter {
     /// Version 0.1.0 ignores this and what follows.
     pub(crate) links: Option<bool>,
     pub(crate) congested: Option<bool>,
+    /// Version 0.2.0 ignores this and what follows.
+    pub(crate) sort: Option<ClientSort>,
 }
 
 /// Which subscriptions of a node: at most `limit` after `after`, by client id and filter.
@@ -46,6 +48,12 @@ pub(super) async fn local_clients(node: &dyn Node, filter: &ClientFilter) -> Vec
         connected: filter.connected,
         links: filter.links,
         congested: filter.congested,
+        ranking: filter.sort.map(|sort| match sort {
+            ClientSort::Messages => Ranking::Messages,
+            ClientSort::Bytes => Ranking::Bytes,
+            ClientSort::Drops => Ranking::Drops,
+            ClientSort::Reconnects => Ranking::Reconnects,
+        }),
         after: filter.after.as_deref().map(Into::into),
         limit: filter.limit,
     };
@@ -74,6 +82,12 @@ fn client(node: &dyn Node, info: ClientInfo) -> Client {
         mqueue_len: info.inbox_messages,
         spilled_cnt: info.spilled_messages,
         inflight_cnt: info.in_flight,
+        recv_msg: info.activity.messages_received,
+        send_msg: info.activity.messages_sent,
+        recv_oct: info.activity.bytes_received,
+        send_oct: info.activity.bytes_sent,
+        mqueue_dropped: info.activity.dropped,
+        reconnects: info.activity.reconnects,
         epoch: info.epoch,
         is_link: query::is_link_id(&info.client_id),
         congestion: info.congestion.map(|congestion| match congestion {

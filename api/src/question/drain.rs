@@ -1,6 +1,7 @@
 //! Drains this node.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use spanmq_api_model::{DrainNode, DrainState};
 
@@ -13,9 +14,11 @@ pub(crate) fn drain(node: &dyn Node, wanted: &DrainNode) -> DrainState {
     let broker = node.broker();
     let redirect_to = wanted.redirect_to.as_deref().filter(|text| !text.is_empty()).map(Arc::from);
     let per_second = wanted.per_second.unwrap_or(PER_SECOND).max(1);
-    tracing::info!(?redirect_to, per_second, "clients are sent to other nodes");
+    let wait = wanted.wait_health_check.map(|seconds| Duration::from_secs(seconds.into()));
+    let wait = wait.unwrap_or_else(|| node.health_checks().wait(Instant::now()));
+    tracing::info!(?redirect_to, per_second, ?wait, "clients are sent to other nodes");
     let handing_over = leads_others(node).then(|| node.transfer_leader(None));
-    let sending_away = broker.drain(redirect_to, per_second);
+    let sending_away = broker.drain(redirect_to, per_second, wait);
     tokio::spawn(async move {
         // First, since no client can connect anywhere during an election.
         if let Some(handing_over) = handing_over
@@ -47,6 +50,7 @@ pub(crate) fn state(node: &dyn Node) -> DrainState {
     let (served, sessions) = (metrics.clients.get(), metrics.sessions.get());
     DrainState {
         draining: broker.is_draining(),
+        waiting: broker.is_drain_waiting(),
         connections: count(served + metrics.clients_carried.get()),
         sessions: count(sessions - served),
         leader: leads_others(node),

@@ -3,6 +3,7 @@
 pub(crate) mod clients;
 pub(crate) mod drain;
 pub(crate) mod links;
+mod listeners;
 pub(crate) mod numbers;
 
 use std::time::Duration;
@@ -59,6 +60,12 @@ pub(crate) enum Question {
     History { minutes: u64, link: Option<String> },
     /// The certificates that it presents or trusts.
     Certificates,
+    /// Apply all that is committed.
+    CatchUp,
+    /// The same, and then act on one ban, or on all.
+    UpdateBans(Option<String>),
+    /// Its MQTT listeners.
+    Listeners,
 }
 
 /// What a node says about itself.
@@ -165,7 +172,7 @@ fn read(question: &[u8]) -> Option<Question> {
     let (version, body) = question.split_first().filter(|(_, body)| !body.is_empty())?;
     let config = bincode::config::standard().with_limit::<{ 1 << 20 }>();
     let (question, _) =
-        bincode::serde::decode_from_slice(&[body, &[0; 2]].concat(), config).ok()?;
+        bincode::serde::decode_from_slice(&[body, &[0; 16]].concat(), config).ok()?;
     (*version == VERSION).then_some(question)
 }
 
@@ -207,6 +214,13 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
             Reply::rows(&node.history().points(*minutes, link.as_deref()))
         }
         Question::Certificates => Reply::rows(&node.certificates().await),
+        Question::Listeners => Reply::rows(&listeners::local(node)),
+        Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
+        Question::UpdateBans(name) => {
+            let is_current = node.barrier().await.is_ok();
+            node.update_bans(name.clone()).await;
+            Reply::Done(is_current)
+        }
         Question::Audit { limit, source } => {
             let wanted = |entry: &spanmq_api_model::AuditEntry| {
                 source.as_ref().is_none_or(|source| *source == entry.source)

@@ -3,8 +3,8 @@
 use actix_web::HttpResponse;
 
 use crate::handlers::{
-    about, access, clients, console, health, history, links, live, maintenance, messages, metrics,
-    nodes, operations, prometheus, retained, sites,
+    about, access, bans, clients, console, health, history, joining, links, listeners, live,
+    maintenance, messages, metrics, nodes, operations, prometheus, retained, sites,
 };
 use crate::table::{Table, op};
 
@@ -13,10 +13,13 @@ pub(crate) fn table() -> Table {
     let mut table = Table::default();
     health::endpoints(&mut table);
     nodes::endpoints(&mut table);
+    joining::endpoints(&mut table);
     maintenance::endpoints(&mut table);
     links::endpoints(&mut table);
     sites::endpoints(&mut table);
     clients::endpoints(&mut table);
+    listeners::endpoints(&mut table);
+    bans::endpoints(&mut table);
     messages::endpoints(&mut table);
     retained::endpoints(&mut table);
     metrics::endpoints(&mut table);

@@ -33,6 +33,7 @@ pub struct TestNode {
     linking: Arc<Linking>,
     audit: Arc<AuditLog>,
     history: Arc<spanmq_api::History>,
+    health_checks: spanmq_api::HealthChecks,
     peers: Arc<OnceLock<Vec<Weak<TestNode>>>>,
     pub running: AtomicBool,
     pub own_alarms: Mutex<Vec<OwnAlarm>>,
@@ -179,7 +180,19 @@ impl Node for TestNode {
     }
 
     fn join_token(&self, valid_s: Option<u64>) -> Result<JoinTokenView, String> {
-        Ok(JoinTokenView { token: "spanmq-join-x".to_owned(), expires_unix_s: valid_s })
+        Ok(JoinTokenView { token: "spanmq-join-x".to_owned(), serial: 7, expires_unix_s: valid_s })
+    }
+
+    fn cluster_secret(&self, given: Option<&str>) -> Result<String, String> {
+        Ok(given.unwrap_or("spanmq-secret-x").to_owned())
+    }
+
+    fn update_bans(&self, _: Option<String>) -> BoxFuture<()> {
+        Box::pin(async {})
+    }
+
+    fn health_checks(&self) -> &spanmq_api::HealthChecks {
+        &self.health_checks
     }
 
     fn remove_member(&self, node: NodeId) -> BoxFuture<Result<(), NotChanged>> {
@@ -316,6 +329,7 @@ fn make_node(
         linking,
         audit: Arc::default(),
         history: Arc::default(),
+        health_checks: Default::default(),
         peers: peers.clone(),
         running: true.into(),
         own_alarms: Mutex::default(),

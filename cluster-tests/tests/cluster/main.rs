@@ -1,15 +1,18 @@
 //! Several real nodes as one broker: routing, sessions, shared groups and the REST API, while nodes fail.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod balancer;
 mod basics;
 mod between_nodes;
 mod full_queues;
+mod group_leftovers;
 mod kill9;
 mod long_names;
 mod lost_node;
 mod minority;
 mod relayed;
 mod rest;
+mod retained_order;
 mod session_follows;
 mod shared_groups;
 mod shared_restart;
@@ -17,3 +20,4 @@ mod slow_lines;
 mod takeover;
 mod visibility;
 mod wills;
+mod wills_restart;

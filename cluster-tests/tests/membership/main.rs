@@ -14,6 +14,7 @@ mod forming;
 mod growing;
 mod joining;
 mod recovery;
+mod revoking;
 mod shrinking;
 mod upgrade;
 

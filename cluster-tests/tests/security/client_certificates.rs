@@ -1,5 +1,7 @@
 //! Clients that show a certificate: what it proves, and what it does not.
 
+mod revocation;
+
 use anyhow::Context as _;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

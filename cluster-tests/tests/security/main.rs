@@ -5,5 +5,6 @@ mod access;
 mod client_certificates;
 mod limits;
 mod logins;
+mod noisy_clients;
 mod rest_login;
 mod stores;

@@ -288,6 +288,12 @@ export interface Client {
   mqueue_len?: number;
   spilled_cnt?: number;
   inflight_cnt?: number;
+  recv_msg?: number;
+  send_msg?: number;
+  recv_oct?: number;
+  send_oct?: number;
+  mqueue_dropped?: number;
+  reconnects?: number;
   is_link?: boolean;
   congestion?: "slow" | "full";
   denied?: { action: string; topic: string; reason: string; count: number; at: string }[];

@@ -1,9 +1,11 @@
 /** English texts. `{name}` is filled in. */
 import { enAdmin } from "./en-admin";
+import { enLimits } from "./en-limits";
 import { enSites } from "./en-sites";
 
 export const en = {
   ...enAdmin,
+  ...enLimits,
   ...enSites,
   "menu": "Menu",
   "menu.monitor": "Monitoring",

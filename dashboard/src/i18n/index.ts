@@ -1,5 +1,6 @@
 /** Texts in both languages. A key that is in one and not in the other does not compile. */
 import { signal } from "@preact/signals";
+import { isolated } from "../model/visible";
 import { en } from "./en";
 import { zh } from "./zh";
 
@@ -19,7 +20,7 @@ export function fill(text: string, params: Params = {}): string {
   return chosen.replace(/\{(\w+)\}/g, (whole, name: string) => {
     const value = params[name];
     if (value === undefined) return whole;
-    return typeof value === "number" && value >= 10_000 ? value.toLocaleString("en-US") : String(value);
+    return typeof value === "number" && value >= 10_000 ? value.toLocaleString("en-US") : isolated(String(value));
   });
 }
 

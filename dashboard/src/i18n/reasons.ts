@@ -320,6 +320,7 @@ export const ALARMS: Record<string, string> = {
   worker_inbox_full: "需要路由的消息超出了本节点的处理能力。",
   member_unreachable: "该成员的集群端口没有应答：请重新启动它、修复网络，或将其移出集群。",
   data_folder_restored: "该节点从数据目录的旧副本启动：它会从其他成员追上最新状态，但没有副本的会话已回到较旧的状态。",
+  crl_unusable: "证书吊销列表缺失、无法读取或已过期：继续使用最后一份有效列表，没有列表的客户端会被拒绝。详情见节点日志。",
   part_restarted: "节点的一个组件崩溃后已重新启动：请把日志中 panicked 之前的内容反馈给我们。",
   disk_full: "磁盘已满：在腾出空间之前，新客户端和必须保存的消息会被拒绝。",
   memory_high: "内存超过 limits.memory_high_percent：新的连接和发布会被拒绝。",

@@ -1,10 +1,12 @@
 /** 中文文本，键与英文完全一致。 */
 import type { en } from "./en";
 import { zhAdmin } from "./zh-admin";
+import { zhLimits } from "./zh-limits";
 import { zhSites } from "./zh-sites";
 
 export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
+  ...zhLimits,
   ...zhSites,
   "menu": "菜单",
   "menu.monitor": "监控",

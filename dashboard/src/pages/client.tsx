@@ -2,7 +2,7 @@
 import { api } from "../api/endpoints";
 import type { Client } from "../api/types";
 import { t, word } from "../i18n";
-import { showDuration } from "../model/units";
+import { showBytes, showCount, showDuration } from "../model/units";
 import { at } from "../root";
 import { go } from "../router";
 import { usePoll } from "../state/poll";
@@ -11,6 +11,7 @@ import { Card, Empty, Facts, Failure, MissingNodes, Notice, PageHead, When } fro
 import { Button, Skeleton, Tag } from "../ui/controls";
 import { confirm } from "../ui/dialog";
 import { Table } from "../ui/table";
+import { BanButton } from "./access/bans";
 import { flags } from "./subscriptions";
 
 const VERSIONS: Record<number, string> = { 3: "MQTT 3.1", 4: "MQTT 3.1.1", 5: "MQTT 5.0" };
@@ -48,7 +49,7 @@ export function ClientDetail({ id }: { id: string }) {
   return (
     <>
       <PageHead title={id || t("menu.clients")} back={{ href: at("/clients"), text: t("menu.clients") }}>
-        {client ? [<ClientState client={client} />, <KickButton client={client} done={() => go(at("/clients"))} />] : null}
+        {client ? [<ClientState client={client} />, <BanButton clientId={id} done={polled.refresh} />, <KickButton client={client} done={() => go(at("/clients"))} />] : null}
       </PageHead>
       <Failure error={polled.error} retry={polled.refresh} />
       {polled.loading ? <Skeleton /> : null}
@@ -73,6 +74,9 @@ function Summary({ client }: { client: Client }) {
               [t("clients.address"), addressOf(client)],
               [t("client.listener"), client.listener ?? "–"],
               [t("client.keepalive"), !client.connected ? "–" : keepalive ? `${keepalive} ${t("unit.s")}` : t("choice.false")],
+              [t("measure.messages"), t("client.in_out", { received: showCount(client.recv_msg ?? 0), sent: showCount(client.send_msg ?? 0) })],
+              [t("measure.bytes"), t("client.in_out", { received: showBytes(client.recv_oct ?? 0), sent: showBytes(client.send_oct ?? 0) })],
+              [t("measure.reconnects"), client.reconnects ?? "–"],
             ]}
           />
         </Card>
@@ -83,6 +87,7 @@ function Summary({ client }: { client: Client }) {
               [t("node"), nodeOf(client)],
               [t("client.queued"), client.spilled_cnt ? t("client.spilled", { count: queued(client), disk: client.spilled_cnt }) : queued(client)],
               [t("client.inflight"), client.inflight_cnt ?? "–"],
+              [t("measure.drops"), client.mqueue_dropped ?? "–"],
               [t("expires"), expiry === undefined ? t("never") : expiry === 0 ? t("client.expiry.now") : t("client.expiry.after", { time: showDuration(expiry * 1000) })],
             ]}
           />

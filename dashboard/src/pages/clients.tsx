@@ -1,25 +1,37 @@
 /** Clients and waiting sessions; those that do not keep up come first. Links' connections are a list of their own. */
 import { api } from "../api/endpoints";
 import type { Client } from "../api/types";
-import { t } from "../i18n";
+import { t, word } from "../i18n";
 import { ofClients } from "../model/statistics";
-import { showCount } from "../model/units";
+import { showBytes, showCount } from "../model/units";
 import { at } from "../root";
 import { clientHref } from "../router";
 import { Cut, When } from "../ui/blocks";
 import { Choice } from "../ui/controls";
+import { optionsOf } from "../ui/form";
 import { usePages, type Column } from "../ui/virtual";
 import { addressOf, ClientState, KickButton, nodeOf, queued } from "./client";
 import { ListPage, useListSearch, useParam, useTotal } from "./list-page";
 
+/** What the list can be sorted by, and the figure that a row then shows. */
+const MEASURES = new Map<string, (client: Client) => string>([
+  ["messages", (client) => showCount((client.recv_msg ?? 0) + (client.send_msg ?? 0))],
+  ["bytes", (client) => showBytes((client.recv_oct ?? 0) + (client.send_oct ?? 0))],
+  ["drops", (client) => showCount(client.mqueue_dropped ?? 0)],
+  ["reconnects", (client) => showCount(client.reconnects ?? 0)],
+]);
+
 export function Clients() {
   const search = useListSearch();
   const [state, setState] = useParam("state");
+  const [order, setOrder] = useParam("sort");
+  const measure = MEASURES.get(order);
+  const sort = measure ? order : "";
   const links = state === "links";
   const total = useTotal((rows) => ofClients(rows, "sessions"));
   const rows = usePages(
-    ({ limit, cursor }, signal) => api.clients({ limit, cursor, links, congested_first: true, like_clientid: search.settled, conn_state: links ? "" : state }, { signal }),
-    `${state}\n${search.settled}`,
+    ({ limit, cursor }, signal) => api.clients({ limit, cursor, links, sort, congested_first: !sort, like_clientid: search.settled, conn_state: links ? "" : state }, { signal }),
+    `${state}\n${sort}\n${search.settled}`,
   );
   const columns: Column<Client>[] = [
     { name: "id", title: t("clients.id"), cell: (row) => <Cut mono text={row.clientid} href={clientHref(row.clientid)} /> },
@@ -28,7 +40,9 @@ export function Clients() {
     { name: "node", title: t("node"), cell: (row) => <Cut text={nodeOf(row)} /> },
     { name: "peer", title: t("clients.address"), cell: (row) => <Cut mono text={addressOf(row)} /> },
     { name: "queue", title: t("client.queued"), end: true, cell: (row) => showCount(queued(row)) },
-    { name: "subs", title: t("clients.subscriptions"), end: true, cell: (row) => <Subscriptions of={row} /> },
+    measure
+      ? { name: "measure", title: word("measure", sort), end: true, cell: measure }
+      : { name: "subs", title: t("clients.subscriptions"), end: true, cell: (row) => <Subscriptions of={row} /> },
     { name: "since", title: t("clients.since"), cell: (row) => <When at={row.connected_at} /> },
     { name: "actions", title: t("links.actions"), cell: (row) => (row.is_link ? null : <KickButton client={row} done={rows.refresh} small />) },
   ];
@@ -44,8 +58,11 @@ export function Clients() {
       class="clients"
       search={search}
       searchLabel={t("clients.search")}
-      searchBy={<Choice label={t("status")} value={state} options={states} onChange={setState} />}
-      total={state || search.settled ? undefined : total}
+      searchBy={[
+        <Choice label={t("status")} value={state} options={states} onChange={setState} />,
+        <Choice label={t("clients.order")} value={sort} options={[{ value: "", text: t("top.none") }, ...optionsOf("top", [...MEASURES.keys()])]} onChange={setOrder} />,
+      ]}
+      total={state || sort || search.settled ? undefined : total}
       counted={links ? "count.connections" : "count.clients"}
       none={t("clients.none")}
       rows={rows}

@@ -25,7 +25,7 @@ export function Table<T>({ label, rows, source, none = "", columns }: Props<T>) 
     <>
       {failure}
       <div class="scroll" tabIndex={0} role="group" aria-label={label}>
-        <table class="table wrap">
+        <table class="table wrap stacks">
           <thead>
             <tr>
               {columns.map(([title]) => (
@@ -37,7 +37,9 @@ export function Table<T>({ label, rows, source, none = "", columns }: Props<T>) 
             {rows.slice(0, most).map((row) => (
               <tr>
                 {columns.map(([title, cell]) => (
-                  <td key={title}>{cell(row)}</td>
+                  <td key={title} data-title={title}>
+                    <div>{cell(row)}</div>
+                  </td>
                 ))}
               </tr>
             ))}

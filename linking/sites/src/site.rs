@@ -96,7 +96,7 @@ impl Site {
 
     /// In alphabetical order.
     pub fn names(state: &State) -> impl Iterator<Item = &str> {
-        state.access().names_below(AccessKind::User, Self::RECORD_PREFIX)
+        state.access().below(AccessKind::User, Self::RECORD_PREFIX, "").map(|(name, _)| name)
     }
 
     pub fn from_record(text: &str) -> Option<Self> {

@@ -147,6 +147,11 @@ impl Acl {
         self.decide(client, Action::Subscribe { qos }, topic).is_allowed()
     }
 
+    /// Whether a rule depends on the listener or the certificate of a connection.
+    pub fn needs_connection(&self) -> bool {
+        self.rules.iter().any(Rule::needs_connection)
+    }
+
     fn decide(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision {
         if client.is_superuser {
             return Decision { permission: Permission::Allow, cause: Cause::Superuser };

@@ -6,8 +6,10 @@
 
 mod acl;
 mod api_key;
+mod bans;
 mod check_queue;
 mod client;
+mod flapping;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod grant;
@@ -25,8 +27,10 @@ pub use acl::{Acl, AclError, BadClientAcl, Cause, Decision, Permission, Place, i
 pub use api_key::{
     ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole, parse_api_keys,
 };
+pub use bans::{BadBan, Ban, BanKind, BanList, PATTERN_BANS_MAX};
 pub use check_queue::{Asker, CheckQueue, Joined, Ticket, Who};
 pub use client::{Action, ClientInfo};
+pub use flapping::{Flap, Flapping};
 pub use grant::{Accepted, Grant};
 pub use secret::Secret;
 pub use template::{Stage, UnknownPlaceholder, Values};

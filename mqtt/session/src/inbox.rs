@@ -17,6 +17,8 @@ use crate::{Limits, Message, MessageId, QoS, SubscriptionIds};
 
 /// Capacity that an empty queue may keep.
 const IDLE_CAPACITY: usize = 64;
+/// See [`Inbox::is_short`].
+const SHORT_MESSAGES: usize = 256;
 /// Between two looks for expired messages in a full inbox.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
@@ -116,6 +118,21 @@ impl Inbox {
         self.qos0.len() as u64 <= memory_max / 2
             && waiting as u64 <= messages_max / 2
             && self.bytes + self.spilled_bytes <= bytes_max / 2
+    }
+
+    /// Whether it holds less than a quarter of what memory may, and than one write to a socket takes.
+    pub(crate) fn is_short(&self, limits: &Limits) -> bool {
+        self.messages() < (limits.inbox_messages_max as usize / 4).clamp(1, SHORT_MESSAGES)
+            && self.bytes <= limits.inbox_bytes_max / 4
+    }
+
+    /// Messages with QoS 1 and 2, in memory and in the store.
+    pub(crate) fn acknowledged(&self) -> usize {
+        self.acked.len() + self.spilled.len()
+    }
+
+    pub(crate) fn spilled_entries(&self) -> impl Iterator<Item = &InboxEntry> {
+        self.spilled.iter()
     }
 
     /// Whether a queue of `len` takes one more; an empty inbox takes a message of any size.

@@ -5,6 +5,8 @@
 pub const PROTOCOL_ERROR: u8 = 0x82;
 /// 0x87: the client lacks the right.
 pub const NOT_AUTHORIZED: u8 = 0x87;
+/// 0x8A: the client is banned.
+pub const BANNED: u8 = 0x8A;
 /// 0x88: the node stops, or the cluster cannot answer.
 pub const SERVER_UNAVAILABLE: u8 = 0x88;
 /// 0x8E: another connection took this session over.

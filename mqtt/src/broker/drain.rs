@@ -12,24 +12,41 @@ use super::BrokerHandle;
 const STEP: Duration = Duration::from_millis(100);
 
 impl BrokerHandle {
-    /// Whether clients are sent away.
+    /// Whether a drain has begun.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        self.shared().drain.is_on()
+        self.shared().drain.announced.load(Ordering::Acquire) != 0
     }
 
-    /// Takes no more clients from now on. The future sends away those that are here, about `per_second` of
-    /// them, until none is left or [`BrokerHandle::end_drain`] is called. 5.0 clients are told `redirect_to`.
+    /// Whether a drain has begun, and still takes clients.
+    #[must_use]
+    pub fn is_drain_waiting(&self) -> bool {
+        self.is_draining() && !self.shared().drain.is_on()
+    }
+
+    /// Takes no more clients after `wait`. The future then sends away those that are here, about `per_second`
+    /// of them, until none is left or [`BrokerHandle::end_drain`] is called. 5.0 clients are told `redirect_to`.
     pub fn drain(
         &self,
         redirect_to: Option<Arc<str>>,
         per_second: u32,
+        wait: Duration,
     ) -> impl Future<Output = ()> + use<> {
-        let shared = &self.shared();
-        *shared.drain.reference.lock() = redirect_to;
-        shared.drain.done.store(false, Ordering::Release);
-        shared.drain.on.store(true, Ordering::Release);
-        self.clone().redirect_all(per_second)
+        let (broker, drain) = (self.clone(), self.shared().drain.clone());
+        *drain.reference.lock() = redirect_to;
+        drain.done.store(false, Ordering::Release);
+        let number = drain.count.fetch_add(1, Ordering::AcqRel) + 1;
+        drain.announced.store(number, Ordering::Release);
+        let is_on = drain.on.fetch_or(wait.is_zero(), Ordering::AcqRel) || wait.is_zero();
+        async move {
+            if !is_on {
+                tokio::time::sleep(wait).await;
+            }
+            if drain.announced.load(Ordering::Acquire) == number {
+                drain.on.store(true, Ordering::Release);
+                broker.redirect_all(per_second).await;
+            }
+        }
     }
 
     async fn redirect_all(self, per_second: u32) {
@@ -37,7 +54,7 @@ impl BrokerHandle {
         let steps = (Duration::from_secs(1).as_millis() / STEP.as_millis()) as u32;
         let workers = shared.workers.len() as u32;
         let portion = per_second.div_ceil(steps * workers).max(1) as usize;
-        while self.is_draining() {
+        while shared.drain.is_on() {
             if !self
                 .ask_all(move |worker| vec![worker.redirect_clients(portion)])
                 .await
@@ -57,6 +74,8 @@ impl BrokerHandle {
 
     /// Takes clients again.
     pub fn end_drain(&self) {
-        self.shared().drain.on.store(false, Ordering::Release);
+        let drain = &self.shared().drain;
+        drain.announced.store(0, Ordering::Release);
+        drain.on.store(false, Ordering::Release);
     }
 }

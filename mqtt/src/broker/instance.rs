@@ -1,6 +1,7 @@
 //! One instance of the broker: the threads that serve the sessions of one home.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -175,6 +176,7 @@ impl Starting {
         let opened =
             session_store::open(&config.store, limits, &*ports.propose, workers, store.as_ref())?;
         let (stop, stopped) = oneshot::channel();
+        self.shared.serves_since_ms.store(crate::clock::expiry_clock_ms(), Ordering::Relaxed);
         self.step(Step::Run(opened, stopped))?;
         Ok(Arc::new(Instance { shared: self.shared, stop: Mutex::new(Some((stop, self.thread))) }))
     }

@@ -7,11 +7,13 @@
 use std::ops::{Bound, RangeBounds as _};
 use std::sync::Arc;
 
+use spanmq_clock::Instant;
 use spanmq_topic::{BadFilter, Subscription};
 
 use super::BrokerHandle;
 use crate::query::{
-    ClientInfo, ClientQuery, LinkShare, SubscriptionInfo, SubscriptionQuery, first, is_link_id,
+    ClientInfo, ClientQuery, LinkShare, Ranking, SubscriptionInfo, SubscriptionQuery, first,
+    is_link_id,
 };
 use crate::worker::clients::{Clients, Place};
 use crate::worker::mail::SlotKey;
@@ -51,12 +53,61 @@ impl Walk<'_> {
 impl BrokerHandle {
     /// Clients and waiting sessions of this node.
     pub async fn clients(&self, query: ClientQuery) -> Vec<ClientInfo> {
-        let mut found = Vec::new();
-        for instance in self.each() {
-            found.extend(instance.clients_of_instance(&query).await);
-        }
         let limit = if query.limit == 0 { usize::MAX } else { query.limit };
-        first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
+        let mut found = Vec::new();
+        match query.ranking {
+            Some(Ranking::Reconnects) => found = self.reconnecting(&query, limit).await,
+            Some(ranking) => found = self.ranked(&query, ranking, limit).await,
+            None => {
+                for instance in self.each() {
+                    found.extend(instance.clients_of_instance(&query).await);
+                }
+                first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
+            }
+        }
+        let shared = self.shared();
+        let mut reconnects = shared.reconnects.lock();
+        reconnects.expire(Instant::now());
+        found.iter_mut().for_each(|info| info.activity.reconnects = reconnects.of(&info.client_id));
+        found
+    }
+
+    /// Looks at all sessions, a page at a time.
+    async fn ranked(&self, query: &ClientQuery, ranking: Ranking, limit: usize) -> Vec<ClientInfo> {
+        let score = |info: &ClientInfo| ranking.score(&info.activity);
+        let mut found: Vec<ClientInfo> = Vec::new();
+        for mailbox in &self.all_workers() {
+            for page in 0.. {
+                let floor = found.last().filter(|_| found.len() >= limit).map(score);
+                let more = ask(mailbox, move |worker| worker.ranked(page, ranking, floor)).await;
+                let Some(more) = more.flatten() else { break };
+                found.extend(more.into_iter().filter(|info| is_client_wanted(query, info)));
+                first(&mut found, limit, |a, b| {
+                    (score(b), &a.client_id).cmp(&(score(a), &b.client_id))
+                });
+            }
+        }
+        found
+    }
+
+    /// A client in a reconnect loop is listed even if it has no session at this moment.
+    async fn reconnecting(&self, query: &ClientQuery, limit: usize) -> Vec<ClientInfo> {
+        let mut all = self.shared().reconnects.lock().all();
+        all.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
+        let mut found = Vec::new();
+        for (client_id, _) in all {
+            let shared = self.holder_of(&client_id);
+            let mut info = None;
+            if let Some(Place { worker, key }) = shared.clients.place(&client_id) {
+                let mailbox = &shared.workers[usize::from(worker)];
+                info = ask(mailbox, move |worker| worker.clients(&[key]).pop()).await.flatten();
+            }
+            let info = info.unwrap_or_else(|| ClientInfo { client_id, ..ClientInfo::default() });
+            found.extend(is_client_wanted(query, &info).then_some(info));
+            if found.len() >= limit {
+                break;
+            }
+        }
         found
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod events;
 pub(crate) mod handover;
 pub(crate) mod instance;
 mod link_copies;
+mod listeners;
 mod listing;
 mod presence;
 mod relay;
@@ -27,11 +28,10 @@ use self::standby::Standby;
 use crate::config::{BrokerConfig, ListenerConfig, Transport};
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
-use crate::net::certificate::ServerCertificate;
 use crate::net::listener::{Gate, ListenerState};
 use crate::net::socket;
 use crate::net::tls::{Acceptor, TlsError};
-use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, PeerMessage, Ports};
+use crate::ports::{BUSY, Client, Done, Forward, Outcome, Outcomes, PeerMessage, Ports};
 use crate::routing::interest::InterestStream;
 use crate::session_store::StoreError;
 use crate::worker::full_queues::FullQueues;
@@ -106,13 +106,12 @@ impl Broker {
         let listeners = config.listeners.iter().map(|listener| bind(listener, &config.limits));
         let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let bound = listeners.iter().map(|listener| listener.bound.clone()).collect();
-        let acceptors = listeners.iter().filter_map(|listener| listener.state.tls.as_ref());
-        let certificates = acceptors.map(|tls| tls.certificate().clone()).collect();
+        let states = listeners.iter().map(|listener| listener.state.clone()).collect();
         let gate = Arc::new(Gate::new(config.connections.accept_per_second));
         let site = Site { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
         let instances = RwLock::new(vec![Starting::new(&site, ports, role)?.run()?]);
         Ok(BrokerHandle {
-            host: Arc::new(Host { site, bound, certificates, instances }),
+            host: Arc::new(Host { site, bound, listeners: states, instances }),
             only: None,
         })
     }
@@ -153,7 +152,7 @@ pub struct BrokerHandle {
 struct Host {
     site: Site,
     bound: Vec<BoundListener>,
-    certificates: Vec<Arc<ServerCertificate>>,
+    listeners: Vec<Arc<ListenerState>>,
     /// The one with the listeners, then guests.
     instances: RwLock<Vec<Arc<Instance>>>,
 }
@@ -384,10 +383,18 @@ impl BrokerHandle {
         ask(mailbox, move |worker| worker.kick(&client_id, purge)).await.unwrap_or(false)
     }
 
-    /// The certificates of the listeners, to be renewed.
-    #[must_use]
-    pub fn certificates(&self) -> &[Arc<ServerCertificate>] {
-        &self.host.certificates
+    /// Ends the connections of these clients as banned. Workers serve their other clients in between.
+    pub async fn close_banned(&self, is_banned: Arc<dyn Fn(&Client) -> bool + Send + Sync>) {
+        for mailbox in &self.all_workers() {
+            for page in 0.. {
+                let is_banned = is_banned.clone();
+                if ask(mailbox, move |worker| worker.close_banned(page, &*is_banned)).await
+                    != Some(true)
+                {
+                    break;
+                }
+            }
+        }
     }
 
     /// The ACL has changed: subscriptions that are no longer allowed end (A7).

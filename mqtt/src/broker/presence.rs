@@ -112,6 +112,12 @@ impl BrokerHandle {
         all
     }
 
+    /// When this instance began to serve its home, by the expiry clock.
+    #[must_use]
+    pub fn serves_since_ms(&self) -> u64 {
+        self.shared().serves_since_ms.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Whether this node publishes the will of a connection at this moment, and will tell the
     /// directory when it is out.
     #[must_use]

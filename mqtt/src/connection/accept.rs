@@ -84,7 +84,7 @@ impl Acceptor {
         let listener = self.watch().await;
         let mut count = 0;
         while count < run && !self.shared.is_stopping() {
-            self.gate.wait_for_rate(&self.shared.metrics).await;
+            self.wait_for_rates().await;
             let Ok(Ok((stream, peer))) = tokio::time::timeout(LULL, connection(&listener)).await
             else {
                 // The accept thread meets an error again, and reports it.
@@ -100,7 +100,7 @@ impl Acceptor {
 
     /// The next connection. `None`: it was refused, or accepting has failed.
     async fn next(&self, listener: &Watched) -> Option<Accepted> {
-        self.gate.wait_for_rate(&self.shared.metrics).await;
+        self.wait_for_rates().await;
         match connection(listener).await {
             Ok((stream, peer)) => self.admit(stream, peer).await,
             Err(error) => {
@@ -111,10 +111,16 @@ impl Acceptor {
         }
     }
 
+    async fn wait_for_rates(&self) {
+        self.state.wait_for_rate(&self.shared.metrics).await;
+        self.gate.wait_for_rate(&self.shared.metrics).await;
+    }
+
     async fn admit(&self, stream: TcpStream, peer: SocketAddr) -> Option<Accepted> {
         let Self { shared, gate, state, .. } = self;
         let limits = &shared.config.connections;
         shared.metrics.accepted.inc();
+        state.count_accepted();
         // With a service, a connection is pending only until its CONNECT is read, so room comes soon.
         if shared.ports.authenticate.uses_services() {
             gate.wait_for_room(limits, &shared.metrics).await;

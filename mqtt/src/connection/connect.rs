@@ -5,27 +5,25 @@ use std::time::Duration;
 
 use ntex_io::{Io, Sealed};
 use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
-use spanmq_session::{ConnectTerms, Publisher, SessionExpiry, Will};
+use spanmq_session::{ConnectTerms, SessionExpiry, Will};
 use spanmq_state::Epoch;
 use spanmq_state::command::Subscription;
 use spanmq_topic::{TopicName, check_limits};
 use tokio::time::timeout;
 
 use super::fetch::{Fetched, obtain};
-use super::left::{gone, is_abandoned};
+use super::left::is_abandoned;
+use super::login::identify;
 use super::refusal::Refusal;
 use super::relay;
 use crate::codec::{self, ConnAck, Connect, Encoder};
-use crate::config::UsernameSource;
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
-use crate::ports::{
-    Action, Authenticated, Client, Credentials, LinkOffer, Pipe, Refused, UNCLAIMED,
-};
+use crate::ports::{Action, Client, LinkOffer, Pipe, Refused, UNCLAIMED};
 use crate::worker::barrier::Barrier;
 use crate::worker::bridge::is_notice;
 use crate::worker::clients::Claim;
-use crate::worker::close_reason::USE_ANOTHER_SERVER;
+use crate::worker::close_reason::{Close, USE_ANOTHER_SERVER};
 use crate::worker::directory::claim_session;
 use crate::worker::mail::SlotKey;
 use crate::worker::output::Output;
@@ -79,10 +77,10 @@ impl Admitted {
         shared: &Arc<Shared>,
         opened: Opened,
     ) -> (Io<Sealed>, SlotKey, u64) {
-        let Opened { io, socket, plain, mut permit, listener, peer, via, .. } = opened;
+        let Opened { io, socket, plain, mut permit, listener, via, .. } = opened;
         permit.iter_mut().for_each(Permit::authenticated);
         let (parts, is_relayed, number) = (self.attach, via.is_some(), shared.next_connection());
-        let (username, version) = (parts.client.username.clone(), parts.client.version);
+        let client = parts.client.clone();
         let conn = ConnStart {
             number,
             lane: lane_of(&parts.client.client_id),
@@ -92,7 +90,7 @@ impl Admitted {
             is_bridge: parts.is_bridge,
             listener,
             via,
-            publisher: Publisher { username, peer: Some(peer), version },
+            publisher: client.publisher(),
             keep_alive_s: parts.keep_alive_s,
             silence_max: parts.silence_max,
             permit,
@@ -129,9 +127,9 @@ impl Admitted {
             worker.put_seen(key, seen);
         }
         drop(worker);
-        if shared.forced_close(is_relayed).is_some() {
+        if shared.forced_close(is_relayed).is_some() || is_banned(shared, &client) {
             // Whoever closes the connections here may have looked before this one had its session.
-            close_behind_connack(cell.clone(), shared.clone(), key, number);
+            close_behind_connack(cell.clone(), shared.clone(), client, key, number);
         }
         if came_from_elsewhere {
             Barrier::settle(cell, shared, key);
@@ -140,13 +138,25 @@ impl Admitted {
     }
 }
 
+fn is_banned(shared: &Shared, client: &Client) -> bool {
+    shared.ports.authenticate.is_banned(client)
+}
+
 /// Ends a connection when the store lets its CONNACK go.
-fn close_behind_connack(cell: WorkerCell, shared: Arc<Shared>, key: SlotKey, number: u64) {
+fn close_behind_connack(
+    cell: WorkerCell,
+    shared: Arc<Shared>,
+    client: Arc<Client>,
+    key: SlotKey,
+    number: u64,
+) {
     let stored = cell.borrow_mut().when_stored();
     tokio::task::spawn_local(async move {
         // Also when the store has ended: nothing leaves then.
         let _ = stored.await;
-        if let Some(close) = shared.forced_close(false) {
+        if let Some(close) =
+            is_banned(&shared, &client).then(Close::banned).or(shared.forced_close(false))
+        {
             let mut worker = cell.borrow_mut();
             worker.begin();
             worker.close_if(key, number, close);
@@ -249,21 +259,6 @@ async fn admit_inner(
     Ok(Destination::Here(Box::new(Admitted { attach, _claim: claim })))
 }
 
-/// Finds who connects.
-async fn identify(
-    shared: &Shared,
-    opened: &Opened,
-    connect: &Connect,
-    client_id: Arc<str>,
-) -> Result<Arc<Client>, Refusal> {
-    tokio::select! {
-        biased;
-        client = authenticate(shared, opened, connect, client_id) => client.map(Arc::new),
-        // It may have waited behind thousands, and nothing is done for who is not there.
-        () = gone(&opened.io) => Err(SERVER_UNAVAILABLE.into()),
-    }
-}
-
 /// Nothing that a client says comes before the wills of its former connections. What this very worker
 /// has still to publish of them goes the same ways as what the new connection says, ahead of it.
 async fn former_wills(worker: &WorkerCell, shared: &Shared, client: &Client, epoch: Epoch) {
@@ -294,63 +289,6 @@ fn assign_client_id(known: Option<&Client>) -> String {
         return known.client_id.to_string();
     }
     format!("auto-{:032x}", rand::random::<u128>())
-}
-
-async fn authenticate(
-    shared: &Shared,
-    opened: &Opened,
-    connect: &Connect,
-    client_id: Arc<str>,
-) -> Result<Client, Refusal> {
-    let config = &opened.listener.config;
-    let subject = opened.subject.as_ref();
-    let cert_cn = subject.and_then(|subject| subject.common_name.clone());
-    let cert_subject = subject.map(|subject| subject.distinguished_name.clone());
-    let username: Option<Arc<str>> = match config.username_from {
-        UsernameSource::Connect => connect.username.as_deref().map(Arc::from),
-        UsernameSource::CertificateCn => cert_cn.clone(),
-        UsernameSource::CertificateDn => cert_subject.clone(),
-    };
-    let credentials = Credentials {
-        client_id: client_id.clone(),
-        username: username.clone(),
-        password: connect.password.as_ref().map(|password| password.0.clone()),
-        username_is_proved: config.username_from != UsernameSource::Connect,
-        cert_cn: cert_cn.clone(),
-        cert_subject: cert_subject.clone(),
-        peer: Some(opened.peer),
-        listener: config.name.clone(),
-        version: connect.version,
-    };
-    let authenticated = shared.ports.authenticate.authenticate(credentials).await;
-    let (principal, is_superuser, username, grant) = match authenticated {
-        Authenticated::Denied(code @ 0x80..) => return Err(code.into()),
-        Authenticated::Denied(_) => return Err(NOT_AUTHORIZED.into()),
-        Authenticated::DeniedBecause(code, why) => return Err(Refusal::new(code.max(0x80), why)),
-        Authenticated::DeniedOpenly(why) => {
-            return Err(Refusal { code: NOT_AUTHORIZED, why: why.into(), told: Some(why) });
-        }
-        Authenticated::Allowed { principal, is_superuser } => {
-            (principal, is_superuser, username, None)
-        }
-        Authenticated::Granted { principal, is_superuser, username, grant } => {
-            (principal, is_superuser, username, Some(grant))
-        }
-    };
-    Ok(Client {
-        client_id,
-        username,
-        cert_cn,
-        peer: Some(opened.peer),
-        listener: config.name.clone(),
-        zone: config.zone.clone(),
-        version: connect.version,
-        principal,
-        is_superuser,
-        cert_subject,
-        listener_port: config.bind.port(),
-        grant,
-    })
 }
 
 /// The will as it is kept. A connection goes without one that is only a notice of a bridge, if that is

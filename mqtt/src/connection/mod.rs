@@ -4,6 +4,7 @@ pub(crate) mod accept;
 pub(crate) mod connect;
 mod fetch;
 mod left;
+mod login;
 mod refusal;
 pub(crate) mod relay;
 mod storm;
@@ -32,6 +33,7 @@ use crate::worker::close_reason::USE_ANOTHER_SERVER;
 use crate::worker::lookups::look_up;
 use crate::worker::mail::SlotKey;
 use crate::worker::shared::Shared;
+use crate::worker::throttle::pause;
 use crate::worker::{Close, CloseReason, Step, WorkerCell};
 
 /// How long the last bytes may take to leave after the connection has ended.
@@ -272,6 +274,7 @@ async fn admit(
             }
             match code {
                 0x88 | 0x89 | USE_ANOTHER_SERVER => shared.metrics.connects_unavailable.inc(),
+                0x8A => shared.metrics.connects_banned.inc(),
                 _ => shared.metrics.connects_denied.inc(),
             }
             let reference = shared.drain.reference_for(code);
@@ -310,11 +313,16 @@ async fn read_packets(
                 reading.bypass_buffer(step == Step::Read && io.with_read_buf(|buf| buf.is_empty()));
             }
             match step {
-                Step::End | Step::LookUp => Poll::Ready(step),
+                Step::End | Step::LookUp | Step::Pause => Poll::Ready(step),
                 Step::Read | Step::Drain | Step::Full => Poll::Pending,
             }
         });
-        if step.await == Step::End || Box::pin(look_up(worker, key, number)).await.is_none() {
+        let goes_on = match step.await {
+            Step::LookUp => Box::pin(look_up(worker, io, key, number)).await,
+            Step::Pause => Box::pin(pause(worker, key, number)).await,
+            _ => None,
+        };
+        if goes_on.is_none() {
             return;
         }
     }
@@ -346,7 +354,7 @@ fn poll_packets(
         });
         worker.borrow_mut().end_long_tick();
         match step {
-            Step::End | Step::LookUp => return step,
+            Step::End | Step::LookUp | Step::Pause => return step,
             Step::Drain => continue,
             Step::Full => match io.poll_read_pause(cx) {
                 Poll::Ready(IoStatusUpdate::PeerGone(_)) => return gone(worker, key, number),

@@ -12,6 +12,7 @@ use super::listener::ListenerState;
 use crate::codec::Connect;
 use crate::config::{ListenerConfig, Transport};
 use crate::ports::Client;
+use crate::rate::Rates;
 
 /// First byte, and version of the form.
 const VERSION: u8 = 2;
@@ -26,6 +27,20 @@ pub(crate) struct Greeting {
     packet_bytes_max: u32,
     keep_alive_max_s: u16,
     idle_timeout: Duration,
+    #[serde(skip)]
+    additions: Additions,
+}
+
+/// Follows the greeting unless it is the default. Releases up to 0.2.0 ignore it.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Additions {
+    rates: Rates,
+}
+
+impl Additions {
+    fn of(listener: &ListenerConfig) -> Self {
+        Self { rates: listener.rates }
+    }
 }
 
 impl Greeting {
@@ -36,6 +51,7 @@ impl Greeting {
             packet_bytes_max: listener.packet_bytes_max,
             keep_alive_max_s: listener.keep_alive_max_s,
             idle_timeout: listener.idle_timeout,
+            additions: Additions::of(listener),
         }
     }
 
@@ -44,15 +60,25 @@ impl Greeting {
         let mut out = vec![VERSION];
         let config = bincode::config::standard();
         bincode::serde::encode_into_std_write(self, &mut out, config).ok()?;
+        if self.additions != Additions::default() {
+            bincode::serde::encode_into_std_write(&self.additions, &mut out, config).ok()?;
+        }
         (out.len() <= BYTES_MAX).then(|| out.into())
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&version, rest) = bytes.split_first()?;
         let config = bincode::config::standard().with_limit::<BYTES_MAX>();
-        let read = (version == VERSION).then(|| bincode::serde::decode_from_slice(rest, config));
+        let read = (version == VERSION).then(|| {
+            let (mut greeting, length): (Self, _) =
+                bincode::serde::decode_from_slice(rest, config)?;
+            if let Some(more @ [_, ..]) = rest.get(length..) {
+                greeting.additions = bincode::serde::decode_from_slice(more, config)?.0;
+            }
+            Ok::<_, bincode::error::DecodeError>(greeting)
+        });
         match read {
-            Some(Ok((greeting, _))) => Some(greeting),
+            Some(Ok(greeting)) => Some(greeting),
             Some(Err(error)) => {
                 tracing::error!(%error, "a peer carries a client here that we cannot read");
                 None
@@ -75,6 +101,7 @@ impl Greeting {
             keep_alive_max_s: self.keep_alive_max_s,
             idle_timeout: self.idle_timeout,
             zone: self.client.zone.clone(),
+            rates: self.additions.rates,
             ..ListenerConfig::new(&self.client.listener, nowhere, Transport::Tcp)
         }
     }
@@ -85,6 +112,7 @@ impl Greeting {
             && listener.packet_bytes_max == self.packet_bytes_max
             && listener.keep_alive_max_s == self.keep_alive_max_s
             && listener.idle_timeout == self.idle_timeout
+            && Additions::of(listener) == self.additions
     }
 }
 

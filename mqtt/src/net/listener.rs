@@ -15,6 +15,7 @@ use super::socket::Lingering;
 use super::tls::Acceptor;
 use crate::config::{ConnectionLimits, ListenerConfig};
 use crate::metrics::Metrics;
+use crate::rate::Limiter;
 
 /// How long `pending_max` holds new connections in the backlog before it refuses them. A burst of
 /// clients drains within this time; sockets that stay silent do not.
@@ -27,13 +28,32 @@ pub(crate) struct ListenerState {
     pub(crate) config: ListenerConfig,
     pub(crate) tls: Option<Acceptor>,
     pub(crate) io_config: ntex_service::cfg::SharedCfg,
-    connections: AtomicUsize,
+    pub(crate) connections: AtomicUsize,
+    limiter: Option<Mutex<Limiter>>,
 }
 
 impl ListenerState {
     pub(crate) fn new(config: ListenerConfig, tls: Option<Acceptor>, limits: &Limits) -> Self {
         let io_config = crate::net::socket::io_config(&config.transport, limits.output_bytes_max);
-        Self { config, tls, io_config, connections: AtomicUsize::new(0) }
+        let limit = config.rates.connections;
+        let limiter =
+            limit.rate.map(|_| Mutex::new(Limiter::new(limit, spanmq_clock::Instant::now())));
+        Self { config, tls, io_config, connections: AtomicUsize::new(0), limiter }
+    }
+
+    /// Until `max_conn_rate` allows the next connection.
+    pub(crate) async fn wait_for_rate(&self, metrics: &Metrics) {
+        let Some(limiter) = &self.limiter else { return };
+        let now = spanmq_clock::Instant::now();
+        let Some(ready_at) = limiter.lock().ready_at(now) else { return };
+        metrics.accepts_delayed.inc();
+        tokio::time::sleep(ready_at - now).await;
+    }
+
+    pub(crate) fn count_accepted(&self) {
+        if let Some(limiter) = &self.limiter {
+            limiter.lock().spend(spanmq_clock::Instant::now(), 1);
+        }
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod listener;
 pub(crate) mod plain;
 pub(crate) mod progress;
 mod proxy;
+pub(crate) mod revocation;
 pub(crate) mod socket;
 pub(crate) mod tls;
 pub(crate) mod transport;

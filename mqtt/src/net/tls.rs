@@ -9,11 +9,12 @@ use rustls::{
     AlertDescription, CertificateError, Error, ServerConfig, ServerConnection,
     SupportedProtocolVersion,
 };
-use spanmq_tls::{BadFile, ClientTrust, Source, TlsFilter};
+use spanmq_tls::{BadFile, ClientTrust, RevocationList, Revocations, Source, TlsFilter};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::certificate::ServerCertificate;
-use crate::config::{ClientCertificates, TlsConfig, TlsVersion};
+use super::revocation::Revocation;
+use crate::config::{ClientCertificates, RevocationConfig, TlsConfig, TlsVersion};
 
 /// Why a listener's certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +38,7 @@ pub enum TlsError {
 pub(crate) struct Acceptor {
     config: Arc<ServerConfig>,
     certificate: Arc<ServerCertificate>,
+    pub(crate) revocation: Option<Arc<Revocation>>,
 }
 
 impl Acceptor {
@@ -50,14 +52,25 @@ impl Acceptor {
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions(config))
             .map_err(TlsError::Settings)?;
+        let mut revocation = None;
         let builder = match config.clients {
             ClientCertificates::Ignored => builder.with_no_client_auth(),
             ClientCertificates::Welcome | ClientCertificates::Required => {
                 let file = config.files.authorities.clone().unwrap_or_default();
                 let authorities = spanmq_tls::certificates(Source::File(&file))?;
                 let required = config.clients == ClientCertificates::Required;
-                let trust = ClientTrust::new(authorities, required, &provider);
-                let trust = trust.map_err(|_| TlsError::ClientCa { file })?;
+                let trust = ClientTrust::new(authorities.clone(), required, &provider);
+                let mut trust = trust.map_err(|_| TlsError::ClientCa { file })?;
+                if config.revocation != RevocationConfig::default() {
+                    let mut lists = Revocations::default();
+                    if let Some(file) = &config.revocation.file {
+                        lists.from_file = RevocationList::read(file)?;
+                    }
+                    let state =
+                        Arc::new(Revocation::new(config.revocation.clone(), lists, authorities));
+                    revocation = Some(state.clone());
+                    trust = trust.refusing(move |shown| state.is_revoked(shown));
+                }
                 builder.with_client_cert_verifier(Arc::new(trust))
             }
         };
@@ -67,7 +80,10 @@ impl Acceptor {
         if config.clients == ClientCertificates::Ignored {
             server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Settings)?;
         }
-        Ok(Self { config: Arc::new(server), certificate })
+        if revocation.is_some() {
+            server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        }
+        Ok(Self { config: Arc::new(server), certificate, revocation })
     }
 
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
@@ -97,6 +113,12 @@ fn versions(config: &TlsConfig) -> Vec<&'static SupportedProtocolVersion> {
     config.versions.iter().map(version).collect()
 }
 
+/// Whether a handshake has failed for a revoked certificate.
+pub(crate) fn is_revoked(error: &io::Error) -> bool {
+    let error = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
+    matches!(error, Some(Error::InvalidCertificate(CertificateError::Revoked)))
+}
+
 /// Why a client did not get through the handshake, for whoever reads the log.
 pub(crate) fn why(error: &io::Error) -> Option<String> {
     use CertificateError as Bad;
@@ -117,6 +139,7 @@ pub(crate) fn why(error: &io::Error) -> Option<String> {
         Error::InvalidCertificate(Bad::NotValidYet | Bad::NotValidYetContext { .. }) => {
             "the certificate of the client is not valid yet; compare the clocks"
         }
+        Error::InvalidCertificate(Bad::Revoked) => "the certificate of the client is revoked",
         Error::InvalidCertificate(Bad::UnknownIssuer) => {
             "no authority in cacertfile has signed the certificate of the client"
         }
@@ -149,7 +172,7 @@ pub(crate) struct Subject {
 pub(crate) fn subject<F: Filter>(
     io: &Io<Layer<TlsFilter<ServerConnection>, F>>,
 ) -> Option<Subject> {
-    subject_of(&io.filter().peer_certificate()?)
+    subject_of(io.filter().peer_certificates().first()?)
 }
 
 /// The certificate was verified before; still, anything unexpected just means "no name".

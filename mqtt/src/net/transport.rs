@@ -16,6 +16,7 @@ use super::socket::SocketState;
 use super::tls::{self, Subject};
 use super::{proxy, socket, ws};
 use crate::config::{TlsConfig, Transport};
+use crate::metrics::Metrics;
 
 /// A byte stream that is ready for MQTT.
 pub(crate) struct Opened {
@@ -39,7 +40,8 @@ pub(crate) struct Opened {
 pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
     let Accepted { stream, mut peer, listener, mut permit } = accepted;
     let (lingering, metrics) = permit.lingering();
-    let (io, socket) = socket::open(stream, listener.io_config.clone(), lingering, metrics)?;
+    let (io, socket) =
+        socket::open(stream, listener.io_config.clone(), lingering, metrics.clone())?;
     let plain =
         matches!(listener.config.transport, Transport::Tcp).then(|| PlainSocket(socket.clone()));
     if let Some(limit) = listener.config.proxy_timeout {
@@ -50,12 +52,12 @@ pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
         Transport::Tcp => (io.seal(), None),
         Transport::Ws(config) => (ws::accept(io, config).await?.seal(), None),
         Transport::Tls(tls) => {
-            let io = tls_handshake(io, &listener, tls).await?;
+            let io = tls_handshake(io, &listener, tls, metrics).await?;
             let subject = tls::subject(&io);
             (io.seal(), subject)
         }
         Transport::Wss(tls, config) => {
-            let io = tls_handshake(io, &listener, tls).await?;
+            let io = tls_handshake(io, &listener, tls, metrics).await?;
             let subject = tls::subject(&io);
             (ws::accept(io, config).await?.seal(), subject)
         }
@@ -67,11 +69,19 @@ async fn tls_handshake<F: Filter>(
     io: Io<F>,
     listener: &ListenerState,
     tls: &TlsConfig,
+    metrics: Arc<Metrics>,
 ) -> io::Result<Io<Layer<TlsFilter<ServerConnection>, F>>> {
     let Some(config) = &listener.tls else {
         return Err(io::Error::other("the listener has no TLS configuration"));
     };
     let handshake = spanmq_tls::accept(io, config.config());
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake takes too long");
-    timeout(tls.handshake_timeout, handshake).await.map_err(late)?
+    let io = timeout(tls.handshake_timeout, handshake).await.map_err(late)?;
+    let io = io.inspect_err(|error| metrics.refused_revoked.add(tls::is_revoked(error).into()))?;
+    if let Some(revocation) = &config.revocation
+        && let shown @ [_, ..] = &io.filter().peer_certificates()[..]
+    {
+        revocation.admit(shown, io.get_ref(), metrics).await?;
+    }
+    Ok(io)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use spanmq_access::Grant;
-use spanmq_session::{ProtocolVersion, QoS};
+use spanmq_session::{ProtocolVersion, Publisher, QoS};
 
 use super::BoxFuture;
 
@@ -83,6 +83,11 @@ pub trait Authenticate: Send + Sync + 'static {
     /// Decides one CONNECT. The answer is no longer awaited once the client has left.
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated>;
 
+    /// Whether a client has been banned since it was authenticated.
+    fn is_banned(&self, _client: &Client) -> bool {
+        false
+    }
+
     /// Whether logins may wait for a service. They wait in bounded queues of their own then, and do not
     /// count as pending connections: a slow service must not lock out other clients.
     fn uses_services(&self) -> bool {
@@ -121,6 +126,13 @@ pub struct Client {
     pub listener_port: u16,
     /// What an HTTP or JWT login granted.
     pub grant: Option<Arc<Grant>>,
+}
+
+impl Client {
+    /// What its messages say about it.
+    pub(crate) fn publisher(&self) -> Publisher {
+        Publisher { username: self.username.clone(), peer: self.peer, version: self.version }
+    }
 }
 
 /// What a client wants to do.

@@ -425,6 +425,17 @@ pub trait RetainedSource: Send + Sync + 'static {
     }
 }
 
+/// The members of a group in the cluster.
+pub(crate) fn members_of<'a>(
+    targets: &'a Targets,
+    filter: &spanmq_topic::SharedFilter,
+) -> &'a [(NodeId, u32)] {
+    let is_it = |group: &&Arc<spanmq_state::SharedGroup>| {
+        group.group == filter.group && *group.filter == *filter.filter.as_str()
+    };
+    targets.groups.iter().find(is_it).map_or(&[], |group| &group.members)
+}
+
 /// Who this node is in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {

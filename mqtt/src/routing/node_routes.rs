@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use hashbrown::{HashMap, HashSet};
 use left_right::ReadHandleFactory;
 use parking_lot::Mutex;
+use spanmq_state::MemberCount;
 use spanmq_state::command::RouteChange;
 use spanmq_topic::{SharedFilter, Subscription, TopicFilter};
 use tokio::sync::Notify;
@@ -206,9 +207,7 @@ impl NodeRoutes {
                 all.push(RouteChange::Add(filter.clone().into()));
             }
         });
-        all.extend(sums.shared.iter().map(|(filter, counts)| {
-            shared_change(filter, counts.iter().map(|of| of.members).sum())
-        }));
+        all.extend(sums.shared.iter().map(|(filter, counts)| shared_change(filter, count(counts))));
         all
     }
 
@@ -283,7 +282,7 @@ impl Sums {
 
     fn shared(&mut self, filter: Arc<SharedFilter>, now: Members, news: &mut News) {
         let counts = self.shared.entry(filter.clone()).or_default();
-        let before: u32 = counts.iter().map(|of| of.members).sum();
+        let before = count(counts);
         let had_transient = has_transient(counts);
         counts.retain(|of| of.worker != now.worker);
         if now.members > 0 {
@@ -291,8 +290,8 @@ impl Sums {
             counts.insert(counts.partition_point(|of| of.worker < now.worker), now);
         }
         let counts = counts.clone();
-        let after: u32 = counts.iter().map(|of| of.members).sum();
-        if after == 0 {
+        let after = count(&counts);
+        if after.all == 0 {
             self.shared.remove(&filter);
         }
         if after != before {
@@ -322,9 +321,14 @@ fn has_transient(counts: &[Members]) -> bool {
     counts.iter().any(|of| of.has_transient)
 }
 
-fn shared_change(filter: &SharedFilter, members: u32) -> RouteChange {
+fn count(workers: &[Members]) -> MemberCount {
+    let (all, online) = (workers.iter().map(|of| of.members), workers.iter().map(|of| of.online));
+    MemberCount { all: all.sum(), online: online.sum() }
+}
+
+fn shared_change(filter: &SharedFilter, members: MemberCount) -> RouteChange {
     let (group, filter) = (filter.group.clone(), filter.filter.as_str().into());
-    RouteChange::Shared { group, filter, members }
+    RouteChange::Shared { group, filter, members: members.into() }
 }
 
 #[cfg(test)]

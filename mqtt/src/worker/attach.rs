@@ -49,6 +49,7 @@ impl Worker {
         let mut slot = Slot::new(session, client);
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         let (key, _) = self.adopt(slot);
+        self.shared.reconnects.lock().connected(self.now, &client_id);
         self.shared.clients.put(client_id, Place { worker: self.id, key });
         self.shared.metrics.clients.add(1);
         self.shared.metrics.connects_accepted.inc();
@@ -161,6 +162,8 @@ impl Worker {
         }
         if keep {
             self.cancel_redeliveries(place.key);
+        } else {
+            self.keep_leftovers(place.key);
         }
         let mut slot = if keep { self.remove(place.key) } else { self.forget(place.key) }?;
         // The new place writes the whole journal anew: what is collected here must come before it.

@@ -79,16 +79,16 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(key) else { return Step::End };
         let expiry = slot.session.meta().expiry;
         slot.session.disconnect(expiry_clock_ms(), &mut self.scratch.ops);
-        slot.replays.clear();
         let verdict = slot.will.as_ref().map_or(WillVerdict::Discard, |will| {
             will.on_close(now, close.cause, expiry, &self.shared.limits)
         });
         self.journal(key);
+        self.end_replays(key);
         self.shared.metrics.clients.add(-1);
         let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
         self.set_online(key, false);
-        // A clean start ends the session: nobody comes back for what it was picked for.
-        if close.cause != CloseCause::TakenOver {
+        // A session that ends now leaves its messages to the group when it is forgotten.
+        if !moves && expiry.is_persistent() {
             self.redeliver_shared(key);
         }
         let will = self.settle_will(key, verdict);
@@ -137,6 +137,7 @@ impl Worker {
             CloseReason::TakenOver => metrics.closed_taken_over.inc(),
             CloseReason::Expired => metrics.closed_expired.inc(),
             CloseReason::Kicked => metrics.closed_kicked.inc(),
+            CloseReason::Banned => metrics.closed_banned.inc(),
             CloseReason::V3Refusal => metrics.closed_untold.inc(),
             CloseReason::Disconnect | CloseReason::Gone | CloseReason::Shutdown => {}
         }
@@ -159,6 +160,7 @@ impl Worker {
             self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
         }
         if !expiry.is_persistent() {
+            self.keep_leftovers(key);
             self.forget(key);
         } else if let Some(at) = ends_at {
             self.timers.add(at, key, Due::SessionEnd);
@@ -197,6 +199,7 @@ impl Worker {
             at_ms: expiry_clock_ms(),
         };
         self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
+        self.keep_leftovers(key);
         self.forget(key);
     }
 

@@ -20,6 +20,7 @@ pub(crate) enum CloseReason {
     Slow,
     TakenOver,
     Kicked,
+    Banned,
     /// Its token or HTTP login has expired.
     Expired,
     /// A message or subscription was refused, and the client's version has no word for it.
@@ -90,6 +91,11 @@ impl Close {
 
     pub(crate) fn kicked() -> Self {
         Self::new(Some(0x98), "administrative", CloseReason::Kicked, CloseCause::Broken)
+    }
+
+    /// DISCONNECT has no code for a ban.
+    pub(crate) fn banned() -> Self {
+        Self::new(Some(0x98), "banned", CloseReason::Banned, CloseCause::Broken)
     }
 
     pub(crate) fn expired() -> Self {

@@ -4,10 +4,12 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use spanmq_session::{
-    AliasUse, Delivered, DropReason, Drops, MatchedOptions, Message, Outgoing, OutgoingPublish, QoS,
+    AliasUse, Delivered, DropReason, Drops, MatchedOptions, Message, Outgoing, OutgoingPublish,
+    QoS, RetainFlag,
 };
 
 use super::mail::{Delivery, SlotKey};
+use super::slot::Slot;
 use super::ticket::{Matched, Owner};
 use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
@@ -64,6 +66,9 @@ impl Worker {
         let copied = (matches.len() >= COPIED_FROM && Arc::strong_count(message) > 1)
             .then(|| Arc::new(Message::clone(message)));
         let message = copied.as_ref().unwrap_or(message);
+        if !matches.is_empty() {
+            self.note_live(message);
+        }
         for (slot, options) in &matches {
             self.deliver_one(*slot, message, options, ticket);
         }
@@ -89,10 +94,13 @@ impl Worker {
         options: &MatchedOptions,
         ticket: Option<u32>,
     ) {
-        let dropped = self.offer(index, message, options, ticket);
-        if dropped == Some(DropReason::QueueFull)
-            && self.slots.at_mut(index).is_some_and(|slot| slot.session.is_persistent())
-        {
+        if self.offer(index, message, options, ticket) != Some(DropReason::QueueFull) {
+            return;
+        }
+        if options.shared.is_some() {
+            self.shared.metrics.count_drop(DropReason::QueueFull);
+        }
+        if self.slots.at_mut(index).is_some_and(|slot| slot.session.is_persistent()) {
             self.refuse_ticket(ticket);
         }
     }
@@ -110,7 +118,14 @@ impl Worker {
         if !self.shared.ports.authorize.may_receive(&slot.client, options.qos, &message.topic) {
             return None;
         }
+        let has_replays = slot.replays.is_some();
         if slot.buffer.is_some() && self.buffer_delivery(index, message, options, ticket) {
+            return None;
+        }
+        if has_replays
+            && options.retain != RetainFlag::Set
+            && !self.precede_live(key, message, options)
+        {
             return None;
         }
         let slot = self.slots.at_mut(index)?;
@@ -220,16 +235,16 @@ impl Worker {
         let drops = slot.session.take_drops();
         self.count_drops(key, &drops);
         self.journal(key);
-        self.write_outgoing(key, &outgoing);
+        self.write_outgoing(key, &outgoing, used);
         outgoing.clear();
         self.scratch.outgoing = outgoing;
-        if used >= PUMP_BYTES || self.has_replays(key) {
+        if used >= PUMP_BYTES || self.slots.get(key).is_some_and(Slot::can_replay) {
             self.mark_dirty(key);
         }
         self.refill(key);
     }
 
-    fn write_outgoing(&mut self, key: SlotKey, outgoing: &[Outgoing]) {
+    fn write_outgoing(&mut self, key: SlotKey, outgoing: &[Outgoing], bytes: usize) {
         if outgoing.is_empty() {
             return;
         }
@@ -262,6 +277,8 @@ impl Worker {
         }
         // Nothing more comes for this client in this tick: it leaves while it is in the processor's cache.
         conn.output.send(out, &[]);
+        conn.activity.messages_sent += sent;
+        conn.activity.bytes_sent += bytes as u64;
         self.shared.metrics.messages_sent.add(sent);
     }
 

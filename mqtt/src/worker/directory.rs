@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use spanmq_session::codec::encode_message;
 use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
-use spanmq_session::{ConnectTerms, MessageId, Publisher, SessionExpiry, Will};
+use spanmq_session::{ConnectTerms, MessageId, SessionExpiry, Will};
 use spanmq_state::command::{
     Holder, SessionCommand, SessionReply, Subscription, Will as StoredWill,
 };
@@ -16,6 +16,8 @@ use super::{Presence, WorkerCell, ask};
 use crate::clock::expiry_clock_ms;
 use crate::codec::Connect;
 use crate::ports::{Client, ProposeError, UNCLAIMED};
+
+const LARGE_WILL_BYTES: usize = 1_024;
 
 /// What the directory said.
 pub(crate) struct Claimed {
@@ -57,7 +59,9 @@ pub(crate) async fn claim_session(
         return Ok(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions });
     }
     let command = claim(shared, client, connect.clean_start, terms.expiry, will);
-    if will.is_some() {
+    if let Some(will) = will {
+        let is_large = will.payload.len() + will.topic.len() > LARGE_WILL_BYTES;
+        let _turn = if is_large { shared.large_wills.acquire().await.ok() } else { None };
         // It may be long, and what is too long for the log must not refuse others.
         return claimed(propose_one(shared, command).await);
     }
@@ -132,8 +136,7 @@ pub(crate) fn session_reply(reply: Result<Reply, ProposeError>) -> Result<Sessio
 
 /// The will as another node needs it, should this one die.
 fn stored_will(will: &Will, client: &Client) -> StoredWill {
-    let publisher =
-        Publisher { username: client.username.clone(), peer: client.peer, version: client.version };
+    let publisher = client.publisher();
     let now = spanmq_clock::Instant::now();
     let id = MessageId([0; 16]);
     let from = client.client_id.clone();

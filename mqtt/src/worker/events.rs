@@ -104,6 +104,7 @@ pub(crate) fn reason(close: Close, client: &Client) -> &'static str {
         CloseReason::TakenOver if close.cause == CloseCause::TakenOverClean => "discarded",
         CloseReason::TakenOver => "takenover",
         CloseReason::Kicked => "kicked",
+        CloseReason::Banned => "banned",
         CloseReason::Expired => "expired",
         CloseReason::Protocol if close.code == Some(0x87) => "not_authorized",
         CloseReason::Protocol => "protocol_error",

@@ -14,6 +14,7 @@ use super::Worker;
 use super::barrier::Barrier;
 use super::mail::{Delivery, Mail, SlotKey};
 use super::peer_batch::PeerBatch;
+use super::throttle::Charge;
 use super::ticket::NO_TICKET;
 use crate::ports::{BUSY, BoxFuture, Done, LinkForward, Outcome, ProposeError};
 use crate::routing::node_routes::{RouteBatch, RouteOp};
@@ -37,6 +38,8 @@ pub(crate) struct Outbox {
     peers_stored: Vec<PeerBatch>,
     /// What is routed now belongs to those.
     pub(super) only_when_stored: bool,
+    /// The session whose client has published what is routed now.
+    pub(super) publisher: Option<SlotKey>,
     /// Sent to the store with the batch of this number, and then to the peers. Bounded by the
     /// receive maximum of the publishers.
     peers_waiting: VecDeque<(u64, Vec<PeerBatch>)>,
@@ -67,9 +70,12 @@ type Asking = oneshot::Sender<Result<Reply, ProposeError>>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandWaiter {
     Nobody,
+    /// Nobody, but the connection that caused it is throttled by it.
+    Client(Option<Charge>),
     /// A retained write, which is one destination of a publish.
     Retained {
         ticket: Option<u32>,
+        charge: Option<Charge>,
     },
     /// The next connection of a client, which waits until the directory knows that its will is out.
     Will {
@@ -86,6 +92,7 @@ impl Outbox {
             peers: Vec::new(),
             peers_stored: Vec::new(),
             only_when_stored: false,
+            publisher: None,
             peers_waiting: VecDeque::new(),
             links: Vec::new(),
             link_tickets: Vec::new(),
@@ -179,6 +186,7 @@ impl Worker {
         self.send_commands();
         // Whoever publishes now on another worker finds the new subscriber.
         self.send_routes();
+        self.route_leftovers();
         self.send_control();
         if !self.has_records() {
             // Other workers begin while this one writes to its sockets.
@@ -274,14 +282,18 @@ impl Worker {
     }
 
     fn on_replies(&mut self, waiters: &[CommandWaiter], replies: Result<Vec<Reply>, ProposeError>) {
-        if let Err(error) = &replies {
-            tracing::warn!(%error, commands = waiters.len(), "changes were not committed");
+        if let Err(error) = &replies
+            && let Some(suppressed) = self.shared.log_limit.allow()
+        {
+            tracing::warn!(%error, commands = waiters.len(), suppressed, "changes were not committed");
         }
         for (index, waiter) in waiters.iter().enumerate() {
             let reply = replies.as_ref().ok().and_then(|replies| replies.get(index));
             match waiter {
                 CommandWaiter::Nobody => {}
-                CommandWaiter::Retained { ticket } => {
+                CommandWaiter::Client(charge) => self.refund(*charge),
+                CommandWaiter::Retained { ticket, charge } => {
+                    self.refund(*charge);
                     self.shared.retained_under_way.fetch_sub(1, Ordering::SeqCst);
                     let reply = reply.ok_or(replies.as_ref().err());
                     self.on_retained_reply(*ticket, reply);

@@ -119,6 +119,7 @@ impl Worker {
                 matches = self.plain_matches(&message);
             }
             let ticket = owners.next().map(|owner| self.tickets.open(owner));
+            self.note_live(&message);
             for (slot, options) in &matches {
                 self.deliver_one(*slot, &message, options, ticket);
             }

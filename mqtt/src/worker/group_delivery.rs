@@ -15,7 +15,7 @@ use spanmq_topic::SharedFilter;
 use super::Worker;
 use super::full_queues::FullQueues;
 use super::ticket::Matched;
-use crate::ports::Outcome;
+use crate::ports::{Outcome, members_of};
 
 /// How long a message waits for room; then it is for another node, or lost, or its publisher is told
 /// 0x97 (`ticket::despite_full_queues`).
@@ -129,8 +129,7 @@ impl Worker {
     ) {
         let is_worth_it = self.backlog.is_worth_it(filter, self.now);
         let Some(ticket) = ticket.filter(|_| is_worth_it) else {
-            self.backlog.give_up(filter, self.now);
-            self.shared.metrics.count_drop(DropReason::QueueFull);
+            self.give_up_on(message, filter);
             return self.refuse_ticket(ticket);
         };
         self.tickets.hold(ticket);
@@ -138,6 +137,24 @@ impl Worker {
         let (message, until) = (message.clone(), self.now + WAIT_MAX);
         let queue = self.backlog.groups.entry(filter.clone()).or_default();
         queue.push_back(BackloggedMessage { message, ticket, until });
+    }
+
+    /// No member on this node has room. If other nodes have members, the publisher's node tries those, and
+    /// counts the message if they are full too.
+    fn give_up_on(&mut self, message: &Message, filter: &Arc<SharedFilter>) {
+        let mut targets = std::mem::take(&mut self.scratch.targets);
+        self.routes.targets(&message.topic, &mut targets);
+        let me = self.shared.ports.identity.node;
+        let is_alone = members_of(&targets, filter).iter().all(|(node, _)| *node == me);
+        self.scratch.targets = targets;
+        if is_alone || !message.qos.is_acknowledged() {
+            self.count_group_drop(filter);
+        }
+    }
+
+    pub(super) fn count_group_drop(&mut self, filter: &Arc<SharedFilter>) {
+        self.backlog.give_up(filter, self.now);
+        self.shared.metrics.count_drop(DropReason::QueueFull);
     }
 
     /// Gives waiting messages to members that have room again. True: there were some.
@@ -160,8 +177,7 @@ impl Worker {
                         break;
                     }
                     None => {
-                        self.backlog.give_up(&filter, self.now);
-                        self.shared.metrics.count_drop(DropReason::QueueFull);
+                        self.give_up_on(&message, &filter);
                         Outcome::Refused(0x97)
                     }
                 };

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use spanmq_session::Message;
 use spanmq_session::reason::QUOTA_EXCEEDED;
-use spanmq_state::{NodeId, SharedGroup};
+use spanmq_state::{MemberCount, NodeId, SharedGroup};
 use spanmq_topic::{SharedFilter, TopicFilter};
 
 use super::Worker;
 use super::mail::{Delivery, TicketAddress};
 use super::ticket::{Matched, Owner};
-use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, Targets, UNREACHABLE};
+use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, UNREACHABLE, members_of};
 use crate::routing::balancers::GroupBalancer;
 
 /// Shared groups whose parsed form and balancer are kept.
@@ -107,8 +107,18 @@ impl Worker {
         let me = self.shared.ports.identity.node;
         let mut nodes = std::mem::take(&mut self.scratch.nodes);
         nodes.clear();
-        nodes.extend(replicated.iter().filter(|(node, _)| *node != me));
-        let here = workers.iter().map(|(_, members)| members).sum();
+        let mut here = workers.iter().map(|(_, members)| members).sum();
+        let others = replicated.iter().filter(|(node, _)| *node != me);
+        if others.clone().next().is_some() {
+            // Offline members are chosen only if no member is online on any node.
+            let others = others.map(|(node, count)| (*node, MemberCount::from(*count)));
+            let is_online_here = here > 0 && self.view.has_online_besides(filter, u64::MAX);
+            let any_online = is_online_here || others.clone().any(|(_, count)| count.online > 0);
+            nodes.extend(
+                others.map(|(node, it)| (node, if any_online { it.online } else { it.all })),
+            );
+            here = if any_online && !is_online_here { 0 } else { here };
+        }
         nodes.insert(nodes.partition_point(|(node, _)| *node < me), (me, here));
         let (from, now) = (u64::from(self.id), self.now);
         let mut balancer = self.balancer_of(filter).lock();
@@ -227,6 +237,10 @@ impl Worker {
         let Some(dispatch) = self.dispatches.get_mut(index) else { return };
         match outcome {
             Outcome::NoSubscribers => {}
+            // It was dropped and counted there.
+            Outcome::Refused(QUOTA_EXCEEDED) if !dispatch.message.qos.is_acknowledged() => {
+                return self.end_dispatch(index, outcome);
+            }
             Outcome::Refused(UNREACHABLE) => {
                 dispatch.unreachable = dispatch.unreachable.or(dispatch.tried.last().copied())
             }
@@ -264,6 +278,11 @@ impl Worker {
         let Some(dispatch) = self.dispatches.get_mut(index) else { return };
         let (full, unreachable) = (dispatch.full, dispatch.unreachable.take());
         let Some(node) = unreachable else {
+            // The only node of a group counts for itself.
+            if full == Some(QUOTA_EXCEEDED) && dispatch.tried.len() > 1 {
+                let filter = dispatch.filter.clone();
+                self.count_group_drop(&filter);
+            }
             return self.end_dispatch(index, full.map_or(Outcome::NoSubscribers, Outcome::Refused));
         };
         dispatch.kept = true;
@@ -345,14 +364,6 @@ impl Worker {
             Some(Chosen::Worker(_)) | None => false,
         }
     }
-}
-
-/// The members of a group in the cluster.
-pub(super) fn members_of<'a>(targets: &'a Targets, filter: &SharedFilter) -> &'a [(NodeId, u32)] {
-    let is_it = |group: &&Arc<SharedGroup>| {
-        group.group == filter.group && *group.filter == *filter.filter.as_str()
-    };
-    targets.groups.iter().find(is_it).map_or(&[], |group| &group.members)
 }
 
 fn worker_of(chosen: Option<u64>) -> Option<Chosen> {

@@ -1,6 +1,12 @@
 //! Authorization by an external service. A packet that needs a lookup stays in the read buffer while
-//! its connection's task waits, so the client's packets keep their order and the worker goes on.
+//! its connection's task waits, so the client's packets keep their order and the worker goes on. Only
+//! PINGREQs are answered out of turn.
 
+use std::future::poll_fn;
+use std::task::Poll;
+use std::time::Duration;
+
+use ntex_io::{Io, Sealed};
 use spanmq_clock::Instant;
 use spanmq_session::QoS;
 use spanmq_topic::Subscription;
@@ -8,8 +14,13 @@ use spanmq_topic::Subscription;
 use super::mail::SlotKey;
 use super::slot::{Question, Slot};
 use super::{Worker, WorkerCell};
-use crate::codec::{self, Frame, Packet, Version, kind};
+use crate::codec::{self, Encoder, Frame, Packet, Version, kind};
 use crate::ports::{Action, Authorize, Ruling};
+
+/// Pause between two searches for PINGREQs behind a packet that waits.
+const SEARCH_PAUSE: Duration = Duration::from_millis(250);
+/// Input that is read ahead for that.
+const READ_AHEAD_BYTES: usize = 1 << 20;
 
 impl Slot {
     /// What the service said, for a request of the packet being handled.
@@ -41,6 +52,29 @@ impl Slot {
 }
 
 impl Worker {
+    pub(super) fn answer_ping(&mut self, key: SlotKey) {
+        let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
+        match conn.and_then(|conn| conn.lookups.as_mut()).filter(|it| it.pings_answered > 0) {
+            Some(lookups) => lookups.pings_answered -= 1,
+            None => self.write(key, |_, out| Encoder::pingresp(out)),
+        }
+    }
+
+    /// Answers the PINGREQs in the read buffer that have no answer yet.
+    fn answer_pings_ahead(&mut self, key: SlotKey, number: u64, mut unread: &[u8]) -> Option<()> {
+        let (lookups, mut pings) = (self.conn(key, number)?.lookups.as_mut()?, 0);
+        while let Ok(Some(frame)) = codec::cut(unread, u32::MAX)
+            && let Some(rest) = unread.get(frame.total..)
+        {
+            pings += usize::from(frame.kind() == kind::PINGREQ);
+            unread = rest;
+        }
+        lookups.search_at = Some(Instant::now() + SEARCH_PAUSE);
+        let new = pings.saturating_sub(std::mem::replace(&mut lookups.pings_answered, pings));
+        self.write(key, |_, out| (0..new).for_each(|_| Encoder::pingresp(out)));
+        Some(())
+    }
+
     /// Whether the packet has to wait for [`look_up`].
     pub(super) fn needs_lookup(
         &mut self,
@@ -108,7 +142,43 @@ impl Worker {
 
 /// Gets the rulings that the connection's next packet waits for, one at a time. `None`: the worker has
 /// ended the connection. A client that has closed its socket still gets its last packets handled.
-pub(crate) async fn look_up(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
+pub(crate) async fn look_up(
+    cell: &WorkerCell,
+    io: &Io<Sealed>,
+    key: SlotKey,
+    number: u64,
+) -> Option<()> {
+    tokio::select! {
+        biased;
+        ruled = ask(cell, key, number) => ruled,
+        ended = answer_pings(cell, io, key, number) => ended,
+    }
+}
+
+/// Runs until the connection ends.
+async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
+    loop {
+        // The time is kept across lookups: many short ones delay a ping as much as a long one.
+        let now = Instant::now();
+        let at = *cell
+            .borrow_mut()
+            .conn(key, number)?
+            .lookups
+            .as_mut()?
+            .search_at
+            .get_or_insert(now + SEARCH_PAUSE);
+        tokio::time::sleep(at.saturating_duration_since(now)).await;
+        let unread = io.with_read_buf(|unread| {
+            cell.borrow_mut().answer_pings_ahead(key, number, unread).map(|()| unread.len())
+        })?;
+        if unread < READ_AHEAD_BYTES {
+            // Resumes the socket, which pauses by itself when the buffer is long.
+            let _ = poll_fn(|cx| Poll::Ready(io.poll_read_ready(cx))).await;
+        }
+    }
+}
+
+async fn ask(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
     let questions = cell.borrow_mut().conn(key, number)?.lookups.as_ref()?.open.clone();
     let client = cell.borrow().slots.get(key)?.client.clone();
     let rules = cell.borrow().shared.ports.authorize.clone();

@@ -24,6 +24,7 @@ mod group_routing;
 pub(crate) mod handover;
 pub(crate) mod late_messages;
 mod lease_wait;
+mod leftovers;
 mod link_control;
 pub(crate) mod lookups;
 pub(crate) mod mail;
@@ -38,6 +39,9 @@ mod queries;
 mod recovered;
 mod redelivery;
 mod relay;
+mod replay;
+mod replay_order;
+mod replay_state;
 mod retained;
 mod series;
 pub(crate) mod shared;
@@ -45,6 +49,7 @@ pub(crate) mod slot;
 mod subscribe;
 pub(crate) mod sys_topics;
 pub(crate) mod takeover;
+pub(crate) mod throttle;
 mod ticket;
 pub(crate) mod timers;
 mod unsaved;
@@ -121,6 +126,12 @@ pub(crate) struct Worker {
     /// Connections whose session another node has: they end when these are answered.
     pub(crate) relayed: Vec<oneshot::Sender<Close>>,
     backlog: GroupBacklog,
+    leftovers: leftovers::Leftovers,
+    recent: replay_order::RecentValues,
+    /// SUBSCRIBE packets so far.
+    subscribes: u64,
+    /// Weight of the uncommitted commands of its connections.
+    proposed: usize,
     qos2_history: qos2_history::Qos2History,
     /// By the batch of route changes that they wait for.
     subacks: BTreeMap<u64, Vec<PendingSuback>>,
@@ -207,6 +218,10 @@ impl Worker {
             awaiting_lease: VecDeque::new(),
             relayed: Vec::new(),
             backlog: GroupBacklog::default(),
+            leftovers: leftovers::Leftovers::default(),
+            recent: replay_order::RecentValues::default(),
+            subscribes: 0,
+            proposed: 0,
             qos2_history: qos2_history::Qos2History::default(),
             subacks: BTreeMap::new(),
             route_waiters: Vec::new(),

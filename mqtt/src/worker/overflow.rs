@@ -31,11 +31,15 @@ impl Worker {
             return;
         }
         self.shared.metrics.count_drops(drops);
-        let lost = [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason));
-        if lost != [0, 0]
-            && let Some(slot) = self.slots.get_mut(key)
-            && slot.full.replace(self.now).is_none()
-        {
+        let Some(slot) = self.slots.get_mut(key) else { return };
+        slot.dropped += drops.iter().map(|(_, count)| u64::from(count)).sum::<u64>();
+        if [DropReason::QueueFull, DropReason::Evicted].map(|reason| drops.get(reason)) == [0, 0] {
+            return;
+        }
+        if let Some(replays) = &mut slot.replays {
+            replays.has_lost |= !replays.queue.is_empty();
+        }
+        if slot.full.replace(self.now).is_none() {
             self.full.sessions.push(key);
         }
     }

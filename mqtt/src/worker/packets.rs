@@ -17,6 +17,7 @@ use super::mail::SlotKey;
 use super::publish::Reach;
 use super::slot::{ReadyAnswer, Step};
 use super::subscribe::SUBACKS_OWED_MAX;
+use super::throttle::may_propose;
 use super::ticket::Owner;
 use crate::codec::{self, Encoder, Frame, Packet, PublishHead, PublishIn, Version, kind};
 use crate::config::DenyAction;
@@ -36,7 +37,7 @@ impl Worker {
         let Some(conn) = self.conn(key, number) else { return Step::End };
         conn.last_seen = now;
         let (version, limit) = (conn.version(), conn.listener.config.packet_bytes_max);
-        let before = buf.len();
+        let (before, is_limited) = (buf.len(), conn.limiter.is_some());
         let rulings_max = self.shared.ports.authorize.rulings_max();
         let mut publishes = 0;
         let step = loop {
@@ -48,13 +49,20 @@ impl Worker {
             if self.waits_for_room(key, frame) {
                 break Step::Full;
             }
+            if (is_limited || may_propose(frame)) && self.is_throttled(key, frame) {
+                break Step::Pause;
+            }
             let (bytes, mut rest) = buf.split_at(frame.total);
             if rulings_max.is_some_and(|max| self.needs_lookup(key, version, frame, bytes, max)) {
                 break Step::LookUp;
             }
             let handled = if frame.kind() == kind::PUBLISH {
-                // An HTTP service may want to be asked about each packet.
-                let later = if rulings_max.is_none() { &mut rest } else { &mut &[][..] };
+                if is_limited {
+                    self.spend(key, frame.total);
+                }
+                // An HTTP service or a rate limit decides about each packet.
+                let later =
+                    if rulings_max.is_none() && !is_limited { &mut rest } else { &mut &[][..] };
                 self.on_publish(key, version, frame, bytes, later, &mut publishes)
             } else {
                 self.on_packet(key, version, frame, bytes)
@@ -69,14 +77,22 @@ impl Worker {
                 Some(_) => {}
             }
         };
+        self.count_read(key, number, publishes, before - buf.len());
+        step
+    }
+
+    /// Once per read: all workers write to the node's counters.
+    fn count_read(&mut self, key: SlotKey, number: u64, publishes: u64, bytes: usize) {
         self.outbox.read.0 += publishes;
-        self.outbox.read.1 += before - buf.len();
-        // Once per read: all workers write to these counters.
+        self.outbox.read.1 += bytes;
         if publishes > 0 {
             self.shared.metrics.publishes_received.add(publishes);
         }
-        self.shared.metrics.bytes_received.add((before - buf.len()) as u64);
-        step
+        self.shared.metrics.bytes_received.add(bytes as u64);
+        if let Some(conn) = self.conn(key, number) {
+            conn.activity.messages_received += publishes;
+            conn.activity.bytes_received += bytes as u64;
+        }
     }
 
     /// Whether a packet has to stay in the socket; the answer to an earlier one wakes the reader.
@@ -112,7 +128,7 @@ impl Worker {
             Packet::Subscribe(subscribe) => self.on_subscribe(key, &subscribe),
             Packet::Unsubscribe { id, filters } => self.on_unsubscribe(key, id, &filters),
             Packet::PingReq => {
-                self.write(key, |_, out| Encoder::pingresp(out));
+                self.answer_ping(key);
                 Ok(())
             }
             Packet::Disconnect { code, session_expiry_secs } => {
@@ -188,10 +204,10 @@ impl Worker {
         let begun =
             flow.is_some_and(|flow| self.begin_routing(key, flow, packet.dup, &mut message));
         let owner = flow.map(|flow| Owner::Flow { key, flow });
-        self.outbox.only_when_stored = begun;
+        (self.outbox.only_when_stored, self.outbox.publisher) = (begun, Some(key));
         let message = Arc::new(message);
         let reach = self.publish(&message, lane, owner);
-        self.outbox.only_when_stored = false;
+        (self.outbox.only_when_stored, self.outbox.publisher) = (false, None);
         if reach == Reach::OnlyPeers && !packet.retain && qos != QoS::ExactlyOnce {
             let head = PublishHead::of(frame.first, body, packet);
             self.forward_series(key, &message, &head, later, publishes)?;

@@ -180,6 +180,7 @@ impl Worker {
             }
             Owner::GroupDispatch { index } => self.on_dispatched(index, outcome),
             Owner::Redelivery { index } => self.on_redelivered(index, outcome),
+            Owner::Leftover => self.on_leftover_routed(outcome),
             Owner::Will { index } => self.on_will_out(index, outcome),
         }
     }
@@ -266,7 +267,9 @@ impl Worker {
                 let command = self.shared.ports.link_out.stamped(command, message);
                 self.hold(ticket);
                 self.shared.retained_under_way.fetch_add(1, Ordering::SeqCst);
-                self.outbox.command(command, CommandWaiter::Retained { ticket });
+                let charge =
+                    self.outbox.publisher.and_then(|key| self.charge(key, message.weight()));
+                self.outbox.command(command, CommandWaiter::Retained { ticket, charge });
             }
             Err(code) => {
                 self.shared.metrics.retained_refused.inc();

@@ -10,7 +10,10 @@ use super::Worker;
 use super::close_reason::Close;
 use super::mail::SlotKey;
 use super::slot::Slot;
-use crate::query::{ClientInfo, Congestion, SubscriptionInfo, first, is_link_id};
+use crate::ports::Client;
+use crate::query::{
+    Activity, ClientInfo, Congestion, Ranking, SubscriptionInfo, first, is_link_id,
+};
 
 /// A connected client with this many queued messages counts as slow.
 const SLOW_FROM_MESSAGES: usize = 100;
@@ -53,6 +56,17 @@ impl Worker {
     pub(crate) fn congested(&self) -> Vec<ClientInfo> {
         let here = self.slots.iter().map(|(_, slot)| slot).filter(|slot| slot.buffer.is_none());
         here.filter(|slot| congestion(slot).is_some()).map(info).collect()
+    }
+
+    /// The sessions on one page that have a score above `floor`; none behind the last page.
+    pub(crate) fn ranked(
+        &self,
+        page: usize,
+        ranking: Ranking,
+        floor: Option<u64>,
+    ) -> Option<Vec<ClientInfo>> {
+        let here = self.slots.page(page)?.filter(|slot| slot.buffer.is_none());
+        Some(here.filter(|slot| Some(ranking.score(&activity(slot))) > floor).map(info).collect())
     }
 
     /// All subscriptions of these sessions, in no order.
@@ -112,6 +126,24 @@ impl Worker {
         true
     }
 
+    /// Closes the banned connections on one page of the sessions. False behind the last page.
+    pub(crate) fn close_banned(
+        &mut self,
+        page: usize,
+        is_banned: &dyn Fn(&Client) -> bool,
+    ) -> bool {
+        let Some(slots) = self.slots.page(page) else { return false };
+        let banned = slots.filter(|slot| slot.conn.is_some() && is_banned(&slot.client));
+        let places: Vec<_> =
+            banned.filter_map(|slot| self.shared.clients.place(&slot.client.client_id)).collect();
+        for place in places {
+            if place.worker == self.id {
+                self.close(place.key, Close::banned());
+            }
+        }
+        true
+    }
+
     /// Tells every client that the broker stops (0x8B), or that a drain moves its home; sessions stay.
     pub(crate) fn disconnect_all(&mut self) {
         let moves = self.shared.drain.is_on() && self.shared.is_replicated();
@@ -163,6 +195,13 @@ fn congestion(slot: &Slot) -> Option<Congestion> {
     (is_stalled || queued >= SLOW_FROM_MESSAGES).then_some(Congestion::Slow)
 }
 
+fn activity(slot: &Slot) -> Activity {
+    Activity {
+        dropped: slot.dropped,
+        ..slot.conn.as_ref().map(|conn| conn.activity).unwrap_or_default()
+    }
+}
+
 fn info(slot: &Slot) -> ClientInfo {
     let conn = slot.conn.as_ref();
     ClientInfo {
@@ -183,6 +222,7 @@ fn info(slot: &Slot) -> ClientInfo {
         epoch: slot.session.meta().epoch,
         congestion: congestion(slot),
         denied: slot.denied.newest_first(),
+        activity: activity(slot),
     }
 }
 

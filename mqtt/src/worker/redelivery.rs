@@ -4,11 +4,10 @@
 use spanmq_session::{Message, QoS, Redispatch};
 use spanmq_topic::SharedFilter;
 
-use super::group_routing::members_of;
 use super::mail::SlotKey;
 use super::ticket::Owner;
 use super::{Worker, lane_of};
-use crate::ports::Outcome;
+use crate::ports::{Outcome, members_of};
 
 /// A message under way from a persistent session to a member elsewhere. The journal keeps it until
 /// it has arrived; a crash in between leads to two copies, never to none.
@@ -28,7 +27,7 @@ impl Worker {
     pub(crate) fn finish_redeliveries(&mut self) -> bool {
         self.flush_unawaited();
         self.flush();
-        self.redeliveries.is_empty()
+        self.redeliveries.is_empty() && self.leftovers.is_empty()
     }
 
     fn redeliver_here(&mut self, key: SlotKey) {

@@ -1,23 +1,15 @@
-//! Retained messages: written through Raft, read from this node's state.
-
-use std::sync::Arc;
-use std::time::Duration;
+//! Retained messages on their way into Raft.
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
-use spanmq_session::codec::{decode_message, encode_message};
+use spanmq_session::codec::encode_message;
 use spanmq_session::{Limits, Message};
 use spanmq_state::command::{RetainedCommand, RetainedReply};
 use spanmq_state::{Command, Opaque, Reply};
 
 use super::Worker;
-use super::mail::SlotKey;
-use crate::clock::expiry_clock_ms;
-use crate::ports::{BUSY, NOT_RETAINED, Outcome, ProposeError, Retained};
+use crate::ports::{BUSY, NOT_RETAINED, Outcome, ProposeError};
 use crate::rules::RetainerRules;
-
-/// Retained messages read from the state at a time.
-const PORTION: usize = 256;
 
 /// The command that a retained PUBLISH leads to.
 ///
@@ -48,24 +40,6 @@ pub(super) fn command(
     Ok(Command::Retained(RetainedCommand::Set { topic, message, expiry_at_ms }))
 }
 
-/// Reads a retained message back; `None` when it has expired or cannot be read.
-fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
-    if retained.expiry_at_ms.is_some_and(|at| at <= now_ms) {
-        return None;
-    }
-    let mut message = match decode_message(&retained.message.0, now, Duration::ZERO) {
-        Ok(message) => message,
-        Err(error) => {
-            tracing::warn!(topic = %retained.topic, %error, "a retained message cannot be read");
-            return None;
-        }
-    };
-    // The time in the store counts as waiting [MQTT-3.3.2-6]; wall clocks, as nodes differ.
-    let waited = Duration::from_millis(now_ms.saturating_sub(message.timestamp_ms));
-    message.received = now.checked_sub(waited).unwrap_or(message.received);
-    Some(message)
-}
-
 impl Worker {
     pub(super) fn on_retained_reply(
         &mut self,
@@ -94,58 +68,5 @@ impl Worker {
         if let Some(ticket) = ticket {
             self.release(ticket, outcome);
         }
-    }
-
-    pub(super) fn has_replays(&self, key: SlotKey) -> bool {
-        self.slots
-            .get(key)
-            .is_some_and(|slot| !slot.replays.is_empty() && slot.session.inbox_room() > 0)
-    }
-
-    /// Feeds the retained messages of new subscriptions, as many as the session takes now. Most filters
-    /// have none, and those do not cost a tick each.
-    pub(super) fn feed_replays(&mut self, key: SlotKey) {
-        for _ in 0..PORTION {
-            if self.feed_replay(key) != Some(true) {
-                return;
-            }
-        }
-    }
-
-    /// One portion of the first replay. True: it has ended without a message.
-    fn feed_replay(&mut self, key: SlotKey) -> Option<bool> {
-        let source = &self.shared.ports.retained;
-        let slot = self.slots.get_mut(key)?;
-        let replay = slot.replays.front_mut()?;
-        let room = Some(slot.session.inbox_room().min(PORTION)).filter(|room| *room > 0)?;
-        while replay.waiting.len() < room
-            && let Some(cursor) = replay.cursor
-        {
-            // The next tick asks again.
-            let Some((page, next)) =
-                source.page_for(&slot.client.client_id, &replay.filter, cursor, room)
-            else {
-                break;
-            };
-            replay.waiting.extend(page);
-            replay.cursor = next;
-        }
-        let portion: Vec<Retained> =
-            replay.waiting.drain(..room.min(replay.waiting.len())).collect();
-        let options = replay.options.clone();
-        let has_ended = replay.waiting.is_empty() && replay.cursor.is_none();
-        if has_ended {
-            slot.replays.pop_front();
-        }
-        if portion.is_empty() {
-            return Some(has_ended);
-        }
-        let now_ms = expiry_clock_ms();
-        for retained in &portion {
-            if let Some(message) = read(retained, self.now, now_ms) {
-                self.deliver_one(key.index, &Arc::new(message), &options, None);
-            }
-        }
-        Some(false)
     }
 }

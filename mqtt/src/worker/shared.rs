@@ -9,7 +9,7 @@ use spanmq_clock::Instant;
 use spanmq_session::{Limits, MessageId};
 use spanmq_state::{Epoch, NodeId};
 use spanmq_topic::TopicLimits;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::clients::Clients;
 use super::close_reason::{Close, USE_ANOTHER_SERVER};
@@ -23,10 +23,14 @@ use crate::mailbox::{Mailbox, Recipient};
 use crate::metrics::Metrics;
 use crate::net::greeting::RemoteListeners;
 use crate::ports::Ports;
+use crate::reconnects::Reconnects;
 use crate::routing::balancers::GroupBalancers;
 use crate::routing::interest::InterestHub;
 use crate::routing::node_routes::NodeRoutes;
 use crate::session_store::StoreHandle;
+
+/// Claims with a large will that are under way.
+const LARGE_WILLS_MAX: usize = 16;
 
 /// What all instances of the broker on one node have in common.
 #[derive(Clone)]
@@ -35,6 +39,7 @@ pub(crate) struct NodeWide {
     interest: Arc<InterestHub>,
     drain: Arc<Drain>,
     sys: Arc<SysTopics>,
+    reconnects: Arc<Mutex<Reconnects>>,
     connections: Arc<AtomicU64>,
     started: Instant,
 }
@@ -46,6 +51,7 @@ impl NodeWide {
             interest: Arc::default(),
             drain: Arc::default(),
             sys: Arc::default(),
+            reconnects: Arc::default(),
             connections: Arc::new(AtomicU64::new(1)),
             started: Instant::now(),
         }
@@ -76,6 +82,11 @@ pub(crate) struct Shared {
     pub(crate) full: FullOfWorkers,
     pub(crate) wills: WillsUnderWay,
     pub(crate) started: Instant,
+    /// When this instance began to serve its home, by the expiry clock.
+    pub(crate) serves_since_ms: AtomicU64,
+    pub(crate) reconnects: Arc<Mutex<Reconnects>>,
+    /// Claims with a large will take turns, so that they cannot fill the queue of Raft.
+    pub(crate) large_wills: Semaphore,
     /// Retained messages that were routed, and are not in the state yet.
     pub(crate) retained_under_way: AtomicU64,
     connections: Arc<AtomicU64>,
@@ -98,7 +109,7 @@ impl Shared {
         node: NodeWide,
         gateway_to: Option<NodeId>,
     ) -> Self {
-        let NodeWide { metrics, interest, drain, sys, connections, started } = node;
+        let NodeWide { metrics, interest, drain, sys, reconnects, connections, started } = node;
         let balancers = GroupBalancers::new(config.shared_strategy, ports.identity.node);
         let late_messages = LateMessages::new(store.clone(), limits.overflow);
         let topic_limits = TopicLimits {
@@ -127,6 +138,9 @@ impl Shared {
             full: FullOfWorkers::default(),
             wills: WillsUnderWay::default(),
             started,
+            serves_since_ms: AtomicU64::new(0),
+            reconnects,
+            large_wills: Semaphore::new(LARGE_WILLS_MAX),
             retained_under_way: AtomicU64::new(0),
             connections,
             stopping: watch::Sender::new(false),
@@ -181,6 +195,9 @@ impl Shared {
 /// Whether clients are sent away, and where to.
 #[derive(Debug, Default)]
 pub(crate) struct Drain {
+    /// The number of the drain that has begun, or 0. Clients stay until load balancers have noticed.
+    pub(crate) announced: AtomicU64,
+    pub(crate) count: AtomicU64,
     pub(crate) on: AtomicBool,
     /// All clients that had to go have gone.
     pub(crate) done: AtomicBool,

@@ -12,16 +12,19 @@ use spanmq_session::{
     FlowId, MatchedOptions, Message, MessageId, Publisher, Session, SubscriptionOptions, Will,
 };
 use spanmq_state::{Epoch, NodeId};
-use spanmq_topic::{Subscription, TopicFilter, TopicName};
+use spanmq_topic::{Subscription, TopicName};
 
 use super::denial_log::LoggedDenials;
 use super::mail::SlotKey;
 use super::output::Output;
+use super::replay_state::Replays;
 use crate::codec::{Encoder, Version};
 use crate::net::listener::{ListenerState, Permit};
 use crate::net::progress::Sampler;
 use crate::net::socket::SocketState;
-use crate::ports::{Action, Client, ControlPublish, LinkClient, Retained, Ruling, UserProperty};
+use crate::ports::{Action, Client, ControlPublish, LinkClient, Ruling, UserProperty};
+use crate::query::Activity;
+use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
 
 /// A session with what the shell knows about it.
@@ -44,7 +47,9 @@ pub(crate) struct Slot {
     /// What its client was refused since it last connected.
     pub(crate) denied: crate::worker::denied::Denied,
     /// Retained messages that are still to be delivered.
-    pub(crate) replays: VecDeque<Replay>,
+    pub(super) replays: Option<Box<Replays>>,
+    /// Messages that it has dropped since it came to this worker.
+    pub(crate) dropped: u64,
     /// On its way to another worker: what it still gets here.
     pub(crate) frozen: Option<HashSet<MessageId>>,
     /// Once a copy was given to another node.
@@ -83,7 +88,8 @@ impl Slot {
             unsaved: false,
             full: None,
             denied: crate::worker::denied::Denied::default(),
-            replays: VecDeque::new(),
+            replays: None,
+            dropped: 0,
             frozen: None,
             handed: None,
             recovered: false,
@@ -92,16 +98,6 @@ impl Slot {
             redeliveries: Vec::new(),
         }
     }
-}
-
-/// A SUBSCRIBE that has not brought all its retained messages yet.
-pub(crate) struct Replay {
-    pub(crate) filter: TopicFilter,
-    pub(crate) options: MatchedOptions,
-    /// Read from the state, not yet delivered.
-    pub(crate) waiting: VecDeque<Retained>,
-    /// Where the state is read next; `None`: all of it was.
-    pub(crate) cursor: Option<usize>,
 }
 
 /// A connection with its client.
@@ -131,7 +127,14 @@ pub(crate) struct Conn {
     pub(crate) stalled_since: Option<Instant>,
     /// Its next PUBLISH or SUBSCRIBE stays in the socket until an earlier one is answered.
     pub(crate) waits_for_room: bool,
-    pub(crate) subacks_owed: u16,
+    /// Filters whose SUBACK has not been sent.
+    pub(crate) subacks_owed: usize,
+    /// Weight of its uncommitted commands.
+    pub(super) proposed: usize,
+    pub(super) limiter: Option<Box<PublishLimiter>>,
+    /// Set while it is throttled. Dropping it wakes the connection's task.
+    pub(super) resume: Option<tokio::sync::oneshot::Sender<()>>,
+    pub(super) activity: Activity,
     /// Answers to QoS 1/2 publishes, in the order of the publishes [MQTT-4.6.0-2].
     pub(crate) answers: VecDeque<Answer>,
     /// The topic of the last PUBLISH: most clients repeat it.
@@ -196,6 +199,7 @@ impl Conn {
             socket: start.socket,
             encoder: start.encoder,
             is_bridge: start.is_bridge,
+            limiter: PublishLimiter::new(&start.listener.config.rates, now),
             listener: start.listener,
             via: start.via,
             publisher: start.publisher,
@@ -207,6 +211,9 @@ impl Conn {
             stalled_since: None,
             waits_for_room: false,
             subacks_owed: 0,
+            proposed: 0,
+            resume: None,
+            activity: Activity::default(),
             answers: VecDeque::new(),
             last_topic: None,
             allowed: None,
@@ -339,6 +346,10 @@ pub(super) struct Lookups {
     pub(super) open: Vec<Question>,
     /// The next packet has waited, and goes by its rulings even if they may not be cached.
     pub(super) is_answered: bool,
+    /// PINGREQs in the read buffer that have been answered out of turn.
+    pub(super) pings_answered: usize,
+    /// When the read buffer is searched for PINGREQs next.
+    pub(super) search_at: Option<Instant>,
 }
 
 impl Lookups {
@@ -359,6 +370,8 @@ pub(crate) enum Step {
     Full,
     /// The next packet needs the ruling of an authorization service.
     LookUp,
+    /// The next packet has to wait; see `throttle`.
+    Pause,
     /// The connection has ended.
     End,
 }

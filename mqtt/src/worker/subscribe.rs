@@ -4,17 +4,16 @@
 use std::num::NonZeroU16;
 
 use smallvec::SmallVec;
+use spanmq_session::SubscriptionOptions;
 use spanmq_session::reason::{self, NOT_AUTHORIZED};
-use spanmq_session::{MatchedOptions, SubscriptionOptions};
 use spanmq_state::Command;
 use spanmq_state::command::{SessionCommand, SubscriptionChange};
-use spanmq_topic::{Subscription, TopicFilter, check_limits};
+use spanmq_topic::{Subscription, check_limits};
 
 use super::Worker;
 use super::close_reason::Close;
 use super::flush::CommandWaiter;
 use super::mail::{Mail, SlotKey};
-use super::slot::Replay;
 use crate::codec::{Subscribe, Version};
 use crate::ports::{Action, Outcome, stored_form};
 use crate::routing::visibility::RouteOutcome;
@@ -24,8 +23,10 @@ const NO_SUBSCRIPTION: u8 = 0x11;
 const UNSPECIFIED: u8 = 0x80;
 const NO_MAJORITY: u8 = 0x83;
 
-/// SUBACKs of one connection that wait for their routes; its next SUBSCRIBE stays in the socket (L7).
-pub(super) const SUBACKS_OWED_MAX: u16 = 1_024;
+/// Unanswered filters of one connection. Further SUBSCRIBE packets stay in its socket (L7).
+pub(super) const SUBACKS_OWED_MAX: usize = 1_024;
+/// Charged for each stored filter besides its bytes.
+const FILTER_WEIGHT: usize = 256;
 
 /// Why a filter is refused, for the log; none where the access rules say it.
 fn meaning(code: u8) -> Option<&'static str> {
@@ -50,12 +51,14 @@ pub(super) struct PendingSuback {
     /// What to take back if they never are: place in `codes`, and the filter.
     added: Vec<(usize, Subscription)>,
     granted: SmallVec<[Subscription; 1]>,
-    retained: Vec<(TopicFilter, MatchedOptions)>,
+    /// Names its replays of retained messages.
+    number: u64,
 }
 
 impl Worker {
     pub(super) fn on_subscribe(&mut self, key: SlotKey, packet: &Subscribe) -> Result<(), Close> {
         let Some(connection) = self.connection_number(key) else { return Ok(()) };
+        self.subscribes += 1;
         let mut pending = PendingSuback {
             key,
             connection,
@@ -64,7 +67,7 @@ impl Worker {
             batch: 0,
             added: Vec::new(),
             granted: SmallVec::new(),
-            retained: Vec::new(),
+            number: self.subscribes,
         };
         let speaks_3_1 = self.speaks_3_1(key);
         let too_many = packet.filters.len() > self.shared.limits.filters_per_subscribe_max as usize;
@@ -93,10 +96,10 @@ impl Worker {
         if pending.batch <= self.routes_visible {
             self.await_links(pending, RouteOutcome::Visible);
         } else {
-            self.subacks.entry(pending.batch).or_default().push(pending);
             if let Some(conn) = self.conn(key, connection) {
-                conn.subacks_owed += 1;
+                conn.subacks_owed += pending.codes.len();
             }
+            self.subacks.entry(pending.batch).or_default().push(pending);
         }
         Ok(())
     }
@@ -138,16 +141,19 @@ impl Worker {
         if slot.session.is_persistent() {
             stored.push(SubscriptionChange::Put(stored_form(&filter, options)));
         }
-        if subscribed.wants_retained
-            && self.shared.config.rules.retainer.keeps
-            && let Some(matched) = options.matched(false)
-        {
-            pending.retained.push((filter.filter().clone(), matched.for_retained()));
-        }
         let added = self.table.add(slot.subscriber(key), &filter, options, true, self.route_batch);
         pending.batch = pending.batch.max(added.batch);
         if let Some(op) = added.op {
             self.outbox.route(op);
+        }
+        if subscribed.wants_retained && self.shared.config.rules.retainer.keeps {
+            self.add_replay(
+                key,
+                pending.number,
+                filter.filter(),
+                options,
+                subscribed.before.is_none(),
+            );
         }
         pending.granted.push(filter);
         Ok(options.qos.as_u8())
@@ -202,11 +208,16 @@ impl Worker {
             return;
         }
         let Some(slot) = self.slots.get(key) else { return };
-        let epoch = slot.session.meta().epoch;
+        let (client_id, epoch) = (slot.client.client_id.clone(), slot.session.meta().epoch);
         for changes in spanmq_state::portions(changes) {
-            let client_id = slot.client.client_id.clone();
-            let command = SessionCommand::Subscriptions { client_id, epoch, changes };
-            self.outbox.command(Command::Session(command), CommandWaiter::Nobody);
+            let bytes = |change: &SubscriptionChange| match change {
+                SubscriptionChange::Put(it) => FILTER_WEIGHT + it.filter.len(),
+                SubscriptionChange::Remove(filter) => FILTER_WEIGHT + filter.len(),
+            };
+            let charge = self.charge(key, changes.iter().map(bytes).sum());
+            let command =
+                SessionCommand::Subscriptions { client_id: client_id.clone(), epoch, changes };
+            self.outbox.command(Command::Session(command), CommandWaiter::Client(charge));
         }
     }
 
@@ -222,7 +233,7 @@ impl Worker {
             for pending in first.remove() {
                 let key = pending.key;
                 if let Some(conn) = self.conn(key, pending.connection) {
-                    conn.subacks_owed -= 1;
+                    conn.subacks_owed -= pending.codes.len();
                     conn.read_on();
                 }
                 self.guarded(key, |worker| worker.await_links(pending, outcome));
@@ -241,14 +252,14 @@ impl Worker {
         let (Some(announced), Some(conn)) = (announced, self.conn(key, connection)) else {
             return self.send_suback(pending, outcome);
         };
-        conn.subacks_owed += 1;
+        conn.subacks_owed += pending.codes.len();
         let mailbox = self.mailbox().clone();
         tokio::task::spawn_local(async move {
             let is_announced = announced.await;
             mailbox.send(Mail::Task(Box::new(move |worker| {
                 worker.shared.metrics.subscribes_unannounced.add((!is_announced).into());
                 if let Some(conn) = worker.conn(key, connection) {
-                    conn.subacks_owed -= 1;
+                    conn.subacks_owed -= pending.codes.len();
                     conn.read_on();
                 }
                 worker.guarded(key, |worker| worker.send_suback(pending, outcome));
@@ -268,27 +279,21 @@ impl Worker {
         }
         let (id, codes) = (pending.id, pending.codes);
         self.write(key, |encoder, out| encoder.suback(id, &codes, out));
-        if pending.retained.is_empty() {
-            return;
+        if let Some(replays) = self.slots.get_mut(key).and_then(|slot| slot.replays.as_mut()) {
+            replays.release(pending.number);
+            self.mark_dirty(key);
         }
-        if let Some(slot) = self.slots.get_mut(key) {
-            let sys = &self.shared.sys;
-            let replays = pending.retained.into_iter().map(|(filter, options)| Replay {
-                waiting: sys.retained(&filter),
-                filter,
-                options,
-                cursor: Some(0),
-            });
-            slot.replays.extend(replays);
-        }
-        self.mark_dirty(key);
     }
 
     /// Without a quorum nothing is promised: what was new is removed and refused (0x80). Whether there
     /// was something.
     fn take_back(&mut self, pending: &mut PendingSuback) -> bool {
         let was_new = !pending.added.is_empty();
-        pending.retained.clear();
+        if let Some(replays) =
+            self.slots.get_mut(pending.key).and_then(|slot| slot.replays.as_mut())
+        {
+            replays.queue.retain(|replay| replay.subscribe != pending.number);
+        }
         for (place, filter) in std::mem::take(&mut pending.added) {
             self.unsubscribe_one(pending.key, &filter);
             if let Some(code) = pending.codes.get_mut(place) {
@@ -367,9 +372,11 @@ impl Worker {
                 revoked.iter().map(|filter| SubscriptionChange::Remove(filter.to_string().into()));
             self.store_subscriptions(key, removed.collect());
         }
-        if let Some(slot) = self.slots.get_mut(key) {
-            slot.replays
-                .retain(|replay| !revoked.iter().any(|filter| *filter.filter() == replay.filter));
+        if let Some(replays) = self.slots.get_mut(key).and_then(|slot| slot.replays.as_mut()) {
+            replays.queue.retain(|replay| !revoked.iter().any(|it| *it.filter() == replay.filter));
+            replays
+                .postponed
+                .retain(|topic, _| !revoked.iter().any(|it| it.filter().matches(topic)));
         }
     }
 }

@@ -23,6 +23,8 @@ pub(crate) enum Owner {
     GroupDispatch { index: u32 },
     /// A session of this worker that redelivers a message of a shared group.
     Redelivery { index: u32 },
+    /// The messages that ended sessions have left to their shared groups.
+    Leftover,
     /// The directory, which keeps the will until it is out.
     Will { index: u32 },
 }

@@ -26,6 +26,7 @@ const MISSED: Duration = Duration::from_secs(1);
 pub(super) enum Due {
     Will,
     SessionEnd,
+    Replay,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +85,7 @@ impl Worker {
         let missed = self.timers.missed(now);
         self.discount_pause(missed);
         self.recheck_lease(now);
+        self.recent.expire(now);
         while let Some((key, due)) = self.timers.next_due(now) {
             self.guarded(key, |worker| worker.on_due(key, due, now));
         }
@@ -119,6 +121,7 @@ impl Worker {
             Due::SessionEnd if slot.conn.is_none() && slot.ends_at.is_some_and(|at| at <= now) => {
                 self.end_session(key);
             }
+            Due::Replay => self.on_replay_timer(key),
             Due::Will | Due::SessionEnd => {}
         }
     }
@@ -180,7 +183,8 @@ impl Conn {
 
     fn silence(&self, now: Instant) -> Duration {
         // Of a client whose packets wait in the socket nothing is read.
-        if self.waits_for_room || self.lookups.as_ref().is_some_and(|it| it.is_waiting()) {
+        let is_paused = self.waits_for_room || self.resume.is_some();
+        if is_paused || self.lookups.as_ref().is_some_and(|it| it.is_waiting()) {
             return Duration::ZERO;
         }
         now.saturating_duration_since(self.last_seen)
@@ -203,6 +207,8 @@ impl Conn {
             return Some(Close::keep_alive());
         }
         let stall = self.stalled_since.map(|since| now.saturating_duration_since(since));
+        // The task of a throttled connection does not notice that its output has drained.
+        let stall = stall.filter(|_| self.resume.is_none());
         if stall.is_some_and(|stall| stall >= sampler.stall_max(self.silence_max)) {
             return Some(Close::slow());
         }

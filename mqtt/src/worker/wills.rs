@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use spanmq_session::Message;
 use spanmq_session::codec::decode_message;
-use spanmq_session::{Message, Publisher};
 use spanmq_state::command::{SessionCommand, WillFate};
 use spanmq_state::{Command, Epoch};
 
@@ -32,11 +32,7 @@ impl Worker {
         slot.will_due = None;
         let Some(will) = slot.will.take().map(|will| *will) else { return WillFate::Discard };
         let (client, epoch) = (slot.client.clone(), slot.session.meta().epoch);
-        let publisher = Publisher {
-            username: client.username.clone(),
-            peer: client.peer,
-            version: client.version,
-        };
+        let publisher = client.publisher();
         let id = self.ids.next();
         let from = client.client_id.clone();
         let message = will.into_message(self.now, expiry_clock_ms(), id, from, publisher);

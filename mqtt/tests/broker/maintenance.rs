@@ -28,7 +28,7 @@ fn connect_while(before: impl FnOnce(&TestBroker)) -> (TestBroker, Client) {
 fn a_client_whose_session_came_while_the_node_was_drained_is_sent_away() {
     let (broker, mut client) = connect_while(|broker| {
         // Ends, as nobody else is here.
-        block_on(broker.handle.drain(None, 1_000));
+        block_on(broker.handle.drain(None, 1_000, std::time::Duration::ZERO));
     });
     assert_eq!((client.read_kind(2).body[1], client.closed()), (0, Some(0x9C)));
     assert_eq!(broker.handle.metrics().clients.get(), 0);

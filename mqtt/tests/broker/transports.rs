@@ -52,6 +52,7 @@ impl Authority {
             clients: ClientCertificates::Welcome,
             versions: vec![TlsVersion::V1_3, TlsVersion::V1_2],
             handshake_timeout: Duration::from_secs(5),
+            revocation: Default::default(),
         };
         std::fs::write(&config.files.certificate, certificate.pem()).unwrap();
         std::fs::write(&config.files.key, key.serialize_pem()).unwrap();

@@ -20,6 +20,7 @@ use spanmq_config::{ConfigErrors, Inputs, Loaded};
 pub use bootstrap_key::BootstrapKey;
 use commands::acl::{AclArgs, run_acl};
 use commands::backup::{BackupArgs, RestoreArgs, run_backup, run_restore};
+use commands::bans::{BansArgs, run_bans};
 use commands::clients::{ClientsArgs, run_clients};
 use commands::cluster::{ClusterArgs, run_cluster};
 use commands::completions::{CompletionsArgs, run_completions};
@@ -30,6 +31,7 @@ use commands::doctor::{DoctorArgs, run_doctor};
 use commands::keys::{KeysArgs, run_keys};
 use commands::link::LinkArgs;
 use commands::link::run::run_link;
+use commands::listeners::{ListenersArgs, run_listeners};
 use commands::man::{ManArgs, run_man};
 use commands::publish::{PubArgs, run_pub};
 use commands::repair::{RepairArgs, run_repair};
@@ -61,6 +63,8 @@ pub(crate) enum Command {
     Cluster(Box<ClusterArgs>),
     Link(Box<LinkArgs>),
     Clients(Box<ClientsArgs>),
+    Bans(Box<BansArgs>),
+    Listeners(Box<ListenersArgs>),
     Subs(Box<SubsArgs>),
     Routes(Box<RoutesArgs>),
     Retained(Box<RetainedArgs>),
@@ -109,6 +113,8 @@ pub fn run(program: &Program) -> Exit {
         Command::Config(args) => Ok(run_config(&args, program.check)),
         Command::Link(args) => run_link(&args),
         Command::Clients(args) => run_clients(&args),
+        Command::Bans(args) => run_bans(&args),
+        Command::Listeners(args) => run_listeners(&args),
         Command::Subs(args) => run_subs(&args),
         Command::Routes(args) => run_routes(&args),
         Command::Retained(args) => run_retained(&args),

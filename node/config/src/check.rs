@@ -209,11 +209,14 @@ fn server_tls(at: &KeyPath, tls: &ServerTls, origin: &Origins<'_>, findings: &mu
         let why = "verify_peer checks client certificates against it";
         findings.missing(nearest(), at.child("cacertfile"), why);
     }
-    if tls.fail_if_no_peer_cert && !verifies {
-        findings.conflict(
-            origin(&at.child("fail_if_no_peer_cert")),
-            format!("`{}` needs verify = verify_peer", at.child("fail_if_no_peer_cert")),
-        );
+    let checks = [
+        ("fail_if_no_peer_cert", tls.fail_if_no_peer_cert),
+        ("crlfile", tls.crlfile.is_some()),
+        ("enable_crl_check", tls.enable_crl_check),
+    ];
+    for (field, _) in checks.into_iter().filter(|(_, is_on)| *is_on && !verifies) {
+        let key = at.child(field);
+        findings.conflict(origin(&key), format!("`{key}` needs verify = verify_peer"));
     }
     if tls.versions.is_empty() {
         let key = at.child("versions");
@@ -273,7 +276,9 @@ fn named_files(config: &Config) -> Vec<(KeyPath, PathBuf)> {
         add(at.child("cacertfile"), &tls.cacertfile);
         add(at.child("certfile"), &tls.certfile);
         add(at.child("keyfile"), &tls.keyfile);
+        add(at.child("crlfile"), &tls.crlfile);
     }
+    add(KeyPath::of("banned.bootstrap_file"), &config.banned.bootstrap_file);
     if let Some(tls) = &config.cluster.ssl {
         let at = KeyPath::of("cluster.ssl");
         add(at.child("cacertfile"), &tls.cacertfile);

@@ -41,4 +41,6 @@ pub use render::render;
 pub use setting::Effective;
 pub use spanmq_link_protocol::config::Secret;
 pub use spanmq_text as text;
-pub use types::{BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity};
+pub use types::{
+    BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity, Rate,
+};

@@ -8,8 +8,10 @@ use serde_json::{Value, json};
 
 use crate::error::text;
 use crate::setting::{Hint, Scalar};
-use crate::types::{BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity};
-use crate::units::{parse_duration, parse_size, show_duration, show_size};
+use crate::types::{
+    BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity, Rate,
+};
+use crate::units::{parse_duration, parse_rate, parse_size, show_duration, show_size};
 use spanmq_link_protocol::config::Secret;
 
 impl Scalar for bool {
@@ -159,6 +161,25 @@ impl Scalar for ByteSize {
 
     fn blank() -> Self {
         ByteSize(0)
+    }
+}
+
+impl Scalar for Rate {
+    fn parse(value: &Value, _: &Hint<'_, Self>) -> Result<Self, String> {
+        parse_rate(&text(value)).map(Rate)
+    }
+
+    fn show(&self) -> Value {
+        let show = |(count, period)| format!("{count}/{}", show_duration(period));
+        self.0.map_or_else(|| "infinity".into(), show).into()
+    }
+
+    fn schema() -> Value {
+        json!({ "type": ["string", "integer"], "format": "rate" })
+    }
+
+    fn blank() -> Self {
+        Self::UNSET
     }
 }
 

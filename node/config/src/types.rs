@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 /// A number of bytes; written `512KB`, `1MB` (1024-based) or as a plain number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +38,15 @@ impl<T: Copy> OrDisabled<T> {
             Self::Disabled => None,
         }
     }
+}
+
+/// So many in each period, written `1000/s`, `500/10s` or `1MB/s`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rate(pub Option<(u64, Duration)>);
+
+impl Rate {
+    /// Written `infinity` or, as EMQX does for a burst, `0`.
+    pub const UNSET: Self = Self(None);
 }
 
 /// An address to listen on. Port 0 = any free one.

@@ -87,6 +87,26 @@ pub(crate) fn show_size(bytes: u64) -> String {
     config::ByteSize::from_bytes(bytes).as_text().to_owned()
 }
 
+/// Reads `1000/s`, `500/10s`, `1MB/s` or a number per second. `None`: `infinity` or zero.
+///
+/// # Errors
+/// The text that tells how a rate is written.
+pub(crate) fn parse_rate(text: &str) -> Result<Option<(u64, Duration)>, String> {
+    if text == "infinity" {
+        return Ok(None);
+    }
+    let (count, period) =
+        text.split_once('/').map_or((text, "s"), |(count, period)| (count, period.trim()));
+    let one = if period.starts_with(|c: char| c.is_ascii_digit()) { "" } else { "1" };
+    let has_unit = period.ends_with(|c: char| c.is_ascii_alphabetic());
+    match (parse_size(count), parse_duration(&format!("{one}{period}"))) {
+        (Ok(count), Ok(period)) if has_unit && !period.is_zero() => {
+            Ok((count > 0).then_some((count, period)))
+        }
+        _ => Err("a rate such as 1000/s, 500/10s, 1MB/s or infinity".into()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,6 +122,24 @@ mod tests {
             assert_eq!(parse_duration(text).map(|time| time.as_secs()), Ok(s), "{text}");
         }
         assert!(parse_duration("s").is_err() && parse_duration("1 x").is_err());
+    }
+
+    #[test]
+    fn rates_are_read_as_emqx_writes_them() {
+        let rates = [
+            ("1000/s", 1_000, 1),
+            ("500/10s", 500, 10),
+            ("1MB/s", 1 << 20, 1),
+            ("10 / m", 10, 60),
+            ("7", 7, 1),
+        ];
+        for (text, count, seconds) in rates {
+            assert_eq!(parse_rate(text), Ok(Some((count, Duration::from_secs(seconds)))), "{text}");
+        }
+        assert_eq!(["infinity", "0", "0/s"].map(parse_rate), [Ok(None), Ok(None), Ok(None)]);
+        for bad in ["", "/s", "5/", "5/10", "5/0s", "-1/s", "5/x", "fast"] {
+            assert!(parse_rate(bad).is_err(), "{bad}");
+        }
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl Certificates {
         links: &[Arc<str>],
     ) -> Vec<CertificateView> {
         let mut rows = Vec::new();
-        let listeners = broker.certificates().iter().map(|served| ("listener", served));
+        let listeners = broker.certificates().map(|served| ("listener", served));
         for (usage, served) in listeners.chain(self.https.iter().map(|served| ("https", served))) {
             rows.push(self.row(usage, served.file().display(), Ok(served.chain())));
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod auth_result;
 pub(crate) mod authorize;
+pub(crate) mod bans;
 pub(crate) mod chain;
 pub(crate) mod logins;
 pub(crate) mod passwords;
@@ -18,10 +19,13 @@ use arc_swap::ArcSwap;
 use spanmq_access::{Scratch, Who};
 use spanmq_api::ports::AuthServiceView;
 use spanmq_config::{Config, KeyPath};
-use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Credentials};
+use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials};
+use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
+use spanmq_session::reason::BANNED;
 
 use auth_result::{AuthResult, BAD_LOGIN, SERVER_BUSY};
+use bans::Bans;
 use chain::{ChainStats, External};
 use logins::{Claim, Logins};
 use passwords::{Busy, Check, Passwords};
@@ -35,6 +39,7 @@ pub(crate) struct Access {
     logins: ArcSwap<Logins>,
     stats: ChainStats,
     pub(crate) passwords: Passwords,
+    pub(crate) bans: Arc<Bans>,
     /// Who may do what.
     pub(crate) rules: Rules,
 }
@@ -51,6 +56,7 @@ impl Access {
             (Ok(logins), Ok(rules)) => Ok(Arc::new(Self {
                 logins: ArcSwap::from_pointee(logins),
                 passwords: Passwords::new(),
+                bans: Arc::new(Bans::new(&config.flapping_detect)),
                 rules,
                 stats,
             })),
@@ -121,7 +127,7 @@ impl Access {
 
 impl AccessPort {
     /// Whether a principal is a built-in superuser.
-    pub(super) fn is_superuser(&self, principal: &str) -> bool {
+    pub(crate) fn is_superuser(&self, principal: &str) -> bool {
         principal.strip_prefix("user:").is_some_and(|name| {
             let of_cluster = || {
                 spanmq_api::mqtt_user(&self.raft.state(), name)
@@ -129,6 +135,14 @@ impl AccessPort {
             };
             self.access.logins.load().is_superuser(name).unwrap_or_else(of_cluster)
         })
+    }
+
+    fn log_in(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
+        let logins = self.access.logins.load();
+        match logins.external.is_empty() {
+            true => self.by_built_in_users(credentials),
+            false => Box::pin(self.clone().by_chain(Arc::clone(&logins), credentials)),
+        }
     }
 
     async fn by_chain(self, logins: Arc<Logins>, credentials: Credentials) -> Authenticated {
@@ -201,14 +215,32 @@ impl AccessPort {
 
 impl Authenticate for AccessPort {
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated> {
+        let Credentials { client_id, username, peer, .. } = &credentials;
+        if let Some(ban) = self.access.bans.find(client_id, username.as_deref(), *peer) {
+            let why = format!("see {:?}", ban.replacen('/', " ", 2));
+            return Box::pin(std::future::ready(Authenticated::DeniedBecause(BANNED, why)));
+        }
         if sites::is_site(&credentials) {
             return Box::pin(sites::authenticate(self.raft.clone(), credentials));
         }
-        let logins = self.access.logins.load();
-        match logins.external.is_empty() {
-            true => self.by_built_in_users(credentials),
-            false => Box::pin(self.clone().by_chain(Arc::clone(&logins), credentials)),
+        if !self.access.bans.detects_flapping() || is_link_id(client_id) {
+            return self.log_in(credentials);
         }
+        // Only successful logins count. Otherwise anybody could get any client ID banned.
+        let (port, client_id, login) = (self.clone(), client_id.clone(), self.log_in(credentials));
+        Box::pin(async move {
+            let answer = login.await;
+            let is_in =
+                matches!(answer, Authenticated::Allowed { .. } | Authenticated::Granted { .. });
+            match is_in && !port.access.bans.count_login(&port.raft, client_id) {
+                true => Authenticated::DeniedBecause(BANNED, "it connects too often".into()),
+                false => answer,
+            }
+        })
+    }
+
+    fn is_banned(&self, client: &Client) -> bool {
+        self.access.bans.find(&client.client_id, client.username.as_deref(), client.peer).is_some()
     }
 
     fn uses_services(&self) -> bool {

@@ -1,12 +1,14 @@
 //! What the broker needs of the replicated state.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use spanmq_mqtt::ports::{
     BoxFuture, Directory, KnownSession, Propose, ProposeError, Retained, RetainedPage,
     RetainedSource, Routes, RoutesReader, Waiter,
 };
 use spanmq_raft::{HeldLease, LeaseTime, RaftNode};
+use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::view::{Targets, ViewReader};
 use spanmq_state::{Command, NodeId, Reply};
 use spanmq_topic::{TopicFilter, TopicName};
@@ -18,6 +20,15 @@ pub(crate) struct RaftPort {
     pub(crate) raft: RaftNode,
     pub(crate) home: NodeId,
     pub(crate) fence: Fence,
+}
+
+/// A filter that matches few of many topics must not hold a worker for the whole search.
+const PAGE_TIME_MAX: Duration = Duration::from_millis(1);
+
+/// Whether a page of retained messages that begins now ends with so many.
+fn is_page_full(limit: usize) -> impl Fn(usize) -> bool {
+    let began = Instant::now();
+    move |found| found >= limit || began.elapsed() >= PAGE_TIME_MAX
 }
 
 fn refusal(error: &spanmq_raft::ProposeError) -> ProposeError {
@@ -47,11 +58,18 @@ impl Directory for RaftPort {
 }
 
 impl Propose for RaftPort {
-    fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
+    fn propose(&self, mut commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>> {
         if self.fence.is_raised() {
             return Box::pin(std::future::ready(Err(ProposeError::Stopping)));
         }
         let raft = self.raft.clone();
+        if raft.level() < BANS_LEVEL {
+            for command in &mut commands {
+                if let Command::Route(routes) = command {
+                    routes.omit_offline_counts();
+                }
+            }
+        }
         Box::pin(async move {
             let applied = raft.propose(commands).await;
             applied.map_err(|error| refusal(&error))
@@ -129,14 +147,15 @@ impl RetainedSource for RaftPort {
                 &*self.raft.try_state()?,
                 filter,
                 cursor,
-                limit,
+                is_page_full(limit),
             )),
             false => self.page(filter, cursor, limit),
         }
     }
 
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage> {
-        let (page, next) = self.raft.try_state()?.retained().page(filter.as_str(), cursor, limit);
+        let (page, next) =
+            self.raft.try_state()?.retained().page_until(filter, cursor, is_page_full(limit));
         let retained = page.into_iter().map(|(topic, message)| Retained {
             topic: topic.into(),
             message: message.message,

@@ -83,11 +83,10 @@ where
     C: DerefMut<Target = ConnectionCommon<D>>,
     D: 'static,
 {
-    /// The certificate that the other side has shown and that was accepted.
+    /// The certificates that the other side has shown and that were accepted, its own first.
     #[must_use]
-    pub fn peer_certificate(&self) -> Option<CertificateDer<'static>> {
-        let state = self.state.borrow();
-        state.connection.peer_certificates()?.first().cloned().map(CertificateDer::into_owned)
+    pub fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
+        self.state.borrow().connection.peer_certificates().unwrap_or_default().to_vec()
     }
 }
 

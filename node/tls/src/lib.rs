@@ -11,6 +11,7 @@ mod filter;
 mod identity;
 mod key;
 mod pem;
+mod revocation;
 mod source;
 mod trust;
 
@@ -19,5 +20,6 @@ pub use certificate::{Certificate, Flaw, explain, flaw};
 pub use filter::{TlsFilter, accept};
 pub use identity::Identity;
 pub use pem::certificates;
+pub use revocation::{ClientChain, RevocationList, Revocations, Standing};
 pub use source::{BadFile, Problem, Source};
 pub use trust::{ClientTrust, ServerTrust};

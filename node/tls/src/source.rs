@@ -87,6 +87,9 @@ pub enum Problem {
     /// The file ends too early, or lines are missing.
     #[error("is cut off or damaged: {0}")]
     Damaged(String),
+    /// A revocation list that is not the authority's.
+    #[error("the authority of the certificate has not signed this revocation list")]
+    NotSigned,
     /// A key that needs a password that is not given.
     #[error(
         "the key is encrypted; set `password` beside it, or decrypt it: `openssl pkey -in OLD -out NEW`"

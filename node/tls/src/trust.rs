@@ -118,9 +118,13 @@ impl ServerCertVerifier for ServerTrust {
     }
 }
 
+type IsRevoked = dyn Fn(&[CertificateDer<'_>]) -> bool + Send + Sync;
+
 /// What a server asks of its clients.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub struct ClientTrust {
+    #[debug(skip)]
+    is_revoked: Option<Box<IsRevoked>>,
     chain: Arc<dyn ClientCertVerifier>,
     trusted: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
@@ -141,7 +145,16 @@ impl ClientTrust {
         let chain = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider));
         let chain = if required { chain } else { chain.allow_unauthenticated() };
         let algorithms = provider.signature_verification_algorithms;
-        Ok(Self { chain: chain.build()?, trusted: authorities, algorithms })
+        Ok(Self { is_revoked: None, chain: chain.build()?, trusted: authorities, algorithms })
+    }
+
+    /// Also refuses the trusted chains that are revoked.
+    #[must_use]
+    pub fn refusing(
+        self,
+        is_revoked: impl Fn(&[CertificateDer<'_>]) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { is_revoked: Some(Box::new(is_revoked)), ..self }
     }
 }
 
@@ -160,12 +173,16 @@ impl ClientCertVerifier for ClientTrust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match self.chain.verify_client_cert(end_entity, intermediates, now) {
+        let verified = match self.chain.verify_client_cert(end_entity, intermediates, now) {
             Err(error) if is_itself_trusted(&self.trusted, end_entity, now, &error) => {
-                Ok(ClientCertVerified::assertion())
+                ClientCertVerified::assertion()
             }
-            Err(error) => Err(explained(error, end_entity, false)),
-            verified => verified,
+            result => result.map_err(|error| explained(error, end_entity, false))?,
+        };
+        let shown = || [std::slice::from_ref(end_entity), intermediates].concat();
+        match self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked(&shown())) {
+            true => Err(CertificateError::Revoked.into()),
+            false => Ok(verified),
         }
     }
 

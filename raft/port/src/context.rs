@@ -87,6 +87,10 @@ impl PortContext {
         &self.inner.counters
     }
 
+    pub(crate) fn membership(&self) -> &dyn Membership {
+        &*self.inner.membership
+    }
+
     pub(crate) fn dial_map(&self) -> &DialMap {
         &self.inner.dial_map
     }

@@ -3,6 +3,8 @@
 //! All of a node's own files stand in one directory that appears in one rename, complete:
 //! `cluster-ca.pem`, `cluster-ca.key` (0600), `node.pem` (certificate and key, 0600).
 
+mod replace;
+
 use std::{
     fs,
     io::{self, Write},
@@ -81,7 +83,7 @@ impl Credentials {
         if dir.exists() {
             return Err(CaError::Exists { path: dir.to_owned() });
         }
-        let made = Self::own(Arc::new(ca), node_pem)?;
+        let made = Self::own(Arc::new(ca), node_pem, Vec::new())?;
         let ca = made.ca.as_ref().ok_or(CaError::NoCaKey)?;
         let staged = dir.with_extension("new");
         if staged.exists() {
@@ -105,9 +107,11 @@ impl Credentials {
         if !dir.exists() {
             return Ok(None);
         }
+        replace::complete_switch(dir)?;
         let ca_pem = read(dir, CA_FILE)?;
         let ca = ClusterCa::from_pem(ca_pem, read_private(dir, CA_KEY_FILE)?)?;
-        let made = Self::own(Arc::new(ca), &read_private(dir, NODE_FILE)?)?;
+        let made =
+            Self::own(Arc::new(ca), &read_private(dir, NODE_FILE)?, replace::also_trusted(dir)?)?;
         Ok(Some(Arc::new(made)))
     }
 
@@ -137,7 +141,11 @@ impl Credentials {
         Ok(Arc::new(Self { ca: None, not_before, not_after, tls }))
     }
 
-    fn own(ca: Arc<ClusterCa>, node_pem: &str) -> Result<Self, CaError> {
+    fn own(
+        ca: Arc<ClusterCa>,
+        node_pem: &str,
+        also_trusted: Vec<CertificateDer<'static>>,
+    ) -> Result<Self, CaError> {
         let bad = |what, reason: String| CaError::BadCertificate { what, reason };
         let ca_certificate = CertificateDer::from_pem_slice(ca.certificate_pem().as_bytes())
             .map_err(|error| bad("cluster CA", error.to_string()))?;
@@ -150,6 +158,7 @@ impl Credentials {
         chain.push(ca_certificate.clone());
         let mut roots = RootCertStore::empty();
         roots.add(ca_certificate)?;
+        roots.add_parsable_certificates(also_trusted);
         let own = CertifiedKey::from_der(chain, key, &tls::provider())?;
         let tls = tls::settings(own, roots, Some(tls::member_dns_name()), true)?;
         Ok(Self { ca: Some(ca), not_before, not_after, tls })
@@ -197,15 +206,8 @@ impl Credentials {
         }
         let ca = Arc::clone(self.ca.as_ref().ok_or(CaError::NoCaKey)?);
         let node_pem = ca.issue(node_name, now)?;
-        let renewed = Self::own(ca, &node_pem)?;
-        let (path, staged) = (dir.join(NODE_FILE), dir.join("node.new"));
-        match fs::remove_file(&staged) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(at("removing a left-over", &staged)(error));
-            }
-            _ => write_private(&staged, &node_pem)?,
-        }
-        rename(&staged, &path)?;
+        let renewed = Self::own(ca, &node_pem, replace::also_trusted(dir)?)?;
+        replace_private(&dir.join(NODE_FILE), &node_pem)?;
         Ok(Some(Arc::new(renewed)))
     }
 
@@ -274,6 +276,20 @@ fn write_private(path: &Path, text: &str) -> Result<(), CaError> {
     let opened = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut file = opened.map_err(at("creating", path))?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(at("writing", path))
+}
+
+fn replace_private(path: &Path, text: &str) -> Result<(), CaError> {
+    let staged = path.with_extension("new");
+    remove(&staged)?;
+    write_private(&staged, text)?;
+    rename(&staged, path)
+}
+
+fn remove(path: &Path) -> Result<(), CaError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at("removing", path)(error)),
+        _ => Ok(()),
+    }
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), CaError> {

@@ -22,6 +22,7 @@ use crate::{
     error::{CaError, DialError, is_tls},
     frame::{Frame, FrameKind, HANDSHAKE_FRAME_BYTES_MAX},
     handshake::{self, HandshakeError},
+    peer_info::Membership,
     refused::{self, Meaning},
     tls,
     token::JoinToken,
@@ -32,6 +33,8 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-spanmq-enrol-1";
 const REFUSED_TOKEN: &str = "the join token is not one of this cluster or was changed; print a new one with `spanmq cluster token` on a member";
 const REFUSED_EXPIRED: &str =
     "the join token has expired; print a new one with `spanmq cluster token` on a member";
+const REFUSED_REVOKED: &str =
+    "the join token has been revoked; print a new one with `spanmq cluster token` on a member";
 const REFUSED_REQUEST: &str = "the certificate request or the node name cannot be used; a node name has 1 to 64 letters, digits, '.', '_' or '-'";
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -166,6 +169,7 @@ pub(crate) async fn serve(
     io: &mut FrameIo,
     session: &[u8; 32],
     ca: &ClusterCa,
+    membership: &dyn Membership,
 ) -> Result<String, NotEnrolled> {
     let frame = io.read().await?;
     let now = OffsetDateTime::now_utc();
@@ -175,6 +179,9 @@ pub(crate) async fn serve(
     };
     let signed = request.ok_or(REFUSED_REQUEST).and_then(|request| {
         let node_pem = decide(ca, session, &request, now)?;
+        if membership.is_token_revoked(request.serial) {
+            return Err(REFUSED_REVOKED);
+        }
         Ok((request.node_name, node_pem))
     });
     match signed {

@@ -258,7 +258,7 @@ async fn accept_tls(
     let stream = start.into_stream(Arc::clone(config)).await.map_err(NotLetIn::Tls)?;
     let session = enrol::session_key(stream.get_ref().1).map_err(NotEnrolled::from)?;
     let mut io = FrameIo::new(Box::new(stream), HANDSHAKE_FRAME_BYTES_MAX);
-    let node = enrol::serve(&mut io, &session, ca).await?;
+    let node = enrol::serve(&mut io, &session, ca, shared.context.membership()).await?;
     count(&shared.counters.enrolled);
     tracing::info!(node, "a new node got its certificate");
     Ok(None)

@@ -20,6 +20,11 @@ pub trait Membership: Send + Sync + 'static {
     /// proved what members prove: a certificate that we trust, or with `--dev` that it is on this
     /// machine.
     fn sought(&self, _by: &Hello) {}
+
+    /// Whether the join token with this serial number is revoked.
+    fn is_token_revoked(&self, _serial: u32) -> bool {
+        false
+    }
 }
 
 /// Knows nobody: for a node that joins, for tools and for tests.

@@ -30,7 +30,8 @@ pub struct JoinToken {
     pub fingerprint: CaFingerprint,
     /// Seconds since 1970; 0 means it does not expire.
     pub expires_unix_s: u64,
-    pub(crate) serial: u32,
+    /// Names the token, and is no secret.
+    pub serial: u32,
     pub(crate) secret: JoinSecret,
 }
 

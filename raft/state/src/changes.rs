@@ -73,6 +73,11 @@ pub enum Event {
         /// The remote.
         peer: Arc<str>,
     },
+    /// A ban may have been added, changed or deleted.
+    Ban {
+        /// The name of its record.
+        name: Arc<str>,
+    },
     /// Members, settings or homes may have changed.
     Cluster,
 }

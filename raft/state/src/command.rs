@@ -30,7 +30,7 @@ pub const COMMAND_VERSION: u16 = 1;
 /// The highest feature level that this build can apply. It grows with each release that has commands
 /// which the one before does not know; [`Command::level`] says which. The cluster's own level follows
 /// when all members are there, and only then are these commands proposed: so two releases run together.
-pub const FEATURES: u32 = 7;
+pub const FEATURES: u32 = 8;
 
 /// The feature level from which on batches have numbers.
 pub const NUMBERED_LEVEL: u32 = 2;
@@ -49,6 +49,9 @@ pub const CROSSING_LEVEL: u32 = 6;
 
 /// The feature level from which on a node admits invited sites.
 pub const SITES_LEVEL: u32 = 7;
+
+/// The feature level that brings bans, revoked join tokens, and offline members in the routes of groups.
+pub const BANS_LEVEL: u32 = 8;
 
 /// One log entry: commands applied together, in order. openraft's `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

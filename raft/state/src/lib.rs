@@ -20,7 +20,9 @@ pub mod command;
 mod digest;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod joining;
 mod links;
+mod member_count;
 mod portions;
 mod proposals;
 mod remote;
@@ -47,6 +49,7 @@ pub use command::{
 };
 pub use digest::Digest;
 pub use links::{Link, Links};
+pub use member_count::MemberCount;
 pub use portions::portions;
 pub use remote::Remotes;
 pub use remote::peer::{Actor, LearntRoute, Peer};

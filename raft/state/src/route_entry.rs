@@ -22,7 +22,7 @@ pub struct SharedGroup {
     pub group: Arc<str>,
     /// The filter.
     pub filter: Arc<str>,
-    /// Members per node, by node; never empty, never zero.
+    /// The [`crate::MemberCount`] of each node, by node; never empty, never zero.
     pub members: Box<[(NodeId, u32)]>,
 }
 

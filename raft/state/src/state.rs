@@ -285,7 +285,10 @@ impl State {
                 let limits = *self.cluster.limits();
                 Reply::Retained(self.retained.apply(index, &limits, command))
             }
-            Command::Access(command) => Reply::Access(self.access.apply(index, command)),
+            Command::Access(command) => {
+                changes.events.extend(command.ban().map(|name| Event::Ban { name: name.clone() }));
+                Reply::Access(self.access.apply(index, command))
+            }
             Command::Numbered(_) => Reply::Numbered { index },
             Command::Alarm(command) => {
                 touched[2] = true;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use actix_web::{HttpResponse, web};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use spanmq_access::{Acl, User};
+use spanmq_access::{Acl, Ban, User};
 use spanmq_sites::Site;
 use spanmq_state::command::{AccessCommand, AccessReply};
 use spanmq_state::{AccessKind, Command, Reply, SecretText, State};
@@ -40,7 +40,7 @@ const DASHBOARD: &str = "dashboard/";
 pub(crate) struct BackupRecord {
     /// `user`, `api_key` or `acl`.
     kind: String,
-    /// Name in its table: `mqtt/…`, `dashboard/…`, `site/…`, the key, or `rules`.
+    /// Name in its table: `mqtt/…`, `dashboard/…`, `site/…`, `ban/…`, the key, or `rules`.
     name: String,
     /// Its stored form, with the hash of its secret. Never in the audit log.
     secret_record: String,
@@ -73,7 +73,7 @@ pub(crate) struct Backup {
     links: Vec<Value>,
     /// What links name by path. Certificates that were given as text are in `links`.
     certificates: Vec<LinkCertificate>,
-    /// Users, API keys and access rules.
+    /// Users, bans, API keys and access rules.
     records: Vec<BackupRecord>,
 }
 
@@ -152,7 +152,10 @@ fn stored_link(link: &spanmq_state::Link) -> ApiResult<Value> {
 fn stored_records(state: &State) -> Vec<BackupRecord> {
     let of_kind = |kind: AccessKind, name: &str| match kind {
         AccessKind::User if name.starts_with(MQTT) || name.starts_with(DASHBOARD) => Some("user"),
-        AccessKind::User => name.starts_with(Site::RECORD_PREFIX).then_some("user"),
+        AccessKind::User => [Site::RECORD_PREFIX, Ban::RECORD_PREFIX]
+            .iter()
+            .any(|it| name.starts_with(it))
+            .then_some("user"),
         AccessKind::ApiKey => Some("api_key"),
         AccessKind::Acl => Some("acl"),
     };
@@ -255,6 +258,9 @@ fn understood(record: &BackupRecord) -> Option<AccessKind> {
         "user" if record.name.starts_with(Site::RECORD_PREFIX) => {
             let name = record.name.strip_prefix(Site::RECORD_PREFIX)?;
             (AccessKind::User, Site::from_record(text)?.name == name)
+        }
+        "user" if record.name.starts_with(Ban::RECORD_PREFIX) => {
+            (AccessKind::User, Ban::from_record(text)?.checked().ok()?.name() == record.name)
         }
         "user" => {
             let same = match record.name.strip_prefix(MQTT) {

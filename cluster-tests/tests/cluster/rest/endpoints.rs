@@ -30,6 +30,11 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("POST /cluster/join", "", r#"{"seeds":["127.0.0.1:1"]}"#, 409),
     // Nodes of --dev join without a token; `cluster token` is tested with others.
     ("POST /cluster/join_token", "", "{}", 409),
+    ("GET /cluster/join_token", "", "", 0),
+    ("DELETE /cluster/join_token/{id}", "", "", 404),
+    ("DELETE /cluster/join_token", "", "", 0),
+    ("GET /cluster/secret", "", "", 0),
+    ("POST /cluster/secret", "", "{}", 409),
     ("POST /cluster/links", "", LINK, 0),
     ("GET /cluster/links", "", "", 0),
     ("GET /cluster/links/explain", "?topic=t/x", "", 0),
@@ -64,6 +69,11 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /clients/{clientid}/subscriptions", "", "", 0),
     ("GET /subscriptions", "", "", 0),
     ("GET /routes", "", "", 0),
+    ("GET /listeners", "", "", 0),
+    ("POST /banned", "", r#"{"as":"username","who":"NAME"}"#, 0),
+    ("GET /banned", "", "", 0),
+    ("DELETE /banned/{as}/{who}", "", "", 0),
+    ("DELETE /banned", "", "", 0),
     ("POST /publish", "", MESSAGE, 0),
     ("POST /publish/bulk", "", r#"[{"topic":"NAME","payload":"x","qos":1}]"#, 0),
     ("GET /retainer/messages", "", "", 0),
@@ -142,6 +152,7 @@ const WITHOUT_MAJORITY: &[&str] = &[
     "POST /cluster/init",
     "POST /cluster/join",
     "POST /cluster/join_token",
+    "POST /cluster/secret",
     "POST /nodes/{name}/drain",
     "DELETE /nodes/{name}/drain",
     "POST /cluster/links/test",
@@ -186,7 +197,8 @@ impl Round {
         let own = template
             .replace("{node}", member)
             .replace("/nodes/{name}", &format!("/nodes/{member}"));
-        let own = own.replace("{id}", "password_based:built_in_database");
+        let own =
+            own.replace("{id}", "password_based:built_in_database").replace("{as}", "username");
         let parts =
             own.split('/').map(|part| if part.starts_with('{') { &*self.name } else { part });
         parts.collect::<Vec<_>>().join("/")

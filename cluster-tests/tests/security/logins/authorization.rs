@@ -1,9 +1,10 @@
 //! HTTP authorization.
 
+use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::client::{Client, Property};
+use cluster_tests::client::{Client, Packet, Property};
 use cluster_tests::harness::{Cluster, PATIENCE};
 use serde_json::json;
 
@@ -69,6 +70,33 @@ fn a_service_decides_in_its_turn_also_for_a_carried_client() -> Result<()> {
     drop(ann);
     assert_eq!(watch.payload()?, b"gone");
     refused(&cluster.nodes[0], &user("bob", "").will("deny/will", b"", 0, false), 0x87, "denied it")
+}
+
+#[test]
+fn a_ping_is_answered_while_an_earlier_packet_waits_for_the_service() -> Result<()> {
+    let gate = Arc::new(Barrier::new(2));
+    let waiting = gate.clone();
+    let server = Server::start(move |_, out| {
+        waiting.wait();
+        respond(out, 200, json!({ "result": "allow" }))
+    })?;
+    let Server { url, settings, .. } = &server;
+    let cluster = start(
+        1,
+        &format!(
+            r#"authorization.sources = [{{ type = http, url = "{url}/${{topic}}", {settings} }}]"#
+        ),
+    )?;
+    let mut ann = connect(&cluster.nodes[0], &user("ann", ""))?;
+    let id = ann.send_publish("t", b"", 1, false, &[])?;
+    for _ in 0..2 {
+        ann.send(&[0xc0, 0])?;
+        assert_eq!(ann.receive(PATIENCE)?, Some(Packet::PingResp));
+    }
+    gate.wait();
+    assert!(ann.finish_publish(id, 1)? < 0x80);
+    assert!(ann.receive(Duration::from_millis(300)).is_err(), "no ping is answered twice");
+    Ok(())
 }
 
 #[test]

@@ -88,7 +88,8 @@ spec:
           lifecycle:
             preStop:
               exec:
-                command: [spanmq, cluster, drain, --timeout, {{ .Values.drainSeconds }}s]
+                # Kubernetes takes a terminating pod out of its services at once, without waiting for probes.
+                command: [spanmq, cluster, drain, --wait-health-check, 5s, --timeout, {{ .Values.drainSeconds }}s]
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{ toJson .Values.resources }}
           securityContext:

@@ -71,6 +71,12 @@ pub(super) enum BadPattern {
 }
 
 impl TopicPattern {
+    pub(super) fn needs_connection(&self) -> bool {
+        self.pieces.iter().any(|piece| {
+            matches!(piece, Piece::Value(Placeholder::CertCommonName | Placeholder::Zone))
+        })
+    }
+
     /// Matches exactly this text; placeholders are not filled in.
     pub(super) fn verbatim(text: &str) -> Self {
         Self { pieces: vec![Piece::Text(text.to_owned())], literal: true }

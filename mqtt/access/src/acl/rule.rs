@@ -56,6 +56,14 @@ impl Text {
 }
 
 impl Who {
+    fn needs_connection(&self) -> bool {
+        match self {
+            Self::Zone(_) | Self::Listener(_) => true,
+            Self::Every(parts) | Self::Any(parts) => parts.iter().any(Self::needs_connection),
+            _ => false,
+        }
+    }
+
     fn is(&self, client: &ClientInfo) -> bool {
         match self {
             Self::All => true,
@@ -108,6 +116,11 @@ pub(super) enum Topics {
 }
 
 impl Rule {
+    pub(super) fn needs_connection(&self) -> bool {
+        self.who.needs_connection()
+            || matches!(&self.topics, Topics::List(all) if all.iter().any(TopicPattern::needs_connection))
+    }
+
     /// Whether the rule decides the request.
     pub(super) fn applies(
         &self,

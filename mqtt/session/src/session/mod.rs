@@ -18,7 +18,7 @@ use crate::inbox::Inbox;
 use crate::subscriptions::Subscriptions;
 use crate::window::Window;
 use crate::{
-    AliasError, ConnectTerms, DropReason, Drops, JournalOp, Limits, MessageId, SessionExpiry,
+    AliasError, ConnectTerms, DropReason, Drops, JournalOp, Limits, MessageId, QoS, SessionExpiry,
     SessionMeta, SubscribeError, Subscribed, SubscriptionOptions,
 };
 
@@ -133,8 +133,20 @@ impl Session {
         self.inbound.len()
     }
 
-    /// Messages that the inbox takes before it drops or spills: feed long replays of retained
-    /// messages in portions of this.
+    /// Whether to give it another retained message for a subscription with this QoS. A connected session
+    /// gets only what it can send at once, so that its queue stays free for live messages.
+    #[must_use]
+    pub fn has_replay_room(&self, qos: QoS) -> bool {
+        let Some(connection) = &self.connection else {
+            return self.is_persistent()
+                && qos.is_acknowledged()
+                && !self.inbox.is_full(&self.limits);
+        };
+        let is_window_full = self.window.len() + self.inbox.acknowledged() >= connection.window_max;
+        self.inbox.is_short(&self.limits) && !(qos.is_acknowledged() && is_window_full)
+    }
+
+    /// Messages that the inbox takes before it drops or spills.
     #[must_use]
     pub fn inbox_room(&self) -> usize {
         (self.limits.inbox_messages_max as usize).saturating_sub(self.inbox.messages())

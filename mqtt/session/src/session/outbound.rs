@@ -41,6 +41,10 @@ impl Session {
         let delivered = match self.place(now, queued, ops) {
             Placement::Memory => Delivered::Queued,
             Placement::Spilled => Delivered::Spilled,
+            // Another member may take it, so it is for the caller to count.
+            Placement::Full if options.shared.is_some() => {
+                return Delivered::Dropped(DropReason::QueueFull);
+            }
             Placement::Full => return self.dropped(DropReason::QueueFull),
         };
         ops.extend(journaled);
@@ -408,6 +412,15 @@ impl Session {
             out.push(redispatch);
             false
         });
+    }
+
+    /// The messages for shared groups that wait in the store.
+    #[must_use]
+    pub fn spilled_shared(&self) -> Vec<(Arc<SharedFilter>, MessageId)> {
+        self.inbox
+            .spilled_entries()
+            .filter_map(|entry| Some((entry.shared.clone()?, entry.message)))
+            .collect()
     }
 
     fn reclaim_in_flight(

@@ -1,4 +1,4 @@
-//! `spanmq clients ls | show | kick`.
+//! `spanmq clients ls | top | show | kick`.
 
 use serde_json::Value;
 
@@ -25,6 +25,7 @@ pub(crate) struct ClientsArgs {
 pub(crate) enum ClientsCommand {
     #[command(alias = "list")]
     Ls(LsArgs),
+    Top(TopArgs),
     Show(ShowArgs),
     Kick(KickArgs),
 }
@@ -62,6 +63,37 @@ pub(crate) struct LsArgs {
     pub paging: PagingArgs,
 }
 
+#[derive(Debug, Clone, Copy, clap::ValueEnum, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+enum Measure {
+    /// Received and sent on the present connection
+    Messages,
+    /// Received and sent on the present connection
+    Bytes,
+    /// Messages for the client that were dropped
+    Drops,
+    /// In the last five to ten minutes
+    Reconnects,
+}
+
+/// Lists the clients that cause the most traffic, drops or reconnects.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  spanmq clients top
+  spanmq clients top --by reconnects --limit 5")]
+pub(crate) struct TopArgs {
+    /// What to sort by
+    #[arg(long, value_enum, default_value_t = Measure::Messages)]
+    by: Measure,
+    /// Show at most so many rows
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    limit: u16,
+    /// Only clients of this node
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+}
+
 /// Shows one client: connection, queues, subscriptions.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -94,6 +126,7 @@ pub(crate) struct KickArgs {
 pub(crate) fn run_clients(args: &ClientsArgs) -> Result<Exit, Failure> {
     match &args.command {
         ClientsCommand::Ls(ls) => run_ls(ls, &args.remote),
+        ClientsCommand::Top(top) => run_top(top, &args.remote),
         ClientsCommand::Show(show) => run_show(show, &args.remote),
         ClientsCommand::Kick(kick) => run_kick(kick, &args.remote),
     }
@@ -110,13 +143,35 @@ fn run_ls(args: &LsArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let header = ["CLIENT ID", "USER", "STATE", "NODE", "ADDRESS", "SUBSCRIPTIONS", "WAITING"];
     list(remote, ("/clients", &query), args.paging, &header, |client| {
         let mut row = cells(client, &["clientid", "username"]);
-        row.push(state_of(client).to_owned());
+        row.push(format!(
+            "{}{}",
+            state_of(client),
+            if client["is_link"] == true { " (link)" } else { "" }
+        ));
         row.push(cell(&client["node"]));
         row.push(address(client));
         row.push(cell(&client["subscriptions_cnt"]));
         row.push(waiting(client).to_string());
         row
     })
+}
+
+fn run_top(args: &TopArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
+    let query = [("sort", Some(args.by.into())), ("node", args.node.as_deref())];
+    let header =
+        ["CLIENT ID", "NODE", "MESSAGES IN", "OUT", "BYTES IN", "OUT", "DROPS", "RECONNECTS"];
+    let names = [
+        "clientid",
+        "node",
+        "recv_msg",
+        "send_msg",
+        "recv_oct",
+        "send_oct",
+        "mqueue_dropped",
+        "reconnects",
+    ];
+    let paging = PagingArgs { limit: args.limit.into(), all: false };
+    list(remote, ("/clients", &query), paging, &header, |client| cells(client, &names))
 }
 
 fn state_of(client: &Value) -> &'static str {

@@ -1,10 +1,9 @@
-//! `spanmq cluster status | token | remove | transfer-leader`, and the way to its other commands.
+//! `spanmq cluster status | remove | transfer-leader`, and the way to its other commands.
 
 pub(crate) mod bootstrap;
 pub(crate) mod drain;
 pub(crate) mod homes;
-
-use std::time::Duration;
+mod joining;
 
 use comfy_table::{Table, presets::NOTHING};
 use serde_json::{Value, json};
@@ -15,10 +14,9 @@ use crate::api::remote::RemoteArgs;
 use crate::terminal::failure::Failure;
 use crate::terminal::out::{self, Format};
 use crate::terminal::prompt::confirm;
-use bootstrap::{
-    InitArgs, JoinArgs, RecoverArgs, SecretArgs, run_init, run_join, run_recover, run_secret,
-};
+use bootstrap::{InitArgs, JoinArgs, RecoverArgs, run_init, run_join, run_recover};
 use drain::{DrainArgs, LeaveArgs, run_drain, run_leave};
+use joining::{SecretArgs, TokenArgs, run_secret, run_token};
 
 /// Shows the cluster and changes its members.
 #[derive(Debug, clap::Args)]
@@ -63,24 +61,6 @@ pub(crate) struct StatusArgs {
     pub wait: Option<Condition>,
 }
 
-/// Prints a token with which nodes join. Anyone who has it can add a node.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  spanmq cluster token
-  spanmq cluster token --valid-for 10m > token
-  spanmq start --node-name n2@10.0.0.2 --join 10.0.0.1:5370 --join-token file://token")]
-pub(crate) struct TokenArgs {
-    /// How long it is valid; 0s never expires
-    #[arg(
-        long,
-        value_name = "TIME",
-        default_value = "24h",
-        value_parser = humantime::parse_duration
-    )]
-    pub valid_for: Duration,
-}
-
 /// Removes a member that does not come back, or lets one leave; its data stays on its disk.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -111,7 +91,7 @@ pub(crate) fn run_cluster(args: &ClusterArgs) -> Result<Exit, Failure> {
     match &args.command {
         ClusterCommand::Init(init) => run_init(init, &args.remote),
         ClusterCommand::Join(join) => run_join(join, &args.remote),
-        ClusterCommand::Secret(_) => Ok(run_secret()),
+        ClusterCommand::Secret(secret) => run_secret(secret, &args.remote),
         ClusterCommand::Drain(drain) => run_drain(drain, &args.remote),
         ClusterCommand::Leave(leave) => run_leave(leave, &args.remote),
         ClusterCommand::Recover(recover) => run_recover(recover, args.remote.output),
@@ -187,19 +167,10 @@ fn alarm_line(alarm: &Value) -> String {
         ["name", "node", "message"].map(|field| alarm[field].as_str().unwrap_or_default());
     let place = if node.is_empty() { "the cluster" } else { node };
     // A message may quote a client or a remote.
-    format!("Alarm {name} on {place}: {}\n", message.replace(char::is_control, " "))
-}
-
-fn run_token(args: &TokenArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
-    let body = json!({ "expires_in": args.valid_for.as_secs() });
-    let answer = Client::new(remote)?.post("/cluster/join_token", &body)?;
-    if remote.output != Format::Table {
-        return Ok(out::document(&answer, remote.output));
-    }
-    let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
-    // The token alone on standard output, so that it can go into a file.
-    out::notice(format!("good until {}; join with --join {}", text("expires_at"), text("seed")));
-    Ok(out::print(format!("{}\n", text("token"))))
+    format!(
+        "Alarm {name} on {place}: {}\n",
+        out::printable(&message.replace(char::is_control, " "))
+    )
 }
 
 fn run_remove(args: &RemoveArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {

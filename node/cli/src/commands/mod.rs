@@ -2,6 +2,7 @@
 
 pub(crate) mod acl;
 pub(crate) mod backup;
+pub(crate) mod bans;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod completions;
@@ -12,6 +13,7 @@ pub(crate) mod demo;
 pub(crate) mod doctor;
 pub(crate) mod keys;
 pub(crate) mod link;
+pub(crate) mod listeners;
 pub(crate) mod man;
 pub(crate) mod publish;
 pub(crate) mod repair;

@@ -87,11 +87,16 @@ pub fn fail(what: impl Display) -> Exit {
     Exit::Failed
 }
 
+/// Characters that change the direction of the text behind them, break the line, or hide between others.
+fn is_invisible(c: char) -> bool {
+    matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+}
+
 /// `text` with its control characters escaped.
 pub(crate) fn printable(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        match c.is_control() {
+        match c.is_control() || is_invisible(c) {
             true => safe.extend(c.escape_default()),
             false => safe.push(c),
         }

@@ -51,6 +51,7 @@ mod tests {
     #[test]
     fn what_strangers_choose_cannot_steer_the_terminal() {
         assert_eq!(cell(&json!("a\u{1b}[2Jb\nü")), "a\\u{1b}[2Jb\\nü");
+        assert_eq!(cell(&json!("a\u{202e}b")), "a\\u{202e}b");
         assert_eq!(cell(&Value::Null), "-");
         assert_eq!(cell(&json!(7)), "7");
     }

@@ -13,10 +13,9 @@ const SESSIONS: &str = "persistent sessions are always kept on disk; see `durabi
 const MEASURES: &str = "`/metrics` and the web UI need no setting";
 const BRIDGES: &str = "there are no data bridges; `cluster.links` links MQTT clusters";
 const RULES: &str = "there is no rule engine";
-const RATES: &str = "there are no rate limits per client; see `limits`";
+const RATES: &str = "write `max_conn_rate`, `messages_rate` and `bytes_rate` on the listener";
 const POOL: &str = "each of the `pool_size` connections has one request at a time";
 const OAUTH: &str = "prove the node to the service by a header or a client certificate";
-const REVOKED: &str = "revoked certificates are not recognised";
 
 /// `*` stands for any segment; all keys below one share its fate, unless they have their own.
 pub(super) const KEYS: &[(&str, Treatment)] = &[
@@ -58,12 +57,6 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ),
     ("listeners.*.*.mountpoint", Absent("topics have no prefix per listener")),
     ("listeners.*.*.zone", Ignored("settings are the same for all listeners")),
-    ("listeners.*.*.max_conn_rate", Absent("see `limits.accept_rate`")),
-    ("listeners.*.*.max_conn_burst", Absent("see `limits.accept_rate`")),
-    ("listeners.*.*.messages_rate", Absent(RATES)),
-    ("listeners.*.*.messages_burst", Absent(RATES)),
-    ("listeners.*.*.bytes_rate", Absent(RATES)),
-    ("listeners.*.*.bytes_burst", Absent(RATES)),
     ("listeners.*.*.limiter", Absent(RATES)),
     ("listeners.*.*.authentication", Absent("`authentication` is for all listeners")),
     ("listeners.*.*.tcp_options.*", Ignored(SOCKETS)),
@@ -88,7 +81,6 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("listeners.*.*.websocket.*", Ignored("the node decides it")),
     ("listeners.*.*.ssl_options.ocsp.enable_ocsp_stapling", Absent("OCSP answers are not stapled")),
     ("listeners.*.*.ssl_options.ocsp", Ignored("OCSP answers are not stapled")),
-    ("listeners.*.*.ssl_options.enable_crl_check", Absent(REVOKED)),
     ("listeners.*.*.ssl_options.partial_chain", Absent("client certificates need a whole chain")),
     (
         "listeners.*.*.ssl_options.verify_peer_ext_key_usage",
@@ -149,8 +141,7 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("session_persistence", Ignored(SESSIONS)),
     ("durable_sessions", Ignored(SESSIONS)),
     ("durable_storage", Ignored(SESSIONS)),
-    ("flapping_detect", Absent("clients that come and go are not banned")),
-    ("banned", Absent("clients are denied by rules (`authorization`)")),
+    ("flapping_detect.*", Ignored("only the connects of a client ID are counted")),
     ("limiter", Absent(RATES)),
     ("quota", Absent(RATES)),
     // Access.
@@ -178,7 +169,6 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("authorization.node_cache.*", Ignored("the node decides it")),
     ("authorization.include_mountpoint", Ignored("topics have no prefix per listener")),
     ("psk_authentication", Absent("TLS needs certificates")),
-    ("crl_cache", Ignored(REVOKED)),
     // Log and measures.
     ("log.console_handler", Moved("log.console")),
     ("log.file", Ignored(LOG_FILE)),
@@ -242,7 +232,7 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("enable_acl_cache", Ignored("rules are asked each time")),
     ("acl_cache_max_size", Ignored("rules are asked each time")),
     ("acl_cache_ttl", Ignored("rules are asked each time")),
-    ("flapping_detect_policy", Ignored("clients that come and go are not banned")),
+    ("flapping_detect_policy", Ignored("see `flapping_detect`")),
     ("modules", Ignored("there are no hooks and plugins")),
     ("module", Ignored("there are no hooks and plugins")),
     ("auth", Absent("see `authentication` and `allow_anonymous`")),
@@ -251,8 +241,8 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("exproto", Absent("there are no gateways for other protocols")),
     ("auth_order", Ignored("`authentication` is asked in its own order")),
     ("acl_order", Ignored("`authorization.sources` are asked in their own order")),
-    ("crl_cache_http_timeout", Ignored(REVOKED)),
-    ("crl_cache_refresh_interval", Ignored(REVOKED)),
+    ("crl_cache_http_timeout", Ignored("see `crl_cache`")),
+    ("crl_cache_refresh_interval", Ignored("see `crl_cache`")),
     ("log.level", Moved("log.console.level")),
     ("log.*", Ignored(LOG_FILE)),
     ("os_mon", Ignored(VM)),

@@ -238,3 +238,28 @@ settings! {
         "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
     }
 }
+
+settings! {
+    /// Clients that may not connect.
+    pub struct BannedConfig {
+        /// CSV with the columns `as`, `who`, `by`, `reason`, `at` and `until`. Its bans are added at the first
+        /// start after each change of the file.
+        "bootstrap_file" => bootstrap_file: Option<PathBuf> = None,
+    }
+}
+
+settings! {
+    /// Bans clients that connect too often. Each node counts for itself, and the ban holds on all.
+    pub struct FlappingDetect {
+        /// Whether connects are counted.
+        "enable" => enable: bool = false,
+        /// How long the connects of a client ID add up.
+        "window_time" => window_time: Duration = Duration::from_secs(60)
+            => Duration::from_millis(100)..=Duration::from_secs(365 * 86_400),
+        /// Successful logins within that time that lead to a ban.
+        "max_count" => max_count: u32 = 15 => 1..=u32::MAX,
+        /// How long the ban holds.
+        "ban_time" => ban_time: Duration = Duration::from_secs(300)
+            => Duration::ZERO..=Duration::from_secs(3_650 * 86_400),
+    }
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::declare::{choice, settings};
 use crate::scalars::bind;
-use crate::types::{BindAddr, ByteSize, OrInfinity};
+use crate::types::{BindAddr, ByteSize, OrInfinity, Rate};
 use spanmq_link_protocol::config::Secret;
 
 choice! {
@@ -49,6 +49,20 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 1883),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
+        /// Further connections when that rate is spent.
+        "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
+        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        "messages_rate" => messages_rate: Rate = Rate::UNSET,
+        /// Further messages when that rate is spent.
+        "messages_burst" => messages_burst: Rate = Rate::UNSET,
+        /// Bytes of messages that each client may publish.
+        "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
+        /// Further bytes when that rate is spent.
+        "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
+        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        "limit_links" => limit_links: bool = false,
         /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
         "proxy_protocol" => proxy_protocol: bool = false,
         /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
@@ -67,6 +81,20 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8883),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
+        /// Further connections when that rate is spent.
+        "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
+        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        "messages_rate" => messages_rate: Rate = Rate::UNSET,
+        /// Further messages when that rate is spent.
+        "messages_burst" => messages_burst: Rate = Rate::UNSET,
+        /// Bytes of messages that each client may publish.
+        "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
+        /// Further bytes when that rate is spent.
+        "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
+        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        "limit_links" => limit_links: bool = false,
         /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
         "proxy_protocol" => proxy_protocol: bool = false,
         /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
@@ -87,6 +115,20 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8083),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
+        /// Further connections when that rate is spent.
+        "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
+        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        "messages_rate" => messages_rate: Rate = Rate::UNSET,
+        /// Further messages when that rate is spent.
+        "messages_burst" => messages_burst: Rate = Rate::UNSET,
+        /// Bytes of messages that each client may publish.
+        "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
+        /// Further bytes when that rate is spent.
+        "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
+        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        "limit_links" => limit_links: bool = false,
         /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
         "proxy_protocol" => proxy_protocol: bool = false,
         /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
@@ -107,6 +149,20 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8084),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// New connections that this listener accepts on each node. Others wait in the backlog.
+        "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
+        /// Further connections when that rate is spent.
+        "max_conn_burst" => max_conn_burst: Rate = Rate::UNSET,
+        /// Messages that each client may publish. Beyond it, the node stops reading from the client.
+        "messages_rate" => messages_rate: Rate = Rate::UNSET,
+        /// Further messages when that rate is spent.
+        "messages_burst" => messages_burst: Rate = Rate::UNSET,
+        /// Bytes of messages that each client may publish.
+        "bytes_rate" => bytes_rate: Rate = Rate::UNSET,
+        /// Further bytes when that rate is spent.
+        "bytes_burst" => bytes_burst: Rate = Rate::UNSET,
+        /// Whether the rates of messages and bytes also hold for cluster links and sites.
+        "limit_links" => limit_links: bool = false,
         /// Whether a proxy in front tells the client's address (PROXY protocol v1, v2).
         "proxy_protocol" => proxy_protocol: bool = false,
         /// How long to wait for the proxy's header, within `mqtt.idle_timeout`.
@@ -145,11 +201,29 @@ settings! {
         "verify" => verify: TlsVerify = TlsVerify::VerifyNone,
         /// With verify_peer: whether a client without a certificate is refused.
         "fail_if_no_peer_cert" => fail_if_no_peer_cert: bool = false,
+        /// With verify_peer: a file of certificate revocation lists, PEM or DER. It is read again when it changes.
+        "crlfile" => crlfile: Option<PathBuf> = None,
+        /// With verify_peer: fetch the revocation list that a client's certificate names; see `crl_cache`.
+        "enable_crl_check" => enable_crl_check: bool = false,
         /// Accepted versions.
         "versions" => versions: Vec<TlsVersion> = vec![TlsVersion::V1_3, TlsVersion::V1_2],
         /// Longest time for the TLS handshake, on MQTT listeners within `mqtt.idle_timeout`.
         "handshake_timeout" => handshake_timeout: Duration = Duration::from_secs(5)
             => Duration::from_millis(100)..=Duration::from_secs(600),
+    }
+}
+
+settings! {
+    /// Revocation lists that `enable_crl_check` fetches.
+    pub struct CrlCache {
+        /// How often each list is fetched again.
+        "refresh_interval" => refresh_interval: Duration = Duration::from_secs(900)
+            => Duration::from_secs(1)..=Duration::from_secs(365 * 86_400),
+        /// Longest time for one fetch.
+        "http_timeout" => http_timeout: Duration = Duration::from_secs(15)
+            => Duration::from_millis(100)..=Duration::from_secs(3_600),
+        /// Lists of one listener. Clients whose list does not fit are refused.
+        "capacity" => capacity: u32 = 100 => 1..=100_000,
     }
 }
 
@@ -192,6 +266,11 @@ pub struct Listener<'a> {
     pub enable: bool,
     pub bind: BindAddr,
     pub max_connections: OrInfinity<u32>,
+    /// Each a rate and its burst.
+    pub connections: [Rate; 2],
+    pub messages: [Rate; 2],
+    pub bytes: [Rate; 2],
+    pub limit_links: bool,
     /// How long to wait for the PROXY header; `None` = no proxy in front.
     pub proxy_protocol: Option<Duration>,
     pub tcp_options: &'a TcpOptions,
@@ -207,6 +286,10 @@ macro_rules! common_view {
             enable: $listener.enable,
             bind: $listener.bind,
             max_connections: $listener.max_connections,
+            connections: [$listener.max_conn_rate, $listener.max_conn_burst],
+            messages: [$listener.messages_rate, $listener.messages_burst],
+            bytes: [$listener.bytes_rate, $listener.bytes_burst],
+            limit_links: $listener.limit_links,
             proxy_protocol: $listener.proxy_protocol.then_some($listener.proxy_protocol_timeout),
             tcp_options: &$listener.tcp_options,
             tls: $tls,

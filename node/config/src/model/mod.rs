@@ -62,6 +62,12 @@ settings! {
             AuthenticationSettings::default(),
         /// What MQTT clients may do.
         "authorization" => authorization: AuthorizationConfig = AuthorizationConfig::default(),
+        /// Clients that may not connect.
+        "banned" => banned: BannedConfig = BannedConfig::default(),
+        /// Bans clients that connect too often.
+        "flapping_detect" => flapping_detect: FlappingDetect = FlappingDetect::default(),
+        /// Revocation lists that `enable_crl_check` fetches.
+        "crl_cache" => crl_cache: CrlCache = CrlCache::default(),
         /// Keys of the management API.
         "api_key" => api_key: ApiKeyConfig = ApiKeyConfig::default(),
         /// Management API and web UI.

@@ -124,7 +124,7 @@ pub(crate) fn dated_page(
     state: &State,
     filter: &TopicFilter,
     cursor: usize,
-    limit: usize,
+    is_full: impl Fn(usize) -> bool,
 ) -> RetainedPage {
     let now = Instant::now();
     let dated = |mut message: Message, stamp: Stamp, expiry_at_ms| {
@@ -138,7 +138,7 @@ pub(crate) fn dated_page(
         encode_message(&message, now, &mut bytes).ok()?;
         Some(Retained { topic: message.topic.into(), message: Opaque::new(bytes), expiry_at_ms })
     };
-    let (page, next) = state.retained().page(filter, cursor, limit);
+    let (page, next) = state.retained().page_until(filter, cursor, is_full);
     let written = page.into_iter().filter_map(|(_, stored)| {
         dated(
             decode_message(&stored.message.0, now, Duration::ZERO).ok()?,

@@ -91,7 +91,10 @@ impl DirectoryFollower {
             Event::SessionInstalled { owner, .. } => owner.node != me,
             Event::SessionReturned { owner, .. } => owner.node == me,
             Event::SessionEnded { .. } => true,
-            Event::PersistentSubscribed { .. } | Event::Remote { .. } | Event::Cluster => false,
+            Event::PersistentSubscribed { .. }
+            | Event::Remote { .. }
+            | Event::Ban { .. }
+            | Event::Cluster => false,
         })
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_mqtt::ports::OrphanedWill;
 use spanmq_raft::{LEASE, LeaseTime, RaftNode};
+use spanmq_session::codec::decode_message;
 use spanmq_state::command::{Holder, SessionCommand};
 use spanmq_state::{Command, Epoch, NodeId};
 
@@ -82,8 +83,16 @@ fn waiting(raft: &RaftNode, client_id: &str, before: Epoch) -> Vec<UnsentWill> {
     waiting.collect()
 }
 
-/// What another node has left is for its client's new node to publish. What this one has forgotten is
-/// not: "gone" need not be said of whom it sees coming.
+/// Whether the will is from before this instance served its home.
+fn is_inherited(own: &LocalInstance, will: &OrphanedWill) -> bool {
+    let message = decode_message(&will.message.0, spanmq_clock::Instant::now(), Duration::ZERO);
+    let is_older =
+        |broker: &BrokerHandle| message.is_ok_and(|it| it.timestamp_ms < broker.serves_since_ms());
+    Some(will.epoch) == own.inherited || own.broker.as_ref().is_some_and(is_older)
+}
+
+/// The client's new node publishes what another node or an earlier run has left. A will that this run does
+/// not publish has been taken back by its client.
 async fn take(
     raft: &RaftNode,
     own: &LocalInstance,
@@ -92,7 +101,7 @@ async fn take(
 ) -> Vec<OrphanedWill> {
     let (forgotten, left): (Vec<_>, Vec<_>) = waiting
         .into_iter()
-        .partition(|will| will.node == own.home && Some(will.left.epoch) != own.inherited);
+        .partition(|will| will.node == own.home && !is_inherited(own, &will.left));
     for will in forgotten {
         done(raft, client_id, will.left.epoch).await;
     }

@@ -18,6 +18,10 @@ pub(crate) fn certificate(config: &Config) -> anyhow::Result<Option<Arc<ServerCe
     let Some(https) = config.dashboard.listeners.https.as_ref().filter(|https| https.enable) else {
         return Ok(None);
     };
+    anyhow::ensure!(
+        https.ssl_options.crlfile.is_none(),
+        "the API asks for no client certificates; `crlfile` belongs to an MQTT listener"
+    );
     let files = certificate_files(&https.ssl_options).context("dashboard.listeners.https")?;
     ServerCertificate::load(files).map(Some).context("dashboard.listeners.https")
 }

@@ -9,8 +9,10 @@ use spanmq_config::{
 };
 use spanmq_mqtt::CertificateFiles;
 use spanmq_mqtt::config::{
-    ClientCertificates, ListenerConfig, TlsConfig, TlsVersion, Transport, UsernameSource, WsConfig,
+    ClientCertificates, ListenerConfig, RevocationConfig, TlsConfig, TlsVersion, Transport,
+    UsernameSource, WsConfig,
 };
+use spanmq_mqtt::rate::{Rate, RateLimit, Rates};
 use spanmq_state::SecretText;
 
 use super::secret::read_secret;
@@ -38,6 +40,12 @@ pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Resu
     settings.backlog = listener.tcp_options.backlog;
     settings.nodelay = listener.tcp_options.nodelay;
     settings.proxy_timeout = listener.proxy_protocol;
+    settings.rates = Rates {
+        connections: rate_limit(listener.connections),
+        messages: rate_limit(listener.messages),
+        bytes: rate_limit(listener.bytes),
+        limit_links: listener.limit_links,
+    };
     let shows = listener.tls.is_some_and(|tls| tls.verify == TlsVerify::VerifyPeer);
     settings.username_from = match mqtt.peer_cert_as_username {
         PeerCertAsUsername::Cn if shows => UsernameSource::CertificateCn,
@@ -45,6 +53,11 @@ pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Resu
         _ => UsernameSource::Connect,
     };
     Ok(settings)
+}
+
+fn rate_limit(rate_and_burst: [spanmq_config::Rate; 2]) -> RateLimit {
+    let [rate, burst] = rate_and_burst.map(|it| it.0.map(|(count, period)| Rate { count, period }));
+    RateLimit { rate, burst }
 }
 
 fn server_tls(tls: &ServerTls) -> anyhow::Result<TlsConfig> {
@@ -62,6 +75,7 @@ fn server_tls(tls: &ServerTls) -> anyhow::Result<TlsConfig> {
         clients,
         versions: tls.versions.iter().map(version).collect(),
         handshake_timeout: tls.handshake_timeout,
+        revocation: RevocationConfig { file: tls.crlfile.clone(), fetches: tls.enable_crl_check },
     })
 }
 

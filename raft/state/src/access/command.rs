@@ -52,3 +52,11 @@ pub enum AccessReply {
         revision: Revision,
     },
 }
+
+impl AccessCommand {
+    /// The name of the record, if it is a ban.
+    pub(crate) fn ban(&self) -> Option<&Arc<str>> {
+        let (Self::Put { kind, name, .. } | Self::Delete { kind, name, .. }) = self;
+        (*kind == AccessKind::User && name.starts_with("ban/")).then_some(name)
+    }
+}

@@ -3,6 +3,7 @@
 pub(crate) mod command;
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -41,14 +42,22 @@ impl Access {
         self.records.iter()
     }
 
-    /// The rest of each name that begins with `prefix`, in order.
-    pub fn names_below<'a>(
+    /// The records whose name begins with `prefix` and comes after `after`, each with the rest of its name.
+    pub fn below<'a>(
         &'a self,
         kind: AccessKind,
-        prefix: &'a str,
-    ) -> impl Iterator<Item = &'a str> {
-        let records = self.records.range((kind, Arc::from(prefix))..);
-        records.map_while(move |((of, name), _)| name.strip_prefix(prefix).filter(|_| *of == kind))
+        prefix: &str,
+        after: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a AccessRecord)> + use<'a> {
+        let prefix = Arc::<str>::from(prefix);
+        let from = if after < &*prefix {
+            Included((kind, prefix.clone()))
+        } else {
+            Excluded((kind, after.into()))
+        };
+        self.records.range((from, Unbounded)).map_while(move |((of, name), record)| {
+            Some((name.strip_prefix(&*prefix).filter(|_| *of == kind)?, record))
+        })
     }
 
     /// Changes with every record.

@@ -79,6 +79,16 @@ impl Retained {
         cursor: usize,
         limit: usize,
     ) -> (Vec<(TopicName, RetainedMessage)>, Option<usize>) {
+        self.page_until(filter, cursor, |found| found >= limit)
+    }
+
+    /// The same, until `is_enough` says so of the number that were found.
+    pub fn page_until(
+        &self,
+        filter: &str,
+        cursor: usize,
+        is_enough: impl Fn(usize) -> bool,
+    ) -> (Vec<(TopicName, RetainedMessage)>, Option<usize>) {
         let mut page = Vec::new();
         if self.count == 0 {
             return (page, None);
@@ -94,7 +104,7 @@ impl Retained {
             shard.names.for_each_matching(filter, |topic, message| {
                 page.push((topic.clone(), message.clone()));
             });
-            if page.len() >= limit && number + 1 < end {
+            if number + 1 < end && is_enough(page.len()) {
                 return (page, Some(number + 1));
             }
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::member_count::MemberCount;
 use crate::types::{Incarnation, NodeId};
 
 /// One change of what one node wants.
@@ -19,7 +20,7 @@ pub enum RouteChange {
         group: Arc<str>,
         /// The filter without `$share/group/`.
         filter: Arc<str>,
-        /// Members on this node.
+        /// Members on this node, as a [`crate::MemberCount`].
         members: u32,
     },
 }
@@ -60,6 +61,21 @@ pub enum RouteCommand {
         /// Adds and shared groups (a `Remove` here is ignored).
         routes: Vec<RouteChange>,
     },
+}
+
+impl RouteCommand {
+    /// Leaves only the numbers of all members, for a cluster in which older nodes read them.
+    pub fn omit_offline_counts(&mut self) {
+        let (Self::RouteBatch { changes, .. } | Self::ReplaceNode { routes: changes, .. }) = self
+        else {
+            return;
+        };
+        for change in changes {
+            if let RouteChange::Shared { members, .. } = change {
+                *members = MemberCount::from(*members).all;
+            }
+        }
+    }
 }
 
 /// Answers to [`RouteCommand`].

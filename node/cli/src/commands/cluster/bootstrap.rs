@@ -1,4 +1,4 @@
-//! `spanmq cluster init | join | secret | recover`: how a cluster begins, and begins again.
+//! `spanmq cluster init | join | recover`: how a cluster begins, and begins again.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use spanmq_config::Secret;
-use spanmq_port::ClusterSecret;
 use spanmq_raft::Stopped;
 
 use crate::Exit;
@@ -63,17 +62,6 @@ struct WayArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
-
-/// Prints a new secret for all nodes of a cluster that does not exist yet; no node is asked.
-///
-/// Nodes that are started with it as --join-token know each other by it, so that all can have the same
-/// flags. The secret never expires and lets any node join: protect it like a private key.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  (umask 077; spanmq cluster secret > cluster-secret)
-  spanmq start --join n1:5370,n2:5370,n3:5370 --join-token file://cluster-secret")]
-pub(crate) struct SecretArgs {}
 
 /// Recovers a cluster from one stopped member after most voters are permanently lost.
 ///
@@ -157,10 +145,6 @@ fn until_it_serves(client: &Client, limit: Duration) -> Result<(), Failure> {
         sleep(LOOK);
     }
     Ok(())
-}
-
-pub(crate) fn run_secret() -> Exit {
-    out::print(format!("{}\n", ClusterSecret::generate().reveal()))
 }
 
 pub(crate) fn run_recover(args: &RecoverArgs, format: Format) -> Result<Exit, Failure> {

@@ -18,8 +18,8 @@ const QUIET_LOOKS: u32 = 6;
 
 /// Sends the clients of a node elsewhere and lets another lead, before it is restarted.
 ///
-/// MQTT 5.0 clients are told to use another server (0x9C), others are disconnected; `/readyz` says no,
-/// so that load balancers pass the node over. Then a node that has a copy of its persistent sessions takes
+/// First `/readyz` says no, and the node waits until load balancers have noticed. Then MQTT 5.0 clients are
+/// told to use another server (0x9C), and others are disconnected. A node that has a copy of its persistent sessions takes
 /// them over; sessions without copies follow their clients. A restart ends it, and so does --cancel.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -39,8 +39,12 @@ pub(crate) struct DrainArgs {
     /// Clients sent away per second
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     per_second: u32,
+    /// How long to serve on with a failing /readyz; does not count against --timeout [default: four periods of
+    /// the regular checks of /readyz, 8s to 40s; 0s without such checks]
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    wait_health_check: Option<Duration>,
     /// Take clients again
-    #[arg(long, conflicts_with_all = ["redirect_to", "per_second"])]
+    #[arg(long, conflicts_with_all = ["redirect_to", "per_second", "wait_health_check"])]
     cancel: bool,
 }
 
@@ -84,7 +88,14 @@ fn drain(
     remote: &RemoteArgs,
 ) -> Result<(Value, bool), Failure> {
     let path = path(node);
-    client.post(&path, body)?;
+    if client.post(&path, body)?["waiting"] == true {
+        out::notice(format!(
+            "/readyz of {node} fails now; waiting until load balancers have noticed"
+        ));
+        while client.get(&path)?["waiting"] == true {
+            std::thread::sleep(LOOK_PAUSE);
+        }
+    }
     wait_for(remote, |client| client.get(&path), is_drained)
 }
 
@@ -120,7 +131,11 @@ pub(crate) fn run_drain(args: &DrainArgs, remote: &RemoteArgs) -> Result<Exit, F
         out::notice(format!("{node} takes clients again"));
         return Ok(Exit::Ok);
     }
-    let body = json!({ "redirect_to": args.redirect_to, "per_second": args.per_second });
+    let mut body = json!({ "redirect_to": args.redirect_to, "per_second": args.per_second });
+    // Older nodes refuse the field.
+    if let Some(wait) = args.wait_health_check {
+        body["wait_health_check"] = wait.as_secs().into();
+    }
     let (state, drained) = drain(&client, &node, &body, remote)?;
     if remote.output != Format::Table {
         out::document(&state, remote.output);

@@ -19,6 +19,7 @@ pub(super) enum Level {
 
 pub(super) struct Draft {
     pub(super) config: Value,
+    pub(super) closes_listeners: bool,
     files: BTreeMap<String, Vec<u8>>,
     /// Subjects with the same advice share a line. No values: they may be secrets.
     notes: Vec<(Level, Vec<String>, String)>,
@@ -26,7 +27,12 @@ pub(super) struct Draft {
 
 impl Draft {
     pub(super) fn new() -> Self {
-        Self { config: json!({}), files: BTreeMap::new(), notes: Vec::new() }
+        Self {
+            config: json!({}),
+            closes_listeners: false,
+            files: BTreeMap::new(),
+            notes: Vec::new(),
+        }
     }
 
     pub(super) fn note(&mut self, level: Level, subject: impl ToString, advice: &str) {
@@ -83,6 +89,24 @@ impl Draft {
             "replaced by deny-all.conf, which denies everything until you put your rules there",
         );
         self.rule_file("deny-all.conf", DENY_ALL)
+    }
+
+    /// Disables all listeners when the draft is finished, because a restriction of all clients is lost.
+    pub(super) fn close_listeners(&mut self, subject: impl ToString, advice: &str) {
+        self.note(Level::Action, subject, advice);
+        self.closes_listeners = true;
+    }
+
+    /// Rows of `as`, `who`, `by`, `reason`, `at` and `until`.
+    pub(super) fn add_bans(&mut self, bans: &[[String; 6]]) -> anyhow::Result<()> {
+        let mut file = csv::Writer::from_writer(Vec::new());
+        file.write_record(["as", "who", "by", "reason", "at", "until"])?;
+        bans.iter().try_for_each(|ban| file.write_record(ban))?;
+        if !bans.is_empty() {
+            let name = self.add_file("banned.csv", file.into_inner()?);
+            self.set("banned.bootstrap_file", name);
+        }
+        Ok(())
     }
 
     pub(super) fn report(&self) -> String {

@@ -48,6 +48,7 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
     authentication(&mut draft, export.as_ref())?;
     authorization(&mut draft, export.as_ref())?;
     if let Some(export) = &export {
+        export.bans(&mut draft)?;
         export.note_other_tables(&mut draft);
     }
     draft.note(

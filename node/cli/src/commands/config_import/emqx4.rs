@@ -51,6 +51,17 @@ fn setting(draft: &mut Draft, key: &str, value: &str) {
         [.., "allow_anonymous"] => {
             return draft.note(Level::Action, key, "left off, because a plugin may have restricted it; set allow_anonymous = true if you want it");
         }
+        ["zone", "external", "enable_flapping_detect"] => "flapping_detect.enable".to_owned(),
+        ["flapping_detect_policy"] => {
+            let settings =
+                ["max_count", "window_time", "ban_time"].into_iter().zip(value.split(','));
+            return settings.for_each(|(name, part)| {
+                draft.set(&format!("flapping_detect.{name}"), part.trim())
+            });
+        }
+        [name @ ("crl_cache_http_timeout" | "crl_cache_refresh_interval")] => {
+            name.replacen("cache_", "cache.", 1)
+        }
         ["zone", "external", name] => format!("mqtt.{name}"),
         ["listener", kind, name, ref rest @ ..] => {
             let at =
@@ -59,6 +70,9 @@ fn setting(draft: &mut Draft, key: &str, value: &str) {
                 [] => return draft.set(&at, json!({ "enable": true, "bind": value })),
                 ["peer_cert_as_username"] => "mqtt.peer_cert_as_username".to_owned(),
                 ["access", number] => format!("{at}.access_rules.{number}"),
+                ["rate_limit"] => {
+                    return draft.set(&format!("{at}.bytes_rate"), value.replace(',', "/"));
+                }
                 ["key_password"] => format!("{at}.ssl_options.password"),
                 ["tls_versions"] if value == "tlsv1.3" => format!("{at}.ssl_options.versions"),
                 [
@@ -73,7 +87,7 @@ fn setting(draft: &mut Draft, key: &str, value: &str) {
                 [name @ ("mqtt_path" | "check_origin_enable")] => format!("{at}.websocket.{name}"),
                 [
                     name @ ("max_connections" | "proxy_protocol" | "mountpoint" | "max_conn_rate"
-                    | "rate_limit" | "zone"),
+                    | "zone"),
                 ] => format!("{at}.{name}"),
                 _ => {
                     return draft.note(
@@ -138,8 +152,14 @@ fn exported(draft: &mut Draft, path: &Path, sources: &mut Vec<Value>) -> anyhow:
             "ordered by client ID, username, all, each newest first; check rules that overlap",
         );
     }
+    let bans =
+        export["blacklist"].as_array().into_iter().flatten().map(ban).collect::<Option<Vec<_>>>();
+    draft.add_bans(&bans.context("a ban is not in the format of EMQX 4.3 or 4.4")?)?;
     for (name, part) in export.as_object().into_iter().flatten() {
-        if !name.ends_with("_mnesia") && part.as_array().is_some_and(|items| !items.is_empty()) {
+        if !name.ends_with("_mnesia")
+            && name != "blacklist"
+            && part.as_array().is_some_and(|items| !items.is_empty())
+        {
             draft.note(Level::Action, name, "this part of the export is not imported");
         }
     }
@@ -177,4 +197,17 @@ fn rule(json: &Value) -> Option<String> {
         json["access"].as_str()?,
         quoted(json["topic"].as_str()?)
     ))
+}
+
+fn ban(json: &Value) -> Option<[String; 6]> {
+    let (kind, who) = json["who"].as_object()?.iter().next()?;
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    Some([
+        kind.clone(),
+        who.as_str()?.to_owned(),
+        text(&json["by"]),
+        text(&json["reason"]),
+        text(&json["at"]),
+        text(&json["until"]),
+    ])
 }

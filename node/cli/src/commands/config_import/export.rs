@@ -15,6 +15,7 @@ use super::mnesia::{self, Term};
 const BYTES_MAX: u64 = 1 << 30;
 const USERS: &str = "emqx_authn_mnesia";
 const RULES: &str = "emqx_acl";
+const BANS: [&str; 2] = ["emqx_banned", "emqx_banned_rules"];
 
 /// Contents by path below the archive's top directory.
 pub(super) struct Export(BTreeMap<String, Vec<u8>>);
@@ -123,16 +124,32 @@ impl Export {
         Ok(groups.concat())
     }
 
+    /// Sets `banned.bootstrap_file`, if there are bans.
+    pub(super) fn bans(&self, draft: &mut Draft) -> anyhow::Result<()> {
+        let mut bans = Vec::new();
+        for table in
+            BANS.into_iter().filter(|table| self.0.contains_key(&format!("mnesia/{table}")))
+        {
+            let rows = self
+                .rows(table)
+                .ok()
+                .and_then(|rows| rows.iter().map(|row| ban(row)).collect::<Option<Vec<_>>>());
+            match rows {
+                Some(rows) => bans.extend(rows),
+                None => draft.close_listeners(table, "its bans cannot be read; list them with `emqx ctl banned list`, and put them into banned.bootstrap_file"),
+            }
+        }
+        draft.add_bans(&bans)
+    }
+
     pub(super) fn note_other_tables(&self, draft: &mut Draft) {
         for table in self.0.keys().filter_map(|name| name.strip_prefix("mnesia/")) {
             let advice = match table {
                 USERS | RULES => continue,
+                _ if BANS.contains(&table) => continue,
                 _ if self.rows(table).is_ok_and(|rows| rows.is_empty()) => continue,
                 "emqx_admin" | "emqx_app" => {
                     "create dashboard users and API keys again (`spanmq keys add NAME`)"
-                }
-                _ if table.contains("banned") => {
-                    "banned clients can connect again; remove their users or deny them by rules"
                 }
                 _ if table.contains("retainer") => {
                     "copy retained messages over MQTT (docs/moving.md)"
@@ -141,5 +158,51 @@ impl Export {
             };
             draft.note(Level::Action, table, advice);
         }
+    }
+}
+
+/// The columns of `banned.bootstrap_file`.
+fn ban(row: &[Term]) -> Option<[String; 6]> {
+    let [who, by, reason, at, until] = row else { return None };
+    let [kind, value] = who.fields() else { return None };
+    let who = match (kind.text()?, value.fields()) {
+        ("peerhost", _) => value.address()?.to_string(),
+        ("peerhost_net", [first, _, length]) => format!("{}/{length}", first.address()?),
+        ("clientid_re" | "username_re", [_compiled, source]) => source.text()?.to_owned(),
+        _ => value.text()?.to_owned(),
+    };
+    let text = |term: &Term| term.text().unwrap_or_default().to_owned();
+    Some([text(kind), who, text(by), text(reason), at.to_string(), until.to_string()])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(kind: &str, who: Term) -> Option<String> {
+        let (text, atom) = (|it: &str| Term::Binary(it.into()), |it: &str| Term::Atom(it.into()));
+        let row = [
+            Term::Tuple(vec![atom(kind), who]),
+            text("ops"),
+            text("loud"),
+            Term::Int(5),
+            atom("infinity"),
+        ];
+        ban(&row).map(|columns| columns.join(" "))
+    }
+
+    #[test]
+    fn each_kind_of_ban_becomes_a_line_and_an_unknown_shape_none() {
+        let address = |last| Term::Tuple([10, 0, 0, last].map(Term::Int).into());
+        let pattern = Term::Tuple(vec![Term::Binary(vec![0xff]), Term::Binary("^a".into())]);
+        let network = Term::Tuple(vec![address(0), address(255), Term::Int(24)]);
+        assert_eq!(
+            row("clientid", Term::Binary("c".into())).unwrap(),
+            "clientid c ops loud 5 infinity"
+        );
+        assert!(row("peerhost", address(7)).unwrap().starts_with("peerhost 10.0.0.7 "));
+        assert!(row("peerhost_net", network).unwrap().starts_with("peerhost_net 10.0.0.0/24 "));
+        assert!(row("username_re", pattern).unwrap().starts_with("username_re ^a "));
+        assert_eq!(row("peerhost", address(256)), None);
     }
 }

@@ -3,6 +3,7 @@
 //! The decoder of the link protocol does not fit here, as it accepts a fixed list of atoms only.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use super::draft::quoted;
 
@@ -28,6 +29,23 @@ impl Term {
             Self::Atom(text) => Some(text),
             Self::Binary(bytes) => str::from_utf8(bytes).ok(),
             _ => None,
+        }
+    }
+
+    pub(super) fn number(&self) -> Option<usize> {
+        if let Self::Int(number) = self { Some(*number) } else { None }
+    }
+
+    /// Four numbers of IPv4, or eight of IPv6.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        let parts = self
+            .fields()
+            .iter()
+            .map(|part| part.number()?.try_into().ok())
+            .collect::<Option<Vec<u16>>>()?;
+        match parts[..] {
+            [_, _, _, _] => Vec::from_iter(parts.iter().map(u16::to_string)).join(".").parse().ok(),
+            _ => <[u16; 8]>::try_from(parts).ok().map(IpAddr::from),
         }
     }
 
@@ -97,6 +115,12 @@ impl<'a> Input<'a> {
     fn term(&mut self, depth: u8) -> Option<Term> {
         Some(match self.number(1)? {
             97 => Term::Int(self.number(1)?),
+            98 => Term::Int(self.number(4)?),
+            110 => {
+                let length = self.number(1).filter(|length| *length <= size_of::<usize>())?;
+                let digits = self.take(1 + length)?.strip_prefix(&[0])?;
+                Term::Int(digits.iter().rfold(0, |number, byte| number << 8 | usize::from(*byte)))
+            }
             100 | 118 => Term::Atom(String::from_utf8(self.sized(2)?).ok()?),
             115 | 119 => Term::Atom(String::from_utf8(self.sized(1)?).ok()?),
             104 => Term::Tuple(self.number(1).and_then(|arity| self.terms(arity, depth))?),

@@ -14,10 +14,10 @@ use super::{first_word, lines, locate, mosquitto_acl, read};
 type Options = BTreeMap<String, String>;
 
 /// These lists are separated by spaces; a trailing `*` matches any ending.
-const OF_LISTENER: &str = "protocol max_connections cafile capath certfile keyfile require_certificate \
+const OF_LISTENER: &str = "protocol max_connections cafile capath crlfile certfile keyfile require_certificate \
     tls_version use_identity_as_username use_subject_as_username";
 /// Restrict a listener, and have no counterpart.
-const GUARDS: &str = "mount_point crlfile psk_hint bind_interface";
+const GUARDS: &str = "mount_point psk_hint bind_interface";
 /// Global, or per listener with `per_listener_settings`.
 const SECURITY: &str =
     "allow_anonymous password_file acl_file plugin auth_plugin global_plugin clientid_prefixes";
@@ -36,7 +36,6 @@ const ADVICE: &[(&str, Level, &str)] = &[
         Level::Action,
         "listeners have no topic prefix; clients must use the full topics",
     ),
-    ("crlfile", Level::Action, "revocation lists are not checked; deny revoked clients by a rule"),
     ("psk_*", Level::Action, "there is no TLS-PSK; use certificates, or end TLS at a proxy"),
     (
         "capath",
@@ -324,6 +323,7 @@ fn tls(draft: &mut Draft, options: &Options) -> Value {
         "cacertfile": options.get("cafile"),
         "certfile": options.get("certfile"),
         "keyfile": options.get("keyfile"),
+        "crlfile": options.get("crlfile").filter(|_| is_mutual),
         "verify": is_mutual.then_some("verify_peer"),
         "fail_if_no_peer_cert": is_mutual.then_some(true),
         "versions": options.get("tls_version").filter(|lowest| *lowest == "tlsv1.3").map(|only| [only]),

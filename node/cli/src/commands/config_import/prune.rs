@@ -9,8 +9,9 @@ use super::draft::{CONFIG, Draft, Level};
 /// A renamed section is looked at again, so it takes more than one pass.
 const PASSES: usize = 3;
 /// Without these a listener would admit more than it did, or could not start.
-const LISTENER_GUARDS: [&str; 12] = [
+const LISTENER_GUARDS: [&str; 13] = [
     "bind",
+    "crlfile",
     "mountpoint",
     "access_rules",
     "authentication",
@@ -23,8 +24,8 @@ const LISTENER_GUARDS: [&str; 12] = [
     "certfile",
     "keyfile",
 ];
-const FILE_KEYS: [&str; 6] =
-    ["cacertfile", "certfile", "keyfile", "path", "bootstrap_file", "public_key"];
+const FILE_KEYS: [&str; 7] =
+    ["crlfile", "cacertfile", "certfile", "keyfile", "path", "bootstrap_file", "public_key"];
 pub(super) const DISABLED: &str =
     "disabled because of a setting that is listed here; review it, then set enable = true";
 
@@ -53,7 +54,26 @@ impl Draft {
                 *slot = format!("{}{name}", &value[..value.len() - path.len()]).into();
             }
         }
+        if self.closes_listeners {
+            self.disable_listeners();
+        }
         self
+    }
+
+    fn disable_listeners(&mut self) {
+        let kinds = self.config["listeners"].as_object().into_iter().flatten();
+        let of_kind = |(kind, all): (&String, &Value)| {
+            let names = all.as_object().into_iter().flatten().filter(|(_, it)| it.is_object());
+            Vec::from_iter(names.map(|(name, _)| format!("listeners.{kind}.{name}")))
+        };
+        let mut all: Vec<_> = kinds.flat_map(of_kind).collect();
+        all.extend(
+            self.config["listeners"]["tcp"].is_null().then(|| "listeners.tcp.default".to_owned()),
+        );
+        for at in all {
+            self.set(&format!("{at}.enable"), false);
+            self.note(Level::Action, at, DISABLED);
+        }
     }
 
     fn prune(&mut self) {

@@ -1,0 +1,188 @@
+//! `/banned`: clients that may not connect to any node.
+
+use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
+use spanmq_access::{Ban, BanKind, PATTERN_BANS_MAX};
+use spanmq_api_model::{BanView, BansQuery, NewBan, PageQuery};
+use spanmq_state::command::{AccessReply, BANS_LEVEL};
+use spanmq_state::{AccessKind, Command, Reply, State, portions};
+
+use crate::bans as stored;
+use crate::body::Body;
+use crate::error::{ApiError, ApiResult};
+use crate::logins::Caller;
+use crate::paging::Paging;
+use crate::question::{Question, ask_all};
+use crate::shared::Shared;
+use crate::table::{Table, op};
+use crate::time::{now_ms, rfc3339_s};
+
+/// No ban is added when the cluster has so many users, keys and bans.
+const RECORDS_MAX: usize = 2_000_000;
+
+pub(crate) fn endpoints(table: &mut Table) {
+    let listing = op("bans", "Lists the bans that hold, by kind and name.");
+    table.get(
+        "/banned",
+        listing.query::<BansQuery>().query::<PageQuery>().page::<BanView>().fails(&[400]),
+        list,
+    );
+    table.post(
+        "/banned",
+        op("bans", "Bans clients on all nodes, and ends their connections.")
+            .body::<NewBan>()
+            .json::<BanView>(200)
+            .fails(&[409, 503]),
+        add,
+    );
+    table.delete("/banned", op("bans", "Lifts all bans.").empty(204).fails(&[503]), clear);
+    table.delete(
+        "/banned/{as}/{who:.+}",
+        op("bans", "Lifts one ban.").empty(204).fails(&[400, 404, 503]),
+        lift,
+    );
+}
+
+fn view(ban: Ban) -> BanView {
+    let until = ban.until_s.map_or_else(|| "infinity".to_owned(), rfc3339_s);
+    BanView {
+        kind: ban.kind.to_string(),
+        who: ban.who,
+        by: ban.by,
+        reason: ban.reason,
+        at: rfc3339_s(ban.at_s),
+        until,
+    }
+}
+
+fn is_wanted(query: &BansQuery, ban: &Ban) -> bool {
+    use BanKind::{Clientid, ClientidRe, Peerhost, PeerhostNet, Username, UsernameRe};
+    let is = |who: &Option<String>, kind| {
+        who.as_ref().is_none_or(|who| ban.kind == kind && ban.who == *who)
+    };
+    let has = |part: &Option<String>, kinds: &[BanKind]| {
+        part.as_ref().is_none_or(|part| kinds.contains(&ban.kind) && ban.who.contains(part))
+    };
+    is(&query.clientid, Clientid)
+        && is(&query.username, Username)
+        && is(&query.peerhost, Peerhost)
+        && has(&query.like_clientid, &[Clientid, ClientidRe])
+        && has(&query.like_username, &[Username, UsernameRe])
+        && has(&query.like_peerhost, &[Peerhost])
+        && has(&query.like_peerhost_net, &[PeerhostNet])
+        && has(&query.like_who, &[ban.kind])
+}
+
+async fn list(
+    shared: web::Data<Shared>,
+    query: web::Query<BansQuery>,
+    page: web::Query<PageQuery>,
+) -> ApiResult<HttpResponse> {
+    let (paging, access) = (Paging::of(&page)?, shared.node.get(State::clone));
+    let after = paging.after::<1>()?.map(|[after]| after).unwrap_or_default();
+    let page = web::block(move || {
+        let now_s = now_ms() / 1_000;
+        let rows =
+            stored::all(&access, &after).filter(|ban| ban.holds(now_s) && is_wanted(&query, ban));
+        paging.counted(rows, |last| vec![last.name()]).map(view)
+    });
+    Ok(HttpResponse::Ok()
+        .json(page.await.map_err(|_| ApiError::internal("The bans cannot be read"))?))
+}
+
+async fn add(
+    shared: web::Data<Shared>,
+    request: HttpRequest,
+    Body(new): Body<NewBan>,
+) -> ApiResult<HttpResponse> {
+    let caller = request.extensions().get::<Caller>().map(|it| it.name.clone()).unwrap_or_default();
+    let now_s = now_ms() / 1_000;
+    let ban = stored::parse(new, &caller, now_s).map_err(ApiError::bad_request)?;
+    if !ban.holds(now_s) {
+        return Err(ApiError::bad_request(
+            "until: this time has passed; leave it out for a ban without end",
+        ));
+    }
+    let exists = || {
+        ApiError::new(
+            400,
+            "ALREADY_EXISTS",
+            "This ban exists already; delete it first to change it",
+        )
+    };
+    let command = shared.node.get(|state| {
+        let command = stored::add(state, &ban, now_s).ok_or_else(exists)?;
+        check_room(state, ban.kind).map(|()| command)
+    })?;
+    match apply(&shared, vec![command], Some(ban.name())).await?.first() {
+        Some(Reply::Access(AccessReply::Done { .. })) => Ok(HttpResponse::Ok().json(view(ban))),
+        _ => Err(exists()),
+    }
+}
+
+fn check_room(state: &State, kind: BanKind) -> ApiResult<()> {
+    if let Some(old) = state.cluster().member_below(BANS_LEVEL) {
+        return Err(ApiError::new(
+            409,
+            "CONFLICT",
+            format!("{old} would not enforce bans; upgrade it first"),
+        ));
+    }
+    let count = |kind| state.access().below(AccessKind::User, &Ban::name_of(kind, ""), "").count();
+    if BanKind::PATTERNS.contains(&kind)
+        && BanKind::PATTERNS.into_iter().map(count).sum::<usize>() >= PATTERN_BANS_MAX
+    {
+        let message = format!(
+            "There are {PATTERN_BANS_MAX} bans by pattern or network; join some, or ban exact names"
+        );
+        return Err(ApiError::bad_request(message));
+    }
+    if state.access().iter().len() >= RECORDS_MAX {
+        return Err(ApiError::bad_request(format!(
+            "The cluster has {RECORDS_MAX} users and bans; delete some"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns when every reachable node acts on the change.
+async fn apply(
+    shared: &Shared,
+    commands: Vec<Command>,
+    name: Option<String>,
+) -> ApiResult<Vec<Reply>> {
+    let mut replies = Vec::new();
+    for commands in portions(commands) {
+        replies.extend(shared.node.propose(commands).await?.replies);
+    }
+    ask_all(&*shared.node, &Question::UpdateBans(name)).await;
+    Ok(replies)
+}
+
+async fn lift(
+    shared: web::Data<Shared>,
+    path: web::Path<(String, String)>,
+) -> ApiResult<HttpResponse> {
+    let (kind, who) = path.into_inner();
+    let kind = BanKind::parse(&kind).map_err(|bad| ApiError::bad_request(bad.to_string()))?;
+    let name = Ban::name_of(kind, kind.canonical(&who).as_ref().unwrap_or(&who));
+    if !shared
+        .node
+        .get(|state| stored::find(state, &name))
+        .is_some_and(|(ban, _)| ban.holds(now_ms() / 1_000))
+    {
+        return Err(ApiError::not_found(format!("Ban not found: {kind} {who}")));
+    }
+    apply(&shared, vec![stored::delete(&name, None)], Some(name)).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+async fn clear(shared: web::Data<Shared>) -> ApiResult<HttpResponse> {
+    let delete = |state: &State| {
+        let names = state.access().below(AccessKind::User, Ban::RECORD_PREFIX, "");
+        names
+            .map(|(who, _)| stored::delete(&format!("{}{who}", Ban::RECORD_PREFIX), None))
+            .collect()
+    };
+    apply(&shared, shared.node.get(delete), None).await?;
+    Ok(HttpResponse::NoContent().finish())
+}

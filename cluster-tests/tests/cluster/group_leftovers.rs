@@ -1,0 +1,80 @@
+//! What becomes of the messages of a shared group when a member is away, expires or stalls.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use cluster_tests::client::{Client, Connect, Property};
+use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
+
+const GROUP: &str = "$share/workers/jobs";
+
+fn member(node: &Node, connect: &Connect) -> Result<Client> {
+    let (mut client, _) = Client::connect(node.mqtt_port(), connect)?;
+    client.subscribe(GROUP, 1)?;
+    Ok(client)
+}
+
+fn publish(node: &Node, count: u16) -> Result<()> {
+    let mut source = Client::simple(node.mqtt_port(), "source")?;
+    for number in 0..count {
+        ensure!(source.publish("jobs", &number.to_be_bytes(), 1)? == 0, "job {number} is refused");
+    }
+    Ok(())
+}
+
+fn receive(member: &mut Client, count: usize) -> Result<()> {
+    let mut jobs = BTreeSet::new();
+    while jobs.len() < count {
+        jobs.insert(member.payload()?);
+    }
+    Ok(())
+}
+
+fn dropped(cluster: &Cluster) -> Result<f64> {
+    let reasons = ["evicted", "expired", "lost", "moved", "offline", "queue_full", "too_large"];
+    let names = reasons.map(|it| format!("spanmq_messages_dropped_total{{reason=\"{it}\"}}"));
+    cluster.nodes.iter().flat_map(|node| names.iter().map(|name| node.metric(name))).sum()
+}
+
+#[test]
+fn the_queue_of_a_member_whose_session_expires_goes_to_a_member_on_another_node() -> Result<()> {
+    let cluster = Cluster::start("leftovers", 3)?;
+    let absent =
+        Connect { resume: true, ..Connect::new("absent").property(Property::Four(0x11, 3_600)) };
+    member(&cluster.nodes[0], &absent)?.disconnect()?;
+    publish(&cluster.nodes[2], 50)?;
+    let mut present = member(&cluster.nodes[1], &Connect::new("present"))?;
+    // It takes nothing, and leaves with a session that lasts a second.
+    let brief = Connect { properties: vec![Property::Four(0x11, 1)], ..absent };
+    drop(Client::connect(cluster.nodes[0].mqtt_port(), &brief)?);
+    receive(&mut present, 50)?;
+    assert_eq!(dropped(&cluster)?, 0.0);
+    Ok(())
+}
+
+#[test]
+fn a_member_that_is_online_gets_everything_while_another_nodes_member_is_away() -> Result<()> {
+    let cluster = Cluster::start("online", 3)?;
+    member(&cluster.nodes[0], &Connect::new("absent").persistent())?.disconnect()?;
+    eventually(PATIENCE, || {
+        cluster.nodes[0].rest().get("/clients/absent")?.expect_text(200, r#""connected":false"#)
+    })?;
+    let mut present = member(&cluster.nodes[1], &Connect::new("present"))?;
+    publish(&cluster.nodes[2], 100)?;
+    receive(&mut present, 100)
+}
+
+#[test]
+fn messages_that_another_member_takes_for_a_stalled_one_do_not_count_as_dropped() -> Result<()> {
+    let setup = cluster_tests::harness::links::Setup::default()
+        .config("mqtt { max_mqueue_len = 100, max_inflight = 10 }");
+    let cluster = setup.start("stalled", 2)?;
+    let stalled = member(&cluster.nodes[0], &Connect::new("stalled"))?;
+    let mut healthy = member(&cluster.nodes[1], &Connect::new("healthy"))?;
+    let receiving = std::thread::spawn(move || receive(&mut healthy, 600));
+    publish(&cluster.nodes[1], 600)?;
+    drop(stalled);
+    receiving.join().unwrap()?;
+    assert_eq!(dropped(&cluster)?, 0.0);
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! Revocation lists, from a file and from the address in a certificate.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use cluster_tests::client::Connect;
+use cluster_tests::harness::links::Setup;
+use cluster_tests::harness::{Cluster, eventually, on_node};
+use rcgen::{
+    CertificateParams, CertificateRevocationListParams, CrlDistributionPoint, KeyIdMethod, KeyPair,
+    RevokedCertParams, date_time_ymd,
+};
+
+use super::{Authority, LIMIT, Stream, connect};
+
+struct Scene {
+    authority: Authority,
+    cluster: Cluster,
+    /// The file of the listener, or what the web server serves.
+    list: PathBuf,
+    url: String,
+    _dir: tempfile::TempDir,
+}
+
+fn list(authority: &Authority, revoked: &[u64], due_in_year: i32) -> Result<String> {
+    let issued = date_time_ymd(2020, 1, 1);
+    let entry = |serial: &u64| RevokedCertParams {
+        serial_number: (*serial).into(),
+        revocation_time: issued,
+        reason_code: None,
+        invalidity_date: None,
+    };
+    let params = CertificateRevocationListParams {
+        this_update: issued,
+        next_update: date_time_ymd(due_in_year, 1, 1),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: revoked.iter().map(entry).collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    Ok(params.signed_by(&authority.issuer)?.pem()?)
+}
+
+/// Serves the file at every path, and gives its address.
+fn serve(file: PathBuf) -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let url = format!("http://{}/ca.crl", listener.local_addr()?);
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let body = std::fs::read_to_string(&file).unwrap_or_default();
+            let _ = write!(
+                stream,
+                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+        }
+    });
+    Ok(url)
+}
+
+impl Scene {
+    /// At first, the certificate with the serial number 1 is revoked. `LIST` stands for the file.
+    fn start(setting: &str) -> Result<Self> {
+        let (authority, dir) = (Authority::new()?, tempfile::tempdir()?);
+        let (file, (certificate, key)) = (dir.path().join("crl.pem"), authority.issue("broker")?);
+        std::fs::write(&file, list(&authority, &[1], 2200)?)?;
+        let setup = Setup::default()
+            .file("cert.pem", &certificate.pem())
+            .file("key.pem", &key.serialize_pem());
+        let setup = setup.file("ca.pem", &authority.certificate.pem()).config(&format!(
+            r#"crl_cache.refresh_interval = 1s
+            listeners.ssl.certified {{ bind = "127.0.0.1:0", ssl_options {{ verify = verify_peer, {}
+              certfile = "DIR/cert.pem", keyfile = "DIR/key.pem", cacertfile = "DIR/ca.pem" }} }}"#,
+            setting.replace("LIST", &format!("{file:?}"))
+        ));
+        Ok(Self {
+            authority,
+            cluster: setup.start("revocation", 1)?,
+            url: serve(file.clone())?,
+            list: file,
+            _dir: dir,
+        })
+    }
+
+    fn device(&self, serial: u64) -> Result<Stream> {
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+        params.distinguished_name.push(rcgen::DnType::CommonName, format!("device-{serial}"));
+        params.serial_number = Some(serial.into());
+        params.crl_distribution_points =
+            vec![CrlDistributionPoint { uris: vec![self.url.clone()] }];
+        let own = (params.signed_by(&key, &self.authority.issuer)?, key);
+        let mut stream = self
+            .authority
+            .dial_with(self.cluster.nodes[0].addresses().mqtt["ssl:certified"], Some(own))?;
+        ensure!(connect(&mut stream, &Connect::new(&format!("device-{serial}")))? == 0);
+        Ok(stream)
+    }
+
+    fn alarm_names(&self, problem: &str) -> Result<()> {
+        eventually(LIMIT, || self.cluster.nodes[0].rest().get("/alarms")?.expect_text(200, problem))
+    }
+
+    /// Revokes the second device while it is connected.
+    fn revokes(&self) -> Result<()> {
+        assert!(self.device(1).is_err());
+        let (mut second, mut third) = (self.device(2)?, self.device(3)?);
+        assert_eq!(second.conn.tls13_tickets_received(), 0, "a session could be resumed");
+        std::fs::write(&self.list, list(&self.authority, &[1, 2], 2200)?)?;
+        let ended = second.read_to_end(&mut Vec::new());
+        assert!(
+            ended.is_ok()
+                || ended.is_err_and(|error| error.kind() != std::io::ErrorKind::WouldBlock)
+        );
+        assert!(format!("{:#}", self.device(2).unwrap_err()).contains("CertificateRevoked"));
+        assert_eq!(super::subscribe(&mut third)?, 0);
+        assert_eq!(
+            self.cluster.nodes[0].metric(r#"spanmq_connections_closed_total{reason="revoked"}"#)?,
+            1.0
+        );
+        Ok(())
+    }
+}
+
+#[test]
+fn a_changed_file_ends_revoked_connections_and_a_broken_or_outdated_one_raises_an_alarm()
+-> Result<()> {
+    let scene = Scene::start("crlfile = LIST")?;
+    scene.revokes()?;
+    let listeners = on_node(&scene.cluster.nodes[0], &["listeners"], 0)?.0;
+    assert!(
+        listeners.lines().any(|row| row.contains("ssl:certified") && row.ends_with(" 2")),
+        "{listeners}"
+    );
+    std::fs::write(&scene.list, "half a file")?;
+    scene.alarm_names("no revocation list")?;
+    assert!(scene.device(2).is_err() && scene.device(3).is_ok(), "the last good list holds");
+    std::fs::write(&scene.list, list(&scene.authority, &[3], 2021)?)?;
+    scene.alarm_names("past its next update")?;
+    assert!(scene.device(3).is_err() && scene.device(4).is_ok(), "an outdated list holds");
+    Ok(())
+}
+
+#[test]
+fn the_list_that_a_certificate_names_is_fetched_and_counts_only_with_its_authoritys_signature()
+-> Result<()> {
+    let mut scene = Scene::start("enable_crl_check = true")?;
+    scene.revokes()?;
+    std::fs::write(&scene.list, list(&Authority::new()?, &[], 2200)?)?;
+    scene.alarm_names("has not signed")?;
+    assert!(scene.device(2).is_err() && scene.device(3).is_ok(), "the last good list holds");
+    scene.url += "?never-fetched";
+    assert!(scene.device(4).is_err());
+    assert_eq!(
+        scene.cluster.nodes[0]
+            .metric(r#"spanmq_connections_refused_total{reason="without_crl"}"#)?,
+        1.0
+    );
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Rate limits. The tests state only how long something takes at least, which no busy machine can break.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::links::{Setup, create_link, link_body, routes_learnt};
+use cluster_tests::harness::{Cluster, on_node};
+
+fn limited(size: usize, limits: &str) -> Result<Cluster> {
+    Setup::default().config(&format!("listeners.tcp.default {{ {limits} }}")).start("rates", size)
+}
+
+/// Sends all messages at once, and gives the time until the last one has arrived.
+fn time_of(
+    publisher: &mut Client,
+    reader: &mut Client,
+    count: usize,
+    bytes: usize,
+) -> Result<Duration> {
+    let (began, payload) = (Instant::now(), |number: usize| vec![number as u8; bytes]);
+    (0..count).try_for_each(|number| {
+        publisher.send_publish("t", &payload(number), 0, false, &[]).map(drop)
+    })?;
+    for number in 0..count {
+        assert_eq!(reader.payload()?, payload(number));
+    }
+    Ok(began.elapsed())
+}
+
+fn reader(cluster: &Cluster) -> Result<Client> {
+    let mut reader = Client::simple(cluster.nodes[0].mqtt_port(), "reader")?;
+    reader.subscribe("t", 0)?;
+    Ok(reader)
+}
+
+#[test]
+fn a_client_over_its_rate_loses_nothing_and_outlasts_its_keep_alive_also_when_it_is_relayed()
+-> Result<()> {
+    let cluster = limited(2, r#"messages_rate = "20/s", messages_burst = "20/1h""#)?;
+    let (home, mut reader) = (&cluster.nodes[0], reader(&cluster)?);
+    let connect = Connect { keep_alive_s: 2, ..Connect::new("fast").persistent() };
+    for node in &cluster.nodes {
+        let (mut fast, _) = Client::connect(node.mqtt_port(), &connect)?;
+        assert!(time_of(&mut fast, &mut reader, 130, 1)? >= Duration::from_secs(4));
+        assert!(fast.publish("other", b"", 1)? < 0x80);
+        let top = on_node(home, &["clients", "top", "--limit", "2"], 0)?.0;
+        assert!(top.lines().any(|row| row.contains("fast") && row.contains(" 131 ")), "{top}");
+        fast.disconnect()?;
+    }
+    assert!(home.metric("spanmq_publishes_rate_limited_total")? > 0.0);
+    let listeners = on_node(home, &["listeners"], 0)?.0;
+    assert!(listeners.contains("messages_burst 20/1h, messages_rate 20/1s"), "{listeners}");
+    Ok(())
+}
+
+#[test]
+fn a_message_larger_than_the_rate_of_bytes_passes_and_delays_the_next() -> Result<()> {
+    let cluster = limited(1, r#"bytes_rate = "10KB/s""#)?;
+    let mut large = Client::simple(cluster.nodes[0].mqtt_port(), "large")?;
+    assert!(
+        time_of(&mut large, &mut reader(&cluster)?, 2, 30_000)? >= Duration::from_millis(1_800)
+    );
+    Ok(())
+}
+
+#[test]
+fn what_a_limited_client_has_sent_before_it_left_is_delivered_without_its_will() -> Result<()> {
+    let cluster = limited(1, r#"messages_rate = "20/s""#)?;
+    let mut reader = reader(&cluster)?;
+    let (mut brief, _) = Client::connect(
+        cluster.nodes[0].mqtt_port(),
+        &Connect::new("brief").will("t", b"gone", 0, false),
+    )?;
+    (0..50).try_for_each(|number| brief.send_publish("t", &[number], 0, false, &[]).map(drop))?;
+    brief.disconnect()?;
+    for number in 0..50 {
+        assert_eq!(reader.payload()?, [number]);
+    }
+    reader.expect_silence()
+}
+
+#[test]
+fn connections_over_the_rate_wait_and_none_is_refused() -> Result<()> {
+    let cluster = limited(1, r#"max_conn_rate = "5/s""#)?;
+    let began = Instant::now();
+    for number in 0..16 {
+        Client::simple(cluster.nodes[0].mqtt_port(), &format!("c{number}"))?;
+    }
+    assert!(began.elapsed() >= Duration::from_secs(2));
+    Ok(())
+}
+
+#[test]
+fn a_link_is_exempt_unless_the_listener_says_otherwise() -> Result<()> {
+    for limits_links in [false, true] {
+        let here = limited(1, &format!(r#"bytes_rate = "1KB/s", limit_links = {limits_links}"#))?;
+        let (there, mut reader) = (Setup::default().start("there", 1)?, reader(&here)?);
+        create_link(&here, &link_body("rates", &there, &["t"]))?;
+        create_link(&there, &link_body("there", &here, &[]))?;
+        routes_learnt(&there.nodes[0], "rates", 1)?;
+        let mut source = Client::simple(there.nodes[0].mqtt_port(), "source")?;
+        // One at a time, as a link sends waiting messages in one packet.
+        for _ in 0..2 {
+            time_of(&mut source, &mut reader, 1, 4_000)?;
+        }
+        assert_eq!(
+            here.nodes[0].metric("spanmq_publishes_rate_limited_total")? > 0.0,
+            limits_links
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,72 @@
+/** Clients that may not connect. */
+import { useState } from "preact/hooks";
+import { limits, type Ban } from "../../api/limits";
+import { t, word } from "../../i18n";
+import { toast } from "../../state/toasts";
+import { DeleteButton } from "../../ui/attempt";
+import { Cut, When } from "../../ui/blocks";
+import { Button } from "../../ui/controls";
+import { FormDialog, optionsOf } from "../../ui/form";
+import { usePages, type Column } from "../../ui/virtual";
+import { ListPage, useListSearch } from "../list-page";
+
+const KINDS = ["clientid", "username", "peerhost", "clientid_re", "username_re", "peerhost_net"];
+/** In seconds. */
+const DURATIONS = ["3600", "86400", "604800", "infinity"];
+
+export function BanButton({ clientId = "", done }: { clientId?: string; done: () => void }) {
+  const [open, setOpen] = useState(false);
+  return (
+    <>
+      <Button kind={clientId ? "plain" : "primary"} writes onClick={() => setOpen(true)}>
+        {t("bans.add")}
+      </Button>
+      {open ? (
+        <FormDialog
+          title={t("bans.add.title")}
+          submit={t("save")}
+          onClose={() => setOpen(false)}
+          fields={[
+            { name: "as", label: "bans.as", options: optionsOf("ban", KINDS) },
+            { name: "who", label: "bans.who", initial: clientId, required: true },
+            { name: "seconds", label: "bans.for", options: optionsOf("ban", DURATIONS) },
+            { name: "reason", label: "bans.reason" },
+          ]}
+          onSubmit={async ({ seconds, ...ban }) => {
+            await limits.addBan({ ...ban, until: seconds === "infinity" ? seconds : Math.round(Date.now() / 1000) + Number(seconds) });
+            toast("good", t("bans.done"));
+            done();
+          }}
+        />
+      ) : null}
+    </>
+  );
+}
+
+export function Bans() {
+  const search = useListSearch();
+  const rows = usePages(({ limit, cursor }, signal) => limits.bans({ limit, cursor, like_who: search.settled }, { signal }), search.settled);
+  const columns: Column<Ban>[] = [
+    { name: "id", title: t("bans.who"), cell: (ban) => <Cut mono text={ban.who} /> },
+    { name: "kind", title: t("bans.as"), cell: (ban) => <Cut text={word("ban", ban.as)} /> },
+    { name: "reason", title: t("bans.reason"), cell: (ban) => <Cut text={ban.reason ? `${ban.reason} (${ban.by})` : ban.by} /> },
+    { name: "until", title: t("expires"), cell: (ban) => (ban.until === "infinity" ? t("never") : <When at={ban.until} />) },
+    { name: "actions", title: t("links.actions"), cell: (ban) => <DeleteButton name={ban.who} question="bans.delete" remove={() => limits.deleteBan(ban)} done={rows.refresh} /> },
+  ];
+  return (
+    <ListPage
+      title={t("menu.bans")}
+      lead={t("bans.lead")}
+      class="bans"
+      actions={<BanButton done={rows.refresh} />}
+      search={search}
+      searchLabel={t("bans.search")}
+      none={t("bans.none")}
+      counted="count.bans"
+      rows={rows}
+      columns={columns}
+      rowKey={(ban) => `${ban.as}/${ban.who}`}
+      phoneRowHeight={104}
+    />
+  );
+}

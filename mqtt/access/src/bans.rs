@@ -1,0 +1,318 @@
+//! Bans: which clients may not connect, and until when.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use regex::{Regex, RegexBuilder};
+use serde::{Deserialize, Serialize};
+
+/// Bans by pattern or network in a cluster. Each CONNECT is compared with all of them.
+pub const PATTERN_BANS_MAX: usize = 1_000;
+/// Of `by` and `reason`, of a pattern, and of the part of a name that patterns see.
+const TEXT_BYTES_MAX: usize = 1_024;
+const COMPILED_BYTES_MAX: usize = 256 << 10;
+
+/// What a ban compares; `as` in EMQX's API.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    Serialize,
+    Deserialize,
+    strum::EnumString,
+    strum::Display,
+    strum::VariantArray,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum BanKind {
+    /// The client ID.
+    Clientid,
+    /// The user name.
+    Username,
+    /// The IP address.
+    Peerhost,
+    /// A regular expression that is found in the client ID.
+    ClientidRe,
+    /// A regular expression that is found in the user name.
+    UsernameRe,
+    /// A network, in CIDR notation.
+    PeerhostNet,
+}
+
+impl BanKind {
+    /// The kinds that count against [`PATTERN_BANS_MAX`].
+    pub const PATTERNS: [Self; 3] = [Self::ClientidRe, Self::UsernameRe, Self::PeerhostNet];
+
+    /// # Errors
+    /// The word names no kind.
+    pub fn parse(word: &str) -> Result<Self, BadBan> {
+        word.parse().map_err(|_| BadBan::Kind)
+    }
+
+    /// The one spelling of `who` under which a ban is stored.
+    ///
+    /// # Errors
+    /// It is no value of this kind.
+    pub fn canonical(self, who: &str) -> Result<String, BadBan> {
+        let bytes_max =
+            if Self::PATTERNS.contains(&self) { TEXT_BYTES_MAX } else { u16::MAX.into() };
+        if who.is_empty() || who.len() > bytes_max {
+            return Err(BadBan::Length { field: "who", least: 1, most: bytes_max });
+        }
+        Ok(match self {
+            Self::Clientid | Self::Username => who.to_owned(),
+            Self::Peerhost => who
+                .trim()
+                .parse::<IpAddr>()
+                .map_err(|_| BadBan::Address)?
+                .to_canonical()
+                .to_string(),
+            Self::PeerhostNet => network(who)?.to_string(),
+            Self::ClientidRe | Self::UsernameRe => pattern(who).map(|_| who.to_owned())?,
+        })
+    }
+}
+
+fn network(text: &str) -> Result<IpNet, BadBan> {
+    text.trim().parse::<IpNet>().map(|net| net.trunc()).map_err(|_| BadBan::Network)
+}
+
+fn pattern(text: &str) -> Result<Regex, BadBan> {
+    let built = RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build();
+    built.map_err(|error| {
+        BadBan::Pattern(error.to_string().lines().last().unwrap_or_default().to_owned())
+    })
+}
+
+/// Why a ban is not valid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum BadBan {
+    #[error("as: use clientid, username, peerhost, clientid_re, username_re or peerhost_net")]
+    Kind,
+    #[error("{field}: use {least} to {most} bytes")]
+    Length { field: &'static str, least: usize, most: usize },
+    #[error(
+        "who: use an IP address without a port, such as 10.0.0.7; a network takes peerhost_net"
+    )]
+    Address,
+    #[error("who: use a network such as 10.0.0.0/8")]
+    Network,
+    #[error("who: this is no usable regular expression ({0})")]
+    Pattern(String),
+}
+
+/// One ban, in its stored form.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ban {
+    /// What is compared.
+    pub kind: BanKind,
+    /// With what.
+    pub who: String,
+    /// Who has made the ban.
+    pub by: String,
+    /// Why.
+    pub reason: String,
+    /// When, in seconds since 1970.
+    pub at_s: u64,
+    /// Its end; `None`: never.
+    pub until_s: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "v")]
+enum Record {
+    #[serde(rename = "1")]
+    V1(Ban),
+}
+
+impl Ban {
+    /// The names of all stored bans begin with this.
+    pub const RECORD_PREFIX: &str = "ban/";
+
+    /// The same with the canonical `who`.
+    ///
+    /// # Errors
+    /// The field that is wrong.
+    pub fn checked(self) -> Result<Self, BadBan> {
+        let lengths = [("by", self.by.len()), ("reason", self.reason.len())];
+        match lengths.into_iter().find(|(_, length)| *length > TEXT_BYTES_MAX) {
+            Some((field, _)) => Err(BadBan::Length { field, least: 0, most: TEXT_BYTES_MAX }),
+            None => Ok(Self { who: self.kind.canonical(&self.who)?, ..self }),
+        }
+    }
+
+    /// The name under which a ban is stored.
+    #[must_use]
+    pub fn name_of(kind: BanKind, who: &str) -> String {
+        format!("{}{kind}/{who}", Self::RECORD_PREFIX)
+    }
+
+    /// The name of this one.
+    #[must_use]
+    pub fn name(&self) -> String {
+        Self::name_of(self.kind, &self.who)
+    }
+
+    /// Whether it holds at this time.
+    #[must_use]
+    pub fn holds(&self, now_s: u64) -> bool {
+        self.until_s.is_none_or(|until| now_s < until)
+    }
+
+    /// Its stored text.
+    #[must_use]
+    pub fn to_record(&self) -> String {
+        serde_json::to_string(&Record::V1(self.clone())).unwrap_or_default()
+    }
+
+    /// `None` for the text of another version.
+    #[must_use]
+    pub fn from_record(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok().map(|Record::V1(ban)| ban)
+    }
+}
+
+#[derive(Debug)]
+enum Matcher {
+    ClientId(Regex),
+    Username(Regex),
+    Network(IpNet),
+}
+
+/// Bans in the form that is quick to ask. Both tables go by the stored name, and hold the end in seconds.
+#[derive(Debug, Default)]
+pub struct BanList {
+    ends: HashMap<String, u64>,
+    patterns: HashMap<String, (Matcher, u64)>,
+}
+
+impl BanList {
+    /// Adds or replaces a ban.
+    pub fn put(&mut self, ban: &Ban) {
+        let until_s = ban.until_s.unwrap_or(u64::MAX);
+        let matcher = match ban.kind {
+            BanKind::ClientidRe => pattern(&ban.who).ok().map(Matcher::ClientId),
+            BanKind::UsernameRe => pattern(&ban.who).ok().map(Matcher::Username),
+            BanKind::PeerhostNet => network(&ban.who).ok().map(Matcher::Network),
+            BanKind::Clientid | BanKind::Username | BanKind::Peerhost => None,
+        };
+        self.patterns.extend(matcher.map(|matcher| (ban.name(), (matcher, until_s))));
+        self.ends.insert(ban.name(), until_s);
+    }
+
+    /// Removes the ban with this stored name.
+    pub fn remove(&mut self, name: &str) {
+        self.ends.remove(name);
+        self.patterns.remove(name);
+    }
+
+    /// With those that have ended.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Whether there is none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    /// The stored names of the bans that have ended.
+    pub fn ended(&self, now_s: u64) -> impl Iterator<Item = &str> {
+        self.ends
+            .iter()
+            .filter(move |(_, until_s)| **until_s <= now_s)
+            .map(|(name, _)| name.as_str())
+    }
+
+    /// The stored name of a ban that holds for this client.
+    #[must_use]
+    pub fn find(
+        &self,
+        client_id: &str,
+        username: Option<&str>,
+        address: Option<IpAddr>,
+        now_s: u64,
+    ) -> Option<&str> {
+        if self.is_empty() {
+            return None;
+        }
+        let address = address.map(|address| address.to_canonical());
+        let names = [
+            Some(Ban::name_of(BanKind::Clientid, client_id)),
+            username.map(|name| Ban::name_of(BanKind::Username, name)),
+            address.map(|address| Ban::name_of(BanKind::Peerhost, &address.to_string())),
+        ];
+        let exact = names.iter().flatten().filter_map(|name| self.ends.get_key_value(name));
+        let is_found = |regex: &Regex, text: &str| {
+            regex.is_match(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)])
+        };
+        let matching = self.patterns.iter().filter(|(_, (matcher, _))| match matcher {
+            Matcher::ClientId(regex) => is_found(regex, client_id),
+            Matcher::Username(regex) => username.is_some_and(|name| is_found(regex, name)),
+            Matcher::Network(net) => address.is_some_and(|address| net.contains(&address)),
+        });
+        let mut all = exact.chain(matching.map(|(name, (_, until_s))| (name, until_s)));
+        all.find(|(_, until_s)| now_s < **until_s).map(|(name, _)| name.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ban(kind: &str, who: &str) -> Result<Ban, BadBan> {
+        let (by, reason) = Default::default();
+        Ban {
+            kind: BanKind::parse(kind)?,
+            who: who.into(),
+            by,
+            reason,
+            at_s: 1,
+            until_s: Some(100),
+        }
+        .checked()
+    }
+
+    #[test]
+    fn each_kind_bans_its_clients_only_and_until_its_end() {
+        let bans = [
+            ("clientid", "truck/7"),
+            ("username", "ann"),
+            ("peerhost", "10.1.2.3"),
+            ("clientid_re", r"^truck/\d+$"),
+            ("username_re", "nn"),
+            ("peerhost_net", "10.1.9.9/16"),
+        ];
+        // A listener on [::] sees IPv4 clients like this.
+        let address = "::ffff:10.1.2.3".parse().ok();
+        for (kind, who) in bans {
+            let (mut list, ban) = (BanList::default(), ban(kind, who).unwrap());
+            list.put(&Ban::from_record(&ban.to_record()).unwrap());
+            assert_eq!(list.find("truck/7", Some("ann"), address, 99), Some(&*ban.name()));
+            assert_eq!(list.find("truck/7", Some("ann"), address, 100), None, "{kind}");
+            assert_eq!(list.find("ann", None, "10.2.2.3".parse().ok(), 99), None, "{kind}");
+            assert_eq!((list.ended(99).count(), list.ended(100).count()), (0, 1));
+            list.remove(&ban.name());
+            assert_eq!(list.find("truck/7", Some("ann"), address, 99), None);
+        }
+    }
+
+    #[test]
+    fn an_address_has_one_spelling_and_bad_values_are_named() {
+        assert_eq!(ban("peerhost", "2001:DB8:0::1").unwrap().who, "2001:db8::1");
+        assert_eq!(ban("peerhost_net", "10.1.9.9/16").unwrap().who, "10.1.0.0/16");
+        assert_eq!(ban("peerhost", "10.0.0.1:1883"), Err(BadBan::Address));
+        assert_eq!(ban("client_id", "a"), Err(BadBan::Kind));
+        assert!(matches!(ban("clientid_re", "(a"), Err(BadBan::Pattern(_))));
+        assert!(matches!(ban("clientid_re", "(a{999}){999}"), Err(BadBan::Pattern(_))));
+        assert!(matches!(ban("username", ""), Err(BadBan::Length { .. })));
+    }
+}

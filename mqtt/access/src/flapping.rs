@@ -1,0 +1,76 @@
+//! Finds clients that connect too often.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher as _;
+
+/// Client IDs that are counted at a time. Further ones are not counted until older windows have ended.
+const IDS_MAX: usize = 1_000_000;
+
+/// What one more connect of a client means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Flap {
+    /// It is below the limit.
+    Calm,
+    /// It has reached the limit, and is to be banned.
+    Detected,
+    /// It is beyond the limit, and its ban is on its way.
+    Beyond,
+}
+
+/// Counts the connects of each client ID in a window that begins with its first one.
+#[derive(Debug)]
+pub struct Flapping {
+    window_ms: u64,
+    count_max: u32,
+    /// By a keyed hash of the client ID: the end of the window, and the count.
+    counts: HashMap<u64, (u64, u32)>,
+    sweep_at_ms: u64,
+}
+
+impl Flapping {
+    /// `count_max` connects within `window_ms` lead to a ban.
+    #[must_use]
+    pub fn new(window_ms: u64, count_max: u32) -> Self {
+        Self { window_ms, count_max, counts: HashMap::new(), sweep_at_ms: 0 }
+    }
+
+    /// Counts a connect.
+    pub fn connected(&mut self, now_ms: u64, client_id: &str) -> Flap {
+        if now_ms >= self.sweep_at_ms {
+            self.counts.retain(|_, (end_ms, _)| now_ms < *end_ms);
+            self.sweep_at_ms = now_ms + self.window_ms;
+        }
+        let key = self.counts.hasher().hash_one(client_id);
+        let known = self.counts.get(&key).copied().filter(|(end_ms, _)| now_ms < *end_ms);
+        let (end_ms, count) = known.unwrap_or((now_ms + self.window_ms, 0));
+        if known.is_some() || self.counts.len() < IDS_MAX {
+            self.counts.insert(key, (end_ms, count.saturating_add(1)));
+        }
+        match count.saturating_add(1).cmp(&self.count_max) {
+            std::cmp::Ordering::Less => Flap::Calm,
+            std::cmp::Ordering::Equal => Flap::Detected,
+            std::cmp::Ordering::Greater => Flap::Beyond,
+        }
+    }
+
+    /// Its ban is stored, so that lifting the ban lets it in again.
+    pub fn forget(&mut self, client_id: &str) {
+        self.counts.remove(&self.counts.hasher().hash_one(client_id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Flap::{Beyond, Calm, Detected};
+    use super::*;
+
+    #[test]
+    fn only_connects_of_one_client_within_one_window_add_up() {
+        let mut flapping = Flapping::new(1_000, 3);
+        assert_eq!([0, 999, 1_000, 1_500].map(|at| flapping.connected(at, "a")), [Calm; 4]);
+        assert_eq!(flapping.connected(1_600, "b"), Calm);
+        assert_eq!([1_700, 1_800].map(|at| flapping.connected(at, "a")), [Detected, Beyond]);
+        flapping.forget("a");
+        assert_eq!(flapping.connected(1_900, "a"), Calm);
+    }
+}

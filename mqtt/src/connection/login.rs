@@ -1,0 +1,85 @@
+//! Who a CONNECT is from.
+
+use std::sync::Arc;
+
+use spanmq_session::reason::{NOT_AUTHORIZED, SERVER_UNAVAILABLE};
+
+use super::left::gone;
+use super::refusal::Refusal;
+use crate::codec::Connect;
+use crate::config::UsernameSource;
+use crate::net::transport::Opened;
+use crate::ports::{Authenticated, Client, Credentials};
+use crate::worker::shared::Shared;
+
+/// Finds who connects.
+pub(super) async fn identify(
+    shared: &Shared,
+    opened: &Opened,
+    connect: &Connect,
+    client_id: Arc<str>,
+) -> Result<Arc<Client>, Refusal> {
+    tokio::select! {
+        biased;
+        client = authenticate(shared, opened, connect, client_id) => client.map(Arc::new),
+        // It may have waited behind thousands, and nothing is done for who is not there.
+        () = gone(&opened.io) => Err(SERVER_UNAVAILABLE.into()),
+    }
+}
+
+async fn authenticate(
+    shared: &Shared,
+    opened: &Opened,
+    connect: &Connect,
+    client_id: Arc<str>,
+) -> Result<Client, Refusal> {
+    let config = &opened.listener.config;
+    let subject = opened.subject.as_ref();
+    let cert_cn = subject.and_then(|subject| subject.common_name.clone());
+    let cert_subject = subject.map(|subject| subject.distinguished_name.clone());
+    let username: Option<Arc<str>> = match config.username_from {
+        UsernameSource::Connect => connect.username.as_deref().map(Arc::from),
+        UsernameSource::CertificateCn => cert_cn.clone(),
+        UsernameSource::CertificateDn => cert_subject.clone(),
+    };
+    let credentials = Credentials {
+        client_id: client_id.clone(),
+        username: username.clone(),
+        password: connect.password.as_ref().map(|password| password.0.clone()),
+        username_is_proved: config.username_from != UsernameSource::Connect,
+        cert_cn: cert_cn.clone(),
+        cert_subject: cert_subject.clone(),
+        peer: Some(opened.peer),
+        listener: config.name.clone(),
+        version: connect.version,
+    };
+    let authenticated = shared.ports.authenticate.authenticate(credentials).await;
+    let (principal, is_superuser, username, grant) = match authenticated {
+        Authenticated::Denied(code @ 0x80..) => return Err(code.into()),
+        Authenticated::Denied(_) => return Err(NOT_AUTHORIZED.into()),
+        Authenticated::DeniedBecause(code, why) => return Err(Refusal::new(code.max(0x80), why)),
+        Authenticated::DeniedOpenly(why) => {
+            return Err(Refusal { code: NOT_AUTHORIZED, why: why.into(), told: Some(why) });
+        }
+        Authenticated::Allowed { principal, is_superuser } => {
+            (principal, is_superuser, username, None)
+        }
+        Authenticated::Granted { principal, is_superuser, username, grant } => {
+            (principal, is_superuser, username, Some(grant))
+        }
+    };
+    Ok(Client {
+        client_id,
+        username,
+        cert_cn,
+        peer: Some(opened.peer),
+        listener: config.name.clone(),
+        zone: config.zone.clone(),
+        version: connect.version,
+        principal,
+        is_superuser,
+        cert_subject,
+        listener_port: config.bind.port(),
+        grant,
+    })
+}

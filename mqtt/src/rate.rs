@@ -1,0 +1,155 @@
+//! Rate limits as token buckets. Pure.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use spanmq_clock::Instant;
+
+/// So many in each period. All of them may come at once after a pause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rate {
+    /// Above zero.
+    pub count: u64,
+    /// Above zero.
+    pub period: Duration,
+}
+
+/// A rate with its reserve.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RateLimit {
+    /// `None`: no limit.
+    pub rate: Option<Rate>,
+    /// Used when the rate is spent.
+    pub burst: Option<Rate>,
+}
+
+/// The rate limits of one listener.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rates {
+    /// New connections of the listener.
+    pub connections: RateLimit,
+    /// PUBLISH packets of each connection.
+    pub messages: RateLimit,
+    /// Their bytes.
+    pub bytes: RateLimit,
+    /// Whether cluster links and sites are limited too.
+    pub limit_links: bool,
+}
+
+#[derive(Debug)]
+struct Bucket {
+    rate: Rate,
+    full_at: Instant,
+}
+
+impl Bucket {
+    /// When it holds one token again, if it does not now.
+    fn ready_at(&self, now: Instant) -> Option<Instant> {
+        let refill = self.full_at.saturating_duration_since(now) + self.time_for(1);
+        refill.checked_sub(self.rate.period).filter(|wait| !wait.is_zero()).map(|wait| now + wait)
+    }
+
+    fn time_for(&self, tokens: u64) -> Duration {
+        let nanos = self.rate.period.as_nanos() * u128::from(tokens) / u128::from(self.rate.count);
+        Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+    }
+}
+
+/// One [`RateLimit`] in use. A bucket may go into debt, so that a packet larger than it can pass.
+#[derive(Debug)]
+pub(crate) struct Limiter(Vec<Bucket>);
+
+impl Limiter {
+    pub(crate) fn new(limit: RateLimit, now: Instant) -> Self {
+        let rates = limit.rate.into_iter().chain(limit.rate.and(limit.burst));
+        Self(rates.map(|rate| Bucket { rate, full_at: now }).collect())
+    }
+
+    /// When there is a token again, if there is none now.
+    pub(crate) fn ready_at(&self, now: Instant) -> Option<Instant> {
+        self.0.iter().map(|bucket| bucket.ready_at(now)).min().flatten()
+    }
+
+    pub(crate) fn spend(&mut self, now: Instant, tokens: u64) {
+        if let Some(bucket) = self.0.iter_mut().min_by_key(|bucket| bucket.ready_at(now)) {
+            bucket.full_at = bucket.full_at.max(now) + bucket.time_for(tokens);
+        }
+    }
+}
+
+/// The limits on the publishes of one connection.
+#[derive(Debug)]
+pub(crate) struct PublishLimiter {
+    messages: Limiter,
+    bytes: Limiter,
+}
+
+impl PublishLimiter {
+    /// `None` without limits.
+    pub(crate) fn new(Rates { messages, bytes, .. }: &Rates, now: Instant) -> Option<Box<Self>> {
+        messages.rate.or(bytes.rate)?;
+        Some(Box::new(Self {
+            messages: Limiter::new(*messages, now),
+            bytes: Limiter::new(*bytes, now),
+        }))
+    }
+
+    pub(crate) fn ready_at(&self, now: Instant) -> Option<Instant> {
+        self.messages.ready_at(now).max(self.bytes.ready_at(now))
+    }
+
+    pub(crate) fn spend(&mut self, now: Instant, bytes: u64) {
+        self.messages.spend(now, 1);
+        self.bytes.spend(now, bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn per(count: u64, seconds: u64) -> Option<Rate> {
+        Some(Rate { count, period: Duration::from_secs(seconds) })
+    }
+
+    /// Packets of `size` that an eager client gets through in each of its first seconds.
+    fn passed<const SECONDS: usize>(limit: RateLimit, size: u64) -> [u64; SECONDS] {
+        let start = Instant::now();
+        let (mut limiter, mut now, mut counts) = (Limiter::new(limit, start), start, [0; SECONDS]);
+        while let Some(count) = counts.get_mut((now - start).as_secs() as usize) {
+            *count += 1;
+            limiter.spend(now, size);
+            now = limiter.ready_at(now).unwrap_or(now);
+        }
+        counts
+    }
+
+    #[test]
+    fn a_full_bucket_passes_at_once_and_then_the_rate_holds() {
+        assert_eq!(passed(RateLimit { rate: per(100, 1), burst: None }, 1), [199, 100, 100]);
+        assert_eq!(passed(RateLimit { rate: per(500, 10), burst: None }, 1), [549, 50, 50]);
+        assert_eq!(passed(RateLimit { rate: per(1, 2), burst: None }, 1), [1, 0, 1]);
+    }
+
+    #[test]
+    fn the_burst_is_used_when_the_rate_is_spent_and_refills_at_its_own_pace() {
+        assert_eq!(
+            passed(RateLimit { rate: per(10, 1), burst: per(1_000, 3_600) }, 1),
+            [1_019, 10, 10]
+        );
+    }
+
+    #[test]
+    fn a_packet_larger_than_the_bucket_passes_and_is_paid_for_afterwards() {
+        assert_eq!(
+            passed(RateLimit { rate: per(1_000, 1), burst: None }, 3_000),
+            [1, 0, 1, 0, 0, 1]
+        );
+    }
+
+    #[test]
+    fn a_burst_without_a_rate_limits_nothing() {
+        let (limit, now) = (RateLimit { rate: None, burst: per(1, 60) }, Instant::now());
+        assert!(PublishLimiter::new(&Rates { messages: limit, ..Rates::default() }, now).is_none());
+    }
+}

@@ -1,0 +1,74 @@
+//! How often each client ID has connected of late, to find clients in a reconnect loop. Pure.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hashbrown::HashMap;
+use spanmq_clock::Instant;
+
+/// Counts cover one to two of these.
+const WINDOW: Duration = Duration::from_secs(300);
+/// Client IDs in one window. More end it early.
+const IDS_MAX: usize = 50_000;
+/// Longer client IDs are not counted.
+const ID_BYTES_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct Reconnects {
+    /// The present window, and the one before.
+    windows: [HashMap<Arc<str>, u64>; 2],
+    began: Option<Instant>,
+}
+
+impl Reconnects {
+    pub(crate) fn connected(&mut self, now: Instant, client_id: &Arc<str>) {
+        self.expire(now);
+        if client_id.len() <= ID_BYTES_MAX {
+            *self.windows[0].entry(client_id.clone()).or_default() += 1;
+        }
+    }
+
+    pub(crate) fn expire(&mut self, now: Instant) {
+        let age = now.saturating_duration_since(*self.began.get_or_insert(now));
+        if age >= WINDOW || self.windows[0].len() >= IDS_MAX {
+            let last = std::mem::take(&mut self.windows[0]);
+            (self.windows[1], self.began) =
+                (if age < 2 * WINDOW { last } else { HashMap::new() }, Some(now));
+        }
+    }
+
+    /// Its connects after the first one.
+    pub(crate) fn of(&self, client_id: &str) -> u64 {
+        self.windows
+            .iter()
+            .filter_map(|window| window.get(client_id))
+            .sum::<u64>()
+            .saturating_sub(1)
+    }
+
+    /// The client IDs that have reconnected, with how often.
+    pub(crate) fn all(&self) -> Vec<(Arc<str>, u64)> {
+        let [present, before] = &self.windows;
+        let ids = present.keys().chain(before.keys().filter(|id| !present.contains_key(*id)));
+        ids.map(|id| (id, self.of(id)))
+            .filter(|(_, count)| *count > 0)
+            .map(|(id, count)| (id.clone(), count))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connects_count_for_one_to_two_windows() {
+        let (mut reconnects, start, id) = (Reconnects::default(), Instant::now(), Arc::from("a"));
+        (0..3).for_each(|_| reconnects.connected(start, &id));
+        reconnects.connected(start + WINDOW, &id);
+        reconnects.connected(start + WINDOW, &"once".into());
+        assert_eq!(reconnects.all(), [(id.clone(), 3)]);
+        reconnects.expire(start + 2 * WINDOW);
+        assert_eq!(reconnects.of(&id), 0);
+    }
+}

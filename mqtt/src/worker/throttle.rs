@@ -1,0 +1,108 @@
+//! When the node stops reading from a client: it has too much on its way into Raft, or exceeds a rate limit.
+//! Its packets wait in the socket, so nothing is lost and nobody else waits.
+
+use spanmq_clock::Instant;
+use tokio::sync::oneshot;
+
+use super::mail::SlotKey;
+use super::slot::Conn;
+use super::{Worker, WorkerCell};
+use crate::codec::{Frame, kind};
+
+/// Counted for each command besides its bytes.
+const COMMAND_WEIGHT: usize = 512;
+/// Weight of the uncommitted commands of one connection (L7).
+const PROPOSED_MAX: usize = 1 << 20;
+/// Beyond this weight in the whole worker, each connection may have one command under way.
+const WORKER_PROPOSED_MAX: usize = 4 << 20;
+/// The principals of invited sites begin with this.
+const SITE: &str = "site:";
+
+/// The share of one command in the budget of the connection that caused it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Charge {
+    key: SlotKey,
+    connection: u64,
+    weight: usize,
+}
+
+/// A PUBLISH with the retain flag, or a change of subscriptions.
+pub(super) fn may_propose(frame: Frame) -> bool {
+    match frame.kind() {
+        kind::PUBLISH => frame.first & 1 != 0,
+        kind => kind == kind::SUBSCRIBE || kind == kind::UNSUBSCRIBE,
+    }
+}
+
+impl Worker {
+    /// Charges a command of `bytes` to the connection of a session, until [`Self::refund`].
+    pub(super) fn charge(&mut self, key: SlotKey, bytes: usize) -> Option<Charge> {
+        let (conn, weight) = (self.slots.get_mut(key)?.conn.as_mut()?, COMMAND_WEIGHT + bytes);
+        conn.proposed += weight;
+        self.proposed += weight;
+        Some(Charge { key, connection: conn.number, weight })
+    }
+
+    pub(super) fn refund(&mut self, charge: Option<Charge>) {
+        let Some(Charge { key, connection, weight }) = charge else { return };
+        self.proposed -= weight;
+        if let Some(conn) = self.conn(key, connection) {
+            conn.proposed -= weight;
+            conn.resume = None;
+        }
+    }
+
+    /// Whether the packet has to stay in the socket until [`pause`] ends.
+    pub(super) fn is_throttled(&mut self, key: SlotKey, frame: Frame) -> bool {
+        let Some(slot) = self.slots.get_mut(key) else { return false };
+        let Some(conn) = slot.conn.as_mut() else { return false };
+        let proposed_max = if self.proposed < WORKER_PROPOSED_MAX { PROPOSED_MAX } else { 1 };
+        if may_propose(frame) && conn.proposed >= proposed_max {
+            self.shared.metrics.writes_delayed.inc();
+            return true;
+        }
+        let is_link = conn.link.is_some() || slot.client.principal.starts_with(SITE);
+        if is_link && !conn.listener.config.rates.limit_links {
+            conn.limiter = None;
+        }
+        let is_limited = frame.kind() == kind::PUBLISH && conn.ready_at(self.now).is_some();
+        if is_limited {
+            self.shared.metrics.publishes_rate_limited.inc();
+        }
+        is_limited
+    }
+
+    /// Counts a PUBLISH of `bytes` against the rate limits.
+    pub(super) fn spend(&mut self, key: SlotKey, bytes: usize) {
+        let conn = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut());
+        if let Some(limiter) = conn.and_then(|conn| conn.limiter.as_mut()) {
+            limiter.spend(self.now, bytes as u64);
+        }
+    }
+}
+
+impl Conn {
+    /// When its rate limits allow the next PUBLISH, if they do not now.
+    fn ready_at(&self, now: Instant) -> Option<Instant> {
+        self.limiter.as_ref()?.ready_at(now)
+    }
+}
+
+/// Waits until a throttled connection may go on. `None`: the worker has ended it. A client that has closed
+/// its socket meanwhile still gets its last packets handled.
+pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
+    let ((resume, resumed), now) = (oneshot::channel::<()>(), Instant::now());
+    let ready_at = {
+        let mut worker = cell.borrow_mut();
+        let conn = worker.conn(key, number)?;
+        let ready_at = conn.ready_at(now);
+        conn.resume = (ready_at.is_some() || conn.proposed > 0).then_some(resume);
+        ready_at
+    };
+    // The sender is dropped by a refund, or with the connection.
+    match ready_at {
+        Some(at) => drop(tokio::time::timeout(at - now, resumed).await),
+        None => drop(resumed.await),
+    }
+    cell.borrow_mut().conn(key, number).map(|conn| conn.resume = None)
+}

@@ -1,0 +1,108 @@
+//! The memory limit of this process's control group, of version 1 or 2.
+
+use std::path::{Path, PathBuf};
+
+/// Version 1 shows a number near 2^63 where there is no limit.
+const UNLIMITED_FROM: u64 = 1 << 60;
+
+/// The names that differ between the versions.
+struct Layout {
+    mount: &'static str,
+    limit: &'static str,
+    usage: &'static str,
+    /// In `memory.stat`.
+    cached: &'static str,
+}
+
+const V1: Layout = Layout {
+    mount: "sys/fs/cgroup/memory",
+    limit: "memory.limit_in_bytes",
+    usage: "memory.usage_in_bytes",
+    cached: "total_cache ",
+};
+const V2: Layout = Layout {
+    mount: "sys/fs/cgroup",
+    limit: "memory.max",
+    usage: "memory.current",
+    cached: "file ",
+};
+
+/// In bytes.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Memory {
+    pub(crate) limit: u64,
+    /// Without cached files, which make room when it is needed.
+    pub(crate) used: u64,
+}
+
+/// The tightest limit of the group and its parents. `root` is `/`, except in tests.
+pub(crate) fn memory(root: &Path) -> Option<Memory> {
+    let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    // Lines are ID:CONTROLLERS:PATH. A container may see its own group at the mount point instead.
+    let path_of = |controller: &str| {
+        let mut lines = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        let found =
+            lines.find(|(controllers, _)| controllers.split(',').any(|it| it == controller));
+        PathBuf::from(found.map_or("", |(_, path)| path.trim_start_matches('/')))
+    };
+    let of_version = |(layout, path): (Layout, PathBuf)| -> Vec<Memory> {
+        path.ancestors()
+            .filter_map(|group| read(&root.join(layout.mount).join(group), &layout))
+            .collect()
+    };
+    [(V1, path_of("memory")), (V2, path_of(""))]
+        .into_iter()
+        .flat_map(of_version)
+        .min_by_key(|it| it.limit)
+}
+
+fn read(group: &Path, layout: &Layout) -> Option<Memory> {
+    let text = |file: &str| std::fs::read_to_string(group.join(file)).unwrap_or_default();
+    let number = |text: &str| text.trim().parse::<u64>().ok();
+    let limit = number(&text(layout.limit)).filter(|limit| *limit < UNLIMITED_FROM)?;
+    let cached =
+        text("memory.stat").lines().find_map(|line| number(line.strip_prefix(layout.cached)?));
+    Some(Memory {
+        limit,
+        used: number(&text(layout.usage)).unwrap_or(0).saturating_sub(cached.unwrap_or(0)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(groups: &str, files: &[(&str, &str)]) -> Option<Memory> {
+        let root = tempfile::tempdir().unwrap();
+        let files = files.iter().map(|(name, text)| (format!("sys/fs/cgroup/{name}"), *text));
+        for (name, text) in files.chain([("proc/self/cgroup".to_owned(), groups)]) {
+            let file = root.path().join(name);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, text).unwrap();
+        }
+        memory(root.path())
+    }
+
+    #[test]
+    fn a_pod_on_version_1_finds_its_limit_at_the_mount_point() {
+        let groups = "5:cpu,cpuacct:/kubepods/p\n4:memory:/kubepods/p\n0::/\n";
+        let files = [
+            ("memory/memory.limit_in_bytes", "1000\n"),
+            ("memory/memory.usage_in_bytes", "700\n"),
+            ("memory/memory.stat", "cache 1\ntotal_cache 200\n"),
+        ];
+        assert_eq!(of(groups, &files), Some(Memory { limit: 1_000, used: 500 }));
+        assert_eq!(of(groups, &[("memory/memory.limit_in_bytes", "9223372036854771712\n")]), None);
+    }
+
+    #[test]
+    fn a_service_on_version_2_is_bound_by_the_tightest_group_above_it() {
+        let groups = "0::/system.slice/spanmq.service\n";
+        let files = [
+            ("system.slice/spanmq.service/memory.max", "max\n"),
+            ("system.slice/memory.max", "4000\n"),
+        ];
+        assert_eq!(of(groups, &files), Some(Memory { limit: 4_000, used: 0 }));
+        assert_eq!(of("0::/\n", &[("memory.max", "300\n")]), Some(Memory { limit: 300, used: 0 }));
+    }
+}

@@ -1,0 +1,43 @@
+//! `banned.bootstrap_file`. Each content of the file is added once, so a ban that was lifted stays lifted.
+
+use anyhow::Context as _;
+use siphasher::sip::SipHasher13;
+use spanmq_access::Ban;
+use spanmq_api::bans as stored;
+use spanmq_config::Config;
+use spanmq_raft::RaftNode;
+use spanmq_state::Command;
+use spanmq_state::command::ClusterCommand;
+
+/// Bans in one proposal.
+const PORTION: usize = 100;
+
+/// The bans of the file, and the setting that marks them as added.
+///
+/// # Errors
+/// The file, the line and what is wrong.
+pub(crate) fn read(config: &Config) -> anyhow::Result<Option<(Vec<Ban>, String)>> {
+    let Some(path) = &config.banned.bootstrap_file else { return Ok(None) };
+    let name = || path.display().to_string();
+    let text = spanmq_text::read(path).with_context(name)?;
+    let bans = stored::from_csv(&text, spanmq_clock::wall_ms() / 1_000)
+        .map_err(anyhow::Error::msg)
+        .with_context(name)?;
+    Ok(Some((bans, format!("banned.added.{:016x}", SipHasher13::new().hash(text.as_bytes())))))
+}
+
+pub(super) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
+    let Some((bans, mark)) = read(config)? else { return Ok(()) };
+    if raft.state().cluster().setting(&mark).is_some() {
+        return Ok(());
+    }
+    let now_s = spanmq_clock::wall_ms() / 1_000;
+    for bans in bans.chunks(PORTION) {
+        let holding = bans.iter().filter(|ban| ban.holds(now_s));
+        let commands = holding.filter_map(|ban| stored::add(&raft.state(), ban, now_s)).collect();
+        raft.propose(commands).await?;
+    }
+    let mark = ClusterCommand::PutSetting { key: mark.into(), value: Some("true".into()) };
+    raft.propose(vec![Command::Cluster(mark)]).await?;
+    Ok(())
+}

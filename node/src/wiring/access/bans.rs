@@ -1,0 +1,182 @@
+//! This node's copy of the cluster's bans: it refuses CONNECTs, ends connections, and bans flapping clients.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use spanmq_access::{Ban, BanKind, BanList, Flap, Flapping};
+use spanmq_api::bans as stored;
+use spanmq_config::FlappingDetect;
+use spanmq_mqtt::BrokerHandle;
+use spanmq_mqtt::ports::Client;
+use spanmq_raft::{Heard, RaftNode};
+use spanmq_state::{Event, State};
+use tokio::sync::Notify;
+
+/// Pause after the connections have been searched, in which further bans gather.
+const SWEEP_PAUSE: Duration = Duration::from_millis(100);
+/// How often the leader deletes the bans that have ended, and how many at a time.
+const EXPIRY: (Duration, usize) = (Duration::from_secs(5), 1_000);
+/// Lets the connect that has reached the flapping limit end, as in EMQX. Later ones are refused meanwhile.
+const FLAPPING_GRACE: Duration = Duration::from_millis(200);
+
+pub(crate) struct Bans {
+    list: RwLock<BanList>,
+    /// Bans that the open connections have not been compared with.
+    new: Mutex<BanList>,
+    has_changed: Notify,
+    /// Keeps two updates from applying an older state after a newer one.
+    updating: Mutex<()>,
+    flapping: Option<(Mutex<Flapping>, FlappingDetect)>,
+    flapping_detected: AtomicU64,
+}
+
+fn now_s() -> u64 {
+    spanmq_clock::wall_ms() / 1_000
+}
+
+impl Bans {
+    pub(crate) fn new(settings: &FlappingDetect) -> Self {
+        let window_ms = u64::try_from(settings.window_time.as_millis()).unwrap_or(u64::MAX);
+        let flapping = settings
+            .enable
+            .then(|| (Flapping::new(window_ms, settings.max_count).into(), settings.clone()));
+        let (list, new, has_changed, updating, flapping_detected) = Default::default();
+        Self { list, new, has_changed, updating, flapping, flapping_detected }
+    }
+
+    /// The stored name of a ban that holds for this client.
+    pub(crate) fn find(
+        &self,
+        client_id: &str,
+        username: Option<&str>,
+        peer: Option<SocketAddr>,
+    ) -> Option<String> {
+        let list = self.list.read();
+        let list = Some(&*list).filter(|list| !list.is_empty())?;
+        list.find(client_id, username, peer.map(|peer| peer.ip()), now_s()).map(str::to_owned)
+    }
+
+    /// Reads one ban from the replicated state, or all of them.
+    pub(crate) fn update(&self, raft: &RaftNode, name: Option<&str>) {
+        let _one = self.updating.lock();
+        if let Some(name) = name {
+            let ban = stored::find(&raft.state(), name);
+            match ban {
+                Some((ban, _)) => [&mut *self.list.write(), &mut *self.new.lock()]
+                    .into_iter()
+                    .for_each(|it| it.put(&ban)),
+                None => [&mut *self.list.write(), &mut *self.new.lock()]
+                    .into_iter()
+                    .for_each(|it| it.remove(name)),
+            }
+        } else {
+            let (state, mut list, mut new) =
+                (State::clone(&raft.state()), BanList::default(), BanList::default());
+            for ban in stored::all(&state, "") {
+                list.put(&ban);
+                new.put(&ban);
+            }
+            let _former = (
+                std::mem::replace(&mut *self.list.write(), list),
+                std::mem::replace(&mut *self.new.lock(), new),
+            );
+        }
+        self.has_changed.notify_one();
+    }
+
+    /// Follows the replicated state until the node stops.
+    pub(crate) async fn follow(self: Arc<Self>, raft: RaftNode) {
+        let mut events = raft.events(|event| matches!(event, Event::Ban { .. }));
+        let mut heard = Heard::Missed;
+        loop {
+            let (bans, raft) = (self.clone(), raft.clone());
+            let updating = tokio::task::spawn_blocking(move || match heard {
+                Heard::Missed => bans.update(&raft, None),
+                Heard::Events(events) => events.iter().for_each(|event| {
+                    if let Event::Ban { name } = event {
+                        bans.update(&raft, Some(name));
+                    }
+                }),
+            });
+            let _ = updating.await;
+            heard = events.next().await;
+        }
+    }
+
+    /// Ends the connections that new bans cover, until the node stops.
+    pub(crate) async fn sweep(self: Arc<Self>, broker: BrokerHandle) {
+        loop {
+            self.has_changed.notified().await;
+            let metrics = broker.metrics();
+            metrics
+                .bans
+                .add(i64::try_from(self.list.read().len()).unwrap_or(0) - metrics.bans.get());
+            metrics.flapping_detected.add(self.flapping_detected.swap(0, Ordering::Relaxed));
+            let (new, now_s) = (std::mem::take(&mut *self.new.lock()), now_s());
+            if !new.is_empty() {
+                let is_banned = move |client: &Client| {
+                    let address = client.peer.map(|peer| peer.ip());
+                    new.find(&client.client_id, client.username.as_deref(), address, now_s)
+                        .is_some()
+                };
+                broker.close_banned(Arc::new(is_banned)).await;
+            }
+            tokio::time::sleep(SWEEP_PAUSE).await;
+        }
+    }
+
+    /// On the leader, deletes the bans that have ended.
+    pub(crate) async fn expire(self: Arc<Self>, raft: RaftNode) {
+        loop {
+            tokio::time::sleep(EXPIRY.0).await;
+            while raft.is_leader() {
+                let names: Vec<_> =
+                    self.list.read().ended(now_s()).take(EXPIRY.1).map(str::to_owned).collect();
+                let ended = |name: &String| stored::delete_if_ended(&raft.state(), name, now_s());
+                let commands: Vec<_> = names.iter().filter_map(ended).collect();
+                if commands.is_empty() || raft.propose(commands).await.is_err() {
+                    break;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn detects_flapping(&self) -> bool {
+        self.flapping.is_some()
+    }
+
+    /// Counts a successful login. False: the client connects too often, and is refused.
+    pub(crate) fn count_login(self: &Arc<Self>, raft: &RaftNode, client_id: Arc<str>) -> bool {
+        let Some((flapping, _)) = &self.flapping else { return true };
+        let flap = flapping.lock().connected(spanmq_mqtt::expiry_clock_ms(), &client_id);
+        if flap == Flap::Detected {
+            tokio::spawn(self.clone().ban_flapping(raft.clone(), client_id));
+        }
+        flap != Flap::Beyond
+    }
+
+    async fn ban_flapping(self: Arc<Self>, raft: RaftNode, client_id: Arc<str>) {
+        let Some((flapping, settings)) = &self.flapping else { return };
+        tokio::time::sleep(FLAPPING_GRACE).await;
+        let window = humantime::format_duration(settings.window_time);
+        let ban = Ban {
+            kind: BanKind::Clientid,
+            who: client_id.to_string(),
+            by: "flapping detector".into(),
+            reason: format!("connected {} times within {window}", settings.max_count),
+            at_s: now_s(),
+            until_s: Some(now_s().saturating_add(settings.ban_time.as_secs() + 1)),
+        };
+        let command = stored::add(&raft.state(), &ban, now_s());
+        // Without a quorum the client stays refused here until its window ends.
+        if raft.propose(Vec::from_iter(command)).await.is_ok() {
+            tracing::warn!(?client_id, reason = ban.reason, "a flapping client is banned");
+            self.flapping_detected.fetch_add(1, Ordering::Relaxed);
+            self.update(&raft, Some(&ban.name()));
+            flapping.lock().forget(&client_id);
+        }
+    }
+}

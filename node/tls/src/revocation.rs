@@ -1,0 +1,221 @@
+//! Certificate revocation lists, and what they say about a client. Lists of version 1, as `openssl ca`
+//! writes them without a CRL number, count too.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::extensions::{DistributionPointName, GeneralName, ParsedExtension};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+
+use crate::pem::sections;
+use crate::source::{BadFile, Problem, Source};
+
+const LABEL: &str = "X509 CRL";
+/// Certificates of one chain that are looked at.
+const CHAIN_MAX: usize = 16;
+
+/// One list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RevocationList {
+    issuer: Vec<u8>,
+    serials: HashSet<Vec<u8>>,
+    /// When it was issued, in seconds since 1970.
+    pub issued_s: i64,
+    /// When its successor is due.
+    pub next_update_s: Option<i64>,
+}
+
+impl RevocationList {
+    /// The lists of a file, PEM or DER. Like the file of the authorities, it is trusted as it is.
+    ///
+    /// # Errors
+    /// The file cannot be read, or holds no list.
+    pub fn read(file: &Path) -> Result<Vec<Self>, BadFile> {
+        let source = Source::File(file);
+        Self::parse(&source.read()?, None).map_err(|problem| source.bad(problem))
+    }
+
+    /// A list that has come over the network.
+    ///
+    /// # Errors
+    /// It is no list, or `issuer` has not signed it.
+    pub fn signed_by(bytes: &[u8], issuer: &CertificateDer<'_>) -> Result<Self, Problem> {
+        let issuer =
+            parse(issuer).ok_or_else(|| Problem::Damaged("the issuer's certificate".into()))?;
+        Self::parse(bytes, Some(&issuer)).map(|mut lists| lists.swap_remove(0))
+    }
+
+    /// How many certificates it names.
+    #[must_use]
+    pub fn revoked(&self) -> usize {
+        self.serials.len()
+    }
+
+    /// At least one.
+    fn parse(bytes: &[u8], signer: Option<&X509Certificate<'_>>) -> Result<Vec<Self>, Problem> {
+        let Ok(sections) = sections(bytes) else { return Ok(vec![Self::of_der(bytes, signer)?]) };
+        let (mut lists, mut others) = (Vec::new(), Vec::new());
+        for section in sections {
+            match section? {
+                other if other.label != LABEL => others.push(other.label),
+                list => lists.push(Self::of_der(
+                    &list.decode::<CertificateRevocationListDer<'_>>(LABEL)?,
+                    signer,
+                )?),
+            }
+        }
+        if lists.is_empty() {
+            return Err(Problem::Other { wanted: "revocation list", found: others.join(", ") });
+        }
+        Ok(lists)
+    }
+
+    fn of_der(der: &[u8], signer: Option<&X509Certificate<'_>>) -> Result<Self, Problem> {
+        let damaged = |_| Problem::Damaged("this is no revocation list in PEM or DER".into());
+        let (_, list) = CertificateRevocationList::from_der(der).map_err(damaged)?;
+        if signer.is_some_and(|signer| list.verify_signature(signer.public_key()).is_err()) {
+            return Err(Problem::NotSigned);
+        }
+        Ok(Self {
+            issuer: list.issuer().as_raw().to_vec(),
+            serials: list.iter_revoked_certificates().map(|it| it.serial().to_bytes_be()).collect(),
+            issued_s: list.last_update().timestamp(),
+            next_update_s: list.next_update().map(|at| at.timestamp()),
+        })
+    }
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
+}
+
+/// What is needed of a client's certificates to look them up.
+#[derive(Debug, Default)]
+pub struct ClientChain {
+    subject: String,
+    /// Issuer and serial number: the client's own certificate, then those above it.
+    ids: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Where the list for the client's own certificate is, and who must have signed it.
+    source: Option<(String, CertificateDer<'static>)>,
+}
+
+impl ClientChain {
+    /// `shown` leads to one of `authorities`. `fetches`: the list that the certificate names counts.
+    #[must_use]
+    pub fn new(
+        shown: &[CertificateDer<'_>],
+        authorities: &[CertificateDer<'static>],
+        fetches: bool,
+    ) -> Self {
+        let Some(own) = shown.first().and_then(parse) else { return Self::default() };
+        let candidates = authorities.iter().chain(shown.iter().skip(1).take(CHAIN_MAX));
+        let candidates: Vec<_> = candidates.filter_map(|der| Some((parse(der)?, der))).collect();
+        let issuer_of = |child: &X509Certificate<'_>| {
+            candidates.iter().find(|(parent, _)| {
+                parent.subject().as_raw() == child.issuer().as_raw()
+                    && child.verify_signature(Some(parent.public_key())).is_ok()
+            })
+        };
+        let is_root = |it: &X509Certificate<'_>| it.subject().as_raw() == it.issuer().as_raw();
+        let chain = std::iter::successors(Some(&own), |child| {
+            issuer_of(child).map(|(parent, _)| parent).filter(|parent| !is_root(parent))
+        });
+        let source = || Some((list_url(&own)?, issuer_of(&own)?.1.clone().into_owned()));
+        Self {
+            subject: own.subject().to_string(),
+            ids: chain
+                .take(CHAIN_MAX)
+                .map(|it| (it.issuer().as_raw().to_vec(), it.serial.to_bytes_be()))
+                .collect(),
+            source: fetches.then(source).flatten(),
+        }
+    }
+
+    /// Of the client's own certificate.
+    #[must_use]
+    pub fn subject(&self) -> &str {
+        &self.subject
+    }
+}
+
+/// The first distribution point with plain HTTP, as RFC 5280 intends: the list is signed.
+fn list_url(certificate: &X509Certificate<'_>) -> Option<String> {
+    let points = certificate.iter_extensions().find_map(|it| match it.parsed_extension() {
+        ParsedExtension::CRLDistributionPoints(points) => Some(points),
+        _ => None,
+    })?;
+    let mut names = points.iter().flat_map(|point| match &point.distribution_point {
+        Some(DistributionPointName::FullName(names)) => names.as_slice(),
+        _ => &[],
+    });
+    names.find_map(|name| match name {
+        GeneralName::URI(url) if url.starts_with("http://") => Some((*url).to_owned()),
+        _ => None,
+    })
+}
+
+/// What the lists say about a client.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// Its issuer's list does not name it.
+    Good,
+    /// Its certificate, or one above it, is revoked.
+    Revoked,
+    /// There is no list of its issuer.
+    NoList,
+    /// Its list has not been asked for yet.
+    Fetch {
+        /// Where it is.
+        url: String,
+        /// Who must have signed it.
+        issuer: CertificateDer<'static>,
+    },
+}
+
+/// The lists of one listener.
+#[derive(Debug, Default)]
+pub struct Revocations {
+    /// From its file.
+    pub from_file: Vec<RevocationList>,
+    /// By URL. `None`: every attempt has failed so far.
+    pub fetched: HashMap<String, Option<RevocationList>>,
+}
+
+impl Revocations {
+    /// All that are at hand.
+    pub fn lists(&self) -> impl Iterator<Item = &RevocationList> {
+        self.from_file.iter().chain(self.fetched.values().flatten())
+    }
+
+    /// Whether a list names a certificate of the chain.
+    #[must_use]
+    pub fn is_revoked(&self, chain: &ClientChain) -> bool {
+        let names = |list: &RevocationList| {
+            chain
+                .ids
+                .iter()
+                .any(|(issuer, serial)| *issuer == list.issuer && list.serials.contains(serial))
+        };
+        self.lists().any(names)
+    }
+
+    /// Whether the client may connect.
+    #[must_use]
+    pub fn standing(&self, chain: &ClientChain) -> Standing {
+        if self.is_revoked(chain) {
+            return Standing::Revoked;
+        }
+        let is_own = |list: &RevocationList| {
+            chain.ids.first().is_some_and(|(issuer, _)| *issuer == list.issuer)
+        };
+        match chain.source.as_ref().map(|(url, issuer)| (self.fetched.get(url), url, issuer)) {
+            Some((None, url, issuer)) => {
+                Standing::Fetch { url: url.clone(), issuer: issuer.clone() }
+            }
+            Some((Some(Some(list)), ..)) if is_own(list) => Standing::Good,
+            _ if self.from_file.iter().any(is_own) => Standing::Good,
+            _ => Standing::NoList,
+        }
+    }
+}
