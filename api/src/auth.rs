@@ -223,10 +223,11 @@ const SCOPES: &[(&str, &[&str])] = &[
             "/about",
             "/certificates",
             "/listeners",
+            "/monitor_current",
         ],
     ),
-    ("connections", &["/clients", "/subscriptions", "/routes", "/banned"]),
-    ("publish", &["/publish", "/retainer"]),
+    ("connections", &["/clients", "/subscriptions", "/routes", "/topics", "/banned"]),
+    ("publish", &["/publish", "/retainer", "/mqtt/retainer"]),
     ("access_control", &["/authentication", "/authorization", "/sites"]),
     ("audit", &["/audit"]),
 ];

@@ -35,6 +35,7 @@ mod stale;
 mod table;
 mod time;
 mod token;
+mod unknown_parameters;
 mod waiting;
 
 pub use audit::AuditLog;

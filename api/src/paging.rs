@@ -21,7 +21,7 @@ pub(crate) struct Paging {
     limit: usize,
     /// `None` with a cursor.
     number: Option<usize>,
-    cursor: Option<String>,
+    pub(crate) cursor: Option<String>,
 }
 
 impl Paging {
@@ -45,6 +45,29 @@ impl Paging {
 
     fn skipped(&self) -> usize {
         self.number.map_or(0, |number| (number - 1).saturating_mul(self.limit))
+    }
+
+    /// The page of a list that `fetch` gives by cursor and limit. Earlier pages are fetched and dropped.
+    pub(crate) async fn walk<T>(
+        &self,
+        fetch: impl AsyncFn(Option<String>, usize) -> ApiResult<Page<T>>,
+    ) -> ApiResult<Page<T>> {
+        let (mut cursor, mut before) = (self.cursor.clone(), 0);
+        loop {
+            let left = self.skipped().saturating_sub(before);
+            let Page { mut data, meta } =
+                fetch(cursor, if left == 0 { self.limit } else { left.min(MAX) }).await?;
+            before += data.len();
+            if left == 0 || !meta.hasnext {
+                data.retain(|_| left == 0);
+                let count = self.number.filter(|_| !meta.hasnext).map(|_| before);
+                return Ok(Page {
+                    data,
+                    meta: PageMeta { limit: self.limit, page: self.number, count, ..meta },
+                });
+            }
+            cursor = meta.cursor;
+        }
     }
 
     /// The page of `rows`, which are all rows after the cursor.

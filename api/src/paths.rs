@@ -15,6 +15,7 @@ const FOLLOWED: &[&str] = &[
     "/authentication",
     "/authorization/rules",
     "/retainer",
+    "/mqtt/retainer",
     "/sites",
     "/banned",
 ];

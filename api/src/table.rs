@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use actix_web::dev::Handler;
 use actix_web::http::header::{ALLOW, HeaderValue};
+use actix_web::middleware::from_fn;
 use actix_web::{
     FromRequest, HttpRequest, HttpResponse, Resource, Responder, ResponseError as _, Route, web,
 };
@@ -25,6 +26,7 @@ use utoipa::{IntoParams, PartialSchema as _, ToSchema};
 
 use crate::error::ApiError;
 use crate::paths::is_followed;
+use crate::unknown_parameters::name_them;
 
 type Schemas = Vec<(String, RefOr<Schema>)>;
 
@@ -183,6 +185,10 @@ impl Table {
 
     fn add(&mut self, path: &'static str, method: HttpMethod, route: Route, op: Op) {
         let name = verb(&method).to_ascii_uppercase();
+        let known: Arc<[String]> =
+            op.params.iter().map(|parameter| parameter.name.clone()).collect();
+        let route =
+            route.wrap(from_fn(move |request, next| name_them(known.clone(), request, next)));
         match self.resources.iter_mut().find(|known| known.path == path) {
             Some(known) => {
                 known.allow = format!("{}, {name}", known.allow);

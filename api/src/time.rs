@@ -27,3 +27,10 @@ pub(crate) fn parse_unix_s(text: &str) -> Option<u64> {
         || OffsetDateTime::parse(text.trim(), &Rfc3339).ok()?.unix_timestamp().try_into().ok();
     text.trim().parse().ok().or_else(of_date).filter(|seconds| *seconds <= END_OF_9999_S)
 }
+
+/// Reads milliseconds since 1970, or RFC 3339 with any offset.
+pub(crate) fn parse_unix_ms(text: &str) -> Option<u64> {
+    // In a query, the plus of an offset arrives as a space.
+    let of_date = || OffsetDateTime::parse(&text.replace(' ', "+"), &Rfc3339).ok();
+    text.parse().ok().or_else(|| (of_date()?.unix_timestamp_nanos() / 1_000_000).try_into().ok())
+}

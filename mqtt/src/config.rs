@@ -39,6 +39,8 @@ pub struct BrokerConfig {
     pub orphans: Orphans,
     /// What a refused publish means to the client. Default: [`DenyAction::Ignore`].
     pub deny_action: DenyAction,
+    /// Whether a client whose will is denied connects without it. Default: it is refused.
+    pub drops_denied_wills: bool,
     /// How a member of a shared group is picked. Default: [`SharedStrategy::RoundRobin`].
     pub shared_strategy: SharedStrategy,
 }
@@ -58,6 +60,7 @@ impl Default for BrokerConfig {
             minority: Minority::Available,
             orphans: Orphans::Resume,
             deny_action: DenyAction::Ignore,
+            drops_denied_wills: false,
             shared_strategy: SharedStrategy::RoundRobin,
         }
     }
@@ -211,6 +214,10 @@ pub struct ListenerConfig {
     pub proxy_timeout: Option<Duration>,
     /// Rate limits. Default: none.
     pub rates: Rates,
+    /// The template of the prefix of its clients' topics. Default: empty.
+    pub mountpoint: Arc<str>,
+    /// How the subject of a client's certificate is written.
+    pub subject_format: SubjectFormat,
 }
 
 impl ListenerConfig {
@@ -232,6 +239,8 @@ impl ListenerConfig {
             nodelay: true,
             proxy_timeout: None,
             rates: Rates::default(),
+            mountpoint: "".into(),
+            subject_format: SubjectFormat::Spanmq,
         }
     }
 }
@@ -269,6 +278,17 @@ pub struct RevocationConfig {
     pub file: Option<PathBuf>,
     /// Whether the list that a certificate names is fetched.
     pub fetches: bool,
+}
+
+/// `mqtt.cert_subject_format`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SubjectFormat {
+    /// In the order of the certificate: `C=DE, O=Works, CN=dev1`.
+    Spanmq,
+    /// RFC 2253 as OpenSSL writes it: `CN=dev1,O=Works,C=DE`.
+    Mosquitto,
+    /// The same, with other names for some attributes.
+    Emqx,
 }
 
 /// Whether clients show certificates.

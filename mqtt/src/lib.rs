@@ -13,6 +13,7 @@ mod ids;
 mod log_limit;
 mod mailbox;
 pub mod metrics;
+pub mod mountpoint;
 mod net;
 pub mod ports;
 pub mod query;

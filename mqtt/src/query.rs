@@ -94,6 +94,8 @@ pub struct ClientInfo {
     pub connected: bool,
     /// Wall clock of the present connection's CONNECT, in milliseconds since 1970.
     pub connected_at_ms: Option<u64>,
+    /// Whether its CONNECT asked for a clean start, while connected.
+    pub clean_start: Option<bool>,
     /// Granted keep-alive in seconds.
     pub keep_alive_s: u16,
     /// Session expiry in seconds; `u32::MAX` = never.

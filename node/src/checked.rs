@@ -2,10 +2,12 @@
 //! addresses. `spanmq start`, `config check` and `doctor` all ask here, so that none promises what
 //! another refuses.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use spanmq_access::{api_key_doubts, user_file_doubt};
 use spanmq_config::{
-    Config, ConfigError, ConfigErrors, Inputs, KeyPath, Loaded, Origin, Problem, load,
+    Config, ConfigError, ConfigErrors, Inputs, KeyPath, Loaded, Origin, Problem, Warning, load,
 };
 use spanmq_mqtt::config::Transport;
 
@@ -25,7 +27,14 @@ pub(crate) struct Checked {
 pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
     // Every TLS user in this process takes ring; a second installation is refused and harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let loaded = load(inputs, spanmq_text::read)?;
+    let mut loaded = load(inputs, spanmq_text::read)?;
+    let doubts = doubts(&loaded.config).into_iter().map(|(key, message)| Warning::Advice {
+        origin: origin_of(&loaded, &key),
+        key,
+        message,
+    });
+    let doubts = Vec::from_iter(doubts);
+    loaded.warnings.extend(doubts);
     let (access, mut wrong) = match Access::load(&loaded.config) {
         Ok(access) => (Some(access), vec![]),
         Err(wrong) => (None, wrong),
@@ -43,6 +52,34 @@ pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
             Err(ConfigErrors { errors, warnings: loaded.warnings })
         }
     }
+}
+
+/// What the files of keys and users say that their authors probably do not mean, each with its key.
+fn doubts(config: &Config) -> Vec<(KeyPath, String)> {
+    let of = |key: &str, path: &PathBuf, find: fn(&str) -> Vec<String>| {
+        let found = find(&spanmq_text::read(path).unwrap_or_default());
+        Vec::from_iter(
+            found
+                .into_iter()
+                .map(|doubt| (KeyPath::of(key), format!("{}: {doubt}", path.display()))),
+        )
+    };
+    let keys = config
+        .api_key
+        .bootstrap_file
+        .iter()
+        .flat_map(|path| of("api_key.bootstrap_file", path, api_key_doubts));
+    let users = config
+        .authentication
+        .iter()
+        .filter(|it| it.enable)
+        .filter_map(|it| it.bootstrap_file.as_ref());
+    keys.chain(
+        users.flat_map(|path| {
+            of("authentication", path, |text| Vec::from_iter(user_file_doubt(text)))
+        }),
+    )
+    .collect()
 }
 
 /// What is wrong besides rules and users, each with its key.
@@ -71,13 +108,19 @@ fn others(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
     wrong
 }
 
-/// The error where its key, or the nearest of its parents, was set.
 fn named(loaded: &Loaded, key: KeyPath, error: &anyhow::Error) -> ConfigError {
+    ConfigError {
+        origin: origin_of(loaded, &key),
+        problem: Problem::Unusable { key, reason: format!("{error:#}") },
+    }
+}
+
+/// Where the key, or the nearest of its parents, was set.
+fn origin_of(loaded: &Loaded, key: &KeyPath) -> Origin {
     let below = |at: &KeyPath| {
         let set = loaded.effective.iter().filter(|value| value.key.starts_with(at));
         set.map(|value| value.origin.clone()).find(|origin| *origin != Origin::Default)
     };
     let mut keys = std::iter::successors(Some(key.clone()), KeyPath::parent);
-    let origin = keys.find_map(|key| below(&key)).unwrap_or_default();
-    ConfigError { origin, problem: Problem::Unusable { key, reason: format!("{error:#}") } }
+    keys.find_map(|key| below(&key)).unwrap_or_default()
 }

@@ -350,7 +350,8 @@ impl Housekeeping {
             is_superuser: access.is_superuser(principal),
         };
         let action = Action::Publish { qos: message.qos.as_u8(), retain: message.retain };
-        self.port.check_access(&client, action, &message.topic).permission == Permission::Allow
+        let topic = access.access.rules.in_force.load().seen(principal, &message.topic);
+        self.port.check_access(&client, action, topic).permission == Permission::Allow
     }
 
     async fn propose(&self, commands: Vec<Command>) {

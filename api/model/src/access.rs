@@ -222,10 +222,6 @@ pub struct MqttUsersQuery {
     pub like_user_id: Option<String>,
     /// Only superusers, or only others.
     pub is_superuser: Option<bool>,
-    /// Rows per page, 1 to 10,000. Default: 100.
-    pub limit: Option<usize>,
-    /// From the last page's `meta.cursor`.
-    pub cursor: Option<String>,
 }
 
 /// Who would do what.

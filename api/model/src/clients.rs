@@ -7,16 +7,26 @@ use utoipa::{IntoParams, ToSchema};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct ClientsQuery {
-    /// Only this client id.
+    /// Only this client id; may be repeated.
     pub clientid: Option<String>,
     /// Only client ids that contain this.
     pub like_clientid: Option<String>,
-    /// Only this user name.
+    /// Only this user name; may be repeated.
     pub username: Option<String>,
     /// Only user names that contain this.
     pub like_username: Option<String>,
     /// `connected` or `disconnected`.
     pub conn_state: Option<String>,
+    /// Only clients that are connected from this address.
+    pub ip_address: Option<String>,
+    /// Only connected clients of this protocol version: 3, 4 or 5.
+    pub proto_ver: Option<u8>,
+    /// Only connected clients that have, or have not, asked for a clean start.
+    pub clean_start: Option<bool>,
+    /// Only clients that have connected at this time or later, in RFC 3339 or milliseconds since 1970.
+    pub gte_connected_at: Option<String>,
+    /// Only those that have connected at this time or earlier.
+    pub lte_connected_at: Option<String>,
     /// True: only connections of cluster links; false: only other clients. Default: both.
     pub links: Option<bool>,
     /// True: slow and full sessions come before the others. Default: false.
@@ -26,10 +36,6 @@ pub struct ClientsQuery {
     pub sort: Option<ClientSort>,
     /// Only clients of this node.
     pub node: Option<String>,
-    /// Rows per page, 1 to 10,000. Default: 100.
-    pub limit: Option<usize>,
-    /// From the last page's `meta.cursor`.
-    pub cursor: Option<String>,
 }
 
 /// What clients are ranked by.
@@ -89,6 +95,9 @@ pub struct Client {
     /// RFC 3339, while connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected_at: Option<String>,
+    /// Whether it has asked for a clean start, while connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean_start: Option<bool>,
     /// Granted keep-alive in seconds.
     pub keepalive: u16,
     /// Seconds that the session outlives its connection; absent = for ever.
@@ -166,14 +175,14 @@ pub struct SubscriptionsQuery {
     pub topic: Option<String>,
     /// Only filters that match this topic name.
     pub match_topic: Option<String>,
+    /// Only with this QoS.
+    pub qos: Option<u8>,
+    /// Only of this shared group.
+    pub share_group: Option<String>,
     /// True: only connections of cluster links; false: only other clients. Default: both.
     pub links: Option<bool>,
     /// Only of clients of this node.
     pub node: Option<String>,
-    /// Rows per page, 1 to 10,000. Default: 100.
-    pub limit: Option<usize>,
-    /// From the last page's `meta.cursor`.
-    pub cursor: Option<String>,
 }
 
 /// One subscription.
@@ -206,10 +215,6 @@ pub struct RoutesQuery {
     pub like_topic: Option<String>,
     /// Only routes to this node.
     pub node: Option<String>,
-    /// Rows per page, 1 to 10,000. Default: 100.
-    pub limit: Option<usize>,
-    /// From the last page's `meta.cursor`.
-    pub cursor: Option<String>,
 }
 
 /// Who in this cluster wants a filter.

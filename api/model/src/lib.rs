@@ -6,6 +6,7 @@
 mod access;
 mod bans;
 mod clients;
+mod emqx;
 mod homes;
 mod link_summary;
 mod links;
@@ -19,6 +20,7 @@ mod web;
 pub use access::*;
 pub use bans::*;
 pub use clients::*;
+pub use emqx::*;
 pub use homes::*;
 pub use link_summary::LinkSummary;
 pub use links::*;
@@ -85,6 +87,9 @@ pub struct PageMeta {
     /// Pass it as `cursor` for the next page; absent at the end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+    /// Query parameters that were ignored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Nodes that did not answer: their rows are missing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<String>,

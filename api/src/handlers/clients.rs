@@ -2,27 +2,31 @@
 
 use std::collections::HashSet;
 
-use actix_web::{HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse, web};
 use spanmq_api_model::{
-    Client, ClientsQuery, GroupMembers, KickQuery, Page, PageMeta, Route, RouteGroup, RoutesQuery,
-    Subscription, SubscriptionsQuery,
+    Client, ClientsQuery, GroupMembers, KickQuery, Page, PageMeta, PageQuery, Route, RouteGroup,
+    RoutesQuery, Subscription, SubscriptionsQuery,
 };
 use spanmq_mqtt::query::first;
+use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{MemberCount, NodeId, RouteEntry, State};
 
 use crate::error::{ApiError, ApiResult};
-use crate::paging::{self, limit_of};
-use crate::question::clients::{ClientFilter, SubscriptionFilter};
+use crate::paging::{self, Paging};
+use crate::question::clients::{ClientFilter, MoreConditions, SubscriptionFilter};
+use crate::question::numbers::Numbers;
 use crate::question::{Question, Reply, ask_all, gather};
 use crate::route_table::RouteTable;
 use crate::shared::Shared;
 use crate::table::{Table, op};
+use crate::time::parse_unix_ms;
 
 pub(crate) fn endpoints(table: &mut Table) {
     table.get(
         "/clients",
         op("clients", "Lists clients and waiting sessions of all nodes, by client id.")
             .query::<ClientsQuery>()
+            .query::<PageQuery>()
             .page::<Client>()
             .fails(&[400]),
         clients,
@@ -51,6 +55,7 @@ pub(crate) fn endpoints(table: &mut Table) {
         "/subscriptions",
         op("clients", "Lists subscriptions of all nodes, by client id and filter.")
             .query::<SubscriptionsQuery>()
+            .query::<PageQuery>()
             .page::<Subscription>()
             .fails(&[400]),
         subscriptions,
@@ -59,50 +64,119 @@ pub(crate) fn endpoints(table: &mut Table) {
         "/routes",
         op("clients", "Lists topic filters with the nodes that want them.")
             .query::<RoutesQuery>()
+            .query::<PageQuery>()
             .page::<Route>()
             .fails(&[400]),
         routes,
     );
 }
 
-async fn clients(
-    shared: web::Data<Shared>,
-    query: web::Query<ClientsQuery>,
-) -> ApiResult<HttpResponse> {
-    let query = query.into_inner();
-    let limit = limit_of(query.limit)?;
+/// The query, and the client ids and user names of which it gives several.
+fn clients_query(request: &HttpRequest) -> ApiResult<(ClientsQuery, [Vec<String>; 2])> {
+    let mut pairs: Vec<_> =
+        form_urlencoded::parse(request.query_string().as_bytes()).into_owned().collect();
+    let lists = ["clientid", "username"].map(|name| {
+        let is_repeated = pairs.iter().filter(|(key, _)| key == name).count() > 1;
+        pairs
+            .extract_if(.., |(key, _)| is_repeated && key == name)
+            .map(|(_, value)| value)
+            .collect()
+    });
+    let rest = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+    let query = web::Query::<ClientsQuery>::from_query(&rest)
+        .map_err(|error| ApiError::bad_request(format!("Query: {error}")))?;
+    Ok((query.into_inner(), lists))
+}
+
+fn client_filter(
+    query: &ClientsQuery,
+    [client_ids, usernames]: [Vec<String>; 2],
+) -> ApiResult<ClientFilter> {
     let connected = match query.conn_state.as_deref() {
         None => None,
         Some("connected") => Some(true),
         Some("disconnected") => Some(false),
-        Some(_) => {
-            return Err(ApiError::bad_request("conn_state: use connected or disconnected"));
-        }
+        Some(_) => return Err(ApiError::bad_request("conn_state: use connected or disconnected")),
     };
-    let filter = ClientFilter {
-        client_id: query.clientid,
-        like_client_id: query.like_clientid,
-        username: query.username,
-        like_username: query.like_username,
+    let time = |text: &Option<String>| {
+        let bad = || {
+            ApiError::bad_request(
+                "gte_connected_at, lte_connected_at: use RFC 3339, or milliseconds since 1970",
+            )
+        };
+        text.as_deref().map(|text| parse_unix_ms(text).ok_or_else(bad)).transpose()
+    };
+    let address = query.ip_address.as_deref().map(str::parse).transpose();
+    let more = MoreConditions {
+        client_ids,
+        usernames,
+        address: address
+            .map_err(|_| ApiError::bad_request("ip_address: use an IP address without a port"))?,
+        version: query.proto_ver,
+        clean_start: query.clean_start,
+        connected_from_ms: time(&query.gte_connected_at)?,
+        connected_until_ms: time(&query.lte_connected_at)?,
+    };
+    Ok(ClientFilter {
+        client_id: query.clientid.clone(),
+        like_client_id: query.like_clientid.clone(),
+        username: query.username.clone(),
+        like_username: query.like_username.clone(),
         connected,
         links: query.links,
-        limit: limit + 1,
+        sort: query.sort,
+        more: Some(more).filter(|more| *more != MoreConditions::default()),
         ..ClientFilter::default()
+    })
+}
+
+/// A filter that an older member would ignore is refused.
+fn check_members_know(shared: &Shared, is_new: bool) -> ApiResult<()> {
+    match is_new
+        .then(|| shared.node.get(|state| state.cluster().member_below(BANS_LEVEL)))
+        .flatten()
+    {
+        Some(old) => {
+            Err(ApiError::bad_request(format!("{old} does not know this filter; upgrade it first")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Gives a numbered page of an unfiltered list its count, from a gauge of the nodes.
+async fn count<T>(shared: &Shared, page: &mut Page<T>, gauge: &str) {
+    if page.meta.page.is_some() && page.meta.count.is_none() {
+        let (rows, _) = gather::<Numbers>(&*shared.node, &Question::Numbers, None).await;
+        page.meta.count =
+            rows.iter().filter_map(|(_, numbers)| numbers.get(gauge)).sum::<i64>().try_into().ok();
+    }
+}
+
+async fn clients(
+    shared: web::Data<Shared>,
+    request: HttpRequest,
+    paging: web::Query<PageQuery>,
+) -> ApiResult<HttpResponse> {
+    let (query, lists) = clients_query(&request)?;
+    let (filter, node) = (client_filter(&query, lists)?, query.node.as_deref());
+    check_members_know(&shared, filter.more.is_some())?;
+    let fetch = async |cursor: Option<String>, limit: usize| {
+        let filter = ClientFilter { limit: limit + 1, ..filter.clone() };
+        if query.congested_first == Some(true) && query.sort.is_none() {
+            return congested_first(&shared, filter, node, cursor.as_deref()).await;
+        }
+        let after = paging::decode::<1>(cursor.as_deref())?.map(|[after]| after);
+        let (mut data, unreachable) = sorted(&shared, ClientFilter { after, ..filter }, node).await;
+        if let Some(sort) = query.sort {
+            data.sort_by_key(|client| std::cmp::Reverse(sort.score(client)));
+            data.truncate(limit);
+        }
+        Ok(page(data, limit, unreachable, |last| paging::encode(&[&last.clientid])))
     };
-    let (node, cursor) = (query.node.as_deref(), query.cursor.as_deref());
-    if let Some(sort) = query.sort {
-        let (mut data, unreachable) =
-            sorted(&shared, ClientFilter { sort: Some(sort), ..filter }, node).await;
-        data.sort_by_key(|client| std::cmp::Reverse(sort.score(client)));
-        data.truncate(limit);
-        return Ok(HttpResponse::Ok().json(page(data, limit, unreachable, |_| String::new())));
+    let mut page = Paging::of(&paging)?.walk(fetch).await?;
+    if filter == ClientFilter::default() && node.is_none() {
+        count(&shared, &mut page, "sessions").await;
     }
-    if query.congested_first == Some(true) {
-        return Ok(HttpResponse::Ok().json(congested_first(&shared, filter, node, cursor).await?));
-    }
-    let after = paging::decode::<1>(cursor)?.map(|[after]| after);
-    let (data, unreachable) = sorted(&shared, ClientFilter { after, ..filter }, node).await;
-    let page = page(data, limit, unreachable, |last| paging::encode(&[&last.clientid]));
     Ok(HttpResponse::Ok().json(page))
 }
 
@@ -172,7 +246,7 @@ async fn find(shared: &Shared, client_id: &str) -> ApiResult<Client> {
 }
 
 /// A client that the directory places on a node that does not answer is not "not found".
-fn absent(shared: &Shared, client_id: &str, unreachable: &[String]) -> ApiError {
+pub(super) fn absent(shared: &Shared, client_id: &str, unreachable: &[String]) -> ApiError {
     let owner = owner(shared, client_id);
     match owner.filter(|owner| unreachable.contains(owner)) {
         Some(owner) => ApiError::unavailable(format!(
@@ -227,40 +301,68 @@ async fn subscriptions_of(
 async fn subscriptions(
     shared: web::Data<Shared>,
     query: web::Query<SubscriptionsQuery>,
+    paging: web::Query<PageQuery>,
 ) -> ApiResult<HttpResponse> {
-    let query = query.into_inner();
-    let limit = limit_of(query.limit)?;
-    let after = paging::decode::<2>(query.cursor.as_deref())?.map(|[id, filter]| (id, filter));
-    let question = Question::Subscriptions(SubscriptionFilter {
-        client_id: query.clientid,
-        filter: query.topic,
-        matches: query.match_topic,
-        links: query.links,
-        after,
-        limit: limit + 1,
-    });
-    let node = query.node.as_deref();
-    let (rows, unreachable) = gather::<Vec<Subscription>>(&*shared.node, &question, node).await;
-    let mut data: Vec<Subscription> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
-    data.sort_by(|a, b| (&a.clientid, &a.topic).cmp(&(&b.clientid, &b.topic)));
-    let cursor = |last: &Subscription| paging::encode(&[&last.clientid, &last.topic]);
-    Ok(HttpResponse::Ok().json(page(data, limit, unreachable, cursor)))
+    let SubscriptionsQuery { clientid, topic, match_topic, qos, share_group, links, node } =
+        query.into_inner();
+    check_members_know(&shared, qos.is_some() || share_group.is_some())?;
+    // EMQX takes the filter of a group without its `$share/…`.
+    let topic = match (topic, share_group.as_deref()) {
+        (Some(topic), Some("$queue")) if !topic.starts_with("$queue/") => {
+            Some(format!("$queue/{topic}"))
+        }
+        (Some(topic), Some(group)) if !topic.starts_with('$') => {
+            Some(format!("$share/{group}/{topic}"))
+        }
+        (topic, _) => topic,
+    };
+    let filter = SubscriptionFilter {
+        client_id: clientid,
+        filter: topic,
+        matches: match_topic,
+        links,
+        qos,
+        group: share_group,
+        ..SubscriptionFilter::default()
+    };
+    let fetch = async |cursor: Option<String>, limit: usize| {
+        let after = paging::decode::<2>(cursor.as_deref())?.map(|[id, filter]| (id, filter));
+        let question = Question::Subscriptions(SubscriptionFilter {
+            after,
+            limit: limit + 1,
+            ..filter.clone()
+        });
+        let (rows, unreachable) =
+            gather::<Vec<Subscription>>(&*shared.node, &question, node.as_deref()).await;
+        let mut data: Vec<Subscription> = rows.into_iter().flat_map(|(_, rows)| rows).collect();
+        data.sort_by(|a, b| (&a.clientid, &a.topic).cmp(&(&b.clientid, &b.topic)));
+        Ok(page(data, limit, unreachable, |last| paging::encode(&[&last.clientid, &last.topic])))
+    };
+    let mut page = Paging::of(&paging)?.walk(fetch).await?;
+    if filter == SubscriptionFilter::default() && node.is_none() {
+        count(&shared, &mut page, "subscriptions").await;
+    }
+    Ok(HttpResponse::Ok().json(page))
 }
 
 /// As this node has them.
 async fn routes(
     shared: web::Data<Shared>,
     query: web::Query<RoutesQuery>,
+    paging: web::Query<PageQuery>,
 ) -> ApiResult<HttpResponse> {
-    let limit = limit_of(query.limit)?;
-    let after = paging::decode::<1>(query.cursor.as_deref())?.map(|[after]| after);
-    let node = shared.node.clone();
-    // All filters are looked at: beside the HTTP workers.
-    let look = move || first_routes(&RouteTable::of(&*node), &query, after.as_deref(), limit + 1);
-    let found = web::block(look).await;
-    let found = found.map_err(|_| ApiError::internal("The routes cannot be read"))?;
-    let page = page(found, limit, Vec::new(), |last| paging::encode(&[&last.topic]));
-    Ok(HttpResponse::Ok().json(page))
+    let fetch = async |cursor: Option<String>, limit: usize| {
+        let after = paging::decode::<1>(cursor.as_deref())?.map(|[after]| after);
+        let (node, query) = (shared.node.clone(), query.0.clone());
+        // All filters are looked at: beside the HTTP workers.
+        let found = web::block(move || {
+            first_routes(&RouteTable::of(&*node), &query, after.as_deref(), limit + 1)
+        })
+        .await;
+        let found = found.map_err(|_| ApiError::internal("The routes cannot be read"))?;
+        Ok(page(found, limit, Vec::new(), |last| paging::encode(&[&last.topic])))
+    };
+    Ok(HttpResponse::Ok().json(Paging::of(&paging)?.walk(fetch).await?))
 }
 
 /// At most `limit` routes after `after`, by filter.

@@ -7,6 +7,7 @@ pub(crate) mod clients;
 pub(crate) mod console;
 #[cfg(feature = "testing")]
 pub(crate) mod debug;
+pub(crate) mod emqx;
 pub(crate) mod health;
 pub(crate) mod history;
 pub(crate) mod joining;

@@ -91,6 +91,14 @@ fn cluster(text: &mut Text, shared: &Shared) {
     };
     let build = [("version", env!("CARGO_PKG_VERSION")), ("commit", shared.node.commit())];
     text.add(Kind::Gauge, "build_info", "The build; always 1.", &build, 1.0);
+    let help = "The cluster of this node, to group its other series by; always 1.";
+    text.add(
+        Kind::Gauge,
+        "cluster_info",
+        help,
+        &[("cluster_name", &shared.node.cluster_name())],
+        1.0,
+    );
     let up = shared.started.elapsed().as_secs_f64();
     gauge(text, "uptime_seconds", "Since the API of this node started.", up);
     let ahead = spanmq_mqtt::ahead_of_wall_ms() as f64 / 1_000.0;

@@ -109,7 +109,10 @@ async fn of_link(
     (found, next)
 }
 
-fn view(retained: &spanmq_state::RetainedMessage, whole: bool) -> Option<RetainedMessage> {
+pub(super) fn view(
+    retained: &spanmq_state::RetainedMessage,
+    whole: bool,
+) -> Option<RetainedMessage> {
     let (bytes, now) = (&retained.message.0, Instant::now());
     let message = spanmq_session::codec::decode_message(bytes, now, Duration::ZERO).ok()?;
     Some(RetainedMessage {
@@ -129,7 +132,7 @@ fn view(retained: &spanmq_state::RetainedMessage, whole: bool) -> Option<Retaine
     })
 }
 
-async fn retained_one(
+pub(super) async fn retained_one(
     shared: web::Data<Shared>,
     topic: web::Path<String>,
 ) -> ApiResult<HttpResponse> {
@@ -142,7 +145,10 @@ fn no_message(topic: &str) -> ApiError {
     ApiError::not_found(format!("No retained message: {topic}"))
 }
 
-async fn forget(shared: web::Data<Shared>, topic: web::Path<String>) -> ApiResult<HttpResponse> {
+pub(super) async fn forget(
+    shared: web::Data<Shared>,
+    topic: web::Path<String>,
+) -> ApiResult<HttpResponse> {
     let command = RetainedCommand::Clear { topic: topic.as_str().into() };
     let applied = shared.node.propose(vec![Command::Retained(command)]).await?;
     match applied.replies.into_iter().next() {

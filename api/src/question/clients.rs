@@ -1,11 +1,13 @@
 //! Clients and subscriptions of one node, in the order of their pages.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
-use spanmq_api_model::{Client, ClientSort, DeniedAction, Subscription};
+use spanmq_api_model::{Client, ClientSort, DeniedAction, NewSubscription, Subscription};
 use spanmq_mqtt::query::{
     self, ClientInfo, ClientQuery, Congestion, Ranking, SubscriptionInfo, SubscriptionQuery,
 };
-use spanmq_session::ProtocolVersion;
+use spanmq_session::{ProtocolVersion, QoS, RetainHandling, SubscriptionOptions};
 
 use crate::ports::Node;
 use crate::time::rfc3339_ms;
@@ -25,7 +27,42 @@ pub(crate) struct ClientFilter {
     pub(crate) congested: Option<bool>,
     /// Version 0.2.0 ignores this and what follows.
     pub(crate) sort: Option<ClientSort>,
+    pub(crate) more: Option<MoreConditions>,
 }
+
+/// Conditions that the broker's own query does not have.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MoreConditions {
+    /// Empty: any.
+    pub(crate) client_ids: Vec<String>,
+    pub(crate) usernames: Vec<String>,
+    pub(crate) address: Option<IpAddr>,
+    pub(crate) version: Option<u8>,
+    pub(crate) clean_start: Option<bool>,
+    pub(crate) connected_from_ms: Option<u64>,
+    pub(crate) connected_until_ms: Option<u64>,
+}
+
+impl MoreConditions {
+    fn hold_for(&self, info: &ClientInfo) -> bool {
+        let is_among = |all: &[String], name: Option<&str>| {
+            all.is_empty() || all.iter().any(|it| Some(&**it) == name)
+        };
+        let connected = |holds: &dyn Fn(u64) -> bool| info.connected_at_ms.is_some_and(holds);
+        is_among(&self.client_ids, Some(&info.client_id))
+            && is_among(&self.usernames, info.username.as_deref())
+            && self
+                .address
+                .is_none_or(|it| info.peer.is_some_and(|peer| peer.ip().to_canonical() == it))
+            && self.version.is_none_or(|it| info.version.map(ProtocolVersion::level) == Some(it))
+            && self.clean_start.is_none_or(|it| info.clean_start == Some(it))
+            && self.connected_from_ms.is_none_or(|from| connected(&|at| at >= from))
+            && self.connected_until_ms.is_none_or(|until| connected(&|at| at <= until))
+    }
+}
+
+/// Rows that are read at a time where few of them may be wanted.
+const PORTION: usize = 10_000;
 
 /// Which subscriptions of a node: at most `limit` after `after`, by client id and filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,10 +74,13 @@ pub(crate) struct SubscriptionFilter {
     pub(crate) limit: usize,
     /// Version 0.1.0 ignores this.
     pub(crate) links: Option<bool>,
+    /// Version 0.2.0 ignores this and what follows.
+    pub(crate) qos: Option<u8>,
+    pub(crate) group: Option<String>,
 }
 
 pub(super) async fn local_clients(node: &dyn Node, filter: &ClientFilter) -> Vec<Client> {
-    let query = ClientQuery {
+    let mut query = ClientQuery {
         client_id: filter.client_id.as_deref().map(Into::into),
         like_client_id: filter.like_client_id.clone(),
         username: filter.username.as_deref().map(Into::into),
@@ -55,9 +95,22 @@ pub(super) async fn local_clients(node: &dyn Node, filter: &ClientFilter) -> Vec
             ClientSort::Reconnects => Ranking::Reconnects,
         }),
         after: filter.after.as_deref().map(Into::into),
-        limit: filter.limit,
+        limit: if filter.more.is_some() { PORTION } else { filter.limit },
     };
-    let mut found = node.broker().clients(query).await;
+    let mut found = Vec::new();
+    loop {
+        let rows = node.broker().clients(query.clone()).await;
+        let goes_on = filter.more.is_some() && filter.sort.is_none() && rows.len() == PORTION;
+        query.after = rows.last().map(|last| last.client_id.clone());
+        found.extend(
+            rows.into_iter()
+                .filter(|info| filter.more.as_ref().is_none_or(|more| more.hold_for(info))),
+        );
+        if !goes_on || found.len() >= filter.limit {
+            break;
+        }
+    }
+    found.truncate(filter.limit);
     if filter.client_id.is_none() {
         found.iter_mut().for_each(|info| info.denied.clear());
     }
@@ -76,6 +129,7 @@ fn client(node: &dyn Node, info: ClientInfo) -> Client {
         listener: info.listener.map(|name| name.to_string()),
         proto_ver: info.version.map(ProtocolVersion::level),
         connected_at: info.connected_at_ms.map(rfc3339_ms),
+        clean_start: info.clean_start,
         keepalive: info.keep_alive_s,
         expiry_interval: (info.session_expiry_s != u32::MAX).then_some(info.session_expiry_s),
         subscriptions_cnt: info.subscriptions,
@@ -112,7 +166,8 @@ pub(super) async fn local_subscriptions(
     node: &dyn Node,
     filter: &SubscriptionFilter,
 ) -> Vec<Subscription> {
-    let query = SubscriptionQuery {
+    let has_more = filter.qos.is_some() || filter.group.is_some();
+    let mut query = SubscriptionQuery {
         links: filter.links,
         client_id: filter.client_id.as_deref().map(Into::into),
         filter: filter.filter.as_deref().map(Into::into),
@@ -121,10 +176,47 @@ pub(super) async fn local_subscriptions(
             .after
             .as_ref()
             .map(|(id, filter)| (id.as_str().into(), filter.as_str().into())),
-        limit: filter.limit,
+        limit: if has_more { PORTION } else { filter.limit },
     };
-    let found = node.broker().subscriptions(query).await;
+    let is_wanted = |info: &SubscriptionInfo| {
+        filter.qos.is_none_or(|qos| qos == info.qos)
+            && filter.group.as_deref().is_none_or(|it| group_of(&info.filter) == Some(it))
+    };
+    let mut found = Vec::new();
+    loop {
+        let rows = node.broker().subscriptions(query.clone()).await;
+        let goes_on = has_more && rows.len() == PORTION;
+        query.after = rows.last().map(|last| (last.client_id.clone(), last.filter.as_str().into()));
+        found.extend(rows.into_iter().filter(is_wanted));
+        if !goes_on || found.len() >= filter.limit {
+            break;
+        }
+    }
+    found.truncate(filter.limit);
     found.into_iter().map(|info| subscription(node, info)).collect()
+}
+
+fn group_of(filter: &str) -> Option<&str> {
+    match filter.split_once('/')? {
+        ("$share", rest) => rest.split('/').next(),
+        (first, _) => (first == "$queue").then_some(first),
+    }
+}
+
+/// The code of a SUBACK; `None` if the session is not on this node.
+pub(super) async fn subscribe(
+    node: &dyn Node,
+    client_id: &str,
+    new: &NewSubscription,
+) -> Option<u8> {
+    let options = SubscriptionOptions {
+        qos: QoS::from_u8(new.qos)?,
+        no_local: new.nl == 1,
+        retain_as_published: new.rap == 1,
+        retain_handling: RetainHandling::from_u8(new.rh)?,
+        id: None,
+    };
+    node.broker().subscribe_client(client_id, new.topic.clone(), options).await
 }
 
 fn subscription(node: &dyn Node, info: SubscriptionInfo) -> Subscription {

@@ -66,6 +66,12 @@ pub(crate) enum Question {
     UpdateBans(Option<String>),
     /// Its MQTT listeners.
     Listeners,
+    /// Subscribe a client.
+    Subscribe(String, spanmq_api_model::NewSubscription),
+    /// Unsubscribe a client from a filter.
+    Unsubscribe(String, String),
+    /// Disconnect clients, and end their sessions.
+    KickAll(Vec<String>),
 }
 
 /// What a node says about itself.
@@ -215,6 +221,20 @@ async fn local(node: &dyn Node, question: &Question) -> Reply {
         }
         Question::Certificates => Reply::rows(&node.certificates().await),
         Question::Listeners => Reply::rows(&listeners::local(node)),
+        Question::Subscribe(client_id, new) => {
+            Reply::rows(&clients::subscribe(node, client_id, new).await)
+        }
+        Question::Unsubscribe(client_id, filter) => {
+            Reply::rows(&node.broker().unsubscribe_client(client_id, filter.clone()).await)
+        }
+        Question::KickAll(ids) => {
+            let broker = node.broker();
+            Reply::Done(
+                join_all(ids.iter().map(|id| broker.kick(id.as_str().into(), true)))
+                    .await
+                    .contains(&true),
+            )
+        }
         Question::CatchUp => Reply::Done(node.barrier().await.is_ok()),
         Question::UpdateBans(name) => {
             let is_current = node.barrier().await.is_ok();

@@ -3,7 +3,7 @@
 use actix_web::HttpResponse;
 
 use crate::handlers::{
-    about, access, bans, clients, console, health, history, joining, links, listeners, live,
+    about, access, bans, clients, console, emqx, health, history, joining, links, listeners, live,
     maintenance, messages, metrics, nodes, operations, prometheus, retained, sites,
 };
 use crate::table::{Table, op};
@@ -17,6 +17,7 @@ pub(crate) fn table() -> Table {
     maintenance::endpoints(&mut table);
     links::endpoints(&mut table);
     sites::endpoints(&mut table);
+    emqx::endpoints(&mut table);
     clients::endpoints(&mut table);
     listeners::endpoints(&mut table);
     bans::endpoints(&mut table);

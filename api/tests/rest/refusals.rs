@@ -157,7 +157,7 @@ fn unknown_fields_are_refused_by_name_on_every_endpoint() {
     key.post("/cluster/links", &link).expect(201);
     for (method, path, operation) in operations() {
         let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
-        if schema.is_null() {
+        if schema.is_null() || schema["items"]["$ref"] == "#/components/schemas/String" {
             continue;
         }
         let body = match schema["type"] == "array" {

@@ -64,7 +64,7 @@ impl Authority {
             file("ca.pem")
         );
         let options = NodeOptions { config: Some(config), ..NodeOptions::default() };
-        Cluster::start_with(name_from, 1, &options)
+        Cluster::start_with("certificates", 1, &options)
     }
 
     fn dial(&self, address: SocketAddr, name: &str) -> anyhow::Result<Stream> {
@@ -129,7 +129,11 @@ fn subscribe(stream: &mut Stream) -> anyhow::Result<u8> {
 #[test]
 fn a_certificate_can_be_the_user_name() -> anyhow::Result<()> {
     let authority = Authority::new()?;
-    for (from, name) in [("cn", "sensor-7"), ("dn", "O=Works, CN=sensor-7")] {
+    for (from, name) in [
+        ("cn", "sensor-7"),
+        ("dn", "O=Works, CN=sensor-7"),
+        ("dn, mqtt.cert_subject_format = mosquitto", "CN=sensor-7,O=Works"),
+    ] {
         let dir = tempfile::tempdir()?;
         let cluster = authority.node(dir.path(), from, name)?;
         let node = &cluster.nodes[0];

@@ -5,6 +5,7 @@ mod access;
 mod client_certificates;
 mod limits;
 mod logins;
+mod mountpoints;
 mod noisy_clients;
 mod rest_login;
 mod stores;

@@ -301,6 +301,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The invitation was issued by another cluster than the one at this address.", "Check the address. If the hub was rebuilt, restore its backup or invite this site again."],
     zh: ["该邀请不是由此地址上的集群签发的。", "请检查地址。若中心已重建，请恢复其备份或重新邀请本站点。"],
   },
+  topic_has_comma: {
+    en: ["A topic filter contains a comma, and counts as one filter.", "If several filters were meant, enter each on its own."],
+    zh: ["某个主题过滤器含有逗号，将被视为一个过滤器。", "若本意是多个过滤器，请分别填写。"],
+  },
   topics_overlap: {
     en: ["Two topic filters overlap, so the remote may send a message twice.", "Use filters that do not overlap."],
     zh: ["两个主题过滤器互相重叠，远程可能重复发送同一条消息。", "请改用互不重叠的过滤器。"],

@@ -7,6 +7,8 @@ use spanmq_state::SecretText;
 use crate::{BadTerms, Identity, Terms, digest};
 
 const PREFIX: &str = "spanmq-link-";
+/// Places of the prefix that are tried in one text.
+const MENTIONS_MAX: usize = 16;
 const VERSION: &str = "1.";
 /// Far below what an argument or an environment variable can hold.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -78,20 +80,31 @@ impl Invitation {
         format!("{PREFIX}{VERSION}{body}.{}", digest(&body))
     }
 
-    /// Ignores the line breaks and quotes that mail and environment files add.
+    /// Finds the token in a text, whatever mail, chat or a shell has put around it or between its lines.
     ///
     /// # Errors
     /// [`BadToken`].
     pub fn parse(text: &str) -> Result<Self, BadToken> {
-        let text = text.replace(|one: char| one.is_whitespace() || "\"'\u{feff}".contains(one), "");
-        if text.starts_with("spanmq-join-") {
-            return Err(BadToken::JoinToken);
+        let text: String = text
+            .chars()
+            .filter(|one| one.is_ascii_alphanumeric() || "-_.".contains(*one))
+            .collect();
+        let mut why =
+            if text.contains("spanmq-join-") { BadToken::JoinToken } else { BadToken::Prefix };
+        for (at, _) in text.match_indices(PREFIX).take(MENTIONS_MAX) {
+            match Self::at_start_of(&text[at + PREFIX.len()..]) {
+                Ok(invitation) => return Ok(invitation),
+                Err(bad) => why = bad,
+            }
         }
-        let rest = text.strip_prefix(PREFIX).ok_or(BadToken::Prefix)?;
-        let other = if rest.contains('.') { BadToken::Version } else { BadToken::Damaged };
-        let parts = rest.strip_prefix(VERSION).ok_or(other)?.split_once('.');
+        Err(why)
+    }
+
+    fn at_start_of(text: &str) -> Result<Self, BadToken> {
+        let other = if text.contains('.') { BadToken::Version } else { BadToken::Damaged };
+        let parts = text.strip_prefix(VERSION).ok_or(other)?.split_once('.');
         parts
-            .filter(|(body, checksum)| text.len() <= TOKEN_BYTES_MAX && digest(body) == *checksum)
+            .filter(|(body, rest)| body.len() <= TOKEN_BYTES_MAX && rest.starts_with(&digest(body)))
             .and_then(|(body, _)| BASE64_URL_SAFE_NO_PAD.decode(body).ok())
             .and_then(|json| serde_json::from_slice(&json).ok())
             .ok_or(BadToken::Damaged)

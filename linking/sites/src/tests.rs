@@ -44,6 +44,21 @@ fn a_wrong_secret_does_not_reveal_whether_the_site_exists() {
 }
 
 #[test]
+fn a_token_is_found_in_what_people_paste() {
+    let token = invitation(0).reveal();
+    let (head, tail) = token.split_at(70);
+    for text in [
+        format!("Ann wrote:\n> > {head}\n> > {tail}\n>\n> -- \n> Ann. Tel. 0815"),
+        format!("```\n{token}\n```"),
+        format!("Use \u{201c}{token}\u{201d}."),
+        format!("{head}\u{200b}{tail}\u{200b}"),
+        format!("It begins with spanmq-link-1. Run: spanmq link accept '{token}'"),
+    ] {
+        assert_eq!(Invitation::parse(&text), Ok(invitation(0)), "{text}");
+    }
+}
+
+#[test]
 fn a_token_survives_mail_and_quotes_but_no_missing_character() {
     let token = invitation(0).reveal();
     let wrapped = format!("\u{feff}\"{}\r\n  {}\"\n", &token[..70], &token[70..]);

@@ -12,7 +12,7 @@ use crate::users::BadRecord;
     Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Display, EnumString,
 )]
 #[serde(rename_all = "lowercase")]
-#[strum(serialize_all = "snake_case")]
+#[strum(serialize_all = "snake_case", ascii_case_insensitive)]
 #[strum(parse_err_ty = UnknownRole, parse_err_fn = unknown_role)]
 pub enum Role {
     /// Everything.
@@ -188,6 +188,28 @@ pub fn parse_api_keys(text: &str) -> Result<Vec<ApiKeyLine>, ApiKeyError> {
         }
     }
     Ok(keys)
+}
+
+/// Warnings about lines that are valid, and probably not what their author meant. They show no content.
+pub fn api_key_doubts(text: &str) -> Vec<String> {
+    let doubt = |(number, line): (usize, &str)| {
+        let is_quote = |c: char| "\"'\u{2018}\u{2019}\u{201c}\u{201d}".contains(c);
+        let parts = || line.split(':').map(str::trim);
+        let advice = match () {
+            () if line.starts_with(COMMENT) => return None,
+            () if line.contains(" #") || line.contains("\t#") => {
+                "the text from # on is part of the secret; put a comment on a line of its own"
+            }
+            () if parts().any(|it| it.starts_with(is_quote))
+                && parts().any(|it| it.ends_with(is_quote)) =>
+            {
+                "the quotes are part of the key or the secret; remove them"
+            }
+            () => return None,
+        };
+        Some(format!("line {number}: {advice}"))
+    };
+    (1..).zip(text.lines().map(str::trim)).filter_map(doubt).collect()
 }
 
 fn parse_line(line: usize, content: &str) -> Result<ApiKeyLine, ApiKeyError> {

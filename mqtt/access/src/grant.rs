@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::acl::{Acl, BadClientAcl, Decision};
 use crate::client::{Action, ClientInfo};
 
+/// The attribute that holds when the rights end. The serde form cannot grow, and older nodes ignore this.
+const RIGHTS_END: &str = "\0rights_end_ms";
+
 /// The serde form travels with a connection that is relayed to another node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "Source", into = "Source")]
@@ -42,6 +45,29 @@ impl Grant {
     /// When the connection must be closed, in Unix milliseconds.
     pub fn expires_at_ms(&self) -> Option<u64> {
         self.source.expires_at_ms
+    }
+
+    /// The same, with a connection that stays when the grant expires, and loses its rights instead.
+    #[must_use]
+    pub fn ending_rights_only(mut self) -> Self {
+        let end = self.source.expires_at_ms.take();
+        self.source
+            .client_attrs
+            .extend(end.map(|at_ms| (RIGHTS_END.to_owned(), at_ms.to_string())));
+        self
+    }
+
+    /// What takes its place once its rights have ended.
+    pub fn without_rights(&self, now_ms: u64) -> Option<Self> {
+        self.source
+            .client_attrs
+            .get(RIGHTS_END)?
+            .parse()
+            .ok()
+            .filter(|end_ms: &u64| *end_ms <= now_ms)?;
+        let mut source = self.source.clone();
+        source.client_attrs.remove(RIGHTS_END);
+        Some(Self { source, acl: Acl::parse("expired token", "{deny, all}.").ok() })
     }
 
     pub fn client_attrs(&self) -> &BTreeMap<String, String> {

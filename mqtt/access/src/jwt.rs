@@ -88,12 +88,21 @@ impl<'a> Token<'a> {
     }
 }
 
+/// What a client loses when its token expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Expiry {
+    EndsConnection,
+    /// It can no longer publish or subscribe.
+    EndsRights,
+    EndsNothing,
+}
+
 /// What is required of the claims.
 pub struct ClaimRules {
     expected: Vec<(String, Template)>,
     acl_claim: String,
     leeway_ms: u64,
-    disconnect_after_expire: bool,
+    expiry: Expiry,
 }
 
 impl ClaimRules {
@@ -103,13 +112,13 @@ impl ClaimRules {
         expected: &[(String, String)],
         acl_claim: &str,
         leeway_ms: u64,
-        disconnect_after_expire: bool,
+        expiry: Expiry,
     ) -> Result<Self, UnknownPlaceholder> {
         let expected = expected.iter().map(|(name, value)| {
             Ok((name.clone(), Template::parse(value, Stage::Authentication)?))
         });
         let expected = expected.collect::<Result<_, _>>()?;
-        Ok(Self { expected, acl_claim: acl_claim.to_owned(), leeway_ms, disconnect_after_expire })
+        Ok(Self { expected, acl_claim: acl_claim.to_owned(), leeway_ms, expiry })
     }
 
     /// # Errors
@@ -144,11 +153,16 @@ impl ClaimRules {
                 return Err(BadToken::Claim(name.clone()));
             }
         }
-        let expires_at_ms = expires_at_ms.filter(|_| self.disconnect_after_expire);
+        let expires_at_ms = expires_at_ms.filter(|_| self.expiry != Expiry::EndsNothing);
+        let grant = Grant::new(&claims[&self.acl_claim], &claims["client_attrs"], expires_at_ms)?;
         Ok(Accepted {
             is_superuser: boolean(&claims["is_superuser"]).unwrap_or(false),
             subject: claims.get("sub").filter(|subject| !subject.is_null()).map(plain),
-            grant: Grant::new(&claims[&self.acl_claim], &claims["client_attrs"], expires_at_ms)?,
+            grant: if self.expiry == Expiry::EndsRights {
+                grant.ending_rights_only()
+            } else {
+                grant
+            },
         })
     }
 }

@@ -25,7 +25,8 @@ mod verified;
 
 pub use acl::{Acl, AclError, BadClientAcl, Cause, Decision, Permission, Place, is_reserved};
 pub use api_key::{
-    ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole, parse_api_keys,
+    ApiKey, ApiKeyError, ApiKeyLine, ApiSecretHash, COMMENT, Role, UnknownRole, api_key_doubts,
+    parse_api_keys,
 };
 pub use bans::{BadBan, Ban, BanKind, BanList, PATTERN_BANS_MAX};
 pub use check_queue::{Asker, CheckQueue, Joined, Ticket, Who};
@@ -38,6 +39,6 @@ pub use throttle::Throttle;
 pub use users::{
     BadHash, BadRecord, DigestName, HashScheme, ImportError, ImportKind, ImportedUser, MacName,
     PasswordHash, SaltPosition, Scratch, User, UserIdType, UserStore, import_csv, import_json,
-    import_mosquitto,
+    import_mosquitto, user_file_doubt,
 };
 pub use verified::Verified;

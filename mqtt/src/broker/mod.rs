@@ -11,6 +11,7 @@ mod presence;
 mod relay;
 mod runtime;
 pub(crate) mod standby;
+mod subscribing;
 pub(crate) mod sys;
 
 use std::net::SocketAddr;

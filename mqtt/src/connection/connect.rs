@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ntex_io::{Io, Sealed};
-use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
+use spanmq_session::reason::SERVER_UNAVAILABLE;
 use spanmq_session::{ConnectTerms, SessionExpiry, Will};
 use spanmq_state::Epoch;
 use spanmq_state::command::Subscription;
-use spanmq_topic::{TopicName, check_limits};
 use tokio::time::timeout;
 
 use super::fetch::{Fetched, obtain};
@@ -16,12 +15,12 @@ use super::left::is_abandoned;
 use super::login::identify;
 use super::refusal::Refusal;
 use super::relay;
-use crate::codec::{self, ConnAck, Connect, Encoder};
+use super::will::admit_will;
+use crate::codec::{ConnAck, Connect, Encoder};
 use crate::net::listener::Permit;
 use crate::net::transport::Opened;
-use crate::ports::{Action, Client, LinkOffer, Pipe, Refused, UNCLAIMED};
+use crate::ports::{Client, LinkOffer, Pipe, UNCLAIMED};
 use crate::worker::barrier::Barrier;
-use crate::worker::bridge::is_notice;
 use crate::worker::clients::Claim;
 use crate::worker::close_reason::{Close, USE_ANOTHER_SERVER};
 use crate::worker::directory::claim_session;
@@ -38,7 +37,6 @@ const SILENCE_FLOOR: Duration = Duration::from_secs(2);
 
 const SERVER_BUSY: u8 = 0x89;
 const BAD_AUTH_METHOD: u8 = 0x8C;
-const TOPIC_INVALID: u8 = 0x90;
 
 /// Where a client that may connect is served.
 pub(crate) enum Destination {
@@ -80,10 +78,10 @@ impl Admitted {
         let Opened { io, socket, plain, mut permit, listener, via, .. } = opened;
         permit.iter_mut().for_each(Permit::authenticated);
         let (parts, is_relayed, number) = (self.attach, via.is_some(), shared.next_connection());
-        let client = parts.client.clone();
+        let (client, lane) = (parts.client.clone(), lane_of(&parts.client.client_id));
         let conn = ConnStart {
             number,
-            lane: lane_of(&parts.client.client_id),
+            lane,
             output: Output::new(io.get_ref(), plain),
             socket,
             encoder: parts.encoder,
@@ -91,6 +89,7 @@ impl Admitted {
             listener,
             via,
             publisher: client.publisher(),
+            mountpoint: client.mountpoint().into(),
             keep_alive_s: parts.keep_alive_s,
             silence_max: parts.silence_max,
             permit,
@@ -104,10 +103,9 @@ impl Admitted {
             Fetched::Moved(mut arrival) => {
                 (arrival.export.take(), arrival.take().map(|key| (key, arrival.take_seen())))
             }
+            // On this very worker: no await between leaving the old place and taking the new.
             Fetched::Here => {
-                let keep = parts.connack.session_present;
-                // On this very worker: no await between leaving the old place and taking the new.
-                (worker.give_up(&parts.client.client_id, keep), None)
+                (worker.give_up(&client.client_id, parts.connack.session_present), None)
             }
         };
         let came_from_elsewhere = moved.is_some();
@@ -289,59 +287,6 @@ fn assign_client_id(known: Option<&Client>) -> String {
         return known.client_id.to_string();
     }
     format!("auto-{:032x}", rand::random::<u128>())
-}
-
-/// The will as it is kept. A connection goes without one that is only a notice of a bridge, if that is
-/// not allowed.
-async fn admit_will(
-    shared: &Shared,
-    client: &Client,
-    will: Option<&codec::Will>,
-) -> Result<Option<Will>, Refusal> {
-    let Some(will) = will else { return Ok(None) };
-    match check_will(shared, client, will).await {
-        Err(Refusal { why, .. }) if is_notice(&will.topic) => {
-            if let Some(suppressed) = shared.log_limit.allow() {
-                let (client_id, username) = (&client.client_id, &client.username);
-                tracing::warn!(?client_id, ?username, %why, suppressed, "a bridge has no will");
-            }
-            Ok(None)
-        }
-        checked => checked.map(Some),
-    }
-}
-
-/// A will is authorised at CONNECT, and again when it is published (A6).
-async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Result<Will, Refusal> {
-    check_limits(&will.topic, &shared.topic_limits).map_err(|_| TOPIC_INVALID)?;
-    let topic = TopicName::new(will.topic.as_str()).map_err(|_| TOPIC_INVALID)?;
-    shared.config.rules.check_message(will.qos, will.retain)?;
-    let action = Action::Publish { qos: will.qos, retain: will.retain };
-    let authorize = &shared.ports.authorize;
-    // Links speak with PUBLISH only: a will under `$LINK/` or `$SYS/` is never right (A4).
-    let is_own = topic.starts_with('$') && !is_notice(&topic);
-    let refusal = match is_own {
-        true => Some(Refused { why: "a will may not begin with $".into(), is_failure: false }),
-        false if authorize.allows(client, action, &topic) => None,
-        false => authorize.ask(client, action, &topic).await.refusal,
-    };
-    if let Some(Refused { why, is_failure }) = refusal {
-        let why = format!("it may not publish its will to {:?}: {why}", topic.as_str());
-        return Err(Refusal::new(
-            if is_failure { SERVER_UNAVAILABLE } else { NOT_AUTHORIZED },
-            why,
-        ));
-    }
-    let mut will = Will {
-        topic,
-        payload: will.payload.clone(),
-        qos: will.qos,
-        retain: will.retain,
-        properties: will.properties.clone(),
-        delay_s: will.delay_secs,
-    };
-    shared.config.rules.limit_life(&mut will.properties);
-    if will.fits(&shared.limits) { Ok(will) } else { Err(QUOTA_EXCEEDED.into()) }
 }
 
 fn terms(connect: &Connect, shared: &Shared) -> ConnectTerms {

@@ -27,6 +27,25 @@ pub(super) async fn identify(
     }
 }
 
+/// The principal with the mountpoint that `template` gives this client.
+fn mount(
+    shared: &Shared,
+    template: &str,
+    login: Arc<str>,
+    client_id: &str,
+    username: Option<&str>,
+) -> Result<Arc<str>, Refusal> {
+    if !template.is_empty() && !shared.ports.authenticate.knows_mountpoints() {
+        let why = "its listener has a mountpoint, which needs all members upgraded";
+        return Err(Refusal::new(SERVER_UNAVAILABLE, why.to_owned()));
+    }
+    crate::mountpoint::principal(login, template, client_id, username).map_err(|why| Refusal {
+        code: NOT_AUTHORIZED,
+        why: why.into(),
+        told: Some(why),
+    })
+}
+
 async fn authenticate(
     shared: &Shared,
     opened: &Opened,
@@ -68,6 +87,7 @@ async fn authenticate(
             (principal, is_superuser, username, Some(grant))
         }
     };
+    let principal = mount(shared, &config.mountpoint, principal, &client_id, username.as_deref())?;
     Ok(Client {
         client_id,
         username,

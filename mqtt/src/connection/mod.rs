@@ -8,6 +8,7 @@ mod login;
 mod refusal;
 pub(crate) mod relay;
 mod storm;
+mod will;
 
 use std::future::poll_fn;
 use std::io;

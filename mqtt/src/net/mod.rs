@@ -11,6 +11,7 @@ pub(crate) mod progress;
 mod proxy;
 pub(crate) mod revocation;
 pub(crate) mod socket;
+pub(crate) mod subject;
 pub(crate) mod tls;
 pub(crate) mod transport;
 pub(crate) mod wrong_protocol;

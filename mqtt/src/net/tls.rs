@@ -4,13 +4,8 @@
 use std::io;
 use std::sync::Arc;
 
-use ntex_io::{Filter, Io, Layer};
-use rustls::{
-    AlertDescription, CertificateError, Error, ServerConfig, ServerConnection,
-    SupportedProtocolVersion,
-};
-use spanmq_tls::{BadFile, ClientTrust, RevocationList, Revocations, Source, TlsFilter};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use rustls::{AlertDescription, CertificateError, Error, ServerConfig, SupportedProtocolVersion};
+use spanmq_tls::{BadFile, ClientTrust, RevocationList, Revocations, Source};
 
 use super::certificate::ServerCertificate;
 use super::revocation::Revocation;
@@ -157,60 +152,4 @@ pub(crate) fn why(error: &io::Error) -> Option<String> {
         _ => return Some(error.to_string()),
     };
     Some(text.to_owned())
-}
-
-/// Who a verified client certificate is about.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Subject {
-    /// The last common name, which is the most specific one.
-    pub(crate) common_name: Option<Arc<str>>,
-    /// The whole subject, such as `C=DE, O=Works, CN=sensor-7`.
-    pub(crate) distinguished_name: Arc<str>,
-}
-
-/// The subject of the client's certificate, if it showed one.
-pub(crate) fn subject<F: Filter>(
-    io: &Io<Layer<TlsFilter<ServerConnection>, F>>,
-) -> Option<Subject> {
-    subject_of(io.filter().peer_certificates().first()?)
-}
-
-/// The certificate was verified before; still, anything unexpected just means "no name".
-fn subject_of(der: &[u8]) -> Option<Subject> {
-    let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    let name = certificate.subject();
-    let usable = |text: &&str| !text.is_empty() && !text.contains('\0');
-    let common_name = name.iter_common_name().filter_map(|part| part.as_str().ok()).last();
-    Some(Subject {
-        common_name: common_name.filter(usable).map(Arc::from),
-        distinguished_name: name.to_string().into(),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_subject_is_found_in_a_certificate() {
-        let mut params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(rcgen::DnType::OrganizationName, "SpanMQ");
-        params.distinguished_name.push(rcgen::DnType::CommonName, "sensor-7");
-        let key = rcgen::KeyPair::generate().unwrap();
-        let certificate = params.self_signed(&key).unwrap();
-        let subject = subject_of(certificate.der()).unwrap();
-        assert_eq!(subject.common_name.as_deref(), Some("sensor-7"));
-        assert_eq!(&*subject.distinguished_name, "O=SpanMQ, CN=sensor-7");
-    }
-
-    #[test]
-    fn a_certificate_that_is_cut_has_no_name() {
-        let key = rcgen::KeyPair::generate().unwrap();
-        let params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
-        let certificate = params.self_signed(&key).unwrap();
-        for len in 0..certificate.der().len() {
-            assert_eq!(subject_of(&certificate.der()[..len]), None, "{len} bytes");
-        }
-    }
 }

@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use super::listener::{Accepted, ListenerState, Permit};
 use super::plain::PlainSocket;
 use super::socket::SocketState;
-use super::tls::{self, Subject};
+use super::subject::{Subject, subject};
+use super::tls;
 use super::{proxy, socket, ws};
 use crate::config::{TlsConfig, Transport};
 use crate::metrics::Metrics;
@@ -53,12 +54,12 @@ pub(crate) async fn open(accepted: Accepted) -> io::Result<Opened> {
         Transport::Ws(config) => (ws::accept(io, config).await?.seal(), None),
         Transport::Tls(tls) => {
             let io = tls_handshake(io, &listener, tls, metrics).await?;
-            let subject = tls::subject(&io);
+            let subject = subject(&io, listener.config.subject_format);
             (io.seal(), subject)
         }
         Transport::Wss(tls, config) => {
             let io = tls_handshake(io, &listener, tls, metrics).await?;
-            let subject = tls::subject(&io);
+            let subject = subject(&io, listener.config.subject_format);
             (ws::accept(io, config).await?.seal(), subject)
         }
     };

@@ -83,6 +83,11 @@ pub trait Authenticate: Send + Sync + 'static {
     /// Decides one CONNECT. The answer is no longer awaited once the client has left.
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated>;
 
+    /// Whether every node that may serve a client would keep it below its mountpoint.
+    fn knows_mountpoints(&self) -> bool {
+        true
+    }
+
     /// Whether a client has been banned since it was authenticated.
     fn is_banned(&self, _client: &Client) -> bool {
         false
@@ -116,7 +121,7 @@ pub struct Client {
     pub zone: Arc<str>,
     /// What it speaks.
     pub version: ProtocolVersion,
-    /// Owner of its session.
+    /// Owner of its session, with its [mountpoint](crate::mountpoint).
     pub principal: Arc<str>,
     /// Exempt from the ACL; the built-in denials hold all the same.
     pub is_superuser: bool,
@@ -129,6 +134,12 @@ pub struct Client {
 }
 
 impl Client {
+    /// Empty if it has none.
+    #[must_use]
+    pub fn mountpoint(&self) -> &str {
+        crate::mountpoint::split(&self.principal).1
+    }
+
     /// What its messages say about it.
     pub(crate) fn publisher(&self) -> Publisher {
         Publisher { username: self.username.clone(), peer: self.peer, version: self.version }

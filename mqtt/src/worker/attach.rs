@@ -74,6 +74,9 @@ impl Worker {
 
     /// Follows [`Self::attach`]. A new token or HTTP response may grant less than the last one did.
     pub(crate) fn welcome(&mut self, key: SlotKey, clean_start: bool) {
+        if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
+            conn.clean_start = clean_start;
+        }
         if self.slots.get(key).is_some_and(|slot| slot.client.grant.is_some()) {
             self.recheck_session(key);
         }

@@ -259,7 +259,7 @@ impl Worker {
             match packet {
                 Outgoing::Publish(publish) => {
                     sent += 1;
-                    write_head(encoder, publish, properties, out);
+                    write_head(encoder, &conn.mountpoint, publish, properties, out);
                     let payload = &publish.message.payload;
                     if payload.len() < UNCOPIED_FROM {
                         out.extend_from_slice(payload);
@@ -296,6 +296,7 @@ impl Worker {
 /// A PUBLISH up to its payload.
 fn write_head(
     encoder: Encoder,
+    mountpoint: &str,
     publish: &OutgoingPublish,
     properties: &mut Vec<u8>,
     out: &mut Vec<u8>,
@@ -307,7 +308,10 @@ fn write_head(
     }
     let topic = match publish.alias {
         AliasUse::Known(_) => "",
-        AliasUse::None | AliasUse::Set(_) => message.topic.as_str(),
+        AliasUse::None | AliasUse::Set(_) if mountpoint.is_empty() => message.topic.as_str(),
+        AliasUse::None | AliasUse::Set(_) => {
+            crate::mountpoint::unmounted(mountpoint, &message.topic)
+        }
     };
     let packet = PublishOut {
         dup: publish.dup,

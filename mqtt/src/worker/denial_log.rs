@@ -50,6 +50,30 @@ impl Worker {
         );
     }
 
+    /// Warns once per connection of a prefix that means something else in EMQX.
+    #[cold]
+    pub(super) fn log_emqx_prefix(&mut self, key: SlotKey, topic: &str) -> Option<()> {
+        let (prefix, meaning) = match topic.split_once('/')? {
+            (prefix @ "$delayed", _) => {
+                (prefix, "is an ordinary topic here: the message is not published later")
+            }
+            (prefix @ "$exclusive", _) => {
+                (prefix, "is a plain subscription here: other clients can subscribe too")
+            }
+            (prefix @ "$queue", rest) if rest.contains('/') => (
+                prefix,
+                "is a shared subscription to all that follows, as in EMQX 5, and no named queue of EMQX 6",
+            ),
+            _ => return None,
+        };
+        let slot = self.slots.get_mut(key)?;
+        let logged = &mut slot.conn.as_mut()?.logged_denials;
+        let suppressed = logged.is_due(true, prefix).then(|| self.shared.log_limit.allow())??;
+        logged.0.push((true, prefix.into()));
+        tracing::warn!(client_id = ?slot.client.client_id, ?topic, suppressed, "{prefix}/ {meaning}");
+        Some(())
+    }
+
     /// A will was allowed when its client came, and is not any more.
     pub(super) fn log_denied_will(&self, client: &Client, action: Action, topic: &str) {
         let Some(suppressed) = self.shared.log_limit.allow() else { return };

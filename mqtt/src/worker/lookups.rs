@@ -9,7 +9,6 @@ use std::time::Duration;
 use ntex_io::{Io, Sealed};
 use spanmq_clock::Instant;
 use spanmq_session::QoS;
-use spanmq_topic::Subscription;
 
 use super::mail::SlotKey;
 use super::slot::{Question, Slot};
@@ -132,7 +131,7 @@ impl Worker {
             let qos = options.qos.min(self.shared.config.rules.qos_max);
             Some((
                 Action::Subscribe { qos },
-                Subscription::parse(text).ok()?.filter().as_str().into(),
+                self.filter_of(key, text).ok()?.filter().as_str().into(),
             ))
         });
         let filters_max = self.shared.limits.filters_per_subscribe_max as usize;

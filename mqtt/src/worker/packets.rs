@@ -21,6 +21,7 @@ use super::throttle::may_propose;
 use super::ticket::Owner;
 use crate::codec::{self, Encoder, Frame, Packet, PublishHead, PublishIn, Version, kind};
 use crate::config::DenyAction;
+use crate::mountpoint::mounted;
 use crate::ports::{Action, Outcome};
 
 impl Worker {
@@ -232,7 +233,11 @@ impl Worker {
         if is_last {
             conn.allowed = allowed.then_some(noted);
         }
-        if allowed { Ok(()) } else { slot.authorize(&**authorize, action, topic) }
+        let allowed = if allowed { Ok(()) } else { slot.authorize(&**authorize, action, topic) };
+        if topic.starts_with('$') {
+            self.log_emqx_prefix(key, topic);
+        }
+        allowed
     }
 
     /// Links speak as they must, whatever applications may do.
@@ -275,10 +280,16 @@ impl Worker {
         };
         let named = match &conn.last_topic {
             _ if packet.topic.is_empty() => None,
-            Some(last) if last.as_str() == packet.topic => Some(last.clone()),
+            Some(last)
+                if last.as_bytes().get(conn.mountpoint.len()..)
+                    == Some(packet.topic.as_bytes()) =>
+            {
+                Some(last.clone())
+            }
             _ => {
                 check_limits(packet.topic, &limits).map_err(|_| Close::topic("over a limit"))?;
-                let topic = TopicName::new(packet.topic).map_err(|_| Close::topic("invalid"))?;
+                let topic = mounted(&conn.mountpoint, packet.topic);
+                let topic = TopicName::new(&*topic).map_err(|_| Close::topic("invalid"))?;
                 (conn.last_topic, conn.allowed) = (Some(topic.clone()), None);
                 Some(topic)
             }

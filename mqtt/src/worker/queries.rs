@@ -221,6 +221,7 @@ fn info(slot: &Slot) -> ClientInfo {
         in_flight: slot.session.in_flight(),
         epoch: slot.session.meta().epoch,
         congestion: congestion(slot),
+        clean_start: slot.conn.as_ref().map(|conn| conn.clean_start),
         denied: slot.denied.newest_first(),
         activity: activity(slot),
     }

@@ -115,6 +115,7 @@ pub(crate) struct Conn {
     /// The node that the client is connected to, if that is another one.
     pub(crate) via: Option<Arc<str>>,
     pub(crate) publisher: Publisher,
+    pub(crate) mountpoint: Box<str>,
     pub(crate) keep_alive_s: u16,
     /// Silence after which the connection ends.
     pub(crate) silence_max: Duration,
@@ -135,6 +136,7 @@ pub(crate) struct Conn {
     /// Set while it is throttled. Dropping it wakes the connection's task.
     pub(super) resume: Option<tokio::sync::oneshot::Sender<()>>,
     pub(super) activity: Activity,
+    pub(super) clean_start: bool,
     /// Answers to QoS 1/2 publishes, in the order of the publishes [MQTT-4.6.0-2].
     pub(crate) answers: VecDeque<Answer>,
     /// The topic of the last PUBLISH: most clients repeat it.
@@ -185,6 +187,7 @@ pub(crate) struct ConnStart {
     pub(crate) listener: Arc<ListenerState>,
     pub(crate) via: Option<Arc<str>>,
     pub(crate) publisher: Publisher,
+    pub(crate) mountpoint: Box<str>,
     pub(crate) keep_alive_s: u16,
     pub(crate) silence_max: Duration,
     pub(crate) permit: Option<Permit>,
@@ -203,6 +206,8 @@ impl Conn {
             listener: start.listener,
             via: start.via,
             publisher: start.publisher,
+            mountpoint: start.mountpoint,
+            clean_start: false,
             keep_alive_s: start.keep_alive_s,
             silence_max: start.silence_max,
             last_seen: now,

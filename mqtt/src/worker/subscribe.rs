@@ -9,6 +9,7 @@ use spanmq_session::reason::{self, NOT_AUTHORIZED};
 use spanmq_state::Command;
 use spanmq_state::command::{SessionCommand, SubscriptionChange};
 use spanmq_topic::{Subscription, check_limits};
+use tokio::sync::oneshot;
 
 use super::Worker;
 use super::close_reason::Close;
@@ -40,11 +41,19 @@ fn meaning(code: u8) -> Option<&'static str> {
     })
 }
 
+/// Who is told the codes of a subscription.
+pub(super) enum Asker {
+    /// In a SUBACK with this packet ID.
+    Client(NonZeroU16),
+    Operator(oneshot::Sender<Vec<u8>>),
+}
+
 /// A SUBACK that waits for its routes.
 pub(super) struct PendingSuback {
     key: SlotKey,
+    /// 0 for a session without a connection.
     connection: u64,
-    id: NonZeroU16,
+    asker: Asker,
     codes: Vec<u8>,
     /// Route changes up to this batch must be visible.
     batch: u64,
@@ -58,21 +67,46 @@ pub(super) struct PendingSuback {
 impl Worker {
     pub(super) fn on_subscribe(&mut self, key: SlotKey, packet: &Subscribe) -> Result<(), Close> {
         let Some(connection) = self.connection_number(key) else { return Ok(()) };
+        self.subscribe(key, connection, Asker::Client(packet.id), &packet.filters)
+    }
+
+    /// Subscribes a session in its client's place.
+    pub(crate) fn subscribe_for(
+        &mut self,
+        key: SlotKey,
+        filter: (String, SubscriptionOptions),
+        tell: oneshot::Sender<Vec<u8>>,
+    ) {
+        self.begin();
+        let connection = self.connection_number(key).unwrap_or(0);
+        if self.slots.get(key).is_some_and(|slot| slot.frozen.is_none() && slot.buffer.is_none()) {
+            // An error drops `tell`, and is no reason to end the client's connection.
+            let _ = self.subscribe(key, connection, Asker::Operator(tell), &[filter]);
+        }
+    }
+
+    fn subscribe(
+        &mut self,
+        key: SlotKey,
+        connection: u64,
+        asker: Asker,
+        filters: &[(String, SubscriptionOptions)],
+    ) -> Result<(), Close> {
+        let speaks_3_1 = matches!(asker, Asker::Client(_)) && self.speaks_3_1(key);
         self.subscribes += 1;
         let mut pending = PendingSuback {
             key,
             connection,
-            id: packet.id,
-            codes: Vec::with_capacity(packet.filters.len()),
+            asker,
+            codes: Vec::with_capacity(filters.len()),
             batch: 0,
             added: Vec::new(),
             granted: SmallVec::new(),
             number: self.subscribes,
         };
-        let speaks_3_1 = self.speaks_3_1(key);
-        let too_many = packet.filters.len() > self.shared.limits.filters_per_subscribe_max as usize;
+        let too_many = filters.len() > self.shared.limits.filters_per_subscribe_max as usize;
         let mut stored = Vec::new();
-        for (text, options) in &packet.filters {
+        for (text, options) in filters {
             let code = if too_many {
                 reason::QUOTA_EXCEEDED
             } else {
@@ -104,6 +138,12 @@ impl Worker {
         Ok(())
     }
 
+    /// A filter of this client, below its mountpoint.
+    pub(super) fn filter_of(&self, key: SlotKey, text: &str) -> Result<Subscription, u8> {
+        let mountpoint = self.slots.get(key).map_or("", |slot| slot.client.mountpoint());
+        Subscription::parse(text).and_then(|it| it.prefixed(mountpoint)).map_err(|_| FILTER_INVALID)
+    }
+
     fn connection_number(&self, key: SlotKey) -> Option<u64> {
         Some(self.slots.get(key)?.conn.as_ref()?.number)
     }
@@ -120,7 +160,7 @@ impl Worker {
         // [MQTT-3.2.2-10]
         let qos = asked.qos.min(self.shared.config.rules.qos_max);
         let mut options = SubscriptionOptions { qos, ..asked };
-        let filter = match self.check_filter(key, text, options) {
+        let filter = match self.check_filter(key, text, options, &pending.asker) {
             Ok(filter) => filter,
             Err(code) => return Ok(code),
         };
@@ -164,8 +204,12 @@ impl Worker {
         key: SlotKey,
         text: &str,
         options: SubscriptionOptions,
+        asker: &Asker,
     ) -> Result<Subscription, u8> {
-        let filter = Subscription::parse(text).map_err(|_| FILTER_INVALID)?;
+        let filter = self.filter_of(key, text)?;
+        if text.starts_with('$') {
+            self.log_emqx_prefix(key, text);
+        }
         check_limits(filter.filter(), &self.shared.topic_limits)
             .map_err(|_| reason::QUOTA_EXCEEDED)?;
         self.shared.config.rules.check_filter(&filter)?;
@@ -176,7 +220,15 @@ impl Worker {
         // A member that may not receive its share would take it from the group.
         let may_join = matches!(filter, Subscription::Plain(_))
             || rules.may_receive(&slot.client, options.qos, filter.filter());
-        slot.authorize(rules, action, filter.filter())
+        let allowed = match asker {
+            Asker::Client(_) => slot.authorize(rules, action, filter.filter()),
+            // No service is asked. What the rules deny would end with their next change.
+            Asker::Operator(_) if rules.denies(&slot.client, action, filter.filter()) => {
+                Err(NOT_AUTHORIZED)
+            }
+            Asker::Operator(_) => Ok(()),
+        };
+        allowed
             .and(may_join.then_some(()).ok_or(NOT_AUTHORIZED))
             .inspect_err(|_| self.shared.metrics.subscribes_denied.inc())?;
         Ok(filter)
@@ -270,15 +322,17 @@ impl Worker {
     fn send_suback(&mut self, mut pending: PendingSuback, outcome: RouteOutcome) {
         let key = pending.key;
         let is_lost = outcome == RouteOutcome::Failed && self.take_back(&mut pending);
-        if self.connection_number(key) != Some(pending.connection) {
-            return;
-        }
-        if is_lost && self.speaks_3_1(key) {
+        match pending.asker {
+            Asker::Operator(tell) => drop(tell.send(pending.codes)),
+            Asker::Client(_) if self.connection_number(key) != Some(pending.connection) => return,
             // It would take any answer for a yes: it is to come again and ask again.
-            return self.refuse_v3(key, Outcome::Refused(NO_MAJORITY));
+            Asker::Client(_) if is_lost && self.speaks_3_1(key) => {
+                return self.refuse_v3(key, Outcome::Refused(NO_MAJORITY));
+            }
+            Asker::Client(id) => {
+                self.write(key, |encoder, out| encoder.suback(id, &pending.codes, out))
+            }
         }
-        let (id, codes) = (pending.id, pending.codes);
-        self.write(key, |encoder, out| encoder.suback(id, &codes, out));
         if let Some(replays) = self.slots.get_mut(key).and_then(|slot| slot.replays.as_mut()) {
             replays.release(pending.number);
             self.mark_dirty(key);
@@ -322,11 +376,19 @@ impl Worker {
         id: NonZeroU16,
         filters: &[String],
     ) -> Result<(), Close> {
+        let codes = self.unsubscribe(key, filters);
+        // The removal is proposed at the end of this tick, before the client reads this.
+        self.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
+        Ok(())
+    }
+
+    /// Yields the code of each filter.
+    pub(crate) fn unsubscribe(&mut self, key: SlotKey, filters: &[String]) -> Vec<u8> {
         let mut codes = Vec::with_capacity(filters.len());
         let mut stored = Vec::new();
         for text in filters {
-            let code = match Subscription::parse(text) {
-                Err(_) => FILTER_INVALID,
+            let code = match self.filter_of(key, text) {
+                Err(code) => code,
                 Ok(filter) if self.unsubscribe_one(key, &filter) => {
                     stored.push(SubscriptionChange::Remove(filter.to_string().into()));
                     0
@@ -339,9 +401,7 @@ impl Worker {
         if self.slots.get(key).is_some_and(|slot| slot.session.is_persistent()) {
             self.store_subscriptions(key, stored);
         }
-        // The removal is proposed at the end of this tick, before the client reads this.
-        self.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
-        Ok(())
+        codes
     }
 }
 

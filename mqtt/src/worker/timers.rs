@@ -126,11 +126,23 @@ impl Worker {
         }
     }
 
+    fn end_expired_rights(&mut self, unix_ms: u64) {
+        let ended = self.slots.iter().filter_map(|(key, slot)| {
+            Some((key, slot.client.grant.as_ref()?.without_rights(unix_ms)?))
+        });
+        for (key, grant) in Vec::from_iter(ended) {
+            let Some(slot) = self.slots.get_mut(key) else { continue };
+            std::sync::Arc::make_mut(&mut slot.client).grant = Some(grant.into());
+            slot.conn.iter_mut().for_each(|conn| conn.allowed = None);
+        }
+    }
+
     /// Ends connections that are silent for too long (L5), do not read (L9) or whose login has
     /// expired, and forgets QoS 2 ids that are not released (L7).
     fn scan_connections(&mut self, now: Instant) {
         let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
         let unix_ms = crate::clock::unix_ms();
+        self.end_expired_rights(unix_ms);
         for (key, slot) in self.slots.iter() {
             let Some(conn) = &slot.conn else { continue };
             let expires_at_ms = slot.client.grant.as_ref().and_then(|grant| grant.expires_at_ms());

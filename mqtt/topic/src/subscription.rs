@@ -57,6 +57,21 @@ impl Subscription {
         TopicFilter::new(plain).map(Self::Plain)
     }
 
+    /// The same with a prefix before its filter.
+    ///
+    /// # Errors
+    /// [`BadFilter`] when the two are no filter together.
+    pub fn prefixed(self, prefix: &str) -> Result<Self, BadFilter> {
+        if prefix.is_empty() {
+            return Ok(self);
+        }
+        let filter = TopicFilter::new(&*[prefix, self.filter()].concat())?;
+        Ok(match self {
+            Self::Plain(_) => Self::Plain(filter),
+            Self::Shared(shared) => Self::Shared(SharedFilter { filter, ..shared }),
+        })
+    }
+
     fn shared(group: &str, filter: &str) -> Result<Self, BadFilter> {
         if group.is_empty() {
             return Err(BadFilter::ShareGroupEmpty);

@@ -20,6 +20,15 @@ pub(crate) fn rules(config: &Config, origin: &Origins<'_>, findings: &mut Findin
     for (at, tls) in tls_servers(config) {
         server_tls(&at, tls, origin, findings);
     }
+    for listener in config.listeners.enabled().filter(|it| !is_mountpoint(it.mountpoint)) {
+        let key = KeyPath::of("listeners")
+            .child(listener.kind.as_str())
+            .child(listener.name)
+            .child("mountpoint");
+        let reason = "write a prefix that ends with /, such as \"tenants/${username}/\": without wildcards or a leading $, \
+                      and with a / behind each ${username} and ${clientid}";
+        findings.error(origin(&key), Problem::Unusable { key, reason: reason.into() });
+    }
     let problem = match config.session.copies {
         None | Some(1) => None,
         Some(3) if config.durability == Durability::Memory => {
@@ -178,6 +187,16 @@ pub fn own_secrets(config: &Config) -> Vec<PathBuf> {
     let servers = servers.into_iter().filter_map(|(_, tls)| tls.keyfile.clone());
     let cluster = config.cluster.ssl.as_ref().and_then(|tls| tls.keyfile.clone());
     servers.chain(cluster).chain([config.node.data_dir.clone()]).collect()
+}
+
+/// Each placeholder ends a level, so that no two names give the same topic.
+fn is_mountpoint(template: &str) -> bool {
+    let plain = template.replace("${username}/", "name/").replace("${clientid}/", "name/");
+    let is_valid = plain.ends_with('/')
+        && !plain.starts_with('$')
+        && !plain.contains(['+', '#', '\0'])
+        && !plain.contains("${");
+    template.is_empty() || is_valid
 }
 
 fn tls_servers(config: &Config) -> Vec<(KeyPath, &ServerTls)> {

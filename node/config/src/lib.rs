@@ -38,7 +38,7 @@ pub use load::{Inputs, Loaded, document, load, schema};
 pub use model::*;
 pub use origin::{KeyPath, Origin};
 pub use render::render;
-pub use setting::Effective;
+pub use setting::{Effective, is_content};
 pub use spanmq_link_protocol::config::Secret;
 pub use spanmq_text as text;
 pub use types::{

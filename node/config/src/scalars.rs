@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::error::text;
-use crate::setting::{Hint, Scalar};
+use crate::setting::{Hint, Scalar, is_content};
 use crate::types::{
     BindAddr, ByteSize, ClusterName, HostPort, NodeName, OrDisabled, OrInfinity, Rate,
 };
@@ -133,6 +133,14 @@ impl Scalar for Duration {
         parse_duration(&text(value))
     }
 
+    fn doubt(value: &Value) -> Option<String> {
+        let number = text(value).parse().ok().filter(|number| *number > 0)?;
+        let meaning = show_duration(Duration::from_millis(number));
+        Some(format!(
+            "{number} without a unit is milliseconds, so {meaning}; write {number}s or {number}ms"
+        ))
+    }
+
     fn show(&self) -> Value {
         show_duration(*self).into()
     }
@@ -193,6 +201,10 @@ fn word_or<T: Scalar>(value: &Value, word: &str, fallback: T) -> Result<Option<T
 }
 
 impl<T: Scalar + Clone> Scalar for OrInfinity<T> {
+    fn doubt(value: &Value) -> Option<String> {
+        T::doubt(value)
+    }
+
     fn parse(value: &Value, _: &Hint<'_, Self>) -> Result<Self, String> {
         if value == "unlimited" {
             return Ok(Self::Infinity);
@@ -217,6 +229,10 @@ impl<T: Scalar + Clone> Scalar for OrInfinity<T> {
 }
 
 impl<T: Scalar + Clone> Scalar for OrDisabled<T> {
+    fn doubt(value: &Value) -> Option<String> {
+        T::doubt(value)
+    }
+
     fn parse(value: &Value, _: &Hint<'_, Self>) -> Result<Self, String> {
         Ok(word_or(value, "disabled", T::blank())?.map_or(Self::Disabled, Self::Enabled))
     }
@@ -241,6 +257,9 @@ impl Scalar for PathBuf {
     fn parse(value: &Value, hint: &Hint<'_, Self>) -> Result<Self, String> {
         match value {
             Value::Number(name) => Ok(hint.base.join(name.to_string())),
+            Value::String(text) if is_content(text) => {
+                Err("a path; save it in a file, and name that".into())
+            }
             Value::String(path) if !path.is_empty() => Ok(in_folder(hint.base, path)),
             _ => Err("a path".into()),
         }

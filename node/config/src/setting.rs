@@ -39,6 +39,10 @@ pub(crate) trait Scalar: Sized {
     fn rebase(&self, _base: &Path) -> Option<Self> {
         None
     }
+    /// A warning about a valid text that is probably not what its author meant.
+    fn doubt(_value: &Value) -> Option<String> {
+        None
+    }
     /// Whether the text must not appear in messages.
     const SECRET: bool = false;
 }
@@ -166,8 +170,19 @@ pub(crate) fn is_null(node: &Node) -> bool {
     matches!(node.value, NodeValue::Scalar(Value::Null))
 }
 
+/// Whether a text is what a file holds, and so perhaps a secret, rather than a path or a word.
+pub fn is_content(text: &str) -> bool {
+    /// Of one name in a path, and of a whole path.
+    const BYTES_MAX: (usize, usize) = (255, 1_024);
+    text.contains(['\n', '\r'])
+        || text.contains("-----BEGIN")
+        || text.len() > BYTES_MAX.1
+        || text.split('/').any(|name| name.len() > BYTES_MAX.0)
+}
+
 fn shape(node: &Node) -> String {
     match &node.value {
+        NodeValue::Scalar(value) if is_content(&text(value)) => "the content of a file".into(),
         NodeValue::Scalar(value) => text(value),
         NodeValue::List(_) => "a list".into(),
         NodeValue::Map(_) => "a section".into(),
@@ -194,7 +209,16 @@ impl<T: Scalar> Setting for T {
                     _ => T::parse(&node.to_json(), &Hint { default: &default, base }),
                 };
                 match result {
-                    Ok(value) => value,
+                    Ok(value) => {
+                        let doubt = T::doubt(&node.to_json()).filter(|_| !from_shell);
+                        let warning = |message| Warning::Advice {
+                            key: at.clone(),
+                            message,
+                            origin: origin.clone(),
+                        };
+                        reader.warnings.extend(doubt.map(warning));
+                        value
+                    }
                     Err(expected) => {
                         let found = if T::SECRET { "the value".into() } else { shape(node) };
                         let problem = Problem::BadValue { key: at.clone(), found, expected };

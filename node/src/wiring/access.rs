@@ -19,10 +19,12 @@ use arc_swap::ArcSwap;
 use spanmq_access::{Scratch, Who};
 use spanmq_api::ports::AuthServiceView;
 use spanmq_config::{Config, KeyPath};
+use spanmq_mqtt::mountpoint;
 use spanmq_mqtt::ports::{Authenticate, Authenticated, BoxFuture, Client, Credentials};
 use spanmq_mqtt::query::is_link_id;
 use spanmq_raft::RaftNode;
 use spanmq_session::reason::BANNED;
+use spanmq_state::command::BANS_LEVEL;
 
 use auth_result::{AuthResult, BAD_LOGIN, SERVER_BUSY};
 use bans::Bans;
@@ -128,7 +130,7 @@ impl Access {
 impl AccessPort {
     /// Whether a principal is a built-in superuser.
     pub(crate) fn is_superuser(&self, principal: &str) -> bool {
-        principal.strip_prefix("user:").is_some_and(|name| {
+        mountpoint::split(principal).0.strip_prefix("user:").is_some_and(|name| {
             let of_cluster = || {
                 spanmq_api::mqtt_user(&self.raft.state(), name)
                     .is_some_and(|user| user.is_superuser)
@@ -239,6 +241,10 @@ impl Authenticate for AccessPort {
         })
     }
 
+    fn knows_mountpoints(&self) -> bool {
+        self.raft.state().cluster().member_below(BANS_LEVEL).is_none()
+    }
+
     fn is_banned(&self, client: &Client) -> bool {
         self.access.bans.find(&client.client_id, client.username.as_deref(), client.peer).is_some()
     }
@@ -249,6 +255,7 @@ impl Authenticate for AccessPort {
 
     /// The name that a password or a certificate has proved.
     fn username(&self, principal: &str) -> Option<Arc<str>> {
+        let (principal, _) = mountpoint::split(principal);
         let principal = chain::external_principal(principal).unwrap_or(principal);
         let name = principal.strip_prefix("user:").or_else(|| principal.strip_prefix("cert:"));
         name.map(Into::into)

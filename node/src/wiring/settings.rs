@@ -142,6 +142,7 @@ pub(crate) fn broker(config: &Config) -> anyhow::Result<BrokerConfig> {
             ConfigMinority::Available => Minority::Available,
             ConfigMinority::Strict => Minority::Strict,
         },
+        drops_denied_wills: config.authorization.denied_will == spanmq_config::DeniedWill::Drop,
         deny_action: match config.authorization.deny_action {
             ConfigDeny::Ignore => DenyAction::Ignore,
             ConfigDeny::Disconnect => DenyAction::Disconnect,

@@ -3,13 +3,12 @@
 
 use actix_web::{HttpResponse, web};
 use spanmq_access::User;
-use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser};
-use spanmq_state::{AccessKind, Revision};
+use spanmq_api_model::{ChangeMqttUser, MqttUser, MqttUsersQuery, NewMqttUser, PageQuery};
+use spanmq_state::{AccessKind, Revision, State};
 
 use crate::body::Body;
 use crate::error::{ApiError, ApiResult};
-use crate::handlers::clients::page;
-use crate::paging::limit_of;
+use crate::paging::Paging;
 use crate::records::{mqtt_name, mqtt_users};
 use crate::shared::Shared;
 use crate::table::{Table, op};
@@ -24,6 +23,7 @@ pub(super) fn endpoints(table: &mut Table) {
         USERS,
         op("mqtt users", "Lists MQTT users by id.")
             .query::<MqttUsersQuery>()
+            .query::<PageQuery>()
             .page::<MqttUser>()
             .fails(&[400, 404]),
         list,
@@ -79,19 +79,23 @@ async fn list(
     shared: web::Data<Shared>,
     id: web::Path<String>,
     query: web::Query<MqttUsersQuery>,
+    paging: web::Query<PageQuery>,
 ) -> ApiResult<HttpResponse> {
     check_id(&id)?;
-    let limit = limit_of(query.limit)?;
-    let data = shared.node.get(|state| {
+    let (paging, state) = (Paging::of(&paging)?, shared.node.get(State::clone));
+    let list = move || {
         let wanted = |user: &User| {
             query.like_user_id.as_ref().is_none_or(|part| user.user_id.contains(part.as_str()))
                 && query.is_superuser.is_none_or(|is| is == user.is_superuser)
         };
-        let users = mqtt_users(state, query.cursor.as_deref()).filter(wanted);
-        users.take(limit + 1).map(|user| view(&user)).collect()
-    });
-    let page = page(data, limit, Vec::new(), |last: &MqttUser| last.user_id.clone());
-    Ok(HttpResponse::Ok().json(page))
+        let mut page = paging
+            .counted(mqtt_users(&state, paging.cursor.as_deref()).filter(wanted), |_| Vec::new());
+        // The cursor of this list is the plain ID.
+        page.meta.cursor = page.meta.cursor.and(page.data.last().map(|last| last.user_id.clone()));
+        page.map(|user| view(&user))
+    };
+    Ok(HttpResponse::Ok()
+        .json(web::block(list).await.map_err(|_| ApiError::internal("The users cannot be read"))?))
 }
 
 async fn add(

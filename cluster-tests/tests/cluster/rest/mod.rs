@@ -1,6 +1,7 @@
 //! The REST API of a real cluster of three, through each of its nodes, with a node dead and with the
 //! leader paused.
 
+mod emqx;
 mod endpoints;
 
 use std::time::{Duration, Instant};

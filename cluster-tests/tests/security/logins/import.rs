@@ -37,7 +37,7 @@ impl Etc {
         command(&words, &[], b"", code).map(|(out, err)| out + &err)
     }
 
-    fn assert_settings(&self, lines: &[&str]) -> Result<()> {
+    pub(crate) fn assert_settings(&self, lines: &[&str]) -> Result<()> {
         let file = self.path("spanmq-import/spanmq.conf").display().to_string();
         let (shown, _) = command(&["config", "show", &file, "--effective"], &[], b"", 0)?;
         lines.iter().for_each(|line| assert!(shown.contains(line), "{line}\n{shown}"));

@@ -167,3 +167,24 @@ fn a_public_key_file_admits_its_tokens_and_a_reload_replaces_it() -> Result<()> 
     assert_eq!(connack(node, &signed_by(1, &claims))?, 0x86);
     Ok(())
 }
+
+#[test]
+fn with_deny_after_expire_a_client_stays_connected_and_loses_its_rights() -> Result<()> {
+    let config = format!(
+        "authentication = [{{ mechanism = jwt, algorithm = hmac-based, secret = {SECRET:?}
+           disconnect_after_expire = false, deny_after_expire = true }}]"
+    );
+    let cluster = start(1, &config)?;
+    let mut client = eventually(PATIENCE, || {
+        let claims = json!({ "exp": std::time::UNIX_EPOCH.elapsed()?.as_secs() + 3 });
+        let mut client = connect(&cluster.nodes[0], &user("ann", &hs256(&claims)))?;
+        ensure!(client.publish("t", b"", 1)? < 0x80, "expired already");
+        Ok(client)
+    })?;
+    eventually(PATIENCE, || {
+        ensure!(client.publish("t", b"", 1)? == 0x87, "it may still publish");
+        Ok(())
+    })?;
+    assert_eq!(client.subscribe_with(&[("t", 0)], &[])?, [0x87]);
+    Ok(())
+}

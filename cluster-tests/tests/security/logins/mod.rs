@@ -2,8 +2,10 @@
 
 mod authorization;
 mod events;
+mod file_warnings;
 mod http;
 mod import;
+mod import_stays_closed;
 mod jwt;
 mod mosquitto;
 mod moving;

@@ -2,9 +2,10 @@
 
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Result;
-use cluster_tests::client::{Client, Connect};
+use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::{PATIENCE, eventually, free_port};
 
 use super::import::Etc;
@@ -127,5 +128,64 @@ fn imported_users_have_exactly_the_rights_that_mosquitto_gave_them() -> Result<(
     root.publish("secret/x", b"denied", 1)?;
     root.publish("news", b"queued", 1)?;
     assert_eq!(connect(node, &user("ann", "secret").persistent())?.payload()?, b"queued");
+    Ok(())
+}
+
+/// Who is admitted at a listener with a mount point, and what a client outside of it then receives.
+fn mounted_decisions(plain: u16, mounted: u16) -> Result<Vec<String>> {
+    let (mut root, mut seen) = (Client::connect(plain, &user("root", "secret"))?.0, Vec::new());
+    root.subscribe("#", 1)?;
+    for (password, will) in
+        [("secret", "open/will"), ("later", "open/will"), ("later", "closed/will")]
+    {
+        let Ok((mut ann, _)) =
+            Client::connect(mounted, &user("ann", password).will(will, b"", 1, false))
+        else {
+            continue;
+        };
+        ann.subscribe("open/#", 1)?;
+        for topic in ["open/a", "closed/a", "m/open/a"] {
+            seen.push(format!(
+                "{password} {will}: writes {topic}: {}",
+                ann.publish(topic, b"", 1)? < 0x80
+            ));
+        }
+        // mosquitto 2.0.11 leaves the prefix on, against its manual.
+        seen.push(format!("ann reads {}", ann.received()?.topic.trim_start_matches("m/")));
+        drop(ann);
+        while let Ok(Some(Packet::Publish { topic, .. })) = root.receive(Duration::from_secs(2)) {
+            seen.push(format!("root reads {topic}"));
+        }
+    }
+    Ok(seen)
+}
+
+#[test]
+fn a_mount_point_a_denied_will_and_a_repeated_user_are_decided_as_in_mosquitto() -> Result<()> {
+    let acl = "user root\ntopic #\nuser ann\ntopic m/open/#\n";
+    let Some((etc, port)) = configure(&["root", "ann"].map(String::from), acl)? else {
+        return Ok(());
+    };
+    let append = |name: &str, more: &str| {
+        std::fs::write(etc.path(name), std::fs::read_to_string(etc.path(name))? + more)
+    };
+    Running::start(
+        Command::new("mosquitto_passwd")
+            .args(["-b", "-c"])
+            .arg(etc.path("later"))
+            .args(["ann", "later"]),
+    )?
+    .finish()?;
+    append("passwd", &std::fs::read_to_string(etc.path("later"))?)?;
+    let mounted = free_port()?.port();
+    append("mosquitto.conf", &format!("listener {mounted} 127.0.0.1\nmount_point m/\n"))?;
+    let of_mosquitto = {
+        let _mosquitto = run(&etc, "mosquitto.conf", mounted)?;
+        mounted_decisions(port, mounted)?
+    };
+    assert!(of_mosquitto.contains(&"root reads m/open/will".to_owned()), "{of_mosquitto:#?}");
+    etc.import("mosquitto.conf", None, 0)?;
+    let cluster = etc.start(1)?;
+    assert_eq!(mounted_decisions(cluster.nodes[0].mqtt_port(), mounted)?, of_mosquitto);
     Ok(())
 }

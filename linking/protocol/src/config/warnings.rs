@@ -54,9 +54,22 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
             format!("These tcp_opts have no effect here: {}.", ignored.join(", ")),
         );
     }
+    found.extend(comma_in_topic(link));
     found.extend(overlapping_topics(link));
     found.extend(wildcards_at_aws(link));
     found
+}
+
+/// A comma is valid in a filter, but mostly the sign of a list in one pair of quotes.
+fn comma_in_topic(link: &LinkConfig) -> Option<ConfigWarning> {
+    let filter = link.topics.iter().find(|it| it.contains(','))?;
+    let apart =
+        Vec::from_iter(filter.split(',').map(|part| format!("{:?}", part.trim()))).join(", ");
+    let message = format!(
+        "{:?} of topics is one filter with a comma in it. For several filters, write [{apart}].",
+        filter.as_str()
+    );
+    Some(ConfigWarning { code: "topic_has_comma", message })
 }
 
 /// A broker may send one copy for each subscription that matches (MQTT 5.0 §3.3.4).

@@ -9,7 +9,7 @@ fn verify(token: &str, keys: &KeySet) -> Result<(), BadToken> {
 fn check(claims: Value, leeway_ms: u64) -> Result<Accepted, BadToken> {
     let expected = [("aud".to_owned(), "${username}".to_owned())];
     let values = Values { username: Some("7"), ..Values::default() };
-    ClaimRules::new(&expected, "acl", leeway_ms, true).unwrap().check(
+    ClaimRules::new(&expected, "acl", leeway_ms, Expiry::EndsConnection).unwrap().check(
         &Claims(claims),
         &values,
         100_000,
@@ -74,7 +74,8 @@ fn times_count_also_when_quoted_or_fractional() {
 
 #[test]
 fn an_expiry_in_milliseconds_ends_the_token_at_that_time() {
-    let (rules, now_ms) = (ClaimRules::new(&[], "acl", 0, true).unwrap(), 1_800_000_000_000);
+    let (rules, now_ms) =
+        (ClaimRules::new(&[], "acl", 0, Expiry::EndsConnection).unwrap(), 1_800_000_000_000);
     let expiry = |at: u64| {
         let accepted = rules.check(&Claims(json!({ "exp": at })), &Values::default(), now_ms);
         accepted.map(|ok| ok.grant.expires_at_ms())

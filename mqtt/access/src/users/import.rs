@@ -7,9 +7,12 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 
-use super::table::{COMMENT, Table};
+use super::table::{COMMENT, Table, alias};
 use super::{BadHash, HashScheme, PasswordHash, Scratch, User};
 use crate::secret::Secret;
+
+const COLUMNS: [&str; 7] =
+    ["user_id", "password", "password_hash", "salt", "salt_base64", "is_superuser", "namespace"];
 
 /// What the file holds (`bootstrap_type`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,7 +105,10 @@ pub fn import_csv(
         .flexible(true)
         .from_reader(text.as_bytes());
     let headers = reader.headers().map_err(|_| ImportError::BadLine { line: 1 })?.clone();
-    let index = |column: &str| headers.iter().position(|name| name.eq_ignore_ascii_case(column));
+    let find = |column: &str| headers.iter().position(|name| name.eq_ignore_ascii_case(column));
+    let index = |column: &str| find(column).or_else(|| find(alias(column)));
+    let used = Vec::from_iter(COLUMNS.into_iter().filter_map(index));
+    let has_open_quote = text.matches('"').count() % 2 == 1;
     for column in columns(kind) {
         if index(column).is_none() {
             return Err(ImportError::MissingColumn { column });
@@ -117,8 +123,11 @@ pub fn import_csv(
             .map_err(|error| ImportError::BadLine { line: line_of(&text, error.position()) })?;
         let line = line_of(&text, record.position());
         let more = record.iter().skip(headers.len()).any(|value| !value.is_empty());
-        // A quote without its end swallows the lines that follow.
-        let swallowed = record.iter().any(|value| value.contains('\n'));
+        // A quote without its end swallows the lines that follow. Only a note may have several lines.
+        let swallowed = record
+            .iter()
+            .enumerate()
+            .any(|(at, value)| value.contains('\n') && (has_open_quote || used.contains(&at)));
         if more || swallowed || record.len() < headers.len() {
             return Err(ImportError::BadLine { line });
         }
@@ -135,6 +144,29 @@ pub fn import_csv(
         Ok((ImportedUser::Line(line), row))
     });
     collect(rows, kind, scheme, salts)
+}
+
+/// A warning about a column or key that is ignored, and was probably meant to be `is_superuser`.
+pub fn user_file_doubt(text: &str) -> Option<String> {
+    let is_meant = |name: &str| {
+        let letters: String = name.chars().filter(char::is_ascii_alphabetic).collect();
+        ["superuser", "issuperuser", "admin", "isadmin"].contains(&&*letters.to_lowercase())
+            && !name.trim().trim_matches('"').eq_ignore_ascii_case("is_superuser")
+    };
+    let advice = "is ignored, so it makes nobody a superuser; call it is_superuser";
+    if let Ok(rows) = serde_json::from_str::<Vec<serde_json::Map<String, serde_json::Value>>>(text)
+    {
+        let (number, name) = (1..)
+            .zip(&rows)
+            .find_map(|(number, row)| Some((number, row.keys().find(|it| is_meant(it))?)))?;
+        return Some(format!("{}: the key {name:?} {advice}", ImportedUser::Element(number)));
+    }
+    let Table { text, delimiter } = Table::of(text, &["user_id"]);
+    let (number, header) = (1..)
+        .zip(text.lines())
+        .find(|(_, line)| !line.is_empty() && !line.starts_with(char::from(COMMENT)))?;
+    let name = header.split(char::from(delimiter)).find(|name| is_meant(name))?;
+    Some(format!("line {number}: the column {name:?} {advice}"))
 }
 
 /// The line of a record. The reader's position is where it began to look, blank lines and comments
@@ -245,8 +277,8 @@ fn flag(flag: &Flag) -> Option<bool> {
         Flag::Number(1) => Some(true),
         Flag::Number(_) => None,
         Flag::Text(text) => match text.trim().to_ascii_lowercase().as_str() {
-            "true" | "1" => Some(true),
-            "false" | "0" | "" => Some(false),
+            "true" | "yes" | "1" => Some(true),
+            "false" | "no" | "0" | "" => Some(false),
             _ => None,
         },
     }

@@ -25,11 +25,20 @@ impl Table {
         let header = text.split(['\n', '\r']).map(str::trim).find(is_said).unwrap_or_default();
         let finds_all = |delimiter: &char| {
             let names: Vec<&str> = header.split(*delimiter).map(bare).collect();
-            columns.iter().all(|column| names.iter().any(|name| name.eq_ignore_ascii_case(column)))
+            columns.iter().all(|column| {
+                names.iter().any(|name| {
+                    [column, alias(column)].iter().any(|it| name.eq_ignore_ascii_case(it))
+                })
+            })
         };
         let delimiter = DELIMITERS.into_iter().find(finds_all).unwrap_or(',');
         Self { text: tidy(&text, delimiter), delimiter: delimiter as u8 }
     }
+}
+
+/// The other name that a column may have.
+pub(super) fn alias(column: &str) -> &str {
+    if column == "user_id" { "username" } else { column }
 }
 
 fn bare(name: &str) -> &str {

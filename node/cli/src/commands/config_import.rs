@@ -10,6 +10,8 @@ mod export;
 mod mnesia;
 mod mosquitto;
 mod mosquitto_acl;
+mod mosquitto_options;
+mod mosquitto_plugins;
 mod prune;
 
 use std::fs::{DirBuilder, OpenOptions};

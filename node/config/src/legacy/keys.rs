@@ -55,7 +55,6 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
         "listeners.*.*.enable_authn",
         Only(&["true", "quick_deny_anonymous"], "`allow_anonymous` is for all listeners"),
     ),
-    ("listeners.*.*.mountpoint", Absent("topics have no prefix per listener")),
     ("listeners.*.*.zone", Ignored("settings are the same for all listeners")),
     ("listeners.*.*.limiter", Absent(RATES)),
     ("listeners.*.*.authentication", Absent("`authentication` is for all listeners")),
@@ -121,7 +120,7 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("mqtt.exclusive_subscription", Absent("there are no exclusive subscriptions")),
     ("mqtt.subscription_message_filter", Absent("filters know topics only")),
     ("mqtt.subscription_max_qos_rules", Absent("see `mqtt.max_qos_allowed`")),
-    ("mqtt.namespace_as_mountpoint", Absent("topics have no prefix per client")),
+    ("mqtt.namespace_as_mountpoint", Absent("see `mountpoint` of the listeners")),
     ("mqtt.upgrade_qos", Absent("a message keeps the lower QoS, as MQTT wants it")),
     ("zones", Absent("settings are the same for all listeners; write them under `mqtt`")),
     (
@@ -167,7 +166,6 @@ pub(super) const KEYS: &[(&str, Treatment)] = &[
     ("authentication_settings.*", Ignored("the node decides it")),
     ("authorization.cache.*", Ignored("the node decides it")),
     ("authorization.node_cache.*", Ignored("the node decides it")),
-    ("authorization.include_mountpoint", Ignored("topics have no prefix per listener")),
     ("psk_authentication", Absent("TLS needs certificates")),
     // Log and measures.
     ("log.console_handler", Moved("log.console")),

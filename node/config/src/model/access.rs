@@ -138,6 +138,8 @@ settings! {
         "acl_claim_name" => acl_claim_name: String = "acl".into(),
         /// JWT: disconnect a client when its token expires.
         "disconnect_after_expire" => disconnect_after_expire: bool = true,
+        /// JWT: a client that stays connected with an expired token can no longer publish or subscribe, as in EMQX.
+        "deny_after_expire" => deny_after_expire: bool = false,
         /// JWT: tolerated clock skew for `exp` and `nbf`.
         "leeway" => leeway: Duration = Duration::ZERO => Duration::ZERO..=Duration::from_secs(3_600),
     }
@@ -194,6 +196,10 @@ settings! {
         "no_match" => no_match: NoMatch = NoMatch::Deny,
         /// ignore = silence, disconnect = DISCONNECT 0x87.
         "deny_action" => deny_action: DenyAction = DenyAction::Ignore,
+        /// A client whose will is denied: refuse it, or drop the will and let it connect, as mosquitto and EMQX do.
+        "denied_will" => denied_will: DeniedWill = DeniedWill::Refuse,
+        /// Whether rules and services see topics with the `mountpoint` of the listener.
+        "include_mountpoint" => include_mountpoint: bool = false,
         /// As in mosquitto: accept any subscription, and apply the subscribe rules to each message.
         "check_on_delivery" => check_on_delivery: bool = false,
         /// Cache of HTTP decisions per connection.
@@ -261,5 +267,13 @@ settings! {
         /// How long the ban holds.
         "ban_time" => ban_time: Duration = Duration::from_secs(300)
             => Duration::ZERO..=Duration::from_secs(3_650 * 86_400),
+    }
+}
+
+choice! {
+    /// What becomes of a CONNECT whose will is denied.
+    pub enum DeniedWill {
+        Refuse = "refuse",
+        Drop = "drop",
     }
 }

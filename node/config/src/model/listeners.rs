@@ -49,6 +49,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 1883),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        "mountpoint" => mountpoint: String = String::new(),
         /// New connections that this listener accepts on each node. Others wait in the backlog.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Further connections when that rate is spent.
@@ -81,6 +83,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8883),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        "mountpoint" => mountpoint: String = String::new(),
         /// New connections that this listener accepts on each node. Others wait in the backlog.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Further connections when that rate is spent.
@@ -115,6 +119,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8083),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        "mountpoint" => mountpoint: String = String::new(),
         /// New connections that this listener accepts on each node. Others wait in the backlog.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Further connections when that rate is spent.
@@ -149,6 +155,8 @@ settings! {
         "bind" => bind: BindAddr = bind([0, 0, 0, 0], 8084),
         /// Most connections at once.
         "max_connections" => max_connections: OrInfinity<u32> = OrInfinity::Infinity,
+        /// A prefix for all topics of its clients, such as `${username}/`; `${clientid}` works too.
+        "mountpoint" => mountpoint: String = String::new(),
         /// New connections that this listener accepts on each node. Others wait in the backlog.
         "max_conn_rate" => max_conn_rate: Rate = Rate::UNSET,
         /// Further connections when that rate is spent.
@@ -266,11 +274,14 @@ pub struct Listener<'a> {
     pub enable: bool,
     pub bind: BindAddr,
     pub max_connections: OrInfinity<u32>,
-    /// Each a rate and its burst.
-    pub connections: [Rate; 2],
-    pub messages: [Rate; 2],
-    pub bytes: [Rate; 2],
+    pub max_conn_rate: Rate,
+    pub max_conn_burst: Rate,
+    pub messages_rate: Rate,
+    pub messages_burst: Rate,
+    pub bytes_rate: Rate,
+    pub bytes_burst: Rate,
     pub limit_links: bool,
+    pub mountpoint: &'a str,
     /// How long to wait for the PROXY header; `None` = no proxy in front.
     pub proxy_protocol: Option<Duration>,
     pub tcp_options: &'a TcpOptions,
@@ -286,9 +297,13 @@ macro_rules! common_view {
             enable: $listener.enable,
             bind: $listener.bind,
             max_connections: $listener.max_connections,
-            connections: [$listener.max_conn_rate, $listener.max_conn_burst],
-            messages: [$listener.messages_rate, $listener.messages_burst],
-            bytes: [$listener.bytes_rate, $listener.bytes_burst],
+            max_conn_rate: $listener.max_conn_rate,
+            max_conn_burst: $listener.max_conn_burst,
+            messages_rate: $listener.messages_rate,
+            messages_burst: $listener.messages_burst,
+            bytes_rate: $listener.bytes_rate,
+            bytes_burst: $listener.bytes_burst,
+            mountpoint: &$listener.mountpoint,
             limit_links: $listener.limit_links,
             proxy_protocol: $listener.proxy_protocol.then_some($listener.proxy_protocol_timeout),
             tcp_options: &$listener.tcp_options,

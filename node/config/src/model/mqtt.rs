@@ -40,6 +40,9 @@ settings! {
         /// common name (cn), its whole subject (dn, `O=Works, CN=sensor-7`), or as CONNECT says.
         "peer_cert_as_username" => peer_cert_as_username: PeerCertAsUsername =
             PeerCertAsUsername::Disabled,
+        /// How a certificate's subject is written, for dn and `${cert_subject}`: `C=DE, O=Works, CN=dev1` (spanmq),
+        /// or `CN=dev1,O=Works,C=DE` with the attribute names of mosquitto or emqx.
+        "cert_subject_format" => cert_subject_format: CertSubjectFormat = CertSubjectFormat::Spanmq,
         /// Longest client id, in bytes.
         "max_clientid_len" => max_clientid_len_bytes: u32 = 65_535 => 23..=65_535,
         /// Most levels of a topic or filter.
@@ -161,5 +164,14 @@ settings! {
         "max_retained_messages" => max_retained_messages: u64 = 1_000_000,
         /// Most bytes of retained messages.
         "max_retained_bytes" => max_retained_bytes: ByteSize = ByteSize(1 << 30),
+    }
+}
+
+choice! {
+    /// Whose spelling of a certificate's subject is used.
+    pub enum CertSubjectFormat {
+        Spanmq = "spanmq",
+        Mosquitto = "mosquitto",
+        Emqx = "emqx",
     }
 }

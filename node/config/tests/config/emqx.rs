@@ -39,7 +39,6 @@ fn functions_that_are_missing_are_named_once_with_their_reason() {
     assert!(!errors.join("").contains("s3cret"));
     let expected = [
         "2:1: `listeners.quic` does not exist here: there is no MQTT over QUIC; remove it",
-        "3:37: `listeners.tcp.inside.mountpoint` does not exist here: topics have no prefix per listener; remove it",
         "3:61: `listeners.tcp.inside.access_rules` does not exist here: addresses are allowed and denied by rules (`authorization`); remove it",
         "4:1: `zones` does not exist here: settings are the same for all listeners; write them under `mqtt`; remove it",
         "5:1: `rule_engine.rules`, `schema_registry.schemas` do not exist here: there is no rule engine; remove them",

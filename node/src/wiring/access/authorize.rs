@@ -117,13 +117,14 @@ impl AccessPort {
 
     /// `None`: it depends on a service.
     fn is_allowed(&self, client: &Client, action: ports::Action, topic: &str) -> Option<bool> {
+        let rules = self.access.rules.in_force.load();
+        let topic = rules.seen(&client.principal, topic);
         if matches!(action, ports::Action::Subscribe { .. })
             && self.checks_on_delivery(client)
             && !is_reserved(topic)
         {
             return Some(true);
         }
-        let rules = self.access.rules.in_force.load();
         rules.decide(client, convert(action), topic, 0).ok().map(|decision| decision.is_allowed())
     }
 }
@@ -140,7 +141,8 @@ impl Authorize for AccessPort {
     }
 
     fn why_not(&self, client: &Client, action: ports::Action, topic: &str) -> String {
-        match self.access.rules.in_force.load().decide(client, convert(action), topic, 0) {
+        let rules = self.access.rules.in_force.load();
+        match rules.decide(client, convert(action), rules.seen(&client.principal, topic), 0) {
             Ok(decision) if !decision.is_allowed() => decision.cause.to_string(),
             // The broker keeps what is its own, whatever the rules say.
             _ => "only the broker speaks there".into(),
@@ -158,7 +160,7 @@ impl Authorize for AccessPort {
 
     fn ask(&self, client: &Client, action: ports::Action, topic: &str) -> BoxFuture<Ruling> {
         let rules = self.access.rules.in_force.load_full();
-        let (client, topic) = (client.clone(), topic.to_owned());
+        let (client, topic) = (client.clone(), rules.seen(&client.principal, topic).to_owned());
         Box::pin(async move {
             let refusal = rules.refusal(&client, convert(action), &topic).await;
             let cache = &rules.cache;
@@ -175,8 +177,11 @@ impl Authorize for AccessPort {
     }
 
     fn may_receive(&self, client: &Client, qos: QoS, topic: &str) -> bool {
-        !self.checks_on_delivery(client)
-            || self.access.rules.in_force.load().acl.may_receive(&info(client), qos as u8, topic)
+        if !self.checks_on_delivery(client) {
+            return true;
+        }
+        let rules = self.access.rules.in_force.load();
+        rules.acl.may_receive(&info(client), qos as u8, rules.seen(&client.principal, topic))
             // A recovered session knows only its principal until the client is back.
             || client.peer.is_none() && self.is_superuser(&client.principal)
     }

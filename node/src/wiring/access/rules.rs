@@ -10,6 +10,7 @@ use spanmq_access::{Acl, Action, ClientInfo, Decision, Permission};
 use spanmq_api::ClusterRules;
 use spanmq_api::ports::{RuleFileView, RulesView};
 use spanmq_config::{AclSourceType, Config, ConnectionCache};
+use spanmq_mqtt::mountpoint;
 
 use super::services::{Service, Settings, Stats};
 
@@ -52,6 +53,7 @@ struct Parts {
     of_cluster: Option<(ClusterRules, Acl)>,
     /// `authorization.no_match` is `allow`.
     otherwise_allow: bool,
+    includes_mountpoint: bool,
     dev: bool,
 }
 
@@ -61,7 +63,18 @@ pub(crate) struct InForce {
     /// All rules of the cluster and of files, with `no_match`.
     pub(crate) acl: Acl,
     pub(crate) cache: ConnectionCache,
+    includes_mountpoint: bool,
     view: RulesView,
+}
+
+impl InForce {
+    /// A topic of this principal as the rules see it.
+    pub(crate) fn seen<'a>(&self, principal: &str, topic: &'a str) -> &'a str {
+        match mountpoint::split(principal).1 {
+            prefix if prefix.is_empty() || self.includes_mountpoint => topic,
+            prefix => mountpoint::unmounted(prefix, topic),
+        }
+    }
 }
 
 impl Rules {
@@ -76,6 +89,7 @@ impl Rules {
             files: Vec::new(),
             of_cluster: None,
             otherwise_allow: false,
+            includes_mountpoint: false,
             dev: config.dev,
         };
         let rules = Self {
@@ -99,6 +113,7 @@ impl Rules {
         (parts.sources, parts.files) = read_sources(config, &self.stats)?;
         parts.cache = config.authorization.cache.clone();
         self.checks_on_delivery.store(config.authorization.check_on_delivery, Ordering::Release);
+        parts.includes_mountpoint = config.authorization.include_mountpoint;
         parts.otherwise_allow = is_allowed_otherwise(config);
         let combined = Arc::new(parts.combined());
         self.put_in_force(combined.clone());
@@ -203,7 +218,13 @@ impl Parts {
             cluster_revision: of_cluster.map(|rules| rules.revision),
             files: first.into_iter().chain(self.files.iter().cloned()).chain(of_dev).collect(),
         };
-        InForce { until_last_service: sources, acl, cache: self.cache.clone(), view }
+        InForce {
+            includes_mountpoint: self.includes_mountpoint,
+            until_last_service: sources,
+            acl,
+            cache: self.cache.clone(),
+            view,
+        }
     }
 }
 

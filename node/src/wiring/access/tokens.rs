@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use spanmq_access::Values;
-use spanmq_access::jwt::{BadToken, ClaimRules, Claims, KeySet, Token};
+use spanmq_access::jwt::{BadToken, ClaimRules, Claims, Expiry, KeySet, Token};
 use spanmq_clock::Instant;
 use spanmq_config::{Authenticator, TokenField};
 use tokio::sync::Mutex;
@@ -71,7 +71,11 @@ impl Tokens {
             &expected.0,
             &config.acl_claim_name,
             leeway_ms,
-            config.disconnect_after_expire,
+            match (config.disconnect_after_expire, config.deny_after_expire) {
+                (true, _) => Expiry::EndsConnection,
+                (false, true) => Expiry::EndsRights,
+                (false, false) => Expiry::EndsNothing,
+            },
         );
         Ok(Self {
             from: config.from,

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use spanmq_config::{
-    Config, Listener, ListenerKind, PeerCertAsUsername, ServerTls, TlsVerify,
+    CertSubjectFormat, Config, Listener, ListenerKind, PeerCertAsUsername, ServerTls, TlsVerify,
     TlsVersion as ConfigTlsVersion, WebsocketOptions,
 };
 use spanmq_mqtt::CertificateFiles;
 use spanmq_mqtt::config::{
-    ClientCertificates, ListenerConfig, RevocationConfig, TlsConfig, TlsVersion, Transport,
-    UsernameSource, WsConfig,
+    ClientCertificates, ListenerConfig, RevocationConfig, SubjectFormat, TlsConfig, TlsVersion,
+    Transport, UsernameSource, WsConfig,
 };
 use spanmq_mqtt::rate::{Rate, RateLimit, Rates};
 use spanmq_state::SecretText;
@@ -41,10 +41,16 @@ pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Resu
     settings.nodelay = listener.tcp_options.nodelay;
     settings.proxy_timeout = listener.proxy_protocol;
     settings.rates = Rates {
-        connections: rate_limit(listener.connections),
-        messages: rate_limit(listener.messages),
-        bytes: rate_limit(listener.bytes),
+        connections: rate_limit([listener.max_conn_rate, listener.max_conn_burst]),
+        messages: rate_limit([listener.messages_rate, listener.messages_burst]),
+        bytes: rate_limit([listener.bytes_rate, listener.bytes_burst]),
         limit_links: listener.limit_links,
+    };
+    settings.mountpoint = listener.mountpoint.into();
+    settings.subject_format = match mqtt.cert_subject_format {
+        CertSubjectFormat::Spanmq => SubjectFormat::Spanmq,
+        CertSubjectFormat::Mosquitto => SubjectFormat::Mosquitto,
+        CertSubjectFormat::Emqx => SubjectFormat::Emqx,
     };
     let shows = listener.tls.is_some_and(|tls| tls.verify == TlsVerify::VerifyPeer);
     settings.username_from = match mqtt.peer_cert_as_username {

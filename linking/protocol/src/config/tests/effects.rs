@@ -76,6 +76,7 @@ fn what_is_allowed_but_not_meant_is_warned_about() {
     assert!(!warnings(&odd)[0].message.contains("reuse_sessions"), "that is the default");
     let idle = created(json!({ "tcp_opts": { "active_n": 10, "delay_send": true } }));
     assert_eq!(codes(&idle), ["tcp_opts_ignored"]);
+    assert_eq!(codes(&created(json!({ "topics": ["a/b, c/d"] }))), ["topic_has_comma"]);
     let file = body(json!({ "server": "mqtts://h" }));
     assert_eq!(codes(&parse_file(&file, CONTEXT).unwrap()), ["mqtts_requires_ssl_enable"]);
 }

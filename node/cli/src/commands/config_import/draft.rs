@@ -76,6 +76,29 @@ impl Draft {
         self.files.contains_key(name)
     }
 
+    /// Names the rules for EMQX's legacy security profile, which never match here.
+    pub(super) fn note_legacy_rules(&mut self) {
+        let of_file = |(name, content): (&String, &Vec<u8>)| {
+            let text = String::from_utf8_lossy(content);
+            let is_legacy = |line: &str| {
+                line.split('%').next().is_some_and(|rule| {
+                    rule.contains("security_profile") && rule.contains("legacy")
+                })
+            };
+            Vec::from_iter(
+                (1..)
+                    .zip(text.lines())
+                    .filter(|(_, line)| is_legacy(line))
+                    .map(|(number, _)| format!("{name}:{number}")),
+            )
+        };
+        for place in Vec::from_iter(self.files.iter().flat_map(of_file)) {
+            let advice = "`{security_profile, legacy}` matches no client here, so in EMQX's stock file remote clients can do nothing; \
+                          write `all` in its place if EMQX ran with that profile, its default";
+            self.note(Level::Action, place, advice);
+        }
+    }
+
     /// A rule source with this text.
     pub(super) fn rule_file(&mut self, name: &str, rules: &str) -> Value {
         json!({ "type": "file", "path": self.add_file(name, rules) })

@@ -45,6 +45,7 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
         }
     }
     listeners(&mut draft);
+    same_behaviour(&mut draft);
     authentication(&mut draft, export.as_ref())?;
     authorization(&mut draft, export.as_ref())?;
     if let Some(export) = &export {
@@ -58,6 +59,23 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
     );
     let exported = |path: &str| export.as_ref()?.file(path);
     Ok(draft.finish(|path| exported(path).or_else(|| std::fs::read(locate(folder, path)?).ok())))
+}
+
+/// Sets what makes a node behave as EMQX does, and names what cannot.
+pub(super) fn same_behaviour(draft: &mut Draft) {
+    draft.set("authorization.denied_will", "drop");
+    draft.set("mqtt.cert_subject_format", "emqx");
+    draft.note(Level::Differs, "$delayed/SECONDS/TOPIC", "is an ordinary topic, so such messages never arrive at TOPIC; the log names clients that use it");
+    draft.note(
+        Level::Differs,
+        "$exclusive/FILTER",
+        "is a plain subscription, which other clients can have too",
+    );
+    draft.note(
+        Level::Differs,
+        "$queue/NAME/FILTER",
+        "is a shared subscription to NAME/FILTER, as in EMQX 5, and no message queue of EMQX 6",
+    );
 }
 
 /// `base.hocon`, then the dashboard's `cluster.hocon`, then `emqx.conf`; later ones win.
@@ -168,6 +186,9 @@ fn authentication(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<
     }
     for entry in &mut chain {
         service(draft, entry);
+        if entry["mechanism"] == "jwt" {
+            entry["deny_after_expire"] = true.into();
+        }
         match export {
             _ if entry["backend"] != BUILT_IN || entry["mechanism"] == "scram" => {}
             Some(export) => {
@@ -191,6 +212,9 @@ fn authorization(draft: &mut Draft, export: Option<&Export>) -> anyhow::Result<(
     let mut sources = Vec::new();
     for mut entry in given {
         service(draft, &mut entry);
+        if let Some(rules) = entry["rules"].as_str().filter(|_| entry["type"] == "file") {
+            entry = draft.rule_file("acl.conf", rules);
+        }
         match export {
             _ if entry["type"] != BUILT_IN => sources.push(entry),
             Some(export) => {

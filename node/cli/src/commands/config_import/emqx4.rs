@@ -8,8 +8,14 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
 use super::draft::{Draft, Level, quoted};
-use super::emqx::NO_EXPORT;
+use super::emqx::{NO_EXPORT, same_behaviour};
 use super::{lines, locate, read};
+
+/// Settings of a listener that restrict nobody.
+const TUNING: &str = "acceptors active_n allow_origin_absence backlog buffer check_origins ciphers compress depth dhfile \
+    fail_if_no_subprotocol gc_after_handshake high_watermark honor_cipher_order idle_timeout max_frame_size mqtt_piggyback nodelay \
+    proxy_protocol_timeout recbuf reuse_sessions reuseaddr secure_renegotiate send_timeout send_timeout_close sndbuf \
+    supported_subprotocols tls_versions tune_buffer verify_protocol_header";
 
 pub(super) fn convert(text: &str, folder: &Path, export: Option<&Path>) -> anyhow::Result<Draft> {
     let (mut draft, mut all) = (Draft::new(), text.to_owned());
@@ -33,6 +39,7 @@ pub(super) fn convert(text: &str, folder: &Path, export: Option<&Path>) -> anyho
         }
     }
     draft.set("authorization.sources", sources);
+    same_behaviour(&mut draft);
     draft.note(Level::Action, "plugins/*.conf", "not imported; set up HTTP or JWT by docs/authentication.md. An HTTP service must answer in the format of EMQX 5");
     Ok(draft.finish(|path| std::fs::read(locate(folder, path)?).ok()))
 }
@@ -51,6 +58,21 @@ fn setting(draft: &mut Draft, key: &str, value: &str) {
         [.., "allow_anonymous"] => {
             return draft.note(Level::Action, key, "left off, because a plugin may have restricted it; set allow_anonymous = true if you want it");
         }
+        [
+            "zone",
+            "external",
+            "enable_acl"
+            | "enable_ban"
+            | "enable_stats"
+            | "force_gc_policy"
+            | "force_shutdown_policy",
+        ] => {
+            return draft.note(
+                Level::Dropped,
+                key,
+                "rules and bans always apply, and the node manages its memory itself",
+            );
+        }
         ["zone", "external", "enable_flapping_detect"] => "flapping_detect.enable".to_owned(),
         ["flapping_detect_policy"] => {
             let settings =
@@ -66,39 +88,40 @@ fn setting(draft: &mut Draft, key: &str, value: &str) {
         ["listener", kind, name, ref rest @ ..] => {
             let at =
                 format!("listeners.{kind}.{}", if name == "external" { "default" } else { name });
-            match rest {
-                [] => return draft.set(&at, json!({ "enable": true, "bind": value })),
-                ["peer_cert_as_username"] => "mqtt.peer_cert_as_username".to_owned(),
-                ["access", number] => format!("{at}.access_rules.{number}"),
-                ["rate_limit"] => {
-                    return draft.set(&format!("{at}.bytes_rate"), value.replace(',', "/"));
-                }
-                ["key_password"] => format!("{at}.ssl_options.password"),
-                ["tls_versions"] if value == "tlsv1.3" => format!("{at}.ssl_options.versions"),
-                [
-                    name @ ("keyfile"
-                    | "certfile"
-                    | "cacertfile"
-                    | "verify"
-                    | "fail_if_no_peer_cert"
-                    | "handshake_timeout"
-                    | "enable_crl_check"),
-                ] => format!("{at}.ssl_options.{name}"),
-                [name @ ("mqtt_path" | "check_origin_enable")] => format!("{at}.websocket.{name}"),
-                [
-                    name @ ("max_connections" | "proxy_protocol" | "mountpoint" | "max_conn_rate"
-                    | "zone"),
-                ] => format!("{at}.{name}"),
-                _ => {
-                    return draft.note(
-                        Level::Dropped,
-                        key,
-                        "the node tunes sockets and TLS itself",
-                    );
-                }
-            }
+            return listener_setting(draft, &at, rest, key, value);
         }
         _ => key.to_owned(),
+    };
+    draft.set(&ours, value);
+}
+
+fn listener_setting(draft: &mut Draft, at: &str, rest: &[&str], key: &str, value: &str) {
+    let ours = match rest {
+        [] => return draft.set(at, json!({ "enable": true, "bind": value })),
+        ["peer_cert_as_username"] => "mqtt.peer_cert_as_username".to_owned(),
+        ["access", number] => format!("{at}.access_rules.{number}"),
+        ["rate_limit"] => {
+            return draft.set(&format!("{at}.bytes_rate"), value.replace(',', "/"));
+        }
+        ["key_password"] => format!("{at}.ssl_options.password"),
+        ["tls_versions"] if value == "tlsv1.3" => format!("{at}.ssl_options.versions"),
+        [
+            name @ ("keyfile"
+            | "certfile"
+            | "cacertfile"
+            | "verify"
+            | "fail_if_no_peer_cert"
+            | "handshake_timeout"
+            | "enable_crl_check"),
+        ] => format!("{at}.ssl_options.{name}"),
+        [name @ ("mqtt_path" | "check_origin_enable")] => format!("{at}.websocket.{name}"),
+        [
+            name @ ("max_connections" | "proxy_protocol" | "mountpoint" | "max_conn_rate" | "zone"),
+        ] => format!("{at}.{name}"),
+        [name] if !TUNING.split(' ').any(|it| it == *name) => format!("{at}.{name}"),
+        _ => {
+            return draft.note(Level::Dropped, key, "the node tunes sockets and TLS itself");
+        }
     };
     draft.set(&ours, value);
 }
@@ -131,6 +154,26 @@ fn exported(draft: &mut Draft, path: &Path, sources: &mut Vec<Value>) -> anyhow:
     });
     let chain: Value = chain.collect();
     draft.set("authentication", chain);
+    exported_rules(draft, rules, sources)?;
+    let bans =
+        export["blacklist"].as_array().into_iter().flatten().map(ban).collect::<Option<Vec<_>>>();
+    draft.add_bans(&bans.context("a ban is not in the format of EMQX 4.3 or 4.4")?)?;
+    for (name, part) in export.as_object().into_iter().flatten() {
+        if !name.ends_with("_mnesia")
+            && name != "blacklist"
+            && part.as_array().is_some_and(|items| !items.is_empty())
+        {
+            draft.note(Level::Action, name, "this part of the export is not imported");
+        }
+    }
+    Ok(())
+}
+
+fn exported_rules(
+    draft: &mut Draft,
+    rules: &[Value],
+    sources: &mut Vec<Value>,
+) -> anyhow::Result<()> {
     let mut rules: Vec<_> = rules.iter().collect();
     rules.sort_by_key(|rule| {
         (
@@ -151,17 +194,6 @@ fn exported(draft: &mut Draft, path: &Path, sources: &mut Vec<Value>) -> anyhow:
             "built-in-acl.conf",
             "ordered by client ID, username, all, each newest first; check rules that overlap",
         );
-    }
-    let bans =
-        export["blacklist"].as_array().into_iter().flatten().map(ban).collect::<Option<Vec<_>>>();
-    draft.add_bans(&bans.context("a ban is not in the format of EMQX 4.3 or 4.4")?)?;
-    for (name, part) in export.as_object().into_iter().flatten() {
-        if !name.ends_with("_mnesia")
-            && name != "blacklist"
-            && part.as_array().is_some_and(|items| !items.is_empty())
-        {
-            draft.note(Level::Action, name, "this part of the export is not imported");
-        }
     }
     Ok(())
 }

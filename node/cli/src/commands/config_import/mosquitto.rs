@@ -8,88 +8,12 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::draft::{Draft, Level};
+use super::mosquitto_options::{ADVICE, GUARDS, OF_BRIDGE, OF_LISTENER, SECURITY, is_in};
+use super::mosquitto_plugins::{LOST, Plugins};
 use super::prune::DISABLED;
 use super::{first_word, lines, locate, mosquitto_acl, read};
 
 type Options = BTreeMap<String, String>;
-
-/// These lists are separated by spaces; a trailing `*` matches any ending.
-const OF_LISTENER: &str = "protocol max_connections cafile capath crlfile certfile keyfile require_certificate \
-    tls_version use_identity_as_username use_subject_as_username";
-/// Restrict a listener, and have no counterpart.
-const GUARDS: &str = "mount_point psk_hint bind_interface";
-/// Global, or per listener with `per_listener_settings`.
-const SECURITY: &str =
-    "allow_anonymous password_file acl_file plugin auth_plugin global_plugin clientid_prefixes";
-const OF_BRIDGE: &str = "address* bridge_* cleansession local_* remote_* keepalive_interval idle_timeout \
-    notification* restart_timeout round_robin start_type threshold topic try_private clientid username password";
-
-const ADVICE: &[(&str, Level, &str)] = &[
-    (
-        "plugin* auth_plugin* global_plugin auth_opt_*",
-        Level::Action,
-        "there are no plugins; use HTTP or JWT authentication, `spanmq users` and rule files",
-    ),
-    ("clientid_prefixes", Level::Action, "write rules for {clientid, {re, \"^PREFIX\"}}"),
-    (
-        "mount_point",
-        Level::Action,
-        "listeners have no topic prefix; clients must use the full topics",
-    ),
-    ("psk_*", Level::Action, "there is no TLS-PSK; use certificates, or end TLS at a proxy"),
-    (
-        "capath",
-        Level::Action,
-        "join the CA certificates into one file and set ssl_options.cacertfile",
-    ),
-    ("bind_interface socket_domain", Level::Action, "put the address into `bind`"),
-    ("http_dir", Level::Action, "listeners serve no files; use a web server"),
-    ("use_username_as_clientid", Level::Action, "each client needs its own client ID"),
-    (
-        "upgrade_outgoing_qos",
-        Level::Differs,
-        "a message keeps the lower QoS, as the specification requires",
-    ),
-    (
-        "max_qos max_topic_alias",
-        Level::Differs,
-        "set mqtt.max_qos_allowed or mqtt.max_topic_alias, which apply to all listeners",
-    ),
-    (
-        "max_queued_* max_inflight_*",
-        Level::Differs,
-        "see mqtt.max_inflight, mqtt.max_mqueue_len and limits.session_stored_*; a full queue drops its oldest messages",
-    ),
-    ("memory_limit", Level::Differs, "see limits.memory_bytes"),
-    ("max_keepalive", Level::Differs, "see mqtt.server_keepalive"),
-    (
-        "allow_zero_length_clientid auto_id_prefix",
-        Level::Differs,
-        "a client without an ID gets one that starts with auto-",
-    ),
-    (
-        "persistence* autosave_*",
-        Level::Differs,
-        "sessions and retained messages are always stored in node.data_dir; mosquitto.db is not imported (docs/moving.md)",
-    ),
-    (
-        "log_* connection_messages websockets_log_level",
-        Level::Dropped,
-        "the log goes to standard error; see log.console",
-    ),
-    ("pid_file user", Level::Dropped, "the service manager handles this"),
-    ("ciphers* dhparamfile tls_engine* tls_keyform", Level::Dropped, "the TLS library decides it"),
-    (
-        "set_tcp_nodelay allow_duplicate_messages check_retain_source websockets_headers_size",
-        Level::Dropped,
-        "the node decides it",
-    ),
-];
-
-fn is_in(list: &str, key: &str) -> bool {
-    list.split(' ')
-        .any(|name| name.strip_suffix('*').map_or(name == key, |start| key.starts_with(start)))
-}
 
 fn is_on(options: &Options, key: &str) -> bool {
     options.get(key).is_some_and(|value| value == "true" || value == "1")
@@ -101,6 +25,35 @@ struct Listener {
     host: String,
     options: Options,
     security: Options,
+    origins: Vec<String>,
+}
+
+impl Listener {
+    fn add_security(&mut self, shared: &Options) {
+        for (key, value) in shared {
+            // Two files of one kind cannot be merged.
+            if self.security.insert(key.clone(), value.clone()).is_some_and(|own| own != *value) {
+                self.security.insert(LOST.into(), String::new());
+            }
+        }
+        self.security.extend(
+            self.options
+                .get("listener_allow_anonymous")
+                .map(|it| ("allow_anonymous".into(), it.clone())),
+        );
+    }
+
+    /// Whether it has a restriction without a counterpart.
+    fn is_guarded(&self) -> bool {
+        // Behind a proxy, mosquitto reads the certificate from the PROXY header.
+        let asks_proxy =
+            is_on(&self.options, "require_certificate") && !self.options.contains_key("certfile");
+        asks_proxy
+            || self
+                .options
+                .iter()
+                .any(|(key, value)| is_in(GUARDS, key) && !["false", "ipv4"].contains(&&**value))
+    }
 }
 
 pub(super) fn convert(file: &Path, folder: &Path) -> anyhow::Result<Draft> {
@@ -190,7 +143,8 @@ fn sort_out(
 ) -> Vec<Listener> {
     // The first is the default listener of `port` and `bind_address`.
     let (mut listeners, mut shared) = (vec![Listener::default()], Options::new());
-    for (key, value) in options {
+    let plugins = Plugins::read(draft, &options);
+    for (place, (key, value)) in options.into_iter().enumerate() {
         let last = listeners.len() - 1;
         let advice = ADVICE.iter().find(|(keys, ..)| is_in(keys, &key));
         if let Some((_, level, advice)) =
@@ -210,7 +164,12 @@ fn sort_out(
                 format!("connection {value}"),
                 "bridges are not imported; use `spanmq link add NAME --protocol mqtt --server HOST:PORT --topic IN --send OUT` (docs/mqtt-links.md)",
             ),
-            "global_plugin" | "clientid_prefixes" => drop(shared.insert(key, value)),
+            "clientid_prefixes" => drop(shared.insert(key, value)),
+            "plugin_use" => plugins.apply(place, &value, &mut listeners[last].security),
+            "plugin" | "auth_plugin" if per_listener => plugins.apply(place, "", &mut listeners[last].security),
+            "plugin" | "auth_plugin" | "global_plugin" => plugins.apply(place, "", &mut shared),
+            "websockets_origin" => listeners[last].origins.push(value),
+            _ if is_in("plugin_load plugin_opt_* auth_opt_*", &key) => {}
             _ if is_in(SECURITY, &key) && per_listener => drop(listeners[last].security.insert(key, value)),
             _ if is_in(SECURITY, &key) => drop(shared.insert(key, value)),
             _ if is_in(OF_LISTENER, &key) || is_in(GUARDS, &key) => drop(listeners[last].options.insert(key, value)),
@@ -218,12 +177,31 @@ fn sort_out(
             _ => global(draft, &key, &value),
         }
     }
-    listeners.iter_mut().for_each(|listener| listener.security.extend(shared.clone()));
+    listeners.iter_mut().for_each(|listener| listener.add_security(&shared));
+    settle_default_listener(draft, &mut listeners);
+    listeners.retain(|listener| {
+        let is_mqtt = listener
+            .options
+            .get("protocol")
+            .is_none_or(|it| ["mqtt", "websockets"].contains(&&**it));
+        if !is_mqtt {
+            draft.note(
+                Level::Action,
+                format!("listener {}", listener.port),
+                "left out, as it does not serve MQTT; see dashboard.listeners",
+            );
+        }
+        is_mqtt
+    });
+    listeners
+}
+
+fn settle_default_listener(draft: &mut Draft, listeners: &mut Vec<Listener>) {
     match &mut listeners[..] {
         [first, ..] if !first.port.is_empty() || !first.host.is_empty() => {}
         [only] => {
             only.host = "localhost".into();
-            if !only.security.contains_key("password_file") {
+            if !["password_file", LOST].iter().any(|key| only.security.contains_key(*key)) {
                 only.security.entry("allow_anonymous".into()).or_insert("true".into());
             }
             draft.note(
@@ -234,7 +212,6 @@ fn sort_out(
         }
         _ => drop(listeners.remove(0)),
     }
-    listeners
 }
 
 fn global(draft: &mut Draft, key: &str, value: &str) {
@@ -259,7 +236,10 @@ fn global(draft: &mut Draft, key: &str, value: &str) {
             draft.set("mqtt.session_expiry_interval", time.clone());
             draft.set("limits.session_expiry", time);
         }
-        _ => draft.note(Level::Action, key, "no counterpart; see docs/configuration.md"),
+        _ => draft.close_listeners(
+            key,
+            "not known to the import and may restrict clients, so all listeners are disabled",
+        ),
     }
 }
 
@@ -291,23 +271,36 @@ fn add_listener(draft: &mut Draft, listener: &Listener, security: &Options) {
     let limit = options.get("max_connections").and_then(|limit| limit.parse::<u32>().ok());
     let tls = is_tls.then(|| tls(draft, options));
     draft.set(&at, json!({ "bind": bind, "max_connections": limit, "ssl_options": tls }));
+    draft.set(&format!("{at}.proxy_protocol"), options.get("enable_proxy_protocol").map(|_| true));
+    if let Some(prefix) = options.get("mount_point") {
+        draft.set(&format!("{at}.mountpoint"), prefix.as_str());
+        draft.set("authorization.include_mountpoint", true);
+    }
     if is_websocket {
+        draft.set(
+            &format!("{at}.websocket.allowed_origins"),
+            Some(listener.origins.clone()).filter(|all| !all.is_empty()),
+        );
         draft.note(
             Level::Action,
             &at,
             "serves the path /mqtt only; set websocket.mqtt_path if clients use another",
         );
     }
+    close_if_restricted(draft, &at, listener, security);
+}
+
+fn close_if_restricted(draft: &mut Draft, at: &str, listener: &Listener, security: &Options) {
     let terms = |of: &Options| {
         of.clone().into_iter().filter(|(_, value)| value != "false").collect::<Options>()
     };
     let differs = terms(&listener.security) != terms(security);
     if differs {
-        draft.note(Level::Action, "per_listener_settings", "all listeners share users and rules, so those of the strictest were imported; rules can name a {listener, \"tcp:NAME\"}");
+        draft.note(Level::Action, at, "has its own users, rules or anonymous access. All listeners share these here, so those of the strictest were imported; rules can name a {listener, \"tcp:NAME\"}");
     }
-    if differs || options.keys().any(|key| is_in(GUARDS, key)) {
+    if differs || listener.is_guarded() {
         draft.set(&format!("{at}.enable"), false);
-        draft.note(Level::Action, &at, DISABLED);
+        draft.note(Level::Action, at, DISABLED);
     }
 }
 
@@ -316,6 +309,7 @@ fn tls(draft: &mut Draft, options: &Options) -> Value {
     for (key, field) in [("use_subject_as_username", "dn"), ("use_identity_as_username", "cn")] {
         if is_mutual && is_on(options, key) {
             draft.set("mqtt.peer_cert_as_username", field);
+            draft.set("mqtt.cert_subject_format", "mosquitto");
             draft.note(Level::Differs, key, "applies to all listeners that verify clients, and a password that such a client sends is checked; check the names with `spanmq clients`");
         }
     }
@@ -340,7 +334,9 @@ fn access(draft: &mut Draft, security: &Options, folder: &Path) -> anyhow::Resul
         security.get(key).map(read).transpose()
     };
     draft.set("allow_anonymous", is_on(security, "allow_anonymous"));
+    draft.set("authorization.denied_will", "drop");
     if let Some(text) = content("password_file")? {
+        let text = without_repeated_users(draft, &text);
         spanmq_access::import_mosquitto(&text).context("password_file")?;
         let file = draft.add_file("passwords", text);
         draft.set(
@@ -354,17 +350,39 @@ fn access(draft: &mut Draft, security: &Options, folder: &Path) -> anyhow::Resul
             "not set, which means false since mosquitto 2; add users or set it",
         );
     }
-    let lost = security.keys().filter(|key| key.ends_with("plugin") || *key == "clientid_prefixes");
+    let lost = security.keys().filter(|key| *key == LOST || *key == "clientid_prefixes");
     let mut sources: Vec<Value> = lost.map(|key| draft.deny_all(key)).collect();
     sources.dedup();
     let rules = match content("acl_file")? {
         Some(text) => {
             draft.set("authorization.check_on_delivery", true);
-            mosquitto_acl::convert(&text).context("acl_file")?
+            mosquitto_acl::convert(draft, &text).context("acl_file")?
         }
         None => "%% mosquitto had no acl_file.\n{allow, all}.\n".to_owned(),
     };
     sources.push(draft.rule_file("acl.conf", &rules));
     draft.set("authorization.sources", sources);
     Ok(())
+}
+
+/// mosquitto goes by the last line of a user. The others become comments, so that line numbers stay.
+fn without_repeated_users(draft: &mut Draft, text: &str) -> String {
+    fn name(line: &str) -> Option<&str> {
+        line.split_once(':').map(|(name, _)| name.trim()).filter(|name| !name.starts_with('#'))
+    }
+    let last: BTreeMap<_, _> =
+        (1..).zip(text.lines()).filter_map(|(number, line)| Some((name(line)?, number))).collect();
+    let mut kept = String::new();
+    for (number, line) in (1_usize..).zip(text.lines()) {
+        let is_repeated = name(line).is_some_and(|name| last[name] != number);
+        if is_repeated {
+            draft.note(
+                Level::Differs,
+                format!("password_file:{number}"),
+                "left out, because a later line has the same user",
+            );
+        }
+        kept += &format!("{}{line}\n", if is_repeated { "#" } else { "" });
+    }
+    kept
 }

@@ -6,10 +6,10 @@
 use anyhow::{bail, ensure};
 use spanmq_topic::TopicFilter;
 
-use super::draft::quoted;
+use super::draft::{Draft, Level, quoted};
 use super::{first_word, lines};
 
-pub(super) fn convert(text: &str) -> anyhow::Result<String> {
+pub(super) fn convert(draft: &mut Draft, text: &str) -> anyhow::Result<String> {
     let (mut user, mut rules) = ("anonymous".to_owned(), Vec::new());
     for (number, line) in lines(text) {
         let (is_pattern, rest) = match first_word(line) {
@@ -29,12 +29,25 @@ pub(super) fn convert(text: &str) -> anyhow::Result<String> {
             _ => bail!("line {number}: the access must be read, write, readwrite or deny"),
         };
         ensure!(TopicFilter::new(topic).is_ok(), "line {number}: {topic:?} is not a topic filter");
-        let has_placeholder =
-            !is_pattern && topic.split('/').any(|level| matches!(level, "%u" | "%c"));
-        ensure!(
-            !has_placeholder && !topic.contains("${") && !topic.starts_with("eq "),
-            "line {number}: mosquitto reads {topic:?} literally and SpanMQ would not; remove the line, or make it a `pattern` with %u or %c"
-        );
+        // mosquitto reads these literally, and a rule file cannot say that.
+        let is_special = |level: &str| {
+            !is_pattern && matches!(level, "%u" | "%c")
+                || level.contains("${")
+                || level.starts_with("eq ")
+        };
+        let widened = Vec::from_iter(
+            topic.split('/').map(|level| if is_special(level) { "+" } else { level }),
+        )
+        .join("/");
+        if widened != topic {
+            let advice = "mosquitto reads %u, %c and ${ literally here. A grant is left out, and a denial covers any text in that \
+                          level; in acl.conf, ${username} and ${clientid} stand for the client's names";
+            draft.note(Level::Action, format!("acl_file:{number}"), advice);
+            if permission == "allow" {
+                continue;
+            }
+        }
+        let topic = &*widened;
         let (who, topic) = match is_pattern {
             true => ("all", topic.replace("%u", "${username}").replace("%c", "${clientid}")),
             false => (user.as_str(), topic.to_owned()),

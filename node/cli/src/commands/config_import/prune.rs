@@ -8,22 +8,13 @@ use super::draft::{CONFIG, Draft, Level};
 
 /// A renamed section is looked at again, so it takes more than one pass.
 const PASSES: usize = 3;
-/// Without these a listener would admit more than it did, or could not start.
-const LISTENER_GUARDS: [&str; 13] = [
-    "bind",
-    "crlfile",
-    "mountpoint",
-    "access_rules",
-    "authentication",
-    "enable_crl_check",
-    "verify",
-    "fail_if_no_peer_cert",
-    "verify_peer_ext_key_usage",
-    "check_origin_enable",
-    "cacertfile",
-    "certfile",
-    "keyfile",
-];
+/// Settings of a listener without which it admits no more than before. Leaving out any other disables it.
+const HARMLESS_OF_LISTENER: &str = "compress enable_ocsp_stapling partial_chain tcp_options handshake_timeout proxy_protocol_timeout versions";
+/// Sections and keys that restrict no MQTT client. Leaving out any other disables all listeners. Zones disable their own.
+const HARMLESS: &str = "actions ai a2a_registry api api_key auto_subscribe backend bridge bridges broker cluster connectors dashboard \
+    delayed event_message exproto file_transfer gateway limits log management mq node opentelemetry prometheus psk_authentication \
+    resource_opts retainer rule_engine schema_registry sources statsd streams sys_topics zone zones listeners.quic \
+    mqtt.exclusive_subscription mqtt.keepalive_backoff mqtt.mqueue_priorities mqtt.subscription_message_filter mqtt.upgrade_qos";
 const FILE_KEYS: [&str; 7] =
     ["crlfile", "cacertfile", "certfile", "keyfile", "path", "bootstrap_file", "public_key"];
 pub(super) const DISABLED: &str =
@@ -32,6 +23,8 @@ pub(super) const DISABLED: &str =
 impl Draft {
     /// `fetch` returns the content of a file that the old configuration names.
     pub(super) fn finish(mut self, fetch: impl Fn(&str) -> Option<Vec<u8>>) -> Self {
+        self.extract_files();
+        self.close_zones();
         (0..PASSES).for_each(|_| self.prune());
         let mut named = Vec::new();
         named_files(&self.config, &KeyPath::root(), &mut named);
@@ -55,21 +48,53 @@ impl Draft {
             }
         }
         if self.closes_listeners {
-            self.disable_listeners();
+            self.disable_listeners(|_| true);
         }
+        self.note_legacy_rules();
         self
     }
 
-    fn disable_listeners(&mut self) {
+    /// EMQX's export has the text of a file in place of its path.
+    fn extract_files(&mut self) {
+        let mut named = Vec::new();
+        named_files(&self.config, &KeyPath::root(), &mut named);
+        for (key, text) in named.into_iter().filter(|(_, value)| spanmq_config::is_content(value)) {
+            let parts = key
+                .segments()
+                .iter()
+                .map(|part| part.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+            let name = self.add_file(&format!("{}.pem", Vec::from_iter(parts).join("-")), text);
+            if let Some(slot) = self.at(key.segments()) {
+                *slot = name.into();
+            }
+        }
+    }
+
+    /// A zone's settings are not imported, and may restrict the clients of its listeners.
+    fn close_zones(&mut self) {
+        let zones = ["zones", "zone"].map(|section| self.config[section].clone());
+        let has_settings = |name: &str| {
+            zones.iter().any(|all| all[name].as_object().is_some_and(|it| !it.is_empty()))
+        };
+        self.disable_listeners(|listener| {
+            has_settings(listener["zone"].as_str().unwrap_or("default"))
+        });
+    }
+
+    fn disable_listeners(&mut self, is_affected: impl Fn(&Value) -> bool) {
         let kinds = self.config["listeners"].as_object().into_iter().flatten();
         let of_kind = |(kind, all): (&String, &Value)| {
-            let names = all.as_object().into_iter().flatten().filter(|(_, it)| it.is_object());
+            let names = all
+                .as_object()
+                .into_iter()
+                .flatten()
+                .filter(|(_, it)| it.is_object() && is_affected(it));
             Vec::from_iter(names.map(|(name, _)| format!("listeners.{kind}.{name}")))
         };
         let mut all: Vec<_> = kinds.flat_map(of_kind).collect();
-        all.extend(
-            self.config["listeners"]["tcp"].is_null().then(|| "listeners.tcp.default".to_owned()),
-        );
+        let has_default =
+            self.config["listeners"]["tcp"]["default"].is_null() && is_affected(&Value::Null);
+        all.extend(has_default.then(|| "listeners.tcp.default".to_owned()));
         for at in all {
             self.set(&format!("{at}.enable"), false);
             self.note(Level::Action, at, DISABLED);
@@ -104,7 +129,16 @@ impl Draft {
                     (vec![key], "no such setting; see docs/configuration.md".into())
                 }
                 Problem::BadValue { key, expected, .. } => {
-                    (vec![key], format!("left out, because the value is not {expected}"))
+                    let advice = format!("left out, because the value is not {expected}");
+                    // The other known settings of this section are limits and times, which have safe defaults.
+                    if key.segments()[0] == "mqtt"
+                        && key != KeyPath::of("mqtt.peer_cert_as_username")
+                    {
+                        self.at(key.segments()).map(Value::take);
+                        self.note(Level::Action, &key, &advice);
+                        continue;
+                    }
+                    (vec![key], advice)
                 }
                 // The check of the written files reports the rest.
                 _ => continue,
@@ -121,16 +155,27 @@ impl Draft {
         self.at(key.segments()).map(Value::take);
         let path = key.segments();
         let (length, replacement) = match path.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            [.., "versions", _] | [.., "bootstrap_file"] => return,
+            ["authentication", .., "bootstrap_file"] | [.., "versions", _] => return,
             ["authorization", "sources", _, _, ..] => (3, Some(self.deny_all(path[..3].join(".")))),
             ["authentication", _, "mechanism" | "backend"] => (2, Some(json!({ "enable": false }))),
             ["authentication", _, _, ..] => (2, None),
-            ["listeners", _, _, .., last] | ["dashboard", "listeners", _, .., last]
-                if LISTENER_GUARDS.contains(&last) =>
+            ["listeners", _, _, ref rest @ ..] | ["dashboard", "listeners", _, ref rest @ ..]
+                if !rest.is_empty() =>
             {
+                if rest.iter().any(|part| HARMLESS_OF_LISTENER.split(' ').any(|it| it == *part)) {
+                    return;
+                }
                 (3, None)
             }
-            _ => return,
+            _ => {
+                if !HARMLESS.split(' ').any(|it| key.starts_with(&KeyPath::of(it))) {
+                    self.close_listeners(
+                        key,
+                        "may restrict clients, so all listeners are disabled",
+                    );
+                }
+                return;
+            }
         };
         match (self.at(&path[..length]), replacement) {
             (Some(entry), Some(replacement)) => *entry = replacement,
@@ -153,7 +198,6 @@ fn named_files(value: &Value, at: &KeyPath, found: &mut Vec<(KeyPath, String)>) 
         Value::Array(items) => (1..)
             .zip(items)
             .for_each(|(n, item)| named_files(item, &at.child(format!("{n}")), found)),
-        Value::String(text) if text.contains("-----BEGIN") => {}
         Value::String(text) if FILE_KEYS.contains(&last) || text.starts_with("file://") => {
             found.push((at.clone(), text.clone()))
         }

@@ -72,9 +72,9 @@ Examples:
   spanmq link accept TOKEN
   spanmq link accept - < plant-17.token")]
 pub(crate) struct AcceptArgs {
-    /// The token; `-` reads standard input [default: SPANMQ_LINK_TOKEN]
+    /// The token, or a text that contains it; `-` reads standard input [default: SPANMQ_LINK_TOKEN]
     #[arg(value_name = "TOKEN")]
-    invitation: Option<spanmq_access::Secret>,
+    invitation: Vec<spanmq_access::Secret>,
     /// Name of the link [default: the hub's cluster name]
     #[arg(long)]
     name: Option<String>,
@@ -157,11 +157,12 @@ fn security(terms: &Terms) -> String {
 
 pub(crate) fn run_accept(args: &AcceptArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let parse = |token: &str| Invitation::parse(token).map(Some).map_err(anyhow::Error::from);
-    let invitation = match args.invitation.as_ref().map(spanmq_access::Secret::expose) {
-        Some("-") => parse(&read(Path::new("-"))?),
-        Some(token) => parse(token),
-        None => from_environment(),
-    };
+    let invitation =
+        match &*String::from_iter(args.invitation.iter().map(spanmq_access::Secret::expose)) {
+            _ if args.invitation.is_empty() => from_environment(),
+            "-" => parse(&read(Path::new("-"))?),
+            text => parse(text),
+        };
     let invitation =
         invitation.map_err(|error| Failure::new(Exit::Usage, format!("{error:#}")))?.ok_or_else(
             || Failure::new(Exit::Usage, format!("give the token, or set {VARIABLE}")),

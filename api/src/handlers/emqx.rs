@@ -1,0 +1,254 @@
+//! Routes for scripts written for EMQX, on top of what the other handlers do (docs/moving.md).
+
+use std::time::{Duration, Instant};
+
+use actix_web::{HttpResponse, web};
+use spanmq_api_model::{
+    EndedSubscription, MonitorCurrent, NewSubscription, PageQuery, RetainedMessage,
+    RetainedTopicQuery, Subscription, TopicRoute, TopicsQuery,
+};
+use spanmq_state::State;
+use spanmq_topic::check_filter;
+
+use super::clients::{absent, node_name};
+use super::metrics::replicated;
+use super::retained;
+use crate::body::Body;
+use crate::error::{ApiError, ApiResult};
+use crate::paging::Paging;
+use crate::question::numbers::Numbers;
+use crate::question::{Question, ask_all, gather};
+use crate::route_table::RouteTable;
+use crate::shared::Shared;
+use crate::table::{Table, op};
+
+const RATE_TIME: Duration = Duration::from_secs(1);
+/// Of the client ids in one question to the nodes.
+const KICKED_BYTES_MAX: usize = 512 << 10;
+
+pub(crate) fn endpoints(table: &mut Table) {
+    let listing = op("clients", "Lists each topic filter with each node that wants it.");
+    table.get(
+        "/topics",
+        listing.query::<TopicsQuery>().query::<PageQuery>().page::<TopicRoute>().fails(&[400]),
+        topics,
+    );
+    let listing = op("messages", "Lists retained messages by topic, without payload.")
+        .query::<RetainedTopicQuery>();
+    table.get(
+        "/mqtt/retainer/messages",
+        listing.query::<PageQuery>().page::<RetainedMessage>().fails(&[400]),
+        messages,
+    );
+    let (path, showing) = (
+        "/mqtt/retainer/message/{topic}",
+        op("messages", "Shows the retained message of a topic, with its payload."),
+    );
+    table.get(path, showing.json::<RetainedMessage>(200).fails(&[404]), retained::retained_one);
+    table.delete(
+        path,
+        op("messages", "Forgets the retained message of a topic.").empty(204).fails(&[404, 503]),
+        retained::forget,
+    );
+    let kicking =
+        op("clients", "Disconnects clients and ends their sessions. Unknown ones are passed over.");
+    table.post(
+        "/clients/kickout/bulk",
+        kicking.body_list::<String>().empty(204).fails(&[503]),
+        kick,
+    );
+    let subscribing = op("clients", "Subscribes a client, unless the access rules deny it.")
+        .body::<NewSubscription>();
+    table.post(
+        "/clients/{clientid}/subscribe",
+        subscribing.json::<Subscription>(200).fails(&[404, 503]),
+        subscribe,
+    );
+    let ending = op("clients", "Unsubscribes a client.").body::<EndedSubscription>();
+    table.post(
+        "/clients/{clientid}/unsubscribe",
+        ending.empty(204).fails(&[404, 503]),
+        unsubscribe,
+    );
+    let monitoring = op("monitoring", "Figures and rates of the cluster now. It takes a second.");
+    table.get("/monitor_current", monitoring.json::<MonitorCurrent>(200), monitor);
+}
+
+fn failed(_: impl std::error::Error) -> ApiError {
+    ApiError::internal("The list cannot be read")
+}
+
+async fn topics(
+    shared: web::Data<Shared>,
+    query: web::Query<TopicsQuery>,
+    paging: web::Query<PageQuery>,
+) -> ApiResult<HttpResponse> {
+    let (paging, node) = (Paging::of(&paging)?, shared.node.clone());
+    let after = paging.after::<2>()?.map(|[topic, node]| TopicRoute { topic, node });
+    let list = move || {
+        let (table, mut rows) = (RouteTable::of(&*node), Vec::new());
+        for (filter, entry) in table.iter() {
+            let plain = entry.nodes().iter().map(|id| (filter.to_owned(), *id));
+            let groups = entry.groups().iter();
+            let shared = groups.flat_map(|it| {
+                it.members.iter().map(|(id, _)| (format!("$share/{}/{filter}", it.group), *id))
+            });
+            let all = plain
+                .chain(shared)
+                .map(|(topic, id)| TopicRoute { topic, node: node_name(&table.state, id) });
+            rows.extend(all.filter(|row| {
+                query.topic.as_ref().is_none_or(|topic| topic == filter || *topic == row.topic)
+                    && query.node.as_ref().is_none_or(|node| *node == row.node)
+                    && after.as_ref().is_none_or(|after| row > after)
+            }));
+        }
+        rows.sort_unstable();
+        rows.dedup();
+        paging.counted(rows.into_iter(), |last| vec![last.topic.clone(), last.node.clone()])
+    };
+    Ok(HttpResponse::Ok().json(web::block(list).await.map_err(failed)?))
+}
+
+async fn messages(
+    shared: web::Data<Shared>,
+    query: web::Query<RetainedTopicQuery>,
+    paging: web::Query<PageQuery>,
+) -> ApiResult<HttpResponse> {
+    let filter = query.into_inner().topic.unwrap_or_else(|| "#".to_owned());
+    check_filter(&filter)
+        .map_err(|error| ApiError::bad_request(format!("topic: {filter:?}: {error}")))?;
+    let (paging, state) = (Paging::of(&paging)?, shared.node.get(State::clone));
+    let after = paging.after::<1>()?.map(|[after]| after).unwrap_or_default();
+    let list = move || {
+        let (mut all, _) = state.retained().page(&filter, 0, usize::MAX);
+        all.retain(|(topic, _)| *topic.as_str() > *after);
+        all.sort_unstable_by(|(a, _), (b, _)| a.as_str().cmp(b.as_str()));
+        paging
+            .counted(all.into_iter(), |(last, _)| vec![last.to_string()])
+            .map(|(_, message)| retained::view(&message, false))
+    };
+    Ok(HttpResponse::Ok().json(web::block(list).await.map_err(failed)?))
+}
+
+async fn kick(
+    shared: web::Data<Shared>,
+    Body(ids): Body<serde_json::Value>,
+) -> ApiResult<HttpResponse> {
+    let ids: Vec<String> = serde_json::from_value(ids)
+        .map_err(|_| ApiError::bad_request("The body: use a list of client IDs"))?;
+    let longest = ids.iter().map(String::len).max().unwrap_or(0);
+    for ids in ids.chunks((KICKED_BYTES_MAX / (longest + 64)).max(1)) {
+        let replies = ask_all(&*shared.node, &Question::KickAll(ids.to_vec())).await;
+        let silent = Vec::from_iter(
+            replies.into_iter().filter(|(_, reply)| reply.is_none()).map(|(name, _)| name),
+        );
+        if let Some(error) = ids
+            .iter()
+            .filter(|_| !silent.is_empty())
+            .map(|id| absent(&shared, id, &silent))
+            .find(|it| it.status != 404)
+        {
+            return Err(error);
+        }
+    }
+    Ok(HttpResponse::NoContent().finish())
+}
+
+/// The node that has the client, and the reason code of its answer, if that is no failure.
+async fn ask_owner(
+    shared: &Shared,
+    client_id: &str,
+    question: Question,
+) -> ApiResult<(String, u8)> {
+    let (rows, silent) = gather::<Option<u8>>(&*shared.node, &question, None).await;
+    let found = rows.into_iter().find_map(|(node, code)| Some((node, code?)));
+    match found.ok_or_else(|| absent(shared, client_id, &silent))? {
+        answer @ (_, ..0x80) => Ok(answer),
+        (_, 0x87) => Err(ApiError::new(
+            403,
+            "FORBIDDEN",
+            "The access rules deny this client that subscription",
+        )),
+        (_, 0x80 | 0x88) => Err(ApiError::unavailable(
+            "The session is moving, or the cluster has no majority; try again",
+        )),
+        (_, code) => Err(ApiError::bad_request(format!(
+            "topic: it is no valid filter, or over a limit (reason code {code:#04x})"
+        ))),
+    }
+}
+
+async fn subscribe(
+    shared: web::Data<Shared>,
+    id: web::Path<String>,
+    Body(new): Body<NewSubscription>,
+) -> ApiResult<HttpResponse> {
+    if new.qos.max(new.rh) > 2
+        || new.nl.max(new.rap) > 1
+        || new.nl == 1 && new.topic.starts_with("$share/")
+    {
+        return Err(ApiError::bad_request(
+            "Use 0 to 2 for qos and rh, 0 or 1 for nl and rap, and no nl in a shared subscription",
+        ));
+    }
+    let (node, qos) =
+        ask_owner(&shared, &id, Question::Subscribe(id.to_string(), new.clone())).await?;
+    let NewSubscription { topic, nl, rap, .. } = new;
+    Ok(HttpResponse::Ok().json(Subscription {
+        clientid: id.into_inner(),
+        node,
+        topic,
+        qos,
+        nl,
+        rap,
+        subid: None,
+    }))
+}
+
+async fn unsubscribe(
+    shared: web::Data<Shared>,
+    id: web::Path<String>,
+    Body(ended): Body<EndedSubscription>,
+) -> ApiResult<HttpResponse> {
+    ask_owner(&shared, &id, Question::Unsubscribe(id.to_string(), ended.topic)).await?;
+    Ok(HttpResponse::NoContent().finish())
+}
+
+async fn monitor(shared: web::Data<Shared>) -> HttpResponse {
+    let read = || gather::<Numbers>(&*shared.node, &Question::Numbers, None);
+    let (began, (before, _)) = (Instant::now(), read().await);
+    tokio::time::sleep(RATE_TIME).await;
+    let (seconds, (now, unreachable)) = (began.elapsed().as_secs_f64(), read().await);
+    let total = |numbers: &Numbers, wanted: &dyn Fn(&str) -> bool| {
+        numbers.iter().filter(|(name, _)| wanted(name)).map(|(_, n)| n).sum::<i64>()
+    };
+    let gauge = |name: &str| now.iter().filter_map(|(_, numbers)| numbers.get(name)).sum();
+    let rate = |wanted: &dyn Fn(&str) -> bool| {
+        let earlier = |node| {
+            before
+                .iter()
+                .find(|(known, _)| known == node)
+                .map(|(_, numbers)| total(numbers, wanted))
+        };
+        let growth = now
+            .iter()
+            .filter_map(|(node, numbers)| Some((total(numbers, wanted) - earlier(node)?).max(0)));
+        (growth.sum::<i64>() as f64 / seconds).round() as i64
+    };
+    let replicated = replicated(&*shared.node);
+    let [topics, retained_msg_count] =
+        ["routes", "retained_messages"].map(|name| replicated.get(name).copied().unwrap_or(0));
+    HttpResponse::Ok().json(MonitorCurrent {
+        connections: gauge("sessions"),
+        live_connections: gauge("clients"),
+        subscriptions: gauge("subscriptions"),
+        topics,
+        retained_msg_count,
+        received_msg_rate: rate(&|name| name == "publishes_received"),
+        sent_msg_rate: rate(&|name| name == "messages_sent"),
+        dropped_msg_rate: rate(&|name| {
+            name.starts_with("messages_dropped_") || name == "publishes_unmatched"
+        }),
+        unreachable,
+    })
+}

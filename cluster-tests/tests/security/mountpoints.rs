@@ -1,0 +1,93 @@
+//! Tenants by prefix: `mountpoint` on a listener.
+
+use anyhow::Result;
+use cluster_tests::client::{Client, Connect};
+use cluster_tests::harness::links::Setup;
+use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
+
+const LISTENER: &str =
+    r#"listeners.tcp.tenants { bind = "127.0.0.1:0", mountpoint = "t/${username}/" }"#;
+
+fn start(size: usize, rules: &str, config: &str) -> Result<Cluster> {
+    Setup::default().config(LISTENER).config(config).file("acl.conf", rules).start("tenants", size)
+}
+
+fn tenant(node: &Node, connect: &Connect) -> Result<Client> {
+    Ok(Client::connect(node.addresses().mqtt["tcp:tenants"].port(), connect)?.0)
+}
+
+fn of(user: &str, client_id: &str) -> Connect {
+    Connect::new(client_id).login(user, "")
+}
+
+#[test]
+fn publishes_subscriptions_retained_messages_and_wills_stay_below_the_prefix() -> Result<()> {
+    let cluster = start(1, "{allow, all}.", "")?;
+    let node = &cluster.nodes[0];
+    let mut all = Client::simple(node.mqtt_port(), "all")?;
+    all.subscribe("#", 1)?;
+    let mut bob = tenant(node, &of("bob", "b"))?;
+    bob.subscribe_with(&[("#", 1), ("$share/g/#", 1), ("$SYS/#", 1)], &[])?;
+    let mut writer = tenant(node, &of("ann", "w").will("gone", b"", 1, false))?;
+    writer.publish_retained("state", b"on", 1)?;
+    let mut reader = tenant(node, &of("ann", "r"))?;
+    reader.subscribe_with(&[("state", 1), ("$share/g/jobs", 1), ("gone", 1)], &[])?;
+    assert_eq!(reader.received()?.topic, "state");
+    reader.unsubscribe("state")?;
+    // The second looks like the first with its prefix.
+    for topic in ["state", "t/ann/state", "jobs"] {
+        writer.publish(topic, b"", 1)?;
+    }
+    drop(writer);
+    assert_eq!([reader.received()?.topic, reader.received()?.topic], ["jobs", "gone"]);
+    for topic in ["state", "state", "t/ann/state", "jobs", "gone"] {
+        assert_eq!(all.received()?.topic, format!("t/ann/{topic}"));
+    }
+    bob.expect_silence()
+}
+
+#[test]
+fn no_name_reaches_the_topics_or_the_session_of_another_tenant() -> Result<()> {
+    let cluster = start(1, "{allow, all}.", "")?;
+    let node = &cluster.nodes[0];
+    tenant(node, &of("ann", "c").persistent())?.subscribe("#", 1)?;
+    let names = ["ann/x", "+", "#", "", "bob"].map(|name| of(name, "c").persistent());
+    for connect in names.iter().chain([&Connect::new("nameless")]) {
+        let refusal = tenant(node, connect).err().map(|error| error.to_string());
+        assert!(refusal.is_some_and(|why| why.contains("135")), "{:?}", connect.username);
+    }
+    assert!(Client::connect(node.mqtt_port(), &of("ann", "c").persistent()).is_err());
+    Ok(())
+}
+
+#[test]
+fn rules_see_the_prefix_only_with_include_mountpoint() -> Result<()> {
+    let rules = r#"{allow, all, all, ["plain", "t/ann/whole"]}."#;
+    for (setting, codes) in
+        [("", [0, 0x87]), ("authorization.include_mountpoint = true", [0x87, 0])]
+    {
+        let cluster = start(1, rules, setting)?;
+        let mut ann = tenant(&cluster.nodes[0], &of("ann", "a"))?;
+        assert_eq!(ann.subscribe_with(&[("plain", 0), ("whole", 0)], &[])?, codes);
+        assert_eq!([ann.publish("plain", b"", 1)?, ann.publish("whole", b"", 1)?], codes);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_session_keeps_its_prefix_through_a_crash_and_another_node() -> Result<()> {
+    let mut cluster = start(2, r#"{allow, all, all, ["news", "gone"]}."#, "")?;
+    let device = of("ann", "device").persistent();
+    tenant(&cluster.nodes[0], &device)?.subscribe("news", 1)?;
+    tenant(&cluster.nodes[1], &of("ann", "watcher").persistent())?.subscribe("gone", 1)?;
+    let dying = tenant(&cluster.nodes[0], &of("ann", "dying").will("gone", b"", 1, false))?;
+    cluster.nodes[0].kill();
+    drop(dying);
+    cluster.nodes[0].start()?;
+    let other = &cluster.nodes[1];
+    let mut writer = eventually(PATIENCE, || tenant(other, &of("ann", "writer")))?;
+    writer.publish("news", b"queued", 1)?;
+    assert_eq!(tenant(other, &device)?.received()?.topic, "news");
+    assert_eq!(tenant(other, &of("ann", "watcher").persistent())?.received()?.topic, "gone");
+    Ok(())
+}

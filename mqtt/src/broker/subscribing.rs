@@ -1,0 +1,38 @@
+//! An operator subscribes or unsubscribes a client.
+
+use spanmq_session::SubscriptionOptions;
+use spanmq_session::reason::SERVER_UNAVAILABLE;
+use tokio::sync::oneshot;
+
+use super::BrokerHandle;
+use crate::worker::ask;
+
+impl BrokerHandle {
+    /// The code of a SUBACK, when the route is visible. `None`: the session is not here.
+    pub async fn subscribe_client(
+        &self,
+        client_id: &str,
+        filter: String,
+        options: SubscriptionOptions,
+    ) -> Option<u8> {
+        let (shared, (tell, codes)) = (self.holder_of(client_id), oneshot::channel());
+        let place = shared.clients.place(client_id)?;
+        ask(&shared.workers[usize::from(place.worker)], move |worker| {
+            worker.subscribe_for(place.key, (filter, options), tell)
+        })
+        .await?;
+        Some(
+            codes.await.ok().and_then(|codes| codes.first().copied()).unwrap_or(SERVER_UNAVAILABLE),
+        )
+    }
+
+    /// The code of an UNSUBACK. `None`: the session is not here.
+    pub async fn unsubscribe_client(&self, client_id: &str, filter: String) -> Option<u8> {
+        let shared = self.holder_of(client_id);
+        let place = shared.clients.place(client_id)?;
+        ask(&shared.workers[usize::from(place.worker)], move |worker| {
+            worker.unsubscribe(place.key, &[filter]).pop()
+        })
+        .await?
+    }
+}

@@ -1,0 +1,72 @@
+//! The will of a CONNECT.
+
+use spanmq_session::Will;
+use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
+use spanmq_topic::{TopicName, check_limits};
+
+use super::refusal::Refusal;
+use crate::codec;
+use crate::mountpoint::mounted;
+use crate::ports::{Action, Client, Refused};
+use crate::worker::bridge::is_notice;
+use crate::worker::shared::Shared;
+
+const TOPIC_INVALID: u8 = 0x90;
+
+/// The will as it is kept. A connection goes without a denied one if that is only a notice of a bridge, or
+/// if `authorization.denied_will` says so.
+pub(super) async fn admit_will(
+    shared: &Shared,
+    client: &Client,
+    will: Option<&codec::Will>,
+) -> Result<Option<Will>, Refusal> {
+    let Some(will) = will else { return Ok(None) };
+    match check_will(shared, client, will).await {
+        Err(Refusal { code, why, .. })
+            if is_notice(&will.topic)
+                || code == NOT_AUTHORIZED && shared.config.drops_denied_wills =>
+        {
+            if let Some(suppressed) = shared.log_limit.allow() {
+                let (client_id, username) = (&client.client_id, &client.username);
+                let who = if is_notice(&will.topic) { "bridge" } else { "client" };
+                tracing::warn!(?client_id, ?username, %why, suppressed, "a {who} has no will");
+            }
+            Ok(None)
+        }
+        checked => checked.map(Some),
+    }
+}
+
+/// A will is authorised at CONNECT, and again when it is published (A6).
+async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Result<Will, Refusal> {
+    check_limits(&will.topic, &shared.topic_limits).map_err(|_| TOPIC_INVALID)?;
+    let topic =
+        TopicName::new(&*mounted(client.mountpoint(), &will.topic)).map_err(|_| TOPIC_INVALID)?;
+    shared.config.rules.check_message(will.qos, will.retain)?;
+    let action = Action::Publish { qos: will.qos, retain: will.retain };
+    let authorize = &shared.ports.authorize;
+    // Links speak with PUBLISH only: a will under `$LINK/` or `$SYS/` is never right (A4).
+    let is_own = topic.starts_with('$') && !is_notice(&topic);
+    let refusal = match is_own {
+        true => Some(Refused { why: "a will may not begin with $".into(), is_failure: false }),
+        false if authorize.allows(client, action, &topic) => None,
+        false => authorize.ask(client, action, &topic).await.refusal,
+    };
+    if let Some(Refused { why, is_failure }) = refusal {
+        let why = format!("it may not publish its will to {:?}: {why}", topic.as_str());
+        return Err(Refusal::new(
+            if is_failure { SERVER_UNAVAILABLE } else { NOT_AUTHORIZED },
+            why,
+        ));
+    }
+    let mut will = Will {
+        topic,
+        payload: will.payload.clone(),
+        qos: will.qos,
+        retain: will.retain,
+        properties: will.properties.clone(),
+        delay_s: will.delay_secs,
+    };
+    shared.config.rules.limit_life(&mut will.properties);
+    if will.fits(&shared.limits) { Ok(will) } else { Err(QUOTA_EXCEEDED.into()) }
+}

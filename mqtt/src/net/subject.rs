@@ -1,0 +1,183 @@
+//! The names in a client's certificate, spelled as `mqtt.cert_subject_format` says.
+
+use std::sync::Arc;
+
+use ntex_io::{Filter, Io, Layer};
+use rustls::ServerConnection;
+use spanmq_tls::TlsFilter;
+use x509_parser::asn1_rs::{Any, Tag, ToDer as _};
+use x509_parser::prelude::{
+    AttributeTypeAndValue, FromDer as _, RelativeDistinguishedName, X509Certificate, X509Name,
+};
+
+use crate::config::SubjectFormat;
+
+/// An attribute's OID, its name in OpenSSL, and in EMQX if it has one there.
+const NAMES: &[(&str, &str, Option<&str>)] = &[
+    ("2.5.4.3", "CN", Some("CN")),
+    ("2.5.4.4", "SN", Some("SN")),
+    ("2.5.4.5", "serialNumber", Some("SERIALNUMBER")),
+    ("2.5.4.6", "C", Some("C")),
+    ("2.5.4.7", "L", Some("L")),
+    ("2.5.4.8", "ST", Some("ST")),
+    ("2.5.4.9", "street", Some("STREET")),
+    ("2.5.4.10", "O", Some("O")),
+    ("2.5.4.11", "OU", Some("OU")),
+    ("2.5.4.12", "title", Some("TITLE")),
+    ("2.5.4.13", "description", None),
+    ("2.5.4.15", "businessCategory", None),
+    ("2.5.4.17", "postalCode", None),
+    ("2.5.4.41", "name", None),
+    ("2.5.4.42", "GN", Some("GIVENNAME")),
+    ("2.5.4.43", "initials", Some("INITIALS")),
+    ("2.5.4.44", "generationQualifier", Some("GENERATIONQUALIFIER")),
+    ("2.5.4.46", "dnQualifier", Some("DNQUALIFIER")),
+    ("2.5.4.65", "pseudonym", Some("PSEUDONYM")),
+    ("2.5.4.72", "role", None),
+    ("2.5.4.97", "organizationIdentifier", None),
+    ("0.9.2342.19200300.100.1.1", "UID", None),
+    ("0.9.2342.19200300.100.1.25", "DC", Some("DC")),
+    ("1.2.840.113549.1.9.1", "emailAddress", Some("EMAILADDRESS")),
+    ("1.2.840.113549.1.9.2", "unstructuredName", None),
+];
+
+/// Who a verified client certificate is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Subject {
+    /// The last common name, which is the most specific one.
+    pub(crate) common_name: Option<Arc<str>>,
+    /// The whole subject.
+    pub(crate) distinguished_name: Arc<str>,
+}
+
+/// The subject of the client's certificate, if it showed one.
+pub(crate) fn subject<F: Filter>(
+    io: &Io<Layer<TlsFilter<ServerConnection>, F>>,
+    format: SubjectFormat,
+) -> Option<Subject> {
+    subject_of(io.filter().peer_certificates().first()?, format)
+}
+
+/// The certificate was verified before; still, anything unexpected just means "no name".
+fn subject_of(der: &[u8], format: SubjectFormat) -> Option<Subject> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    let name = certificate.subject();
+    let usable = |text: &&str| !text.is_empty() && !text.contains('\0');
+    let common_name = name.iter_common_name().filter_map(|part| part.as_str().ok()).last();
+    Some(Subject {
+        common_name: common_name.filter(usable).map(Arc::from),
+        distinguished_name: match format {
+            SubjectFormat::Spanmq => name.to_string().into(),
+            SubjectFormat::Mosquitto | SubjectFormat::Emqx => rfc2253(name, format).into(),
+        },
+    })
+}
+
+fn rfc2253(name: &X509Name<'_>, format: SubjectFormat) -> String {
+    let part = |part: &RelativeDistinguishedName<'_>| {
+        let mut all: Vec<_> = part.iter().map(|it| attribute(it, format)).collect();
+        if format == SubjectFormat::Mosquitto {
+            all.reverse();
+        }
+        all.join("+")
+    };
+    let mut parts: Vec<_> = name.iter().map(part).collect();
+    parts.reverse();
+    parts.join(",")
+}
+
+fn attribute(attribute: &AttributeTypeAndValue<'_>, format: SubjectFormat) -> String {
+    let (oid, value) = (attribute.attr_type().to_id_string(), attribute.attr_value());
+    let names = NAMES.iter().find(|(known, ..)| *known == oid);
+    match (format, names) {
+        (SubjectFormat::Mosquitto, Some((_, name, _)))
+        | (SubjectFormat::Emqx, Some((.., Some(name)))) => {
+            format!("{name}={}", escaped(&text(value)))
+        }
+        (SubjectFormat::Mosquitto, None) => {
+            let der = value.to_der_vec().unwrap_or_default();
+            format!("{oid}=#{}", String::from_iter(der.iter().map(|byte| format!("{byte:02X}"))))
+        }
+        _ => format!("{oid}={}", escaped(&text(value))),
+    }
+}
+
+/// As UTF-8.
+fn text(value: &Any<'_>) -> Vec<u8> {
+    match value.tag() {
+        Tag::BmpString => {
+            let units: Vec<_> =
+                value.data.as_chunks().0.iter().map(|unit| u16::from_be_bytes(*unit)).collect();
+            String::from_utf16_lossy(&units).into_bytes()
+        }
+        Tag::TeletexString => {
+            String::from_iter(value.data.iter().map(|byte| char::from(*byte))).into_bytes()
+        }
+        _ => value.data.to_vec(),
+    }
+}
+
+fn escaped(text: &[u8]) -> String {
+    let escape = |(at, byte): (usize, &u8)| match char::from(*byte) {
+        c if ",+\"\\<>;".contains(c)
+            || c == '#' && at == 0
+            || c == ' ' && (at == 0 || at + 1 == text.len()) =>
+        {
+            format!("\\{c}")
+        }
+        c @ ' '..='~' => c.to_string(),
+        _ => format!("\\{byte:02X}"),
+    };
+    text.iter().enumerate().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_subject_is_found_in_a_certificate() {
+        let mut params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, "SpanMQ");
+        params.distinguished_name.push(rcgen::DnType::CommonName, "sensor-7");
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        let subject = subject_of(certificate.der(), SubjectFormat::Spanmq).unwrap();
+        assert_eq!(subject.common_name.as_deref(), Some("sensor-7"));
+        assert_eq!(&*subject.distinguished_name, "O=SpanMQ, CN=sensor-7");
+    }
+
+    #[test]
+    fn mosquitto_and_emqx_begin_with_the_last_part_and_escape_values() {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(rcgen::DnType::OrganizationName, "Müller, Inc. ");
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 5]), "#7");
+        params.distinguished_name.push(rcgen::DnType::CustomDnType(vec![1, 2, 3]), "x");
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let written = |format| subject_of(certificate.der(), format).unwrap().distinguished_name;
+        assert_eq!(
+            &*written(SubjectFormat::Mosquitto),
+            r"1.2.3=#0C0178,serialNumber=\#7,O=M\C3\BCller\, Inc.\ "
+        );
+        assert_eq!(
+            &*written(SubjectFormat::Emqx),
+            r"1.2.3=x,SERIALNUMBER=\#7,O=M\C3\BCller\, Inc.\ "
+        );
+    }
+
+    #[test]
+    fn a_certificate_that_is_cut_has_no_name() {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
+        let certificate = params.self_signed(&key).unwrap();
+        for len in 0..certificate.der().len() {
+            assert_eq!(
+                subject_of(&certificate.der()[..len], SubjectFormat::Spanmq),
+                None,
+                "{len} bytes"
+            );
+        }
+    }
+}
