@@ -33,7 +33,7 @@ export async function clients({ page, A, A_MQTT, A2_MQTT, restA, shots }) {
   for (const fact of [`Queued${300 - got}`, `In flight${got}`, "Keep-alive60 s", "ExpiresOn disconnect", "Connected since2.*"]) await see(".facts div", new RegExp(`^${fact}$`));
   await see("tr", "orders/0");
   await see("tr", /Subscribesecret\/#.*acl\.conf/);
-  await see('tr:has(td:text-is("2"))', "secret/plan");
+  await see('tr:has(td > :text-is("2"))', "secret/plan");
   await checkAxe(page, "slow client");
   await shot(page, shots, "client-slow-en");
   await page.getByRole("link", { name: "Check" }).first().click();
