@@ -151,6 +151,10 @@ impl Outbox {
         self.dirty.push(key);
     }
 
+    pub(super) fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
     pub(crate) fn control(&mut self, key: SlotKey) {
         self.control.push(key);
     }

@@ -166,10 +166,11 @@ pub(crate) struct Flusher {
 
 impl Flusher {
     fn arm(&self) {
+        // The waker is taken, so that a tick does not wake its own task and cut a yield short.
         if !self.due.replace(true)
-            && let Some(waker) = self.waker.borrow().as_ref()
+            && let Some(waker) = self.waker.take()
         {
-            waker.wake_by_ref();
+            waker.wake();
         }
     }
 
@@ -339,6 +340,10 @@ async fn flush_ticks(worker: WorkerCell, flusher: Rc<Flusher>) {
     loop {
         flusher.due().await;
         worker.borrow_mut().catch_panic(Worker::flush);
+        // A session with more to send makes the next tick due at once. Sockets and mail come first.
+        if worker.borrow().outbox.has_dirty() {
+            tokio::task::yield_now().await;
+        }
     }
 }
 

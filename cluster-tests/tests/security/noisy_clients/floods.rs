@@ -49,3 +49,34 @@ fn a_flood_of_subscription_changes_is_slowed_down() -> Result<()> {
         cluster.nodes[0].rest().get("/routes")?.expect_text(200, r#""data":[]"#)
     })
 }
+
+#[test]
+fn other_clients_are_served_during_a_long_search_of_retained_topics() -> Result<()> {
+    let cluster = Cluster::start("floods", 1)?;
+    let port = cluster.nodes[0].mqtt_port();
+    let mut noisy = Client::simple(port, "noisy")?;
+    for number in 0..20_000 {
+        noisy.send(&publish(
+            Version::V5,
+            0x31,
+            format!("device/{number}/state").as_bytes(),
+            None,
+            &[],
+            b"on",
+        ))?;
+    }
+    noisy.publish_retained("end", b"x", 1)?;
+    for number in 1..=9_000 {
+        noisy.send(&subscribe(
+            Version::V5,
+            number,
+            &[],
+            &[(format!("+/+/none{number}").as_bytes(), 0)],
+        ))?;
+    }
+    // Enough of them to meet the noisy client's worker.
+    for number in 0..32 {
+        assert!(Client::simple(port, &format!("other{number}"))?.publish("t", b"", 1)? < 0x80);
+    }
+    Ok(())
+}
