@@ -13,7 +13,8 @@ use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
 use crate::{
-    boot, cluster, cut, listing, logins, logins_http, noisy, overseas, retained, slow_line,
+    boot, cluster, cut, line_bytes, listing, logins, logins_http, noisy, overseas, retained,
+    slow_line,
 };
 
 /// Names and meanings, as shown by `bench list` and in the report.
@@ -37,6 +38,9 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("l1", "q1 across a link"),
     ("llat", "QoS 1 in an open loop at 2,000 messages/s: local, across, and what crossing adds"),
     ("lbytes", "bytes on the link (TCP payload, both ways) while nobody wants 90 % of 2,000 msg/s"),
+    ("ljson", "bytes on the link for JSON readings on 200 topics, 20 a second"),
+    ("lbacklog", "the same for 10,000 readings that have waited during a cut"),
+    ("lrandom", "the same for 64 random bytes, 1,000 a second"),
     ("lboot", "all routes told over a new link; --routes says how many"),
     ("lcut", "1,000 msg/s QoS 1, the link cut meanwhile; --cut and --cut-seconds say how"),
     ("lwan0", "l0 over 150 ms of round trip that lose one packet in a thousand; needs root"),
@@ -124,6 +128,12 @@ pub(crate) fn setups(
     let linked = |binary, nodes, is_older| Setup::Linked { binary, nodes, is_older };
     let mut setups = vec![linked(binary.clone(), 1, false)];
     setups.extend(options.older.clone().map(|binary| linked(binary, 1, true)));
+    if line_bytes::WORKLOADS.contains(&workload) {
+        setups.push(Setup::Site { binary: binary.clone() });
+    }
+    if matches!(workload, "l0" | "l1") || line_bytes::WORKLOADS.contains(&workload) {
+        setups.push(Setup::Uncompressed { binary: binary.clone() });
+    }
     if options.three && workload != "lboot" {
         setups.push(linked(binary, 3, false));
     }
@@ -164,6 +174,9 @@ pub(crate) fn run(
         }
         "llat" => latency(setup, version, length).map(one),
         "lbytes" => bytes(setup, version, length).map(one),
+        _ if line_bytes::WORKLOADS.contains(&workload) => {
+            line_bytes::run(workload, setup, version, length).map(one)
+        }
         "lwan0" | "lwan1" => overseas::run(workload, setup, version, length).map(one),
         "xrest" => {
             let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };

@@ -13,6 +13,7 @@ mod cut;
 mod event_loop;
 mod fleet;
 mod handshakes;
+mod line_bytes;
 mod listing;
 mod logins;
 mod logins_http;

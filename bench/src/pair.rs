@@ -4,6 +4,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 use crate::broker::{Broker, Recipe};
 use crate::fleet::Fleet;
 use crate::ocean::{Line, Ocean};
@@ -17,6 +19,10 @@ pub(crate) enum Setup {
     Single(Recipe),
     /// Two linked clusters of so many nodes, perhaps of an older version.
     Linked { binary: String, nodes: usize, is_older: bool },
+    /// Two linked nodes with `compression = off`.
+    Uncompressed { binary: String },
+    /// A node that sends to another over an MQTT link, as a site does.
+    Site { binary: String },
     /// One cluster of three; messages go from each node to the next.
     Cluster { binary: String, is_older: bool },
     /// mosquitto with a bridge for everything, or for just the wanted filter.
@@ -37,6 +43,8 @@ impl Setup {
             Self::Linked { nodes, is_older, .. } => {
                 format!("{}SpanMQ link {nodes}+{nodes}", if *is_older { "older " } else { "" })
             }
+            Self::Uncompressed { .. } => "SpanMQ link, uncompressed".to_owned(),
+            Self::Site { .. } => "SpanMQ MQTT link".to_owned(),
             Self::Cluster { is_older: true, .. } => "three nodes, baseline".to_owned(),
             Self::Cluster { .. } => "three nodes".to_owned(),
             Self::Bridge { everything: true } => "mosquitto bridge on #".to_owned(),
@@ -73,17 +81,9 @@ impl Pair {
     /// all of its connections go through [`Pair::proxies`].
     pub(crate) fn start(setup: &Setup, filter: &str, through_proxy: bool) -> anyhow::Result<Self> {
         let mut proxies = Vec::new();
-        let mut reach = |targets: &[SocketAddr]| -> anyhow::Result<Vec<SocketAddr>> {
-            if !through_proxy {
-                return Ok(targets.to_vec());
-            }
-            let each = |target: &SocketAddr| {
-                let proxy = Proxy::start(*target)?;
-                let address = proxy.address;
-                proxies.push(proxy);
-                Ok(address)
-            };
-            targets.iter().map(each).collect()
+        let mut reach = |targets: &[SocketAddr]| match through_proxy {
+            true => through_proxies(targets, &mut proxies),
+            false => Ok(targets.to_vec()),
         };
         let mut ocean = None;
         let (parts, from, to) = match setup {
@@ -94,8 +94,13 @@ impl Pair {
             }
             Setup::Linked { binary, nodes, .. } => {
                 let (a, b) = fleets(binary, *nodes)?;
-                linked(a, b, filter, &mut reach)?
+                linked(a, b, filter, json!({}), reach)?
             }
+            Setup::Uncompressed { binary } => {
+                let (a, b) = fleets(binary, 1)?;
+                linked(a, b, filter, json!({ "compression": "off" }), reach)?
+            }
+            Setup::Site { binary } => site(binary, filter, reach)?,
             Setup::Cluster { binary, .. } => {
                 let cluster = Fleet::start(binary, "bench", 3)?;
                 let from = cluster.mqtt();
@@ -115,7 +120,7 @@ impl Pair {
                 let Ocean { near, far, .. } = *ocean.insert(Ocean::start(Line::OCEAN)?);
                 let a = Fleet::start_at(binary, "bench-a", 1, near)?;
                 let b = Fleet::start_at(binary, "bench-b", 1, far)?;
-                linked(a, b, filter, |servers| Ok(servers.to_vec()))?
+                linked(a, b, filter, json!({}), |servers| Ok(servers.to_vec()))?
             }
             Setup::Overseas { binary: None } => {
                 let Ocean { near, far, .. } = *ocean.insert(Ocean::start(Line::OCEAN)?);
@@ -167,14 +172,43 @@ fn linked(
     a: Fleet,
     b: Fleet,
     filter: &str,
+    mut settings_of_a: Value,
     mut reach: impl FnMut(&[SocketAddr]) -> anyhow::Result<Vec<SocketAddr>>,
 ) -> anyhow::Result<(Parts, Vec<SocketAddr>, Vec<SocketAddr>)> {
     let (from, to) = (a.mqtt(), b.mqtt());
-    a.link(b.name, &reach(&to)?, &[])?;
+    settings_of_a["topics"] = json!([]);
+    a.link_with(b.name, &reach(&to)?, settings_of_a)?;
     b.link(a.name, &reach(&from)?, &[filter])?;
     a.runs(b.name)?;
     b.runs(a.name)?;
     Ok((Parts::Linked(a, b), from, to))
+}
+
+fn site(
+    binary: &str,
+    filter: &str,
+    mut reach: impl FnMut(&[SocketAddr]) -> anyhow::Result<Vec<SocketAddr>>,
+) -> anyhow::Result<(Parts, Vec<SocketAddr>, Vec<SocketAddr>)> {
+    let (a, b) = fleets(binary, 1)?;
+    let (from, to) = (a.mqtt(), b.mqtt());
+    a.link_with(
+        b.name,
+        &reach(&to)?,
+        json!({ "protocol": "mqtt", "topics": [], "send": [filter] }),
+    )?;
+    a.runs(b.name)?;
+    Ok((Parts::Linked(a, b), from, to))
+}
+
+/// Starts a proxy for each target, and returns their addresses.
+fn through_proxies(
+    targets: &[SocketAddr],
+    proxies: &mut Vec<Proxy>,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    let started = targets.iter().copied().map(Proxy::start).collect::<anyhow::Result<Vec<_>>>()?;
+    let addresses = started.iter().map(|proxy| proxy.address).collect();
+    proxies.extend(started);
+    Ok(addresses)
 }
 
 /// Two clusters that know nothing of each other yet.

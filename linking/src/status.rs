@@ -12,6 +12,7 @@ use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
 use spanmq_link_protocol::line::{BacklogFinding, LineReport};
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
+use spanmq_link_protocol::status::LineMetrics;
 use spanmq_link_protocol::upstream::code;
 
 use crate::buffer::BufferStats;
@@ -354,7 +355,8 @@ impl Status {
 
     /// The link may lead elsewhere now: what was found before counts no more.
     pub(crate) fn forget_server(&self) {
-        *self.server.lock() = Arc::default();
+        let mut server = self.server.lock();
+        *server = Arc::new(server.renewed());
         self.connections_wanted.store(0, Ordering::Relaxed);
     }
 
@@ -363,6 +365,7 @@ impl Status {
         let mut inner = self.inner.lock();
         self.matched.store(waiting, Ordering::Relaxed);
         self.inbound.reset();
+        self.server().reset_line_metrics();
         *self.answers.lock() = Answers::default();
         inner.forwarded = ForwardCounters::default();
         inner.failed_reasons.clear();
@@ -381,6 +384,12 @@ impl Status {
         let mut inner = self.inner.lock();
         inner.recent_latency.sample();
         inner.rates.sample(matched);
+    }
+
+    /// Bytes on the connections that this node has opened for the link.
+    #[must_use]
+    pub fn line_metrics(&self) -> LineMetrics {
+        self.server().line_metrics()
     }
 
     /// The last state changes, oldest first.

@@ -19,6 +19,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("spanmq-tls", 0),
     ("spanmq-topic", 0),
     ("spanmq-queue", 0),
+    ("spanmq-compress", 0),
     ("spanmq-session", 1),
     ("spanmq-access", 1),
     ("spanmq-membership", 1),
@@ -58,6 +59,7 @@ const PURE: &[&str] = &[
     "spanmq-replica",
     "spanmq-sites",
     "spanmq-queue",
+    "spanmq-compress",
 ];
 
 /// What a pure crate must not depend on, directly.

@@ -69,6 +69,9 @@ pub struct LinkBody {
     /// Whether what came over this link may go on over others. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transit: Option<bool>,
+    /// `auto` (default), `always` or `off`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compression: Option<String>,
     /// Connections per node. Default: 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_size: Option<u32>,

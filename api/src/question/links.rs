@@ -272,6 +272,7 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
             retained_synced: count(&inbound.retained_synced),
             bytes: count(&inbound.bytes),
         },
+        line: status.line_metrics(),
         buffer: BufferMetrics {
             messages: buffer.messages,
             bytes: buffer.bytes,

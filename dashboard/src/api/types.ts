@@ -74,6 +74,7 @@ export interface Link {
   remote_prefix?: string;
   retained?: string;
   transit?: boolean;
+  compression?: string;
   mqtt?: Record<string, unknown>;
   session?: LinkSession;
   retained_sync?: RetainedSync;
@@ -143,6 +144,7 @@ export interface Inbound {
 export interface LinkMetrics {
   router: { routes: number };
   forwarding: Forwarding;
+  line?: { sent: number; received: number; sent_uncompressed: number; received_uncompressed: number };
   replication?: {
     sent_adds: number;
     sent_deletes: number;

@@ -35,6 +35,7 @@ export interface LinkForm {
   remotePrefix: string;
   syncRetained: boolean;
   transit: boolean;
+  compression: string;
   mqtt: { version: string; bridge: boolean; retain: boolean; keepalive: Duration; sessionExpiry: Duration; maxSubscriptions: string; websocketPath: string };
   ssl: {
     enable: boolean;
@@ -102,7 +103,7 @@ const choice = (value: unknown): Choice =>
 
 const texts = (value: unknown): string[] => (Array.isArray(value) ? value.map(String) : []);
 
-function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "mqtt"> {
+function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "compression" | "mqtt"> {
   const mqtt = link.mqtt ?? {};
   return {
     protocol: text(link.protocol, "link"),
@@ -111,6 +112,7 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
     remotePrefix: text(link.remote_prefix),
     syncRetained: link.retained === "sync",
     transit: link.transit === true,
+    compression: text(link.compression, "auto"),
     mqtt: {
       version: text(mqtt["version"], "auto"),
       bridge: mqtt["bridge"] !== false,
@@ -264,6 +266,7 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(body, "remote_prefix", form.remotePrefix.trim());
   put(body, "retained", form.syncRetained ? "sync" : undefined);
   put(body, "transit", form.transit || undefined);
+  put(body, "compression", form.compression === "auto" ? undefined : form.compression);
   if (form.protocol !== "mqtt") {
     for (const name of ["protocol", "send", "mqtt"]) delete body[name];
     return;

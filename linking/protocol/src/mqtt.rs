@@ -6,6 +6,7 @@
 //! *Invariants*: a filter is recorded before it is subscribed to; a wanted topic stays subscribed
 //! while one filter replaces another; the messages of a node leave in the order of its stream.
 
+mod aliases;
 mod denials;
 mod echoes;
 mod intake;
@@ -18,6 +19,7 @@ mod subscriptions;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use aliases::{Alias, Aliases};
 pub use echoes::Echoes;
 pub use intake::Intake;
 pub use machine::Session;

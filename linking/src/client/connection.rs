@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use spanmq_compress::{Compressor, Effort};
+use spanmq_link_protocol::config::Compression;
 use spanmq_link_protocol::line::{Liveness, Progress, Traffic};
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{Remote, Variant};
+use spanmq_link_protocol::mqtt::{Alias, Aliases, Remote, Variant};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
-use super::decode::{Acknowledgement, Packet, Packets};
+use super::decode::{Acknowledgement, Offers, Packet, Packets};
 use super::encode::{self, Purpose};
 use super::login::Login;
 use super::server::Server;
@@ -28,6 +30,7 @@ pub(crate) struct Connection {
     pub(crate) variant: Variant,
     is_link_protocol: bool,
     packet_bytes_max: usize,
+    aliases: RefCell<Aliases>,
     packets: RefCell<Packets>,
     /// Packets that were taken. They count as progress, since a reader may pause between them.
     taken: Cell<u64>,
@@ -39,7 +42,28 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(login: &Login, stream: Stream, packets: Packets, remote: &Remote) -> Self {
+    pub(super) fn new(
+        login: &Login,
+        stream: Stream,
+        mut packets: Packets,
+        remote: &Remote,
+        offers: &Offers,
+    ) -> Self {
+        let packet_bytes_max = remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize);
+        let effort = match login.link.compression {
+            Compression::Auto => Some(Effort::Limited),
+            Compression::Always => Some(Effort::Unlimited),
+            Compression::Off => None,
+        };
+        let mut aliases = Aliases::new(if effort.is_some() { offers.topic_alias_max } else { 0 });
+        if let Some(effort) = effort.filter(|_| offers.compresses)
+            && let Some(compressor) = Compressor::new(effort, packet_bytes_max, Instant::now())
+        {
+            stream.write(&[&effort.acceptance()]);
+            stream.use_compressor(compressor);
+            packets.expect_compression();
+            aliases = Aliases::default();
+        }
         let seconds = |seconds: u16| Duration::from_secs(seconds.into());
         let ours = seconds(login.keepalive_s);
         let theirs = remote.keepalive_s.filter(|it| *it > 0).map_or(ours, seconds);
@@ -50,7 +74,8 @@ impl Connection {
             server: login.server.clone(),
             variant: remote.variant,
             is_link_protocol: login.is_link_protocol,
-            packet_bytes_max: remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize),
+            packet_bytes_max,
+            aliases: aliases.into(),
             packets: packets.into(),
             taken: Cell::new(0),
             liveness: Liveness::new(Instant::now(), ping_period, ours * 3 / 2, is_behind_buffer)
@@ -70,7 +95,7 @@ impl Connection {
         if first.is_none() {
             let mut bytes = ntex_bytes::BytesMut::new();
             self.stream.read(&mut bytes).await?;
-            self.packets.borrow_mut().bytes.extend_from_slice(&bytes);
+            self.packets.borrow_mut().extend(&bytes);
             first = self.next()?;
         }
         let more = std::iter::from_fn(|| self.next().ok()?);
@@ -84,10 +109,15 @@ impl Connection {
             }
             _ => reason,
         })?;
-        if matches!(packet, Some(Packet::Pong)) {
-            self.liveness.borrow_mut().answered();
+        match packet {
+            None => return Ok(None),
+            Some(Packet::Pong) => self.liveness.borrow_mut().answered(),
+            Some(Packet::PubAck { code: 0x80.., .. }) => self.aliases.borrow_mut().forget(),
+            Some(_) => {}
         }
-        self.taken.set(self.taken.get() + u64::from(packet.is_some()));
+        self.taken.set(self.taken.get() + 1);
+        let bytes = self.packets.borrow().last_bytes() as u64;
+        self.server.bytes.received_uncompressed.fetch_add(bytes, Ordering::Relaxed);
         Ok(packet)
     }
 
@@ -166,7 +196,15 @@ impl Connection {
 
     /// A message of an MQTT link.
     pub(crate) fn publish(&self, id: Option<NonZeroU16>, record: &MessageRecord) {
-        self.send(encode::publish(self.variant, id, record));
+        let alias = self.aliases.borrow_mut().of(&record.topic);
+        let mut packet = encode::publish(self.variant, id, record, alias);
+        if matches!(alias, Alias::Set(_))
+            && packet.as_ref().is_ok_and(|it| it.len() > self.packet_bytes_max)
+        {
+            self.aliases.borrow_mut().forget();
+            packet = encode::publish(self.variant, id, record, Alias::None);
+        }
+        self.send(packet);
     }
 
     /// A message or bundle of the link protocol.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ntex_bytes::BytesMut;
 use ntex_codec::Decoder;
 use ntex_mqtt::v5::codec as v5;
+use spanmq_compress::Decompressor;
 use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageProperties, MessageRecord, Publisher, Qos, Sender,
 };
@@ -29,11 +30,13 @@ const TLS_ALERT: u8 = 0x15;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Acknowledgement(pub(super) [u8; 4]);
 
-/// What a SpanMQ remote adds to its CONNACK.
+/// What a CONNACK offers to save bytes, and what else a SpanMQ remote adds to it.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Offers {
     pub(crate) reads_compact: bool,
     pub(crate) reads_bundles: bool,
+    pub(super) compresses: bool,
+    pub(super) topic_alias_max: u16,
     /// The ID of its node, and how many nodes it has.
     pub(crate) node: Option<(u64, usize)>,
 }
@@ -48,6 +51,8 @@ impl Offers {
         Self {
             reads_compact: all().any(|it| it == COMPACT_OFFER),
             reads_bundles: all().any(|it| it == BUNDLE_OFFER),
+            compresses: all().any(|it| it == spanmq_compress::OFFER),
+            topic_alias_max: ack.topic_alias_max,
             node,
         }
     }
@@ -83,6 +88,8 @@ pub(super) struct Packets {
     /// The rest of a message that is too large.
     skipping: usize,
     is_greeted: bool,
+    /// With compression, and the bytes that it has not taken yet.
+    inflow: Option<(Decompressor, BytesMut)>,
 }
 
 fn not_mqtt(detail: &str) -> Reason {
@@ -113,11 +120,56 @@ fn by_library(packet: &[u8]) -> Option<v5::Decoded> {
 
 impl Packets {
     pub(super) fn new(variant: Variant, from: Arc<str>, bytes_max: usize) -> Self {
-        Self { bytes: BytesMut::new(), variant, from, bytes_max, skipping: 0, is_greeted: false }
+        Self {
+            bytes: BytesMut::new(),
+            variant,
+            from,
+            bytes_max,
+            skipping: 0,
+            is_greeted: false,
+            inflow: None,
+        }
     }
 
     /// The next packet that has arrived whole. An error stays, and comes again at the next call.
     pub(super) fn next(&mut self) -> Result<Option<Packet>, Reason> {
+        loop {
+            let packet = self.next_inflated()?;
+            let Some((decompressor, unread)) =
+                self.inflow.as_mut().filter(|(_, it)| packet.is_none() && !it.is_empty())
+            else {
+                return Ok(packet);
+            };
+            let (mut rest, mut inflated) = (&unread[..], Vec::new());
+            decompressor
+                .read(&mut rest, &mut inflated)
+                .map_err(|damaged| not_mqtt(&damaged.to_string()))?;
+            match unread.len() - rest.len() {
+                0 => return Ok(None),
+                taken => unread.advance_to(taken),
+            }
+            self.bytes.extend_from_slice(&inflated);
+        }
+    }
+
+    /// What follows CONNACK may be compressed.
+    pub(super) fn expect_compression(&mut self) {
+        self.bytes.advance_to(std::mem::take(&mut self.skipping));
+        self.inflow =
+            Some((Decompressor::default(), std::mem::replace(&mut self.bytes, BytesMut::new())));
+    }
+
+    /// Takes bytes that have arrived.
+    pub(super) fn extend(&mut self, bytes: &[u8]) {
+        self.inflow.as_mut().map_or(&mut self.bytes, |(_, unread)| unread).extend_from_slice(bytes);
+    }
+
+    /// The size of the packet that was just returned.
+    pub(super) fn last_bytes(&self) -> usize {
+        self.skipping
+    }
+
+    fn next_inflated(&mut self) -> Result<Option<Packet>, Reason> {
         let skipped = self.skipping.min(self.bytes.len());
         self.bytes.advance_to(skipped);
         self.skipping -= skipped;

@@ -9,7 +9,7 @@ use ntex_mqtt::v3::codec as v3;
 use ntex_mqtt::v5::codec::{self as v5, QoS};
 use smallvec::SmallVec;
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{LINK_PROPERTY, Variant};
+use spanmq_link_protocol::mqtt::{Alias, LINK_PROPERTY, Variant};
 
 use super::login::Login;
 
@@ -131,9 +131,15 @@ pub(super) fn publish(
     variant: Variant,
     packet_id: Option<NonZeroU16>,
     record: &MessageRecord,
+    alias: Alias,
 ) -> Encoded {
     let qos = if packet_id.is_some() { QoS::AtLeastOnce } else { QoS::AtMostOnce };
-    let (topic, retain) = (text(&record.topic), record.retain);
+    let (topic, topic_alias) = match alias {
+        Alias::None => (text(&record.topic), None),
+        Alias::Set(alias) => (text(&record.topic), Some(alias)),
+        Alias::Use(alias) => (text(""), Some(alias)),
+    };
+    let retain = record.retain;
     let payload_size = u32::try_from(record.payload.len()).unwrap_or(u32::MAX);
     let payload = Some(Bytes::copy_from_slice(&record.payload));
     if variant != Variant::V5 {
@@ -150,6 +156,7 @@ pub(super) fn publish(
         correlation_data: given.correlation_data.as_deref().map(Bytes::copy_from_slice),
         content_type: given.content_type.as_deref().map(text),
         response_topic: given.response_topic.as_deref().map(text),
+        topic_alias,
         is_utf8_payload: given.payload_format_indicator == Some(1),
         user_properties: given
             .user_properties

@@ -1,10 +1,12 @@
 //! What the connections of one link on this node know of its server.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use spanmq_link_protocol::line::Line;
+use spanmq_link_protocol::status::LineMetrics;
 
 use super::breaker::Breaker;
 
@@ -17,6 +19,39 @@ pub(crate) struct Server {
     /// A proxy on the way seems to acknowledge bytes long before the remote has them.
     pub(super) is_behind_buffer: AtomicBool,
     pub(crate) nodes: Mutex<Nodes>,
+    pub(super) bytes: Arc<LineBytes>,
+}
+
+impl Server {
+    /// Knows nothing, and goes on counting.
+    pub(crate) fn renewed(&self) -> Self {
+        Self { bytes: self.bytes.clone(), ..Self::default() }
+    }
+
+    pub(crate) fn line_metrics(&self) -> LineMetrics {
+        let [sent, received, sent_uncompressed, received_uncompressed] =
+            self.bytes.all().map(|it| it.load(Ordering::Relaxed));
+        LineMetrics { sent, received, sent_uncompressed, received_uncompressed }
+    }
+
+    pub(crate) fn reset_line_metrics(&self) {
+        self.bytes.all().iter().for_each(|it| it.store(0, Ordering::Relaxed));
+    }
+}
+
+/// The counters of [`LineMetrics`].
+#[derive(Debug, Default)]
+pub(super) struct LineBytes {
+    pub(super) sent: AtomicU64,
+    pub(super) received: AtomicU64,
+    pub(super) sent_uncompressed: AtomicU64,
+    pub(super) received_uncompressed: AtomicU64,
+}
+
+impl LineBytes {
+    fn all(&self) -> [&AtomicU64; 4] {
+        [&self.sent, &self.received, &self.sent_uncompressed, &self.received_uncompressed]
+    }
 }
 
 /// The remote's nodes, as far as connections have met them.

@@ -1,21 +1,25 @@
-//! The bytes of one connection, through WebSocket and TLS to TCP, counted where they meet the socket.
+//! The bytes of one connection, through compression, WebSocket and TLS to TCP, counted where they meet the socket.
 //!
 //! Writing never waits. What one turn of the thread has written leaves together, by a task of its own.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, BufRead as _, Write as _};
 use std::rc::Rc;
-use std::time::Duration;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
 use ntex_bytes::BytesMut;
 use rustls::ClientConnection;
+use spanmq_compress::Compressor;
 use spanmq_link_protocol::line::Traffic;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::failure;
+use super::server::LineBytes;
 use super::websocket::Frames;
 
 const READ_BYTES: usize = 64 * 1024;
@@ -37,15 +41,17 @@ struct Socket {
     /// The kernel's count of acknowledged bytes at the start; none if it does not count.
     acknowledged_before: Option<u64>,
     received: Cell<u64>,
+    counted: Arc<LineBytes>,
     has_output: Notify,
     is_closed: Notify,
 }
 
 #[derive(Default)]
 struct Layers {
+    compressor: Option<Compressor>,
     frames: Option<Frames>,
     tls: Option<ClientConnection>,
-    /// Written, and not yet framed or encrypted.
+    /// Written, and not yet compressed, framed or encrypted.
     plain: Vec<u8>,
     unsent: bytes::BytesMut,
     /// Bytes that the socket has taken.
@@ -58,6 +64,9 @@ impl Layers {
     /// Passes all output through the layers. Returns the bytes written since the connection was opened.
     fn seal(&mut self) -> u64 {
         let plain = std::mem::take(&mut self.plain);
+        let compressor = self.compressor.as_mut().filter(|_| !plain.is_empty());
+        let plain =
+            compressor.and_then(|it| it.compress(Instant::now(), &[&plain])).unwrap_or(plain);
         let framed = self.frames.as_mut().map(|frames| frames.wrap(&plain)).unwrap_or(plain);
         match &mut self.tls {
             None => self.unsent.extend_from_slice(&framed),
@@ -101,7 +110,7 @@ fn lost(error: &io::Error) -> Reason {
 }
 
 impl Stream {
-    pub(super) fn new(tcp: TcpStream) -> Self {
+    pub(super) fn new(tcp: TcpStream, bytes: Arc<LineBytes>) -> Self {
         // A kernel that counts has counted the SYN.
         let counted = spanmq_tcp::counters(&tcp).map(|it| it.acknowledged);
         let socket = Rc::new(Socket {
@@ -109,6 +118,7 @@ impl Stream {
             tcp,
             layers: RefCell::default(),
             received: Cell::new(0),
+            counted: bytes,
             has_output: Notify::new(),
             is_closed: Notify::new(),
         });
@@ -139,10 +149,21 @@ impl Stream {
         self.0.layers.borrow_mut().frames = Some(frames);
     }
 
+    /// For all that is written from now on, which must be whole packets.
+    pub(super) fn use_compressor(&self, compressor: Compressor) {
+        let mut layers = self.0.layers.borrow_mut();
+        layers.seal();
+        layers.compressor = Some(compressor);
+    }
+
     /// A connection that is gone says so to its reader.
     pub(super) fn write(&self, parts: &[&[u8]]) {
         let layers = &mut *self.0.layers.borrow_mut();
-        match layers.tls.is_some() || layers.frames.is_some() {
+        self.0
+            .counted
+            .sent_uncompressed
+            .fetch_add(parts.iter().map(|part| part.len() as u64).sum(), Ordering::Relaxed);
+        match layers.tls.is_some() || layers.frames.is_some() || layers.compressor.is_some() {
             true => parts.iter().for_each(|part| layers.plain.extend_from_slice(part)),
             false => parts.iter().for_each(|part| layers.unsent.extend_from_slice(part)),
         }
@@ -164,6 +185,7 @@ impl Stream {
             }
         };
         received.set(received.get() + bytes.len() as u64);
+        self.0.counted.received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         let layers = &mut *layers.borrow_mut();
         let before = into.len();
         layers.failure = layers.open(&bytes, into).err();
@@ -232,6 +254,7 @@ impl Socket {
                     let count = written?;
                     layers.unsent.advance(count);
                     layers.sent += count as u64;
+                    self.counted.sent.fetch_add(count as u64, Ordering::Relaxed);
                 }
             }
         }

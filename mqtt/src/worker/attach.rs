@@ -45,7 +45,10 @@ impl Worker {
         session.connect(&terms, &mut self.scratch.ops);
         // The whole of it is journaled instead.
         self.scratch.ops.clear();
-        let conn = Conn::new(conn, self.now);
+        let conn = Conn {
+            inflow: connack.offer.as_ref().map(|_| Box::default()),
+            ..Conn::new(conn, self.now)
+        };
         let mut slot = Slot::new(session, client);
         (slot.conn, slot.will) = (Some(conn), will.map(Box::new));
         let (key, _) = self.adopt(slot);

@@ -61,7 +61,12 @@ impl Worker {
 
     /// Answers the PINGREQs in the read buffer that have no answer yet.
     fn answer_pings_ahead(&mut self, key: SlotKey, number: u64, mut unread: &[u8]) -> Option<()> {
-        let (lookups, mut pings) = (self.conn(key, number)?.lookups.as_mut()?, 0);
+        let conn = self.conn(key, number)?;
+        if conn.inflow.is_some() {
+            // Its read buffer need not begin with a packet.
+            unread = &[];
+        }
+        let (lookups, mut pings) = (conn.lookups.as_mut()?, 0);
         while let Ok(Some(frame)) = codec::cut(unread, u32::MAX)
             && let Some(rest) = unread.get(frame.total..)
         {

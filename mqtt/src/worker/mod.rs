@@ -10,6 +10,7 @@ pub(crate) mod bridge;
 pub(crate) mod clients;
 mod close;
 pub(crate) mod close_reason;
+mod compressed;
 mod deliver;
 mod denial_log;
 pub(crate) mod denied;

@@ -5,6 +5,7 @@ use std::io::IoSlice;
 
 use ntex_io::IoRef;
 use smallvec::SmallVec;
+use spanmq_compress::Compressor;
 
 use super::Worker;
 use super::mail::SlotKey;
@@ -19,6 +20,8 @@ const FIRST_BYTES: usize = 128;
 pub(crate) struct Output {
     pub(crate) io: IoRef,
     plain: Option<PlainSocket>,
+    /// Of a link that has accepted compression.
+    pub(super) compressor: Option<Box<Compressor>>,
     /// Answers of this tick. No memory is kept for them between ticks.
     unsent: Vec<u8>,
     /// Whether the worker will send them at the end of the tick.
@@ -29,7 +32,14 @@ pub(crate) struct Output {
 
 impl Output {
     pub(crate) fn new(io: IoRef, plain: Option<PlainSocket>) -> Self {
-        Self { io, plain, unsent: Vec::new(), is_listed: false, gate: VecDeque::new() }
+        Self {
+            io,
+            plain,
+            compressor: None,
+            unsent: Vec::new(),
+            is_listed: false,
+            gate: VecDeque::new(),
+        }
     }
 
     /// Where to append a packet; [`Worker::send_later`] has to follow. An output that waits for the
@@ -56,7 +66,19 @@ impl Output {
 
     fn write(&mut self, packets: &[u8], payload: &[u8]) {
         let unsent = std::mem::take(&mut self.unsent);
-        let pieces = [&unsent[..], packets, payload].into_iter().filter(|piece| !piece.is_empty());
+        let pieces = [&unsent[..], packets, payload];
+        match self
+            .compressor
+            .as_mut()
+            .and_then(|it| it.compress(std::time::Instant::now(), &pieces))
+        {
+            Some(carriers) => self.write_pieces([&carriers, &[], &[]]),
+            None => self.write_pieces(pieces),
+        }
+    }
+
+    fn write_pieces(&self, pieces: [&[u8]; 3]) {
+        let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
         let mut pieces: SmallVec<[IoSlice<'_>; 3]> = pieces.map(IoSlice::new).collect();
         let mut rest = &mut pieces[..];
         if let Some(plain) = &self.plain

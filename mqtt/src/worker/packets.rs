@@ -28,11 +28,14 @@ impl Worker {
     /// Handles the whole packets at the start of `came`, and yields how many bytes they are.
     pub(crate) fn on_bytes(&mut self, key: SlotKey, number: u64, came: &[u8]) -> (usize, Step) {
         let mut rest = came;
-        let step = self.guarded(key, |worker| worker.on_packets(key, number, &mut rest));
+        let step = self.guarded(key, |worker| match worker.conn(key, number) {
+            Some(conn) if conn.inflow.is_some() => worker.on_link_bytes(key, number, &mut rest),
+            _ => worker.on_packets(key, number, &mut rest),
+        });
         (came.len() - rest.len(), step.unwrap_or(Step::End))
     }
 
-    fn on_packets(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
+    pub(super) fn on_packets(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
         self.begin();
         let now = self.now;
         let Some(conn) = self.conn(key, number) else { return Step::End };

@@ -135,6 +135,8 @@ pub(crate) struct Conn {
     pub(super) limiter: Option<Box<PublishLimiter>>,
     /// Set while it is throttled. Dropping it wakes the connection's task.
     pub(super) resume: Option<tokio::sync::oneshot::Sender<()>>,
+    /// Of a link that may compress.
+    pub(super) inflow: Option<Box<Inflow>>,
     pub(super) activity: Activity,
     pub(super) clean_start: bool,
     /// Answers to QoS 1/2 publishes, in the order of the publishes [MQTT-4.6.0-2].
@@ -160,6 +162,15 @@ pub(crate) struct Conn {
     /// Counts against the connection limits while it lives; of one that is relayed here, where the
     /// client is.
     pub(crate) _permit: Option<Permit>,
+}
+
+/// What lies between a link's socket and its packets.
+#[derive(Default)]
+pub(crate) struct Inflow {
+    /// `None` until the link has accepted the offer.
+    pub(super) decompressor: Option<spanmq_compress::Decompressor>,
+    /// Inflated, and not handled yet.
+    pub(super) packets: Vec<u8>,
 }
 
 /// An answer to the client that waits behind earlier ones.
@@ -208,6 +219,7 @@ impl Conn {
             publisher: start.publisher,
             mountpoint: start.mountpoint,
             clean_start: false,
+            inflow: None,
             keep_alive_s: start.keep_alive_s,
             silence_max: start.silence_max,
             last_seen: now,

@@ -104,5 +104,6 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
         Some(at) => drop(tokio::time::timeout(at - now, resumed).await),
         None => drop(resumed.await),
     }
+    tokio::task::yield_now().await;
     cell.borrow_mut().conn(key, number).map(|conn| conn.resume = None)
 }

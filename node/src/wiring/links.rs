@@ -215,8 +215,8 @@ impl LinkIn for LinkPort {
 
     fn offer(&self, client_id: &str, is_bridge: bool) -> Option<LinkOffer> {
         let forms = match is_forwarder(client_id) {
-            true => &[COMPACT_OFFER, BUNDLE_OFFER][..],
-            false => is_bridge.then_some(&[][..])?,
+            true => &[COMPACT_OFFER, BUNDLE_OFFER, spanmq_compress::OFFER][..],
+            false => is_bridge.then_some(&[spanmq_compress::OFFER][..])?,
         };
         let forms = forms.iter().map(|(name, value)| (*name, (*value).to_owned()));
         let properties = forms.chain([(NODE_PROPERTY, self.policy.node())]).collect();

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use spanmq_link_protocol::replication::Phase;
-use spanmq_link_protocol::status::{ForwardingMetrics, LinkMetrics, PoolState};
+use spanmq_link_protocol::status::{ForwardingMetrics, LineMetrics, LinkMetrics, PoolState};
 use strum::VariantArray;
 
 use spanmq_linking::LatencyView;
@@ -75,7 +75,7 @@ fn states(text: &mut Text, link: &str, pool: PoolState, replication: Phase) {
 }
 
 fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
-    let LinkMetrics { router, forwarding, replication, inbound, buffer } = metrics;
+    let LinkMetrics { router, forwarding, replication, inbound, buffer, line } = metrics;
     let label = [("link", link)];
     let mut counter = |name: &str, help: &str, value: u64| {
         text.add(Kind::Counter, &format!("cluster_link_{name}_total"), help, &label, value as f64);
@@ -106,6 +106,7 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     counter("route_deletes_sent", "Routes taken back from the remote.", replication.sent_deletes);
     counter("bootstraps", "Full sets of routes sent.", replication.bootstraps);
     lost(text, link, forwarding);
+    line_bytes(text, link, line);
     let mut gauge = |name: &str, help: &str, value: f64| {
         text.add(Kind::Gauge, &format!("cluster_link_{name}"), help, &label, value);
     };
@@ -119,6 +120,35 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     gauge("route_ops_pending", "Route changes not told yet.", replication.pending as f64);
     let seconds = replication.last_bootstrap_ms as f64 / 1e3;
     gauge("bootstrap_duration_seconds", "How long the last full set of routes took.", seconds);
+}
+
+fn line_bytes(text: &mut Text, link: &str, line: &LineMetrics) {
+    for (name, help, bytes) in [
+        ("sent", "TCP payload sent on the connections that the link has opened.", line.sent),
+        (
+            "received",
+            "TCP payload received on the connections that the link has opened.",
+            line.received,
+        ),
+        (
+            "sent_uncompressed",
+            "MQTT bytes sent on those connections, before compression.",
+            line.sent_uncompressed,
+        ),
+        (
+            "received_uncompressed",
+            "MQTT bytes received on those connections, once inflated.",
+            line.received_uncompressed,
+        ),
+    ] {
+        text.add(
+            Kind::Counter,
+            &format!("cluster_link_line_{name}_bytes_total"),
+            help,
+            &[("link", link)],
+            bytes as f64,
+        );
+    }
 }
 
 /// What did not reach the remote, by reason.

@@ -27,13 +27,14 @@ export function Protocol(props: PartProps) {
 }
 
 export function CrossingFields(props: PartProps) {
-  const [{ form, set }, { text, flag }] = [props, controls(props)];
+  const [{ form, set }, { text, choose, flag }] = [props, controls(props)];
   return (
     <section class="card fields">
       {text("local_prefix", "form.local_prefix", "form.local_prefix.hint", form.localPrefix, (localPrefix) => set({ localPrefix }))}
       {text("remote_prefix", "form.remote_prefix", "form.remote_prefix.hint", form.remotePrefix, (remotePrefix) => set({ remotePrefix }))}
       {flag("retained", "form.retained", "form.retained.hint", form.syncRetained, (syncRetained) => set({ syncRetained }))}
       {flag("transit", "form.transit", "form.transit.hint", form.transit, (transit) => set({ transit }))}
+      {choose("compression", "form.compression", "form.compression.hint", form.compression, optionsOf("choice.compression", ["auto", "always", "off"]), (compression) => set({ compression }))}
     </section>
   );
 }
@@ -68,6 +69,7 @@ export function CrossingFacts({ link }: { link: Link }) {
     ["form.retained", link.retained === "sync" && t("choice.true")],
     ["sync.title", link.retained_sync && t("sync.progress", { ...link.retained_sync, state: word("choice.sync", link.retained_sync.state) })],
     ["form.transit", link.transit && t("choice.true")],
+    ["form.compression", link.compression && word("choice.compression", link.compression)],
     ...(link.session ? sessionFacts(link.session) : []),
   ];
   const items = all.flatMap(([key, value]) => (value ? [[t(key), value] as const] : []));

@@ -44,6 +44,7 @@ const SHOWN = new Set([
   "remote_prefix",
   "retained",
   "transit",
+  "compression",
   "ssl.alpn",
   "ssl.verify",
   "ssl.server_name_indication",

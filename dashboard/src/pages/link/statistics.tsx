@@ -122,6 +122,11 @@ function others(metrics: ReturnType<typeof chosen>): [string, string][] {
   ];
   if (metrics?.inbound?.looped) facts.push([t("others.looped"), number(metrics.inbound.looped)]);
   if (metrics?.inbound?.retained_synced) facts.push([t("others.retained_synced"), number(metrics.inbound.retained_synced)]);
+  const line = metrics?.line;
+  if (line?.sent) {
+    facts.push([t("others.line"), `${showBytes(line.sent)} / ${showBytes(line.received)}`]);
+    facts.push([t("others.uncompressed"), `${showBytes(line.sent_uncompressed)} / ${showBytes(line.received_uncompressed)}`]);
+  }
   const latency = metrics?.forwarding.latency_us;
   if (latency) {
     const measured = latency.count !== 0;

@@ -1,8 +1,8 @@
 //! One link, checked (docs/linking.md).
 
 use super::{
-    BufferConfig, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Span, SslConfig, TcpOpts,
-    TopicList,
+    BufferConfig, Compression, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Span,
+    SslConfig, TcpOpts, TopicList,
 };
 use crate::binding::InboundRule;
 
@@ -36,6 +36,7 @@ pub struct LinkConfig {
     pub syncs_retained: bool,
     /// What came over this link may go on over others. Default: false.
     pub transit: bool,
+    pub compression: Compression,
     /// Forwarding connections per node. Default: [`POOL_UNSET`].
     pub pool_size: u32,
     /// Default: 15 s. Used as C-13 says.

@@ -44,8 +44,8 @@ pub use server::{Scheme, ServerAddress, Servers};
 pub use ssl::{ServerName, SslConfig, TlsVersion, Verify, pem_path};
 pub use topics::TopicList;
 pub use tuning::{
-    BufferConfig, BufferMode, DispatchStrategy, HopBufferMode, Overflow, ReplayRate, ResourceOpts,
-    TcpOpts,
+    BufferConfig, BufferMode, Compression, DispatchStrategy, HopBufferMode, Overflow, ReplayRate,
+    ResourceOpts, TcpOpts,
 };
 pub use units::{ByteSize, DurationOrInfinity, Span};
 pub use warnings::{ConfigWarning, warnings};

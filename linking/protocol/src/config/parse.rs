@@ -3,9 +3,9 @@
 use super::fields::Fields;
 use super::redact::{drop_redacted, keep_stored_secrets};
 use super::{
-    BufferConfig, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET, Prefixes, ReplayRate,
-    ResourceOpts, Reveal, Scheme, Secret, ServerName, Servers, Span, SslConfig, TcpOpts,
-    TlsVersion, TopicList, ValidationError,
+    BufferConfig, Compression, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET, Prefixes,
+    ReplayRate, ResourceOpts, Reveal, Scheme, Secret, ServerName, Servers, Span, SslConfig,
+    TcpOpts, TlsVersion, TopicList, ValidationError,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
@@ -164,17 +164,14 @@ fn read_link(
     let prefixes = Prefixes::read(fields, mqtt.is_some());
     let syncs_retained = fields.word("retained", &[("off", false), ("sync", true)]) == Some(true);
     let transit = fields.flag("transit").unwrap_or(false);
+    let compression = fields.word("compression", &Compression::WORDS).unwrap_or_default();
     let pool_size =
         fields.int32("pool_size", 1..=POOL_SIZE_MAX, "pos_integer()").unwrap_or(POOL_UNSET);
     let retry_interval = fields.span("retry_interval").unwrap_or_else(|| Span::from_ms(15_000));
     let max_inflight =
         fields.int32("max_inflight", 0..=u32::MAX, "non_neg_integer()").unwrap_or(INFLIGHT_UNSET);
     let tcp_opts = fields.object("tcp_opts", read_tcp_opts);
-    let mut buffer = BufferConfig::default();
-    let resource_opts = fields
-        .object("resource_opts", |inner| read_resource_opts(inner, &mut buffer))
-        .unwrap_or_default();
-    fields.object("buffer", |inner| read_buffer(inner, &mut buffer));
+    let (resource_opts, buffer) = read_buffering(fields);
     let inbound = fields.object("inbound", read_inbound).unwrap_or_default();
     let share_client_address = fields.flag("share_client_address").unwrap_or(true);
     let ps_actor_incarnation = fields
@@ -200,6 +197,7 @@ fn read_link(
         prefixes,
         syncs_retained,
         transit,
+        compression,
         pool_size,
         retry_interval,
         max_inflight,
@@ -210,6 +208,15 @@ fn read_link(
         share_client_address,
         ps_actor_incarnation,
     })
+}
+
+/// Both sections set the buffer's limits; `buffer` wins.
+fn read_buffering(fields: &mut Fields<'_, '_>) -> (ResourceOpts, BufferConfig) {
+    let mut buffer = BufferConfig::default();
+    let resource_opts =
+        fields.object("resource_opts", |inner| read_resource_opts(inner, &mut buffer));
+    fields.object("buffer", |inner| read_buffer(inner, &mut buffer));
+    (resource_opts.unwrap_or_default(), buffer)
 }
 
 fn refuse_tls_scheme(fields: &mut Fields<'_, '_>, server: Option<&Servers>) {

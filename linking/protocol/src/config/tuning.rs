@@ -69,6 +69,22 @@ impl Default for ResourceOpts {
     }
 }
 
+/// Whether a link compresses towards SpanMQ, and uses topic aliases towards other brokers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Compression {
+    /// Up to a rate that takes little CPU.
+    #[default]
+    Auto,
+    Always,
+    Off,
+}
+
+impl Compression {
+    pub(super) const WORDS: [(&str, Self); 3] =
+        [("auto", Self::Auto), ("always", Self::Always), ("off", Self::Off)];
+}
+
 /// W-31.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -10,6 +10,8 @@ pub const LATE: Duration = Duration::from_secs(1);
 const MEASURED: f64 = 1_000.0;
 /// Messages that may leave at once: half of what the queue of a session takes by default.
 const AT_ONCE: f64 = 500.0;
+/// Late messages leave in so many groups a second, or more. A group compresses better than single ones.
+const GROUPS_PER_S: f64 = 5.0;
 
 /// The pace of one buffer.
 #[derive(Debug, Default)]
@@ -18,6 +20,8 @@ pub struct Pace {
     room: f64,
     /// When one of them wanted to leave last.
     asked: Option<Instant>,
+    /// The room has run out, and is not enough for a group yet.
+    is_gathering: bool,
 }
 
 impl Pace {
@@ -45,7 +49,10 @@ impl Pace {
             Some(passed) => self.room += passed.as_secs_f64() * a_second,
             None => self.room = AT_ONCE,
         }
-        let has_room = self.room >= 1.0;
+        let group =
+            if self.is_gathering { (a_second / GROUPS_PER_S).clamp(1.0, AT_ONCE) } else { 1.0 };
+        let has_room = self.room >= group;
+        self.is_gathering = !has_room;
         self.room -= if has_room { 1.0 } else { 0.0 };
         has_room
     }

@@ -101,6 +101,18 @@ pub struct InboundMetrics {
     pub bytes: u64,
 }
 
+/// Bytes on the connections that this cluster has opened for the link.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LineMetrics {
+    /// TCP payload, so with TLS and WebSocket.
+    pub sent: u64,
+    pub received: u64,
+    /// The MQTT packets that these stand for.
+    pub sent_uncompressed: u64,
+    pub received_uncompressed: u64,
+}
+
 /// Everything about one link on one node, or on all.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -110,6 +122,7 @@ pub struct LinkMetrics {
     pub replication: ReplicationMetrics,
     pub inbound: InboundMetrics,
     pub buffer: BufferMetrics,
+    pub line: LineMetrics,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -136,6 +149,7 @@ impl LinkMetrics {
         self.replication.add(&other.replication);
         self.inbound.add(&other.inbound);
         self.buffer.add(&other.buffer);
+        self.line.add(&other.line);
     }
 }
 
@@ -182,6 +196,12 @@ impl ReplicationMetrics {
     fn add(&mut self, other: &ReplicationMetrics) {
         sum_fields!(self, other: sent_adds, sent_deletes, batches, bootstraps, pending);
         self.last_bootstrap_ms = self.last_bootstrap_ms.max(other.last_bootstrap_ms);
+    }
+}
+
+impl LineMetrics {
+    fn add(&mut self, other: &LineMetrics) {
+        sum_fields!(self, other: sent, received, sent_uncompressed, received_uncompressed);
     }
 }
 

@@ -127,6 +127,7 @@ fn metrics(routes: u64, matched: u64, rate: f64) -> LinkMetrics {
             ..ReplicationMetrics::default()
         },
         inbound: InboundMetrics { received: 1, ..InboundMetrics::default() },
+        line: Default::default(),
         buffer: BufferMetrics {
             messages: 1,
             oldest_at_ms: Some(matched),

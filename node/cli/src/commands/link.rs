@@ -120,6 +120,9 @@ pub(crate) struct Settings {
     /// Whether what came over this link may go on over other links
     #[arg(long, value_name = "BOOL")]
     pub transit: Option<bool>,
+    /// `auto` limits the CPU spent on it, `always` does not; `off` also turns off topic aliases
+    #[arg(long, value_name = "MODE", value_parser = ["auto", "always", "off"])]
+    pub compression: Option<String>,
     /// MQTT version, with --protocol mqtt
     #[arg(long, value_name = "VERSION", value_parser = ["auto", "5.0", "3.1.1"])]
     pub mqtt_version: Option<String>,

@@ -24,6 +24,7 @@ fn each_row_of_the_table_of_changes() {
         (json!({ "tcp_opts": { "nodelay": true } }), false, true),
         (json!({ "inbound": { "username": "u" } }), false, false),
         (json!({ "share_client_address": false }), false, false),
+        (json!({ "compression": "off" }), true, true),
     ] {
         let effect = effect(fields.clone());
         assert_eq!((effect.replication, effect.pool), (replication, pool), "{fields}");

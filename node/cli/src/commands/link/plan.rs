@@ -6,7 +6,7 @@ use serde_json::Value;
 use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
 
 /// Fields that a link may lack; their going is a change too.
-const OPTIONAL: [&str; 9] = [
+const OPTIONAL: [&str; 10] = [
     "username",
     "password",
     "tcp_opts",
@@ -16,6 +16,7 @@ const OPTIONAL: [&str; 9] = [
     "remote_prefix",
     "retained",
     "transit",
+    "compression",
 ];
 /// Counts on its own.
 const COUNTER: &str = "ps_actor_incarnation";

@@ -42,6 +42,9 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
     if !given.send.is_empty() {
         set("send", json!(given.send));
     }
+    if let Some(compression) = &given.compression {
+        set("compression", json!(compression));
+    }
     if let Some(transit) = given.transit {
         set("transit", json!(transit));
     }

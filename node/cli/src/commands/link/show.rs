@@ -98,7 +98,9 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
 /// Settings that most links do not have, the progress of retained sync, and the session of an MQTT link.
 fn optional_lines(link: &Value) -> String {
     let mut lines = String::new();
-    for field in ["protocol", "send", "local_prefix", "remote_prefix", "retained", "transit"] {
+    for field in
+        ["protocol", "send", "local_prefix", "remote_prefix", "retained", "transit", "compression"]
+    {
         let text = match &link[field] {
             Value::Null => continue,
             Value::Array(filters) => filters.iter().map(cell).collect::<Vec<_>>().join(" "),

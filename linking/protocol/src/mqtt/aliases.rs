@@ -1,0 +1,99 @@
+//! Topic aliases towards a broker that does not compress (MQTT 5.0 §3.3.2.3.4).
+//!
+//! Brokers allow few, often ten. The first topics get them, and keep them while they are in use: replacing the
+//! least recently used one would never hit when more topics than aliases take turns.
+
+use std::collections::HashMap;
+use std::num::NonZeroU16;
+use std::sync::Arc;
+
+/// Bounds the memory, whatever the remote allows.
+const ALIASES_MAX: u16 = 4_096;
+/// An alias takes three bytes. Longer topics than these would cost both sides much memory.
+const TOPIC_BYTES: std::ops::RangeInclusive<usize> = 4..=1_024;
+/// An alias may go to another topic when so many messages have not used it.
+const IDLE_MESSAGES: u64 = 10_000;
+
+/// How a PUBLISH names its topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Alias {
+    None,
+    /// The topic and the alias.
+    Set(NonZeroU16),
+    /// The alias alone.
+    Use(NonZeroU16),
+}
+
+/// The aliases of one connection.
+#[derive(Debug, Default)]
+pub struct Aliases {
+    max: usize,
+    /// Each topic, and the number of its last message.
+    slots: Vec<(Arc<str>, u64)>,
+    by_topic: HashMap<Arc<str>, usize>,
+    messages: u64,
+    /// The slot that was last looked at for a new topic.
+    hand: usize,
+}
+
+impl Aliases {
+    /// `max` is the remote's Topic Alias Maximum.
+    pub fn new(max: u16) -> Self {
+        Self { max: max.min(ALIASES_MAX).into(), ..Self::default() }
+    }
+
+    /// For the next PUBLISH, which must then be sent.
+    pub fn of(&mut self, topic: &Arc<str>) -> Alias {
+        if self.max == 0 || !TOPIC_BYTES.contains(&topic.len()) {
+            return Alias::None;
+        }
+        self.messages += 1;
+        let alias = |slot: usize| NonZeroU16::MIN.saturating_add(slot as u16);
+        if let Some(&slot) = self.by_topic.get(topic) {
+            self.slots.get_mut(slot).into_iter().for_each(|(_, last)| *last = self.messages);
+            return Alias::Use(alias(slot));
+        }
+        self.hand =
+            if self.slots.len() < self.max { self.slots.len() } else { (self.hand + 1) % self.max };
+        match self.slots.get_mut(self.hand) {
+            None => self.slots.push((topic.clone(), self.messages)),
+            Some((_, last)) if *last + IDLE_MESSAGES > self.messages => return Alias::None,
+            Some(slot) => drop(
+                self.by_topic.remove(&std::mem::replace(slot, (topic.clone(), self.messages)).0),
+            ),
+        }
+        self.by_topic.insert(topic.clone(), self.hand);
+        Alias::Set(alias(self.hand))
+    }
+
+    /// The remote may have missed an alias, so each is set again.
+    pub fn forget(&mut self) {
+        *self = Self { max: self.max, ..Self::default() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remote_resolves_every_alias_and_busy_topics_take_over_those_of_idle_ones() {
+        let (mut aliases, mut remote, mut uses) = (Aliases::new(10), HashMap::new(), [0; 3]);
+        for number in 0..30_000 {
+            let topic: Arc<str> =
+                format!("{}/{}", if number < 10_000 { "early" } else { "later" }, number % 20)
+                    .into();
+            match aliases.of(&topic) {
+                Alias::None => {}
+                Alias::Set(alias) => drop(remote.insert(alias, topic)),
+                Alias::Use(alias) => {
+                    assert_eq!(remote[&alias], topic);
+                    uses[number / 10_000] += 1;
+                }
+            }
+        }
+        assert!(remote.keys().all(|alias| alias.get() <= 10));
+        assert!(uses[0] > 4_900 && uses[2] > 4_900, "{uses:?}");
+        assert_eq!(Aliases::new(0).of(&"topic".into()), Alias::None);
+    }
+}

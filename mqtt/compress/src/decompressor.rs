@@ -1,0 +1,94 @@
+//! The receiving side: turns a mix of packets and carriers into packets.
+
+use flate2::{Decompress, FlushDecompress, Status};
+
+use crate::{CHUNK_BYTES, FIRST, FLUSH_END, HEAD};
+
+const CARRIER_BYTES_MAX: usize = 2 * CHUNK_BYTES;
+
+/// The stream cannot be read any further.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a compressed packet is damaged or too large")]
+pub struct Damaged;
+
+/// One direction of one connection. It takes about 50 kB from its first carrier on.
+#[derive(Debug, Default)]
+pub struct Decompressor {
+    stream: Option<Decompress>,
+    /// Bytes of an ordinary packet that have yet to pass.
+    passing: usize,
+}
+
+impl Decompressor {
+    /// Takes bytes off `input` and appends what they stand for: less than twice [`CHUNK_BYTES`], which need not
+    /// end with a packet. Nothing is taken while the next carrier is incomplete.
+    ///
+    /// # Errors
+    /// [`Damaged`], once all that came before it was yielded.
+    pub fn read(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> Result<(), Damaged> {
+        let (start, end) = (out.len(), out.len() + CHUNK_BYTES);
+        while out.len() < end && !input.is_empty() {
+            if self.passing > 0 {
+                let (passed, rest) =
+                    input.split_at(self.passing.min(input.len()).min(end - out.len()));
+                out.extend_from_slice(passed);
+                (*input, self.passing) = (rest, self.passing - passed.len());
+                continue;
+            }
+            match next(input) {
+                Ok(Next::Packet(bytes)) => self.passing = bytes,
+                Ok(Next::Incomplete) => break,
+                _ if out.len() > start => break,
+                // One at a time, so that the caller can count them: a carrier may stand for nothing.
+                Ok(Next::Carrier { payload, rest }) => {
+                    self.inflate(payload, out).inspect_err(|_| out.truncate(start))?;
+                    *input = rest;
+                    break;
+                }
+                Err(damaged) => return Err(damaged),
+            }
+        }
+        Ok(())
+    }
+
+    fn inflate(&mut self, payload: &[u8], out: &mut Vec<u8>) -> Result<(), Damaged> {
+        let stream = self.stream.get_or_insert_with(|| Decompress::new(false));
+        let (start, (read, written)) = (out.len(), (stream.total_in(), stream.total_out()));
+        let input = [payload, &FLUSH_END].concat();
+        out.resize(start + CHUNK_BYTES + 1, 0);
+        let room = out.get_mut(start..).unwrap_or_default();
+        let status = stream.decompress(&input, room, FlushDecompress::Sync).map_err(|_| Damaged)?;
+        let inflated = (stream.total_out() - written) as usize;
+        out.truncate(start + inflated);
+        let is_whole = stream.total_in() - read == input.len() as u64 && inflated <= CHUNK_BYTES;
+        if is_whole && status != Status::StreamEnd { Ok(()) } else { Err(Damaged) }
+    }
+}
+
+enum Next<'a> {
+    Incomplete,
+    /// An ordinary one, of so many bytes.
+    Packet(usize),
+    Carrier {
+        payload: &'a [u8],
+        rest: &'a [u8],
+    },
+}
+
+fn next(input: &[u8]) -> Result<Next<'_>, Damaged> {
+    let Some((first, after)) = input.split_first() else { return Ok(Next::Incomplete) };
+    let Some(last) = after.iter().take(4).position(|byte| byte & 0x80 == 0) else {
+        return if after.len() < 4 { Ok(Next::Incomplete) } else { Err(Damaged) };
+    };
+    let (length, after) = after.split_at(last + 1);
+    let remaining = length.iter().rfold(0, |value, byte| value << 7 | usize::from(byte & 0x7f));
+    let may_carry =
+        *first == FIRST && remaining >= HEAD.len() && after.iter().zip(HEAD).all(|(a, b)| *a == b);
+    match after.split_at_checked(remaining) {
+        _ if !may_carry => Ok(Next::Packet(1 + length.len() + remaining)),
+        _ if after.len() < HEAD.len() => Ok(Next::Incomplete),
+        _ if remaining > CARRIER_BYTES_MAX => Err(Damaged),
+        Some((body, rest)) => Ok(Next::Carrier { payload: body.split_at(HEAD.len()).1, rest }),
+        None => Ok(Next::Incomplete),
+    }
+}

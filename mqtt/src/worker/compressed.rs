@@ -1,0 +1,85 @@
+//! Input of a link that has been offered compression (decision 32).
+
+use spanmq_compress::{Answer, CHUNK_BYTES, Compressor, Decompressor};
+
+use super::mail::SlotKey;
+use super::slot::{Conn, Inflow};
+use super::{Close, Step, Worker};
+
+/// Work after which the other connections have their turn, in inflated bytes: one read may stand for megabytes.
+const TURN_BYTES: usize = 256 * 1024;
+/// The least that one carrier counts for.
+const CARRIER_WEIGHT: usize = 256;
+
+impl Conn {
+    fn start_compressing(&mut self, effort: spanmq_compress::Effort) {
+        let packet_bytes_max = self.encoder.packet_max.map_or(usize::MAX, |bytes| bytes as usize);
+        self.output.compressor =
+            Compressor::new(effort, packet_bytes_max, std::time::Instant::now()).map(Box::new);
+    }
+}
+
+impl Worker {
+    /// Takes the place of [`Self::on_packets`] while the connection has an [`Inflow`].
+    pub(super) fn on_link_bytes(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
+        self.begin();
+        let now = self.now;
+        let Some(conn) = self.conn(key, number) else { return Step::End };
+        conn.last_seen = now;
+        let Some(mut inflow) = conn.inflow.take() else { return Step::End };
+        if inflow.decompressor.is_none() {
+            match Answer::take(buf) {
+                Answer::Declined => return self.on_packets(key, number, buf),
+                Answer::Incomplete => {}
+                Answer::Accepted(effort) => {
+                    conn.start_compressing(effort);
+                    inflow.decompressor = Some(Decompressor::default());
+                }
+            }
+        }
+        let step = self.on_inflow(key, number, &mut inflow, buf);
+        if inflow.packets.is_empty() {
+            inflow.packets.shrink_to(2 * CHUNK_BYTES);
+        }
+        if let Some(conn) = self.conn(key, number) {
+            conn.inflow = Some(inflow);
+        }
+        step
+    }
+
+    fn on_inflow(
+        &mut self,
+        key: SlotKey,
+        number: u64,
+        inflow: &mut Inflow,
+        buf: &mut &[u8],
+    ) -> Step {
+        let Inflow { decompressor: Some(decompressor), packets } = inflow else {
+            return Step::Read;
+        };
+        let mut work = 0;
+        loop {
+            // What an earlier call has left comes first: it may be waiting for room.
+            if !packets.is_empty() {
+                let mut rest = &packets[..];
+                let step = self.on_packets(key, number, &mut rest);
+                packets.drain(..packets.len() - rest.len());
+                if step != Step::Read {
+                    return step;
+                }
+            }
+            if work >= TURN_BYTES && !buf.is_empty() {
+                return Step::Pause;
+            }
+            let (unread, held) = (buf.len(), packets.len());
+            if decompressor.read(buf, packets).is_err() {
+                return self
+                    .close(key, Close::protocol("a compressed packet is damaged or too large"));
+            }
+            if buf.len() == unread {
+                return Step::Read;
+            }
+            work += CARRIER_WEIGHT.max(packets.len() - held);
+        }
+    }
+}
