@@ -41,7 +41,7 @@ impl Decompressor {
                 _ if out.len() > start => break,
                 // One at a time, so that the caller can count them: a carrier may stand for nothing.
                 Ok(Next::Carrier { payload, rest }) => {
-                    self.inflate(payload, out).inspect_err(|_| out.truncate(start))?;
+                    self.inflate(payload, out)?;
                     *input = rest;
                     break;
                 }
@@ -53,15 +53,17 @@ impl Decompressor {
 
     fn inflate(&mut self, payload: &[u8], out: &mut Vec<u8>) -> Result<(), Damaged> {
         let stream = self.stream.get_or_insert_with(|| Decompress::new(false));
-        let (start, (read, written)) = (out.len(), (stream.total_in(), stream.total_out()));
-        let input = [payload, &FLUSH_END].concat();
-        out.resize(start + CHUNK_BYTES + 1, 0);
-        let room = out.get_mut(start..).unwrap_or_default();
-        let status = stream.decompress(&input, room, FlushDecompress::Sync).map_err(|_| Damaged)?;
-        let inflated = (stream.total_out() - written) as usize;
-        out.truncate(start + inflated);
-        let is_whole = stream.total_in() - read == input.len() as u64 && inflated <= CHUNK_BYTES;
-        if is_whole && status != Status::StreamEnd { Ok(()) } else { Err(Damaged) }
+        let (read, written) = (stream.total_in(), stream.total_out());
+        let (input, mut room) = ([payload, &FLUSH_END].concat(), vec![0; CHUNK_BYTES + 1]);
+        let status =
+            stream.decompress(&input, &mut room, FlushDecompress::Sync).map_err(|_| Damaged)?;
+        room.truncate((stream.total_out() - written) as usize);
+        let is_whole = stream.total_in() - read == input.len() as u64 && room.len() <= CHUNK_BYTES;
+        if !is_whole || status == Status::StreamEnd {
+            return Err(Damaged);
+        }
+        out.extend_from_slice(&room);
+        Ok(())
     }
 }
 
