@@ -13,8 +13,8 @@ use crate::scenario::Shape;
 use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
 use crate::{
-    boot, cluster, cut, line_bytes, listing, logins, logins_http, noisy, overseas, retained,
-    slow_line,
+    boot, classes, cluster, cut, line_bytes, listing, logins, logins_http, noisy, overseas,
+    retained, slow_line,
 };
 
 /// Names and meanings, as shown by `bench list` and in the report.
@@ -41,6 +41,7 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("ljson", "bytes on the link for JSON readings on 200 topics, 20 a second"),
     ("lbacklog", "the same for 10,000 readings that have waited during a cut"),
     ("lrandom", "the same for 64 random bytes, 1,000 a second"),
+    ("llatest", "a class with `latest`: a million updates of 1,000 topics during a cut"),
     ("lboot", "all routes told over a new link; --routes says how many"),
     ("lcut", "1,000 msg/s QoS 1, the link cut meanwhile; --cut and --cut-seconds say how"),
     ("lwan0", "l0 over 150 ms of round trip that lose one packet in a thousand; needs root"),
@@ -49,6 +50,7 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("lwan20k", "a backlog of --seconds over 20 kbit/s with 1.5 s of round trip; needs root"),
     ("lwan256k", "the same over 256 kbit/s with 600 ms and 1 % loss"),
     ("lwan10m", "the same over 10 Mbit/s with 100 ms"),
+    ("lwanalarm", "alarms of a higher class behind 100 MB, over 20 kB/s with 600 ms of round trip"),
 ];
 
 /// Those of this module, and those of a cluster.
@@ -115,6 +117,10 @@ pub(crate) fn setups(
             let all = slow_line::Carrier::all(&binary, peer).into_iter();
             return all.filter(|it| options.has_row(&it.name())).map(Setup::SlowLine).collect();
         }
+        _ if classes::WORKLOADS.contains(&workload) => {
+            let all = [slow_line::Carrier::ClusterLink, slow_line::Carrier::MqttLinkOut];
+            return all.map(|link| Setup::SlowLine(link(binary.clone()))).into();
+        }
         _ if workload.starts_with('x') => {
             let cluster = |binary, is_older| Setup::Cluster { binary, is_older };
             let older = options.older.clone().map(|binary| cluster(binary, true));
@@ -156,8 +162,11 @@ pub(crate) fn run(
 ) -> anyhow::Result<Vec<Run>> {
     let named = |workload: String, numbers| Run { workload, setup: setup.name(), numbers };
     let one = |numbers| vec![named(workload.to_owned(), numbers)];
-    if let (Setup::SlowLine(carrier), Some(line)) = (setup, slow_line::line(workload)) {
-        return slow_line::run(line, carrier, version, length).map(one);
+    if let Setup::SlowLine(carrier) = setup {
+        return match slow_line::line(workload) {
+            Some(line) => slow_line::run(line, carrier, version, length).map(one),
+            None => classes::run(workload, carrier, version, length).map(one),
+        };
     }
     if let Setup::Noisy { binary, flood } = setup {
         return noisy::run(binary, *flood, length).map(one);

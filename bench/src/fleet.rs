@@ -339,6 +339,22 @@ impl Fleet {
         Ok(self.get(&format!("/cluster/links/{remote}/metrics"))?["metrics"].take())
     }
 
+    /// Bytes in the files of all link buffers.
+    pub(crate) fn link_file_bytes(&self) -> u64 {
+        let (mut folders, mut bytes) = (vec![self.dir.path().to_owned()], 0);
+        while let Some(folder) = folders.pop() {
+            let is_of_links = folder.iter().any(|part| part == "links");
+            for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+                match entry.metadata() {
+                    Ok(found) if found.is_dir() => folders.push(entry.path()),
+                    Ok(found) if is_of_links => bytes += found.len(),
+                    _ => {}
+                }
+            }
+        }
+        bytes
+    }
+
     fn url(&self, path: &str) -> String {
         format!("http://{}/api/v5{path}", self.nodes[0].addresses.api)
     }

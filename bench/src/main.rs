@@ -5,6 +5,7 @@
 mod across;
 mod boot;
 mod broker;
+mod classes;
 mod clients;
 mod cluster;
 mod compare;

@@ -100,7 +100,7 @@ pub(crate) fn run(
         | Carrier::MqttLinkIn(binary) => {
             let a = Fleet::start_at(binary, "bench-a", 1, near)?;
             let b = Fleet::start_at(binary, "bench-b", 1, far)?;
-            link(carrier, &a, &b)?;
+            link(carrier, (&a, &b), &b.mqtt(), json!({ "buffer": { "replay_rate": "infinity" } }))?;
             transfer(a.mqtt()[0], b.mqtt()[0])?
         }
     };
@@ -112,24 +112,27 @@ pub(crate) fn run(
     ])
 }
 
-fn link(carrier: &Carrier, a: &Fleet, b: &Fleet) -> anyhow::Result<()> {
-    let buffer = json!({ "replay_rate": "infinity" });
-    let half = |at: &Fleet, to: &Fleet, mut settings: serde_json::Value| {
-        settings["buffer"] = buffer.clone();
-        at.link_with(to.name, &to.mqtt(), settings)
-    };
+/// Links `a` to `b`, which it reaches at `servers`. The sending half gets `settings` too.
+pub(crate) fn link(
+    carrier: &Carrier,
+    (a, b): (&Fleet, &Fleet),
+    servers: &[SocketAddr],
+    mut settings: serde_json::Value,
+) -> anyhow::Result<()> {
+    settings["topics"] = json!([]);
     match carrier {
         Carrier::MqttLinkOut(_) => {
-            half(a, b, json!({ "protocol": "mqtt", "topics": [], "send": [FILTER] }))?;
+            (settings["protocol"], settings["send"]) = (json!("mqtt"), json!([FILTER]));
+            a.link_with(b.name, servers, settings)?;
             a.runs(b.name)
         }
         Carrier::MqttLinkIn(_) => {
-            half(b, a, json!({ "protocol": "mqtt", "topics": [FILTER] }))?;
+            b.link_with(a.name, &a.mqtt(), json!({ "protocol": "mqtt", "topics": [FILTER] }))?;
             b.runs(a.name)
         }
         _ => {
-            half(a, b, json!({ "topics": [] }))?;
-            half(b, a, json!({ "topics": [FILTER] }))?;
+            a.link_with(b.name, servers, settings)?;
+            b.link(a.name, &a.mqtt(), &[FILTER])?;
             a.runs(b.name).and_then(|()| b.runs(a.name))
         }
     }

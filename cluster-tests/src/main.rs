@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, bail};
 use clap::Parser;
 use cluster_tests::chaos::check::{self, Verdict};
+use cluster_tests::chaos::classes;
 use cluster_tests::chaos::grid::NO_PLANTED_BUGS;
 use cluster_tests::chaos::history;
 use cluster_tests::chaos::mutants::{MUTANTS, Mutant, SEEDS_MAX};
@@ -87,6 +88,17 @@ enum Command {
     LostDisk {
         /// How many runs
         #[arg(long, value_name = "N", default_value_t = 100)]
+        seeds: u64,
+        /// The first seed
+        #[arg(long, value_name = "SEED", default_value_t = 1)]
+        from: u64,
+    },
+    /// Checks the order and the loss of traffic classes under cuts, kills and a lost node
+    ///
+    /// The seeds take turns at the kinds of link.
+    Classes {
+        /// How many runs
+        #[arg(long, value_name = "N", default_value_t = 12)]
         seeds: u64,
         /// The first seed
         #[arg(long, value_name = "SEED", default_value_t = 1)]
@@ -180,6 +192,10 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
             binary()?;
             return Ok(told(&lost_disks(*from, *seeds)));
         }
+        Some(Command::Classes { seeds, from }) => {
+            binary()?;
+            return Ok(told(&seeded("Traffic classes", classes::run, *from, *seeds)));
+        }
         Some(Command::Sites { count, cut }) => return Ok(told(&sites(*count, duration(cut)?)?)),
         Some(Command::Site { number, token }) => {
             return serve_site(*number, token).map(|()| Verdict::Pass);
@@ -199,6 +215,11 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
         }
         None => {}
     }
+    start_chaos(args, &out)
+}
+
+/// The runs that options choose, without a subcommand.
+fn start_chaos(args: &Args, out: &Path) -> anyhow::Result<Verdict> {
     if let Some(path) = &args.target {
         let done = target::run(&Target::read(path)?, &out.join("target"), &teller(""))?;
         return Ok(told(&runs(&[done])));
@@ -210,18 +231,18 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
     binary()?;
     if let Some(time) = &args.slow_line {
         let plan = Plan::slow_line(u64::try_from(duration(time)?.as_millis())?);
-        return Ok(told(&runs(&[one(Plan { link: args.link, ..plan }, &out)?])));
+        return Ok(told(&runs(&[one(Plan { link: args.link, ..plan }, out)?])));
     }
     let plan = |seed| match plan_of(args, seed) {
         plan if args.netns => plan.with_packet_loss(),
         plan => plan,
     };
     match (&args.plan, &args.soak, args.seed) {
-        (Some(path), ..) => Ok(told(&runs(&[one(read_plan(path)?, &out)?]))),
-        (_, Some(time), _) => soak(duration(time)?, args.link, &out),
-        (.., Some(seed)) => Ok(told(&runs(&[one(plan(seed), &out)?]))),
-        _ if args.short => whole(SHORT_SEEDS.map(plan).to_vec(), false, &out),
-        _ if args.long => whole((1..=LONG_SEEDS).map(plan).collect(), true, &out),
+        (Some(path), ..) => Ok(told(&runs(&[one(read_plan(path)?, out)?]))),
+        (_, Some(time), _) => soak(duration(time)?, args.link, out),
+        (.., Some(seed)) => Ok(told(&runs(&[one(plan(seed), out)?]))),
+        _ if args.short => whole(SHORT_SEEDS.map(plan).to_vec(), false, out),
+        _ if args.long => whole((1..=LONG_SEEDS).map(plan).collect(), true, out),
         _ => bail!(
             "say what to run: --short, --long, --soak TIME, --seed N or --plan FILE; --help shows the menu"
         ),
@@ -303,16 +324,26 @@ fn mutants(names: &[String], seeds: u64, out: &Path) -> anyhow::Result<Part> {
 }
 
 fn lost_disks(first: u64, seeds: u64) -> Part {
-    let (tell, mut failed) = (teller(""), Vec::new());
+    seeded("Lost disks", cluster_tests::chaos::lost_disk::run, first, seeds)
+}
+
+/// One run for each seed.
+fn seeded(
+    title: &'static str,
+    run: fn(u64) -> anyhow::Result<String>,
+    first: u64,
+    seeds: u64,
+) -> Part {
+    let (tell, name, mut failed) = (teller(""), title.to_lowercase(), Vec::new());
     for seed in (first..).take(seeds as usize) {
-        match cluster_tests::chaos::lost_disk::run(seed) {
-            Ok(line) => tell(&format!("lost disk, seed {seed}: {line}")),
+        match run(seed) {
+            Ok(line) => tell(&format!("{name}, seed {seed}: {line}")),
             Err(error) => failed.push(format!("  FAIL seed {seed}: {error:#}\n")),
         }
     }
     let verdict = if failed.is_empty() { Verdict::Pass } else { Verdict::Fail };
-    let text = format!("lost disks: {} of {seeds} runs failed\n{}", failed.len(), failed.concat());
-    Part { title: "Lost disks", verdict, text }
+    let text = format!("{name}: {} of {seeds} runs failed\n{}", failed.len(), failed.concat());
+    Part { title, verdict, text }
 }
 
 fn sites(count: u16, cut: Duration) -> anyhow::Result<Part> {

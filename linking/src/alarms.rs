@@ -1,19 +1,20 @@
 //! Alarms about links (O-3): raised by the node that has the trouble, ended by recovery, disabling
 //! or deletion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use spanmq_clock::wall_ms;
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::Phase;
-use spanmq_state::Command;
+use spanmq_sites::Site;
 use spanmq_state::command::AlarmCommand;
+use spanmq_state::{Command, State};
 
-use crate::ports::Ports;
-use crate::registry::Registry;
+use crate::context::Common;
+use crate::hub::{self, Hub};
 use crate::status::StatusView;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -22,7 +23,16 @@ const POOL_PATIENCE: Duration = Duration::from_secs(5);
 /// As O-3 says.
 const REPLICATION_PATIENCE: Duration = Duration::from_secs(30);
 
+const SITES_PERIOD: Duration = Duration::from_secs(5);
+/// After a start of the hub, its sites have this long to come back.
+const START_GRACE: Duration = Duration::from_secs(60);
+/// Absent sites with an alarm of their own; one more alarm counts the others.
+const SITE_ALARMS_MAX: usize = 100;
+
 const BACKLOG: &str = "cluster_link_backlog";
+const RESOURCE_DOWN: &str = "resource_down";
+const VOLUME: &str = "cluster_link_volume";
+const SITE_ABSENT: &str = "cluster_link_site_absent";
 
 /// Name of an alarm → why.
 type Wanted = BTreeMap<String, String>;
@@ -58,8 +68,61 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
     }
 }
 
-/// Compares what stands with what should, once a second, until the node stops.
-pub(crate) async fn run(registry: Arc<Registry>, ports: Ports, node: u64) {
+/// The alarms about the sites of a hub that stay away.
+struct AbsentSites {
+    after: Duration,
+    started: Instant,
+    looked_at: Option<Instant>,
+    /// Unix milliseconds, also for sites whose session has expired.
+    left_ms: BTreeMap<String, u64>,
+    alarms: Wanted,
+}
+
+impl AbsentSites {
+    fn look(&mut self, common: &Common, hub: &Hub) {
+        if self.looked_at.is_some_and(|at| at.elapsed() < SITES_PERIOD.min(self.after).max(PERIOD))
+        {
+            return;
+        }
+        self.looked_at = Some(Instant::now());
+        let has_sites = |state: &State| Site::names(state).next().is_some().then(|| state.clone());
+        let state = common.ports.cluster.get(has_sites).unwrap_or_default();
+        let invited: HashSet<_> = Site::names(&state).collect();
+        hub.keep_only(|site| invited.contains(site));
+        let (now_ms, before) = (wall_ms(), std::mem::take(&mut self.left_ms));
+        let is_due = !self.after.is_zero() && self.started.elapsed() >= START_GRACE.min(self.after);
+        if is_due && common.ports.leader.leading() {
+            let away = hub::disconnected(&state).filter(|(site, _)| !hub.is_connected_here(site));
+            let left =
+                |site: &str, at: Option<u64>| at.or(before.get(site).copied()).unwrap_or(now_ms);
+            self.left_ms = away.map(|(site, at)| (site.to_owned(), left(site, at))).collect();
+        }
+        let is_absent = |at: u64| Duration::from_millis(now_ms.saturating_sub(at)) >= self.after;
+        let mut absent = self.left_ms.iter().filter(|(_, at)| is_absent(**at));
+        let alarm = |(site, at): (&String, &u64)| {
+            let at = humantime::format_rfc3339_seconds(
+                SystemTime::UNIX_EPOCH + Duration::from_millis(*at),
+            );
+            let why = format!(
+                "Site {site} has not been connected since {at}. Check its line and its power."
+            );
+            (format!("{SITE_ABSENT}:{site}"), why)
+        };
+        self.alarms = absent.by_ref().take(SITE_ALARMS_MAX).map(alarm).collect();
+        let more = format!(
+            "More than {SITE_ALARMS_MAX} sites stay away; `spanmq link sites --status disconnected` lists all."
+        );
+        self.alarms.extend(absent.next().map(|_| (SITE_ABSENT.to_owned(), more)));
+    }
+}
+
+/// Compares what stands with what should, once a second, until the node stops. A site counts as absent
+/// after `site_absent_after`, or never if that is zero.
+pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Duration) {
+    let (Common { registry, ports, node_id: node, .. }, started) = (&common, Instant::now());
+    let (left_ms, alarms) = Default::default();
+    let mut sites =
+        AbsentSites { after: site_absent_after, started, looked_at: None, left_ms, alarms };
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // Alarms of an earlier run of this node stand in the replicated state; they are ended or
@@ -67,7 +130,8 @@ pub(crate) async fn run(registry: Arc<Registry>, ports: Ports, node: u64) {
     let mut standing: Option<Wanted> = None;
     loop {
         ticks.tick().await;
-        let mut wanted = Wanted::new();
+        sites.look(&common, &hub);
+        let mut wanted = sites.alarms.clone();
         for state in registry.all() {
             let (enabled, link) = {
                 let entry = state.entry.read();
@@ -76,9 +140,15 @@ pub(crate) async fn run(registry: Arc<Registry>, ports: Ports, node: u64) {
             if enabled {
                 of_link(&link, &state.status.view(), SystemTime::now(), &mut wanted);
             }
+            // The volume is the cluster's, so one node speaks of it.
+            if let Some(volume) =
+                state.used_up_volume().filter(|_| enabled && ports.leader.leading())
+            {
+                wanted.insert(format!("{VOLUME}:{link}"), crate::cap::used_up(&volume).to_string());
+            }
         }
         let known = standing.take().unwrap_or_else(|| ports.leader.standing_alarms());
-        let commands = changes(&known, &wanted, node);
+        let commands = changes(&known, &wanted, *node);
         standing = Some(match commands.is_empty() {
             true => known,
             // Without quorum nothing is stored; the next comparison tries again.
@@ -96,9 +166,9 @@ fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
     let raised = raised.map(|(name, why)| AlarmCommand::Activate {
         name: name.as_str().into(),
         node,
-        message: match name.starts_with(BACKLOG) {
-            true => why.as_str().into(),
-            false => format!("resource down: {why}").into(),
+        message: match reason(name) {
+            RESOURCE_DOWN => format!("resource down: {why}").into(),
+            _ => why.as_str().into(),
         },
         details: details(name, why).into(),
         at_ms,
@@ -109,9 +179,13 @@ fn changes(known: &Wanted, wanted: &Wanted, node: u64) -> Vec<Command> {
     raised.chain(ended).map(Command::Alarm).collect()
 }
 
+fn reason(name: &str) -> &'static str {
+    let reasons = [(BACKLOG, "backlog"), (VOLUME, "volume_used_up"), (SITE_ABSENT, "site_absent")];
+    reasons.into_iter().find(|(kind, _)| name.starts_with(kind)).map_or(RESOURCE_DOWN, |it| it.1)
+}
+
 fn details(name: &str, why: &str) -> String {
-    let reason = if name.starts_with(BACKLOG) { "backlog" } else { "resource_down" };
-    serde_json::json!({ "resource_id": name, "reason": reason, "cause": why }).to_string()
+    serde_json::json!({ "resource_id": name, "reason": reason(name), "cause": why }).to_string()
 }
 
 #[cfg(test)]

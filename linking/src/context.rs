@@ -3,13 +3,20 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use parking_lot::Mutex;
 use spanmq_link_protocol::config::LinkConfig;
-use spanmq_link_protocol::message::MessageRecord;
+use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::message::{MessageRecord, is_compact};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::{BUSY, Outcome};
+use spanmq_state::command::ClusterCommand;
+use spanmq_state::{Command, State};
 
+use crate::buffer::{LinkBuffer, Room};
 use crate::client::Login;
 use crate::incarnation::Incarnations;
 use crate::log_limit::LogLimit;
@@ -35,6 +42,16 @@ pub(crate) struct Common {
     pub(crate) incarnations: Arc<Incarnations>,
 }
 
+impl Common {
+    /// Stores or removes a replicated setting, unless it is so already. False: there is no quorum.
+    pub(crate) async fn put_setting(&self, key: &str, value: Option<&str>) -> bool {
+        let is_so = |state: &State| state.cluster().setting(key).map(|it| &*it.value) == value;
+        let put = ClusterCommand::PutSetting { key: key.into(), value: value.map(Arc::from) };
+        self.ports.cluster.get(is_so)
+            || self.ports.learnt.propose(vec![Command::Cluster(put)]).await.is_ok()
+    }
+}
+
 pub(crate) struct LinkContext {
     pub(crate) common: Common,
     pub(crate) link: Arc<LinkConfig>,
@@ -48,6 +65,47 @@ impl LinkContext {
 
     pub(crate) fn login(&self) -> Login {
         Login::ordinary(&self.link, self.state.status.server(), self.common.packet_bytes_max)
+    }
+
+    /// [`LinkBuffer::fetch`] within the volume of the link's cap. A retained message that a later one
+    /// has replaced loses its flag, since that one may be at the remote already.
+    pub(crate) fn fetch(
+        &self,
+        buffer: &Mutex<LinkBuffer>,
+        (generation, connection): (u64, usize),
+        mut room: Room,
+        now: Instant,
+    ) -> Option<Vec<Item>> {
+        if self.link.has_budget() {
+            room.volume = room.volume.min(self.state.status.server().meter.volume_left());
+        }
+        let mut items = buffer.lock().fetch(generation, connection, room, now)?;
+        for item in items.iter_mut().filter(|item| item.may_be_overtaken) {
+            if let Some(payload) = self.without_outdated_retain(&item.payload) {
+                item.payload = payload;
+            }
+        }
+        Some(items)
+    }
+
+    fn without_outdated_retain(&self, payload: &Bytes) -> Option<Bytes> {
+        let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
+        let record = MessageRecord::decode(payload.clone(), limits).ok()?.message;
+        let topic = self.link.prefixes.inward(&record.topic, None).filter(|_| record.retain)?;
+        let at_ms = u64::try_from(record.timestamp_ms).unwrap_or(0);
+        let stored = || self.common.ports.cluster.get(|state| state.retained().stamp(&topic));
+        let has_later = self.state.recent_retained.lock().has_later(&topic, &record.id);
+        if !has_later && !stored()?.replaces(at_ms, &record.payload) {
+            return None;
+        }
+        let (record, mut out) = (MessageRecord { retain: false, ..record }, Vec::new());
+        match is_compact(payload) {
+            true => record.encode_compact_into(self.link.share_client_address, &mut out),
+            false => {
+                out.extend_from_slice(&record.encode_compressed(self.link.share_client_address))
+            }
+        }
+        Some(out.into())
     }
 
     /// Names an incident in the status and in the log.

@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use crate::Linking;
 use crate::buffer::{BufferProgress, CopiedBatch};
-use crate::forwarder::Wake;
 
 /// Keeps what goes into buffers on disk safe from the loss of this node. Neither call may wait.
 pub trait BufferCopies: Send + Sync {
@@ -24,26 +23,28 @@ impl Linking {
         self.registry.copies.get_or_init(|| copies);
     }
 
-    /// How far the buffer of a link has come; none while it is not open. May wait for the disk.
+    /// How far a log of a link's buffer has come; none while that is not open. May wait for the disk.
     #[must_use]
-    pub fn buffer_progress(&self, link: &str) -> Option<BufferProgress> {
+    pub fn buffer_progress(&self, link: &str, log: Option<&str>) -> Option<BufferProgress> {
         let was_dropped = self.registry.dropped.lock().contains(link);
         let buffer = self.registry.get(link)?.buffer.read().clone()?;
-        Some(buffer.lock().progress(was_dropped))
+        Some(buffer.lock().progress(log, was_dropped))
     }
 
-    /// Takes over batches that another buffer of the link has lost; yields them as batches of this one,
-    /// to be copied in turn. `None`: not now. May wait for the disk.
+    /// Takes over batches that a log of another buffer of the link has lost; yields them as batches of
+    /// this buffer, to be copied in turn. `None`: not now. May wait for the disk.
     #[must_use]
-    pub fn adopt(&self, link: &str, batches: Vec<Bytes>) -> Option<Vec<CopiedBatch>> {
+    pub fn adopt(
+        &self,
+        link: &str,
+        log: Option<&str>,
+        batches: Vec<Bytes>,
+    ) -> Option<Vec<CopiedBatch>> {
         let (state, mut copies) = (self.registry.get(link)?, Vec::new());
         let buffer = state.buffer.read().clone()?;
-        let messages = buffer.lock().adopt(batches, &mut copies)?;
+        let messages = buffer.lock().adopt(log, batches, &mut copies)?;
         state.status.matched.fetch_add(messages as u64, Ordering::Relaxed);
-        for waker in state.wakers.read().iter().filter(|it| !it.woken.swap(true, Ordering::AcqRel))
-        {
-            waker.actor.do_send(Wake);
-        }
+        state.wake();
         Some(copies)
     }
 }

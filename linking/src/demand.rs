@@ -52,6 +52,12 @@ pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSub
 
 /// All that an MQTT link asks for, as the remote spells it.
 pub(crate) fn all(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
+    let mut all = of_topics(context, state);
+    all.extend(spanmq_link_protocol::hub::demand_filter(&context.link));
+    all
+}
+
+fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
     let (link, mut wanted) = (&context.link, BTreeSet::new());
     if link.syncs_retained || link.topics.is_empty() {
         return link.prefixes.there(&link.topics);

@@ -10,9 +10,8 @@ use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::forward::{
-    Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
+    ClassTag, Command, ConnectionState, EXPIRED, Event, ForwardCounters, ForwardSettings,
     Forwarder as Machine, Item, Outcome, UNACKNOWLEDGED, payload_max,
 };
 use spanmq_link_protocol::ids::{NodeHash, forwarder};
@@ -22,12 +21,12 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
-use crate::buffer::LinkBuffer;
+use crate::buffer::{LinkBuffer, Room};
 use crate::client::{self, Connected, Greeting, Login, Packet, Wire};
-use crate::log_limit::LogLimit;
+use crate::context::LinkContext;
+use crate::registry::Wake;
 use crate::status::Status;
 use crate::timer::{self, Timed, Timers};
-use crate::warnings::Warnings;
 
 /// When to look again whether a full connection has room, or what has waited may go on.
 /// The pause doubles while the line stays full.
@@ -36,17 +35,12 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_m
 /// What a forwarder is started with; it builds all its state from this, also after a panic.
 #[derive(Clone)]
 pub(crate) struct ForwarderParts {
-    pub(crate) link: Arc<LinkConfig>,
-    pub(crate) local_cluster: Arc<str>,
-    pub(crate) node: Arc<str>,
+    pub(crate) context: Arc<LinkContext>,
     /// Number in the pool, from 1.
     pub(crate) number: u32,
-    pub(crate) status: Arc<Status>,
-    pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
     /// Of the buffer's lanes, for which this connection was made.
     pub(crate) generation: u64,
-    pub(crate) log_limit: Arc<LogLimit>,
     /// Set while a wake-up is on its way, so that at most one is.
     pub(crate) woken: Arc<AtomicBool>,
     pub(crate) paused: bool,
@@ -57,6 +51,7 @@ type Sent = SmallVec<[(u64, Instant); 1]>;
 
 pub(crate) struct ForwardActor {
     parts: ForwarderParts,
+    status: Arc<Status>,
     machine: Machine,
     topic: String,
     wire: Wire,
@@ -74,11 +69,12 @@ pub(crate) struct ForwardActor {
     /// What leaves with the next PUBLISH, for a remote that reads that.
     bundle: Bundle,
     bundled: Sent,
-    bundle_qos: Qos,
+    bundle_of: (Qos, ClassTag),
     /// Bytes of the largest payload that the remote takes.
     payload_max: usize,
     /// Messages wanted as soon as the connection has room for more bytes.
     postponed: usize,
+    is_pausing: bool,
     pause: Duration,
     /// Messages of QoS 0 that this step has written.
     untracked: usize,
@@ -88,13 +84,15 @@ pub(crate) struct ForwardActor {
 
 impl ForwardActor {
     pub(crate) fn new(parts: ForwarderParts) -> Self {
-        let topic = topics::message(&parts.local_cluster);
+        let topic = topics::message(&parts.context.common.local_cluster);
         let settings = ForwardSettings {
-            max_inflight: parts.link.inflight(),
-            retry_interval: parts.link.retry_interval.as_duration(),
+            max_inflight: parts.context.link.inflight(),
+            retry_interval: parts.context.link.retry_interval.as_duration(),
             topic: topic.clone(),
+            has_classes: parts.context.link.has_budget(),
         };
         Self {
+            status: parts.context.state.status.clone(),
             machine: Machine::new(settings, Box::new(rand::random::<u64>), Instant::now()),
             topic,
             wire: Wire::default(),
@@ -107,9 +105,10 @@ impl ForwardActor {
             reads_bundles: false,
             bundle: Bundle::default(),
             bundled: Sent::new(),
-            bundle_qos: Qos::AtMostOnce,
+            bundle_of: (Qos::AtMostOnce, ClassTag::default()),
             payload_max: 0,
             postponed: 0,
+            is_pausing: false,
             pause: PAUSES.0,
             untracked: 0,
             departing: 0,
@@ -129,7 +128,7 @@ impl ForwardActor {
             let departing = self.machine.departing() as u64;
             let commands = self.machine.handle(now, event);
             if self.machine.state().0 != ConnectionState::Connected {
-                self.parts.status.failed(ReasonWord::ConnectionLost.as_str(), departing);
+                self.status.failed(ReasonWord::ConnectionLost.as_str(), departing);
             }
             self.settle(&commands);
             for command in commands {
@@ -142,12 +141,12 @@ impl ForwardActor {
         }
         self.flush();
         if std::mem::replace(&mut self.departing, self.machine.departing()) != self.departing {
-            self.parts.status.departing(self.parts.number, self.departing);
+            self.status.departing(self.parts.number, self.departing);
         }
         let counters = self.machine.counters();
-        self.parts.status.counted(self.parts.number, &counters, &mut self.shown);
+        self.status.counted(self.parts.number, &counters, &mut self.shown);
         let wanted = self.machine.connections_wanted();
-        self.parts.status.connections_wanted.fetch_max(wanted, Ordering::Relaxed);
+        self.status.connections_wanted.fetch_max(wanted, Ordering::Relaxed);
         let deadline = self.machine.next_deadline();
         timer::arm(self, ctx, deadline);
     }
@@ -161,9 +160,10 @@ impl ForwardActor {
         match command {
             Command::Connect { .. } => {
                 self.forget_answers();
-                let ForwarderParts { link, node, number, status, .. } = &self.parts;
-                let client_id = forwarder(&link.clientid, &NodeHash::of(node), *number);
-                let login = Login::link_protocol(link, status.server(), client_id);
+                let LinkContext { common, link, .. } = &*self.parts.context;
+                let client_id =
+                    forwarder(&link.clientid, &NodeHash::of(&common.node), self.parts.number);
+                let login = Login::link_protocol(link, self.status.server(), client_id);
                 client::connect(self, ctx, login, async {});
             }
             Command::Fetch { count } => return self.fetch(count, now, ctx),
@@ -173,8 +173,11 @@ impl ForwardActor {
             Command::Unacknowledged { item } => {
                 let reason =
                     Reason::with_detail(ReasonWord::PublishUnacknowledged, &topic_of(&item));
-                self.parts.log_limit.warn(&self.parts.link.name, &reason);
-                self.parts.warnings.lock().add(reason);
+                self.parts.context.warn(reason);
+            }
+            Command::GiveBack(sequences) => {
+                self.sent_before.clear();
+                self.parts.buffer.lock().give_back(self.parts.generation, &sequences);
             }
             // Settled together before; that removes each item, and nothing is left to trim.
             Command::Settle { .. } | Command::Trim { .. } => {}
@@ -187,22 +190,25 @@ impl ForwardActor {
     /// While the line is full, messages stay in the link's buffer, where they are bounded and counted, and
     /// can expire. `now` is the machine's: by a later clock, an expired message would seem to have time left.
     fn fetch(&mut self, count: usize, now: Instant, ctx: &mut Context<Self>) -> Option<Event> {
-        let room = self.wire.connection.as_ref().map_or(usize::MAX, |it| it.room());
-        let (generation, queue) = (self.parts.generation, self.queue());
-        let fetch = || self.parts.buffer.lock().fetch(generation, queue, (count, room), now);
+        let ForwarderParts { context, buffer, generation, .. } = &self.parts;
+        let room = match &self.wire.connection {
+            Some(connection) => connection.room(),
+            None if context.link.has_budget() => return Some(Event::Fetched(Vec::new())),
+            None => usize::MAX,
+        };
+        let fetch =
+            || context.fetch(buffer, (*generation, self.queue()), Room::of(count, room), now);
         let fetched = (room > 0).then(fetch).flatten();
         let pause = if room > 0 { PAUSES.0 } else { self.pause };
         self.pause = if room > 0 { PAUSES.0 } else { PAUSES.1.min(pause * 2) };
         let Some(mut items) = fetched else {
-            if self.postponed == 0 {
+            self.postponed = count.max(1);
+            if !std::mem::replace(&mut self.is_pausing, true) {
                 ctx.run_later(pause, |actor, ctx| {
-                    let (count, now) = (std::mem::take(&mut actor.postponed), Instant::now());
-                    if let Some(event) = actor.fetch(count, now, ctx) {
-                        actor.step(event, ctx);
-                    }
+                    actor.is_pausing = false;
+                    actor.fetch_postponed(ctx);
                 });
             }
-            self.postponed = count.max(1);
             return None;
         };
         if !self.reads_compact {
@@ -213,12 +219,21 @@ impl ForwardActor {
         Some(Event::Fetched(items))
     }
 
+    fn fetch_postponed(&mut self, ctx: &mut Context<Self>) {
+        let count = std::mem::take(&mut self.postponed);
+        if count > 0
+            && let Some(event) = self.fetch(count, Instant::now(), ctx)
+        {
+            self.step(event, ctx);
+        }
+    }
+
     /// Messages that leave in one step travel together, where the remote reads that.
     fn publish(&mut self, item: &Item, qos: Qos, now: Instant) {
-        let joins = self.reads_bundles && self.bundle_qos == qos;
+        let joins = self.reads_bundles && self.bundle_of == (qos, item.class);
         if !(joins && self.bundle.add(&item.payload, self.payload_max)) {
             self.send();
-            self.bundle_qos = qos;
+            self.bundle_of = (qos, item.class);
             self.bundle.add(&item.payload, self.payload_max);
         }
         self.untracked += usize::from(qos == Qos::AtMostOnce);
@@ -254,6 +269,7 @@ impl ForwardActor {
             .then(|| client::free_id(&mut self.next_id, |id| self.waiting.contains_key(id)));
         self.waiting.extend(id.map(|id| (id, std::mem::take(&mut self.bundled))));
         if let Some(connection) = &self.wire.connection {
+            connection.count_for(Some(self.bundle_of.1));
             connection.forward(&self.topic, id, self.bundle.payload());
         }
         self.bundle.clear();
@@ -275,7 +291,7 @@ impl ForwardActor {
                     UNACKNOWLEDGED => ReasonWord::PublishUnacknowledged,
                     code => ReasonWord::from_ack(code),
                 };
-                self.parts.status.failed(word.as_str(), 1);
+                self.status.failed(word.as_str(), 1);
             }
             if !self.sent_before.is_empty() {
                 self.sent_before.remove(seq);
@@ -288,8 +304,11 @@ impl ForwardActor {
     }
 
     fn log_too_large(&self, item: &Item, payload_max: usize) {
-        let (event, link) = ("cluster_link_message_too_large", self.parts.link.name.as_str());
-        let Some(omitted) = self.parts.log_limit.admit(event, link, "") else { return };
+        let (event, link) =
+            ("cluster_link_message_too_large", self.parts.context.link.name.as_str());
+        let Some(omitted) = self.parts.context.common.log_limit.admit(event, link, "") else {
+            return;
+        };
         let (topic, bytes) = (topic_of(item), item.payload.len());
         tracing::warn!(
             link,
@@ -306,13 +325,13 @@ impl ForwardActor {
         if state == ConnectionState::Stopped {
             return;
         }
-        let (link, connection) = (self.parts.link.name.as_str(), self.parts.number);
+        let (link, connection) = (self.parts.context.link.name.as_str(), self.parts.number);
         let why = reason.as_ref().map(ToString::to_string);
         let event = "cluster_link_forwarding_client_disconnected";
         let word = reason.as_ref().map_or("", |reason| reason.word.as_str());
         if state == ConnectionState::Disconnected
             && loud
-            && self.parts.log_limit.admit(event, link, word).is_some()
+            && self.parts.context.common.log_limit.admit(event, link, word).is_some()
         {
             tracing::info!(
                 link,
@@ -329,7 +348,7 @@ impl ForwardActor {
 
     fn show(&self, state: ConnectionState, reason: Option<Reason>) {
         let inflight = self.machine.inflight();
-        self.parts.status.connection(self.parts.number, state, reason, inflight);
+        self.status.connection(self.parts.number, state, reason, inflight);
     }
 }
 
@@ -378,10 +397,11 @@ impl Connected for ForwardActor {
         (self.reads_compact, self.reads_bundles) = (offers.reads_compact, offers.reads_bundles);
         let packet_max = maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         self.payload_max = payload_max(packet_max, &self.topic);
-        self.parts.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
+        self.status.reads_compact.store(self.reads_compact, Ordering::Relaxed);
         if !self.reads_compact {
             self.machine.rewrite(in_terms);
         }
+        self.parts.buffer.lock().resumed();
         self.step(Event::Connected { receive_maximum, maximum_packet_size }, ctx);
     }
 
@@ -398,6 +418,9 @@ impl Connected for ForwardActor {
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
         self.count_departed(ctx);
         let now = Instant::now();
+        // With a budget, the answer to a ping makes room.
+        let has_room = self.parts.context.link.has_budget()
+            && packets.iter().any(|it| matches!(it, Packet::Pong));
         let (mut acks, mut latencies) = (Vec::new(), Vec::new());
         for packet in packets {
             let Packet::PubAck { id, code, codes } = packet else { continue };
@@ -412,17 +435,15 @@ impl Connected for ForwardActor {
             }
         }
         if !acks.is_empty() {
-            self.parts.status.latencies(&latencies);
-            self.parts.status.answered(acks.iter().map(|(_, code)| *code));
+            self.status.latencies(&latencies);
+            self.status.answered(acks.iter().map(|(_, code)| *code));
             self.step(Event::Acks(acks), ctx);
+        }
+        if has_room {
+            self.fetch_postponed(ctx);
         }
     }
 }
-
-/// The buffer has something for this connection.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct Wake;
 
 impl Handler<Wake> for ForwardActor {
     type Result = ();
@@ -443,6 +464,9 @@ impl Handler<SetPaused> for ForwardActor {
 
     fn handle(&mut self, SetPaused(paused): SetPaused, ctx: &mut Context<Self>) {
         self.parts.paused = paused;
+        if !paused {
+            self.parts.buffer.lock().resumed();
+        }
         self.step(if paused { Event::Pause } else { Event::Resume }, ctx);
     }
 }

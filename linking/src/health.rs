@@ -63,6 +63,7 @@ fn backlog(state: &LinkState, is_paused: bool, is_relayed: bool) -> BacklogFindi
     let sample = BacklogSample {
         sending: match (is_paused, is_up) {
             (true, _) => Sending::Paused,
+            (false, true) if state.used_up_volume().is_some() => Sending::OutOfVolume,
             (false, true) => Sending::Up,
             (false, false) => Sending::Down,
         },

@@ -8,6 +8,7 @@
 
 mod alarms;
 mod buffer;
+mod cap;
 mod certs;
 mod client;
 mod context;
@@ -18,18 +19,21 @@ mod expiry;
 mod forwarder;
 mod health;
 mod heartbeats;
+mod hub;
 mod inbound;
 mod inbound_counters;
 mod incarnation;
 mod latency;
 mod log_limit;
 mod mqtt_link;
+mod nodes;
 pub mod ports;
 mod probe;
 mod rates;
 mod reconciler;
 mod registry;
 mod replicator;
+mod requests;
 mod retained;
 mod standing;
 mod status;
@@ -44,6 +48,7 @@ pub use client::Stage;
 pub use copies::BufferCopies;
 pub use events::Event;
 pub use heartbeats::Heartbeat;
+pub use hub::ReportedBacklog;
 pub use inbound::{Answer, ControlPublish, ControlReply, InboundClient};
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
@@ -59,21 +64,24 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use actix::{Actor, Addr};
+use spanmq_link_protocol::cap::Volume;
 use spanmq_link_protocol::config::LinkConfig;
 use spanmq_link_protocol::expiry::ExpirySettings;
 use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::HEARTBEAT_INTERVAL;
 use spanmq_link_protocol::retained::SyncReport;
+use spanmq_link_protocol::status::{ClassMetrics, VolumeMetrics};
 use spanmq_supervisor::{Critical, Supervisor};
 use spanmq_topic::Subscription;
 
 use context::Common;
 use expiry::ExpiryWatch;
 use heartbeats::Heartbeats;
+use hub::Hub;
 use incarnation::Incarnations;
 use log_limit::LogLimit;
-use ports::{BoxFuture, LocalPublish, Ports};
+use ports::{BoxFuture, Ports};
 use reconciler::{Configure, Heard, Reconciler, StopAll};
 use registry::Registry;
 use store::Store;
@@ -81,6 +89,8 @@ use upstream::Upstream;
 
 /// How often a caller that waits for a pool looks again.
 const SETTLE_PERIOD: Duration = Duration::from_millis(20);
+/// How long a node that stops waits for the counts of its volumes to be stored.
+const STORE_LIMIT: Duration = Duration::from_secs(2);
 /// How often it is seen whether the reconciler of the links lives.
 const LIFE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -105,6 +115,8 @@ pub struct LinkingConfig {
     pub signature: Arc<str>,
     /// `mqtt.max_packet_size`; larger messages of a remote are dropped.
     pub packet_bytes_max: usize,
+    /// `links.site_absent_after`; zero = no alarm.
+    pub site_absent_after: Duration,
 }
 
 /// Linking on this node.
@@ -115,7 +127,8 @@ pub struct Linking {
     expiry_watch: Arc<ExpiryWatch>,
     heartbeats: Arc<Heartbeats>,
     reconciler: Addr<Reconciler>,
-    publish: Arc<dyn LocalPublish>,
+    common: Common,
+    hub: Arc<Hub>,
     runtime: tokio::runtime::Handle,
     actor_ttl: Duration,
 }
@@ -163,17 +176,22 @@ impl Linking {
         let watch = expiry_watch.clone();
         let supervisor = Supervisor::new(runtime.clone());
         supervisor.spawn("watch over remote actors", move || watch.clone().run());
-        let (links, node) = ((registry.clone(), ports.clone()), config.node_id);
-        supervisor
-            .spawn("alarms of links", move || alarms::run(links.0.clone(), links.1.clone(), node));
-        let reconciler = start_actors(common)?;
+        let (hub, absent_after) = (Arc::<Hub>::default(), config.site_absent_after);
+        let parts = (common.clone(), hub.clone());
+        supervisor.spawn("alarms of links", move || {
+            alarms::run(parts.0.clone(), parts.1.clone(), absent_after)
+        });
+        let parts = (common.clone(), hub.clone());
+        supervisor.spawn("demand for sites", move || parts.1.clone().tell_demand(parts.0.clone()));
+        let reconciler = start_actors(common.clone())?;
         let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
         supervisor.spawn("checkups of links", move || {
             health::run(parts.0.clone(), parts.1.clone(), parts.2.clone())
         });
         let heartbeats = Arc::new(Heartbeats::default());
         Ok(Self {
-            publish: ports.publish.clone(),
+            common,
+            hub,
             upstream: Upstream::new(
                 config.cluster.clone(),
                 registry.clone(),
@@ -223,14 +241,6 @@ impl Linking {
         self.upstream.receive(client, batch, answer);
     }
 
-    /// Answers what another node has sent with [`ports::Cluster::ask`].
-    pub async fn answer(&self, request: bytes::Bytes) -> bytes::Bytes {
-        mqtt_link::relay::answer(&self.registry, &*self.publish, request)
-            .await
-            .unwrap_or_default()
-            .into()
-    }
-
     /// None if no link that is online covers one of these subscriptions. Otherwise it ends when the remotes
     /// know them (true), or after a second. `session` is the client id of a persistent session.
     #[must_use]
@@ -271,6 +281,7 @@ impl Linking {
     /// An inbound connection ended.
     pub fn closed(&self, connection: u64) {
         self.upstream.closed(connection);
+        self.hub.closed(connection);
     }
 
     /// What was heard of remote actors here since the last call; for the leader, every few seconds
@@ -310,8 +321,7 @@ impl Linking {
             }
             let (enabled, size) = {
                 let entry = state.entry.read();
-                let size = if entry.config.mqtt.is_some() { 1 } else { entry.config.pool_size };
-                (entry.config.enable, size as usize)
+                (entry.config.enable, entry.config.connections() as usize)
             };
             (!enabled || state.status.is_settled(size)).then_some(())
         };
@@ -372,7 +382,13 @@ impl Linking {
             found.push(Warning { reason, speaker: None });
         }
         found.extend(state.warnings.lock().all().map(|reason| Warning { reason, speaker: None }));
-        found.extend(state.refused().map(|reason| Warning { reason, speaker: None }));
+        let used_up = state.used_up_volume().map(|volume| cap::used_up(&volume));
+        found.extend(
+            used_up
+                .into_iter()
+                .chain(state.refused())
+                .map(|reason| Warning { reason, speaker: None }),
+        );
         found
     }
 
@@ -399,6 +415,20 @@ impl Linking {
 
         let entry = state.entry.read().clone();
         Some((entry, state.status.clone(), buffer))
+    }
+
+    /// What the classes of a link hold and have sent on this node, and the volume of its cap.
+    #[must_use]
+    pub fn budget(&self, link: &str) -> (Vec<ClassMetrics>, Option<VolumeMetrics>) {
+        let Some(state) = self.registry.get(link) else { return Default::default() };
+        let (meter, volume) = (state.status.server().meter.clone(), *state.volume.lock());
+        let classes = state.class_metrics().into_iter().map(|class| meter.complete(class));
+        let metrics = |it: Volume| VolumeMetrics {
+            limit: it.limit,
+            used: it.used,
+            resets_at_ms: it.resets_at_s * 1_000,
+        };
+        (classes.collect(), volume.map(metrics))
     }
 
     /// Messages handed to all links, and those that came over them, since start or reset.
@@ -429,9 +459,13 @@ impl Linking {
         }
     }
 
-    /// Closes all connections to remotes.
+    /// Closes all connections to remotes, and stores the counts of their volumes.
     pub async fn stop(&self) {
         let _ = self.reconciler.send(StopAll).await;
+        let links = self.registry.all();
+        let storing = links.iter().map(|state| cap::store_count(&self.common, state));
+        // Without a quorum, the last thousandth of a volume is forgotten, as after a crash.
+        let _ = tokio::time::timeout(STORE_LIMIT, futures_util::future::join_all(storing)).await;
     }
 }
 

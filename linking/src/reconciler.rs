@@ -17,8 +17,9 @@ use spanmq_link_protocol::reason::ReasonWord;
 use spanmq_segment::SegmentError;
 
 use crate::buffer::LinkBuffer;
+use crate::cap::CapKeeper;
 use crate::certs;
-use crate::context::Common;
+use crate::context::{Common, LinkContext};
 use crate::forwarder::{ForwardActor, ForwarderParts, SetPaused, StopForwarding};
 use crate::probe::{ProbeReport, probe};
 use crate::registry::{LinkEntry, LinkState, Waker};
@@ -41,6 +42,7 @@ struct Running {
     config: Arc<LinkConfig>,
     subscriber: Subscriber,
     pool: Vec<Addr<ForwardActor>>,
+    cap: CapKeeper,
 }
 
 pub(crate) struct Reconciler {
@@ -110,6 +112,9 @@ impl Reconciler {
             Some(running) => {
                 let old = std::mem::replace(&mut running.entry, entry.clone());
                 running.config = config;
+                if old.config.cap != entry.config.cap || old.config.mqtt != entry.config.mqtt {
+                    running.cap = CapKeeper::start(&self.common, state);
+                }
                 self.change(state, &old, &entry);
             }
         }
@@ -150,8 +155,9 @@ impl Reconciler {
     fn start(&mut self, state: &Arc<LinkState>, entry: LinkEntry, config: Arc<LinkConfig>) {
         let name = config.name.clone();
         self.open_buffer(&config);
+        let cap = CapKeeper::start(&self.common, state);
         let subscriber = Subscriber::start(&self.common, state, &config);
-        let running = Running { entry, config, subscriber, pool: Vec::new() };
+        let running = Running { entry, config, subscriber, pool: Vec::new(), cap };
         self.running.insert(name, running);
     }
 
@@ -174,22 +180,19 @@ impl Reconciler {
         let size = pool_size(state, &running.config);
         let generation = buffer.lock().rewind(size as usize);
         state.status.forget_connections_above(size);
-        let paused = running.entry.paused;
+        let (common, paused) = (self.common.clone(), running.entry.paused);
+        let context =
+            Arc::new(LinkContext { common, link: running.config.clone(), state: state.clone() });
         let start = |number| {
             // Not what the connection of this number was before.
             let word = Some(ReasonWord::Starting.into());
             state.status.connection(number, ConnectionState::Connecting, word, 0);
             let woken = Arc::new(AtomicBool::new(false));
             let parts = ForwarderParts {
-                link: running.config.clone(),
-                local_cluster: self.common.local_cluster.clone(),
-                node: self.common.node.clone(),
+                context: context.clone(),
                 number,
-                status: state.status.clone(),
-                warnings: state.warnings.clone(),
                 buffer: buffer.clone(),
                 generation,
-                log_limit: self.common.log_limit.clone(),
                 woken: woken.clone(),
                 paused,
             };
@@ -232,7 +235,7 @@ impl Reconciler {
         let dead = self.running.iter().filter_map(|(name, running)| {
             let subscriber = running.subscriber.has_died();
             let pool = running.pool.iter().any(|actor| !actor.connected());
-            (subscriber || pool).then(|| (name.clone(), subscriber, pool))
+            (subscriber || pool || running.cap.has_died()).then(|| (name.clone(), subscriber, pool))
         });
         for (name, subscriber, pool) in dead.collect::<Vec<_>>() {
             let Some(state) = self.common.registry.get(&name) else { continue };
@@ -242,6 +245,9 @@ impl Reconciler {
             }
             if pool {
                 self.restart_pool(&state, &name);
+            }
+            if let Some(running) = self.running.get_mut(&name).filter(|it| it.cap.has_died()) {
+                running.cap = CapKeeper::start(&self.common, &state);
             }
         }
     }
@@ -268,7 +274,7 @@ impl Actor for Reconciler {
 /// Connections of a link: as many as it says, or as its way needs.
 fn pool_size(state: &LinkState, config: &LinkConfig) -> u32 {
     let wanted = state.status.connections_wanted.load(Ordering::Relaxed).min(CONNECTIONS_MOST);
-    if config.pool_size == POOL_UNSET { wanted.max(POOL_UNSET) } else { config.pool_size }
+    if config.pool_size == POOL_UNSET { wanted.max(config.connections()) } else { config.pool_size }
 }
 
 /// Whether the link already is what `entry` wants. The same object means the same configuration.

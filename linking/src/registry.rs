@@ -2,22 +2,24 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use actix::{Addr, Recipient};
+use actix::{Addr, Message, Recipient};
 use parking_lot::{Mutex, RwLock};
 use spanmq_link_protocol::binding::{ClientIdentity, Principal};
+use spanmq_link_protocol::cap::{RateDemand, Volume};
 use spanmq_link_protocol::checkup::Checkup;
-use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::config::{DEFAULT_PRIORITY, LinkConfig};
 use spanmq_link_protocol::dedup::DedupWindow;
+use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::line::Backlog;
 use spanmq_link_protocol::reason::Reason;
-use spanmq_link_protocol::retained::Doubts;
+use spanmq_link_protocol::retained::{Doubts, RecentRetained};
 use spanmq_link_protocol::skew::SkewEstimate;
+use spanmq_link_protocol::status::ClassMetrics;
 
-use crate::buffer::{BufferStats, LinkBuffer};
-use crate::forwarder::Wake;
+use crate::buffer::{BufferStats, LinkBuffer, is_late};
 use crate::mqtt_link::MqttLink;
 use crate::status::Status;
 use crate::subacks::Coverage;
@@ -43,6 +45,11 @@ impl LinkEntry {
     }
 }
 
+/// The buffer has something for a connection.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Wake;
+
 /// A forwarding connection that can be woken.
 #[derive(Clone)]
 pub(crate) struct Waker {
@@ -58,6 +65,7 @@ pub(crate) struct LinkState {
     pub(crate) buffer: RwLock<Option<Arc<Mutex<LinkBuffer>>>>,
     /// Its numbers when they were last read.
     stats: Mutex<BufferStats>,
+    class_metrics: Mutex<Vec<ClassMetrics>>,
     pub(crate) wakers: RwLock<Vec<Waker>>,
     pub(crate) seen: Mutex<DedupWindow>,
     /// The revision that the actors run by.
@@ -71,6 +79,13 @@ pub(crate) struct LinkState {
     pub(crate) mqtt: RwLock<Option<Addr<MqttLink>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) doubts: Mutex<Doubts>,
+    /// Of a link with classes.
+    pub(crate) recent_retained: Mutex<RecentRetained>,
+    /// Of a link with a cap, as of the last look.
+    pub(crate) volume: Mutex<Option<Volume>>,
+    pub(crate) rate_demand: Mutex<RateDemand>,
+    /// What the hub wants of a site that sends on demand. None: everything.
+    pub(crate) hub_demand: RwLock<Option<Arc<SiteDemand>>>,
 }
 
 impl LinkState {
@@ -91,6 +106,11 @@ impl LinkState {
             mqtt: RwLock::default(),
             warnings: Arc::default(),
             doubts: Mutex::default(),
+            class_metrics: Mutex::default(),
+            recent_retained: Mutex::default(),
+            volume: Mutex::default(),
+            rate_demand: Mutex::default(),
+            hub_demand: RwLock::default(),
         })
     }
 
@@ -129,6 +149,37 @@ impl LinkState {
             *stats = buffer.stats();
         }
         Some(*stats)
+    }
+
+    /// As [`Self::buffer_stats`], by class.
+    pub(crate) fn class_metrics(&self) -> Vec<ClassMetrics> {
+        let Some(buffer) = self.buffer.read().clone() else { return Vec::new() };
+        let mut metrics = self.class_metrics.lock();
+        if let Some(buffer) = buffer.try_lock() {
+            *metrics = buffer.class_metrics();
+        }
+        metrics.clone()
+    }
+
+    /// The highest priority that has a backlog.
+    pub(crate) fn highest_waiting_priority(&self) -> Option<u8> {
+        let (classes, now_ms) = (self.class_metrics(), spanmq_clock::wall_ms());
+        let waits = |oldest_at_ms: Option<u64>| oldest_at_ms.is_some_and(|at| is_late(at, now_ms));
+        let waiting = classes.iter().filter(|class| waits(class.buffer.oldest_at_ms));
+        let any = waits(self.buffer_stats()?.oldest_at_ms).then_some(DEFAULT_PRIORITY);
+        waiting.map(|class| class.priority).max().or(any)
+    }
+
+    /// Makes every connection look into the buffer.
+    pub(crate) fn wake(&self) {
+        for waker in self.wakers.read().iter().filter(|it| !it.woken.swap(true, Ordering::AcqRel)) {
+            waker.actor.do_send(Wake);
+        }
+    }
+
+    /// The volume of its cap, if that is used up.
+    pub(crate) fn used_up_volume(&self) -> Option<Volume> {
+        self.volume.lock().filter(Volume::is_used_up)
     }
 }
 

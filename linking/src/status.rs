@@ -244,7 +244,7 @@ impl Status {
     pub(crate) fn line(&self, is_relayed: bool) -> LineReport {
         match is_relayed {
             true => self.inner.lock().relayed_line,
-            false => self.server().line.lock().report(Instant::now()),
+            false => self.server().line_report(),
         }
     }
 
@@ -365,7 +365,7 @@ impl Status {
         let mut inner = self.inner.lock();
         self.matched.store(waiting, Ordering::Relaxed);
         self.inbound.reset();
-        self.server().reset_line_metrics();
+        self.server().meter.reset_metrics();
         *self.answers.lock() = Answers::default();
         inner.forwarded = ForwardCounters::default();
         inner.failed_reasons.clear();
@@ -389,7 +389,7 @@ impl Status {
     /// Bytes on the connections that this node has opened for the link.
     #[must_use]
     pub fn line_metrics(&self) -> LineMetrics {
-        self.server().line_metrics()
+        self.server().meter.metrics()
     }
 
     /// The last state changes, oldest first.

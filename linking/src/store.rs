@@ -1,5 +1,6 @@
 //! The thread that appends to the links' buffers, so that no worker waits for a disk.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -7,17 +8,17 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use smallvec::SmallVec;
 use spanmq_clock::wall_ms;
-use spanmq_link_protocol::config::DispatchStrategy;
+use spanmq_link_protocol::config::{DispatchStrategy, LinkConfig};
 use spanmq_link_protocol::crossing;
+use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::{MessageRecord, Qos};
-use spanmq_queue::{Outcome, REJECTED};
+use spanmq_queue::{Outcome, REJECTED, lane_of};
 use spanmq_supervisor::Critical;
 
 use crate::buffer::{Append, Appends, CopiedBatch, Head};
-use crate::forwarder::Wake;
 use crate::ports::OnOutcomes;
-use crate::registry::{LinkState, Registry, Waker};
+use crate::registry::{LinkState, Registry, Wake, Waker};
 
 /// Batches that may wait for the thread; a batch is one tick of one worker.
 const BATCHES_WAITING_MAX: usize = 1_024;
@@ -268,45 +269,64 @@ fn encode(
     let config = state.entry.read().config.clone();
     let (share_address, dispatch) =
         (config.share_client_address, config.resource_opts.dispatch_strategy);
-    let lane = |outbound: &Outbound| match dispatch {
-        DispatchStrategy::PerClientId => outbound.lane,
-        DispatchStrategy::Random => rand::random(),
-    };
     let connections = state.wakers.read().len().max(1) as u64;
     let mine = batch.iter().enumerate().filter(|(_, outbound)| outbound.links.contains(link));
-    let mut mine: Vec<_> =
-        mine.map(|(index, outbound)| (lane(outbound), index, outbound)).collect();
+    let classified = mine.map(|(index, outbound)| {
+        let class = config.class_of(&outbound.record.topic);
+        let lane = match dispatch {
+            _ if class.is_some_and(|class| class.latest) => lane_of(&outbound.record.topic),
+            DispatchStrategy::PerClientId => outbound.lane,
+            DispatchStrategy::Random => rand::random(),
+        };
+        (lane, index, outbound, class)
+    });
+    let mut mine: Vec<_> = classified.collect();
     mine.sort_by_key(|(lane, ..)| lane % connections);
+    let demand = config.sends_on_demand().then(|| state.hub_demand.read().clone()).flatten();
     let mut indexes = Vec::with_capacity(mine.len());
     let reads_compact = config.mqtt.is_some() || state.status.reads_compact.load(Ordering::Relaxed);
     let (at_ms, mut appends) = (wall_ms(), Appends::default());
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
-        for &(lane, index, Outbound { record, came_over, .. }) in of_connection {
-            let record = match crossing::leave(&config, record, came_over.as_deref(), own) {
-                Ok(record) => record,
-                Err(why) => {
-                    state
-                        .status
-                        .inbound
-                        .looped
-                        .fetch_add((why == DropCause::Looped).into(), Ordering::Relaxed);
-                    continue;
-                }
+        for &(lane, index, outbound, class) in of_connection {
+            let Some(record) = leaving(state, &config, demand.as_deref(), outbound, own) else {
+                continue;
             };
             indexes.push(index);
             let head = Head { lane, qos: record.qos, at_ms, ends_ms: record.ends_ms() };
             if reads_compact {
-                appends.add(head, record.compact_size_hint(), |out| {
+                appends.add(head, class.cloned(), record.compact_size_hint(), |out| {
                     record.encode_compact_into(share_address, out);
                 });
             } else {
                 let payload = record.encode_compressed(share_address);
-                appends.add(head, payload.len(), |out| out.extend_from_slice(&payload));
+                appends.add(head, class.cloned(), payload.len(), |out| {
+                    out.extend_from_slice(&payload)
+                });
             }
         }
         appends.share();
     }
     (indexes, appends.finish())
+}
+
+/// A message as it crosses the link, unless it stays here.
+fn leaving<'r>(
+    state: &LinkState,
+    config: &LinkConfig,
+    demand: Option<&SiteDemand>,
+    Outbound { record, came_over, .. }: &'r Outbound,
+    own: &str,
+) -> Option<Cow<'r, MessageRecord>> {
+    let left = crossing::leave(config, record, came_over.as_deref(), own);
+    if matches!(left, Err(DropCause::Looped)) {
+        state.status.inbound.looped.fetch_add(1, Ordering::Relaxed);
+    }
+    let is_retained = record.retain && config.mqtt.as_ref().is_none_or(|mqtt| mqtt.retain);
+    let left = left.ok().filter(|it| demand.is_none_or(|hub| hub.wants(&it.topic, is_retained)))?;
+    if is_retained && !config.buffer.classes.is_empty() {
+        state.recent_retained.lock().note(Instant::now(), record.topic.clone(), record.id);
+    }
+    Some(left)
 }
 
 #[cfg(test)]

@@ -89,12 +89,14 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
         }
     }
     if !commands.is_empty() {
-        if let Some(link) = config.cluster.links.configs().find(|link| link.is_extended())
-            && let Some(old) =
-                raft.state().cluster().member_below(spanmq_state::command::CROSSING_LEVEL)
-            && *old != *config.node.name.as_str()
-        {
-            anyhow::bail!("`cluster.links`: {}", link.too_new_for(&old));
+        let older = |level| {
+            raft.state()
+                .cluster()
+                .member_below(level)
+                .filter(|old| **old != *config.node.name.as_str())
+        };
+        if let Some(why) = config.cluster.links.configs().find_map(|link| link.too_new(older)) {
+            anyhow::bail!("`cluster.links`: {why}");
         }
         let replies = raft
             .propose(commands)

@@ -54,7 +54,8 @@ pub struct LinkBody {
     /// Filters whose messages go to the remote; only with `protocol = mqtt`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<Vec<String>>,
-    /// `version`, `bridge`, `retain`, `keepalive`, `session_expiry`, `max_subscriptions`, `websocket_path`.
+    /// `version`, `bridge`, `retain`, `keepalive`, `session_expiry`, `max_subscriptions`, `websocket_path`,
+    /// `on_demand`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mqtt: Option<serde_json::Value>,
     /// Topic levels in front of the link's topics in this cluster; ends with `/`.
@@ -72,6 +73,13 @@ pub struct LinkBody {
     /// `auto` (default), `always` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<String>,
+    /// Traffic classes, each with `name`, `topics`, `priority`, `max_age`, `buffer_share`, `latest`,
+    /// `live_first` and `exempt`. The first that matches a topic counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub classes: Option<Vec<serde_json::Value>>,
+    /// `rate` such as `50KB/s`, `volume` such as `500MB/month`, and `reset_day`, for all nodes together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cap: Option<serde_json::Value>,
     /// Connections per node. Default: 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool_size: Option<u32>,
@@ -293,6 +301,9 @@ pub struct LinkExplanation {
     pub wanted: Vec<String>,
     /// In words: why, or why not.
     pub because: String,
+    /// On a link with traffic classes, that of the topic as it is configured, or `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<serde_json::Value>,
     /// Of an enabled link that is not running, by the nodes that answer: `stalled`, `connecting`,
     /// `waiting` (for its other half), `disconnected` or `inconsistent`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -19,6 +19,8 @@ pub struct NewInvitation {
     pub prefix: Option<String>,
     /// Whether the site keeps copies of the retained messages of `to_site`. Default: false.
     pub sync_retained: Option<bool>,
+    /// Whether the site sends only the part of `from_site` that has subscribers at the hub. Default: false.
+    pub on_demand: Option<bool>,
     /// Addresses that the site dials, separated by commas. Default: a listener of each member.
     pub server: Option<String>,
     /// Default: `listener`.
@@ -112,6 +114,24 @@ pub struct SiteView {
     pub prefix: String,
     /// Whether it keeps copies of retained messages.
     pub sync_retained: bool,
+    /// Whether it was told to send only what has subscribers at the hub.
+    pub on_demand: bool,
+    /// What waits at the site, by its last report. Absent if it has made none since the hub started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<SiteBacklogView>,
+}
+
+/// The messages that wait at a site, on all its nodes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct SiteBacklogView {
+    /// Their number.
+    pub messages: u64,
+    /// Their size in its buffer.
+    pub bytes: u64,
+    /// The age of the oldest at the time of the report.
+    pub lag_ms: u64,
+    /// RFC 3339.
+    pub reported_at: String,
 }
 
 /// Which sites, and how many.

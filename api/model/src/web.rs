@@ -78,7 +78,9 @@ pub struct HistoryView {
     pub times: Vec<u64>,
     /// One value per time; null where nothing was measured. Totals: `published`, `sent`, `received`
     /// (per second) and `clients`. A link: `sent`, `received`, `buffered`, `lag_ms`, `p50_us`, `p95_us`,
-    /// `p99_us`; lag and latency are those of the slowest node.
+    /// `p99_us`; lag and latency are those of the slowest node. Unless they were always zero, a link also
+    /// has `line_bytes_per_s`, `uncompressed_bytes_per_s`, `dropped_per_s` and `drain_s` (0 if unknown),
+    /// and each traffic class has these, `buffered` and `lag_ms` behind `class/NAME/`.
     pub series: BTreeMap<String, Vec<Option<f32>>>,
     /// Nodes that did not answer: their share is missing from every point.
     pub unreachable: Vec<String>,

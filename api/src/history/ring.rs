@@ -36,22 +36,26 @@ pub(crate) struct Reading {
     pub(crate) links: BTreeMap<Arc<str>, LinkReading>,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct LinkReading {
     pub(crate) sent: u64,
     pub(crate) received: u64,
     pub(crate) buffered: u64,
     pub(crate) lag_ms: u64,
     pub(crate) latency_us: Option<[u64; 3]>,
+    /// Further series by name. Those that end in `_per_s` are given as counters.
+    pub(crate) named: BTreeMap<Arc<str>, u64>,
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 struct LinkSample {
     sent: f32,
     received: f32,
     buffered: f32,
     lag_ms: f32,
     latency_us: Option<[f32; 3]>,
+    /// Without the zeros.
+    named: Box<[(Arc<str>, f32)]>,
 }
 
 impl LinkSample {
@@ -60,7 +64,7 @@ impl LinkSample {
     }
 
     /// In the order of [`OF_LINK`].
-    fn values(self) -> Vec<f32> {
+    fn values(&self) -> Vec<f32> {
         let always = [self.sent, self.received, self.buffered, self.lag_ms];
         always.into_iter().chain(self.latency_us.into_iter().flatten()).collect()
     }
@@ -79,13 +83,18 @@ impl Sample {
         // A link's counter that fell was reset, and has counted from zero since.
         let rate = |old: u64, new: u64| new.checked_sub(old).unwrap_or(new) as f32 / seconds;
         let link = |(name, new): (&Arc<str>, &LinkReading)| {
-            let old = before.links.get(name).copied().unwrap_or_default();
+            let old = before.links.get(name).cloned().unwrap_or_default();
+            let named = new.named.iter().map(|(name, value)| match name.ends_with("_per_s") {
+                true => (name.clone(), rate(old.named.get(name).copied().unwrap_or(0), *value)),
+                false => (name.clone(), *value as f32),
+            });
             let sample = LinkSample {
                 sent: rate(old.sent, new.sent),
                 received: rate(old.received, new.received),
                 buffered: new.buffered as f32,
                 lag_ms: new.lag_ms as f32,
                 latency_us: new.latency_us.map(|all| all.map(|one| one as f32)),
+                named: named.filter(|(_, value)| *value > 0.0).collect(),
             };
             (sample != LinkSample::default()).then(|| (name.clone(), sample))
         };
@@ -103,9 +112,12 @@ impl Sample {
 
     fn values(&self, link: Option<&str>) -> Vec<f32> {
         let Some(link) = link else { return self.totals.to_vec() };
-        let found = self.links.iter().find(|(name, _)| &**name == link).map(|(_, sample)| *sample);
         let idle = (self.links.len() < LINKS_MAX).then(LinkSample::default);
-        found.or(idle).map(LinkSample::values).unwrap_or_default()
+        self.of(link).or(idle.as_ref()).map(LinkSample::values).unwrap_or_default()
+    }
+
+    fn of(&self, link: &str) -> Option<&LinkSample> {
+        self.links.iter().find(|(name, _)| &**name == link).map(|(_, sample)| sample)
     }
 }
 
@@ -114,6 +126,9 @@ impl Sample {
 pub(crate) struct Points {
     now_ms: u64,
     rows: Vec<(u64, Vec<f32>)>,
+    /// Times and values of further series. A time that is left out has zero.
+    #[serde(default)]
+    named: BTreeMap<String, Vec<(u64, f32)>>,
 }
 
 /// At most one sample per step, for a span of time.
@@ -144,7 +159,15 @@ impl Ring {
 
     pub(crate) fn points(&self, now_ms: u64, link: Option<&str>) -> Points {
         let rows = self.samples.iter().map(|sample| (sample.at_ms, sample.values(link)));
-        Points { now_ms, rows: rows.collect() }
+        let mut named = BTreeMap::<String, Vec<_>>::new();
+        for sample in &self.samples {
+            for (name, value) in
+                link.and_then(|link| sample.of(link)).iter().flat_map(|it| &it.named)
+            {
+                named.entry(name.to_string()).or_default().push((sample.at_ms, *value));
+            }
+        }
+        Points { now_ms, rows: rows.collect(), named }
     }
 }
 
@@ -158,13 +181,22 @@ pub(crate) fn merge(
     span_ms: u64,
 ) -> HistoryView {
     let mut steps = BTreeMap::<u64, Vec<Vec<f32>>>::new();
-    let mut end = now_ms;
+    let (mut named, mut end) = (BTreeMap::<String, BTreeMap<u64, f32>>::new(), now_ms);
     for node in nodes {
         let behind_ms = now_ms.wrapping_sub(node.now_ms).cast_signed();
         let shift = behind_ms - behind_ms % step_ms.cast_signed();
         end = node.rows.last().map_or(end, |(at, _)| end.min(at.saturating_add_signed(shift)));
         for (at, values) in node.rows {
             steps.entry(at.saturating_add_signed(shift)).or_default().push(values);
+        }
+        for (name, values) in node.named {
+            let is_time = name.ends_with("lag_ms") || name.ends_with("drain_s");
+            let (combine, known) =
+                (if is_time { f32::max } else { SUM }, named.entry(name).or_default());
+            for (at, value) in values {
+                let known = known.entry(at.saturating_add_signed(shift)).or_default();
+                *known = combine(*known, value);
+            }
         }
     }
     let first = steps.range(now_ms.saturating_sub(span_ms)..).next().map(|(at, _)| *at);
@@ -175,7 +207,13 @@ pub(crate) fn merge(
             |at| steps.get(at)?.iter().filter_map(|row| row.get(index).copied()).reduce(combine);
         ((*name).to_owned(), times.iter().map(value).collect())
     });
-    HistoryView { step_ms, series: series.collect(), times, unreachable: Vec::new() }
+    let named = named.into_iter().map(|(name, values)| {
+        let is_measured =
+            |at| steps.get(at).is_some_and(|rows| rows.iter().any(|row| !row.is_empty()));
+        let value = |at| is_measured(at).then(|| values.get(at).copied().unwrap_or(0.0));
+        (name, times.iter().map(value).collect())
+    });
+    HistoryView { step_ms, series: series.chain(named).collect(), times, unreachable: Vec::new() }
 }
 
 #[cfg(test)]
@@ -186,7 +224,8 @@ mod tests {
     fn ring(readings: impl IntoIterator<Item = (u64, u64)>) -> Ring {
         let mut ring = Ring::new(1_000, 10_000);
         for (uptime, (wall, count)) in (0..).zip(readings) {
-            let link = LinkReading { sent: count, lag_ms: 7, ..LinkReading::default() };
+            let named = [("class/a/lag_ms".into(), 7), ("line_bytes_per_s".into(), count)].into();
+            let link = LinkReading { sent: count, lag_ms: 7, named, ..LinkReading::default() };
             let (uptime, links) = (Duration::from_secs(uptime), [("eu".into(), link)].into());
             ring.note(&Reading {
                 unix_ms: wall * 1_000,
@@ -218,6 +257,8 @@ mod tests {
         let view = merge([here, ahead].into_iter(), &OF_LINK, 4_000, 1_000, 10_000);
         assert_eq!(view.times, [2_000, 3_000]);
         assert_eq!(view.series["sent"], [Some(6.0); 2]);
+        assert_eq!(view.series["line_bytes_per_s"], [Some(6.0); 2]);
+        assert_eq!(view.series["class/a/lag_ms"], [Some(7.0); 2]);
         assert_eq!((view.series["lag_ms"][0], view.series["p50_us"][0]), (Some(7.0), None));
     }
 

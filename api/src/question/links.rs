@@ -6,9 +6,8 @@ use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::{AdviceContext, Reason, ReasonWord};
 use spanmq_link_protocol::replication::Phase;
 use spanmq_link_protocol::status::{
-    BufferMetrics, Dialect, ForwardingMetrics, InboundMetrics, LatencyMetrics, LinkMetrics,
-    NodeLinkState, NodeMetrics, NodeReport, PoolState, ReasonReport, ReplicationMetrics,
-    RouterMetrics, roll_up,
+    Dialect, ForwardingMetrics, InboundMetrics, LatencyMetrics, LinkMetrics, NodeLinkState,
+    NodeMetrics, NodeReport, PoolState, ReasonReport, ReplicationMetrics, RouterMetrics, roll_up,
 };
 use spanmq_linking::{BufferStats, LatencyView, LinkEntry, Linking, Speaker, StatusView};
 
@@ -257,7 +256,7 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
     let view = status.view();
     let count =
         |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
-    let inbound = &status.inbound;
+    let (inbound, (classes, volume)) = (&status.inbound, linking.budget(link));
     Some(LinkMetrics {
         router: RouterMetrics { routes },
         forwarding: forwarding(&view, &status.latency_view(), &buffer),
@@ -273,13 +272,9 @@ pub(crate) fn metrics(node: &dyn Node, linking: &Linking, link: &str) -> Option<
             bytes: count(&inbound.bytes),
         },
         line: status.line_metrics(),
-        buffer: BufferMetrics {
-            messages: buffer.messages,
-            bytes: buffer.bytes,
-            disk_bytes: buffer.disk_bytes,
-            oldest_at_ms: buffer.oldest_at_ms,
-            lag_ms: buffer.oldest_at_ms.map(|at| now_ms().saturating_sub(at)),
-        },
+        buffer: buffer.gauges(now_ms()),
+        classes,
+        volume,
     })
 }
 
@@ -289,7 +284,12 @@ fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferStats) ->
     let inflight: u64 = view.connections.values().map(|(_, _, inflight)| *inflight as u64).sum();
     let [rate, rate_last5m, rate_max] = view.rates;
     let quantiles = |[p50, p95, p99]: [u64; 3], count| LatencyMetrics { p50, p95, p99, count };
-    let dropped = [buffer.dropped_expired, buffer.dropped_queue_full, buffer.dropped_other];
+    let dropped = [
+        buffer.dropped_expired,
+        buffer.dropped_queue_full,
+        buffer.dropped_replaced,
+        buffer.dropped_other,
+    ];
     ForwardingMetrics {
         matched: view.matched,
         success: total.success,
@@ -305,6 +305,7 @@ fn forwarding(view: &StatusView, latency: &LatencyView, buffer: &BufferStats) ->
         dropped_expired: buffer.dropped_expired,
         dropped_queue_full: buffer.dropped_queue_full,
         dropped_other: buffer.dropped_other,
+        dropped_replaced: buffer.dropped_replaced,
         late_reply: total.late_reply,
         bytes: total.bytes,
         failed_reasons: view

@@ -319,6 +319,7 @@ fn make_node(
         expiry: Default::default(),
         signature: CLUSTER.into(),
         packet_bytes_max: 1 << 20,
+        site_absent_after: Default::default(),
     };
     let ports = LinkingPort(replicated.clone()).ports();
     let linking = Arc::new(Linking::start(&config, ports, runtime.clone()).unwrap());

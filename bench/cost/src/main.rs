@@ -380,6 +380,7 @@ fn link_forward(rounds: usize) {
         max_inflight: Some(max_inflight),
         retry_interval,
         topic: "$LINK/c/msg/a".into(),
+        has_classes: false,
     };
     let now = std::time::Instant::now();
     let mut forwarder = Forwarder::new(settings, Box::new(|| 0), now);
@@ -389,7 +390,7 @@ fn link_forward(rounds: usize) {
     for _ in 0..rounds {
         let items = (0..100).map(|_| {
             seq += 1;
-            Item { seq, qos: Qos::AtLeastOnce, payload: payload.clone(), expires_at: None }
+            Item::new(seq, Qos::AtLeastOnce, payload.clone())
         });
         let sent = forwarder.handle(now, Event::Fetched(items.collect()));
         let acks = sent.iter().filter_map(|command| match command {

@@ -5,6 +5,7 @@
 
 pub mod arena;
 pub mod check;
+pub mod classes;
 pub mod clock;
 mod damage;
 pub mod grid;

@@ -104,6 +104,7 @@ fn forwarder(seed: u64, now: Instant) -> Forwarder {
         max_inflight: Some(IN_FLIGHT_MAX),
         retry_interval: WATCHDOG_MIN,
         topic: "$LINK/cluster/msg/a".into(),
+        has_classes: false,
     };
     let mut random = StdRng::seed_from_u64(seed);
     Forwarder::new(settings, Box::new(move || random.random()), now)
@@ -189,7 +190,7 @@ impl World {
         };
         let expires_at = self.one_in(10).then(|| self.now() + Duration::from_secs(2));
         let payload = record.encode(true);
-        self.buffer.insert(seq, Item { seq, qos: record.qos, payload, expires_at });
+        self.buffer.insert(seq, Item { expires_at, ..Item::new(seq, record.qos, payload) });
         self.event(Event::Available)
     }
 
@@ -346,7 +347,10 @@ impl World {
                 self.wire = None;
                 self.open.clear();
             }
-            Command::TooLarge { .. } | Command::Unacknowledged { .. } | Command::Report { .. } => {}
+            Command::GiveBack(_)
+            | Command::TooLarge { .. }
+            | Command::Unacknowledged { .. }
+            | Command::Report { .. } => {}
         }
         Ok(())
     }

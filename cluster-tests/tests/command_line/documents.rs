@@ -137,6 +137,20 @@ fn the_commands_of_the_link_guide_work() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_commands_of_the_cellular_guide_work() -> anyhow::Result<()> {
+    let printed = run("docs/cellular.md", "")?;
+    let order =
+        ["plants/17/alarm/fire smoke", "plants/17/state/door closed", "plants/17/data/temp 21.5"];
+    let positions = order.map(|line| printed.find(line));
+    assert!(positions[0].is_some() && positions.is_sorted(), "{printed}");
+    assert!(
+        !printed.contains("state/door open") && printed.contains("Volume: 0 % used"),
+        "{printed}"
+    );
+    Ok(())
+}
+
 /// The commands without their comments.
 fn commands(page: &str) -> anyhow::Result<Vec<String>> {
     let bare = |line: &str| line.split("  # ").next().unwrap_or_default().trim_end().to_owned();

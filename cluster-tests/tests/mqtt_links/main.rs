@@ -2,6 +2,7 @@
 //! kinds of link.
 
 mod brokers;
+mod budget;
 mod compression;
 mod limits;
 mod one_id;

@@ -4,7 +4,7 @@
 //! codes (W-33), the watchdog (C-13) and reconnects. The buffer is the source of truth; the shell
 //! reads it when asked and trims it when told.
 //!
-//! *Invariants*: items leave in sequence order; a re-send starts at the oldest unacknowledged item;
+//! *Invariants*: items leave in the order of their fetch; a re-send starts at the oldest unacknowledged item;
 //! an item is settled exactly once; the window is never larger than the remote allows.
 
 mod machine;
@@ -17,6 +17,7 @@ pub use machine::{Forwarder, payload_max};
 pub use pace::{LATE, Pace};
 pub use spanmq_queue::{EXPIRED, Outcome, TOO_LARGE};
 
+use crate::config::DEFAULT_PRIORITY;
 use crate::line::Progress;
 use crate::message::Qos;
 use crate::reason::Reason;
@@ -42,12 +43,29 @@ pub struct ForwardSettings {
     pub retry_interval: Duration,
     /// Topic of the carrier, for the packet size.
     pub topic: String,
+    /// The buffer may find more urgent messages at any time. So the machine fetches only what it can
+    /// send at once, and gives back what it holds when the connection breaks.
+    pub has_classes: bool,
+}
+
+/// The traffic class of a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClassTag {
+    /// Its position in `classes`. None: the default class.
+    pub position: Option<u8>,
+    pub priority: u8,
+}
+
+impl Default for ClassTag {
+    fn default() -> Self {
+        Self { position: None, priority: DEFAULT_PRIORITY }
+    }
 }
 
 /// One buffered message, encoded. `Debug` shows the size of the payload only.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct Item {
-    /// Grows with the order of publishing.
+    /// Unique in its buffer. Without classes, it grows with the order of publishing.
     pub seq: u64,
     /// QoS of the message; the carrier's is at most 1 (W-32).
     pub qos: Qos,
@@ -56,6 +74,19 @@ pub struct Item {
     /// When it is too old to be sent; `None` = never.
     #[debug(skip)]
     pub expires_at: Option<Instant>,
+    #[debug(skip)]
+    pub class: ClassTag,
+    /// A later message of its topic may have been sent before it.
+    #[debug(skip)]
+    pub may_be_overtaken: bool,
+}
+
+impl Item {
+    /// Of the default class, and without expiry.
+    pub fn new(seq: u64, qos: Qos, payload: Bytes) -> Self {
+        let class = ClassTag::default();
+        Self { seq, qos, payload, expires_at: None, class, may_be_overtaken: false }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -113,6 +144,8 @@ pub enum Command {
         seq: u64,
         outcome: Outcome,
     },
+    /// These items, in the order of their fetch, are to be fetched again.
+    GiveBack(Vec<u64>),
     /// Every item below this sequence number is done and can leave the buffer.
     Trim {
         below: u64,

@@ -11,6 +11,8 @@
 //! - [`mqtt`]: a link as an ordinary client of any broker.
 //! - [`crossing`], [`retained`]: prefixes, transit, loops, and retained messages in sync.
 //! - [`line`](mod@line): whether the line to a remote moves, and how much to put on it.
+//! - [`cap`]: the rate and the volume that a link may use.
+//! - [`hub`]: the reports of a site, and what its hub wants of it.
 //! - [`checkup`]: whether a link that is up works.
 //! - [`reason`], [`status`]: what people are told.
 //!
@@ -19,6 +21,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 pub mod binding;
+pub mod cap;
 pub mod checkup;
 pub mod config;
 pub mod crossing;
@@ -27,6 +30,7 @@ pub mod expiry;
 pub mod forward;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod hub;
 pub mod ids;
 pub mod inbound;
 pub mod interest;

@@ -24,7 +24,7 @@ pub use echoes::Echoes;
 pub use intake::Intake;
 pub use machine::Session;
 pub use remote::{Remote, SessionReport};
-pub use streams::{Offer, Offered, Receipt, SendResult};
+pub use streams::{Allowance, Offer, Offered, Receipt, SendResult, UNSENT_BYTES_MAX};
 pub use subscriptions::FILTERS_PER_PACKET;
 
 use std::collections::BTreeSet;
@@ -33,6 +33,7 @@ use std::time::Instant;
 
 use spanmq_topic::TopicFilter;
 
+use crate::forward::ClassTag;
 use crate::line::Progress;
 use crate::message::MessageRecord;
 use crate::reason::Reason;
@@ -92,6 +93,7 @@ pub enum Command {
     Publish {
         id: Option<NonZeroU16>,
         record: Box<MessageRecord>,
+        class: ClassTag,
         /// It is to be counted in [`Event::Line`].
         is_tracked: bool,
     },

@@ -4,8 +4,10 @@
 //! before the link, messages lost in an outage, and writes that crossed each other on the way.
 
 mod reading;
+mod recent;
 
 pub use reading::{ReadPlan, Refusal};
+pub use recent::RecentRetained;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

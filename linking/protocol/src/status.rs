@@ -7,8 +7,9 @@ mod rollup;
 mod tests;
 
 pub use metrics::{
-    BufferMetrics, ForwardingMetrics, InboundMetrics, LatencyMetrics, LineMetrics, LinkMetrics,
-    MetricsReport, NodeMetrics, ReplicationMetrics, RouterMetrics,
+    BufferMetrics, ClassMetrics, ForwardingMetrics, InboundMetrics, LatencyMetrics, LineMetrics,
+    LinkMetrics, MetricsReport, NodeMetrics, ReplicationMetrics, RouterMetrics, VolumeMetrics,
+    compression_ratio,
 };
 pub use rollup::{
     Dialect, LinkStatus, NodeLinkState, NodeReport, NodeStatus, PoolState, ReasonReport, roll_up,

@@ -18,6 +18,24 @@ pub fn response(local: &str, actor: &str) -> String {
     format!("{PREFIX}resp/{local}/{actor}")
 }
 
+/// Where a site reports to its hub.
+pub fn site_report(site: &str) -> String {
+    format!("{PREFIX}site/{site}")
+}
+
+/// Where a hub tells a site what it wants.
+pub fn site_demand(site: &str) -> String {
+    format!("{PREFIX}demand/{site}")
+}
+
+/// Usernames and client IDs with this prefix are reserved for sites.
+pub const LOGIN_PREFIX: &str = "spanmq-site:";
+
+/// The site that a client ID belongs to. A link appends `:…` for its further connections.
+pub fn site_of(client_id: &str) -> Option<&str> {
+    client_id.strip_prefix(LOGIN_PREFIX)?.split(':').next()
+}
+
 /// Of the `$` topics only `$SYS/` crosses a link, and only under a filter that names it (C-8, K5,
 /// W-30).
 pub fn may_cross(topic: &str) -> bool {

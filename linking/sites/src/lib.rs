@@ -15,23 +15,16 @@ pub use accept::{Acceptance, NotAcceptable};
 pub use invitation::{BadToken, Invitation};
 pub use password::Password;
 pub use site::{LoginDecision, Refusal, Site};
+pub use spanmq_link_protocol::topics::{LOGIN_PREFIX, site_of};
 pub use terms::{BadTerms, Terms};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use sha2::{Digest as _, Sha256};
 use spanmq_state::State;
 
-/// Usernames and client IDs with this prefix are reserved for sites.
-pub const LOGIN_PREFIX: &str = "spanmq-site:";
-
 /// The username and client ID of a site.
 pub fn login_name(site: &str) -> String {
     format!("{LOGIN_PREFIX}{site}")
-}
-
-/// The site that a client ID belongs to. A link appends `:…` for its further connections.
-pub fn site_of(client_id: &str) -> Option<&str> {
-    client_id.strip_prefix(LOGIN_PREFIX)?.split(':').next()
 }
 
 /// The cluster that issues or accepts an invitation.

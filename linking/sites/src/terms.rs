@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use spanmq_access::Grant;
+use spanmq_link_protocol::topics::{site_demand, site_report};
 use spanmq_topic::{TopicFilter, union};
 
 const FILTERS_MAX: usize = 100;
@@ -24,6 +25,9 @@ pub struct Terms {
     /// Precedes the site's topics at the hub.
     pub prefix: String,
     pub sync_retained: bool,
+    /// The site sends only the part of `from_site` that the hub wants.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub on_demand: bool,
 }
 
 /// Why no invitation was issued.
@@ -56,13 +60,20 @@ impl Terms {
         certificates.map(hex).map(|bytes: Vec<_>| bytes.join(":")).collect()
     }
 
-    /// The rights of the site at the hub; everything else is denied.
-    pub fn grant(&self) -> Option<Grant> {
-        let at_hub = |filters: &[String]| -> Vec<_> {
-            filters.iter().map(|filter| format!("{}{filter}", self.prefix)).collect()
-        };
-        let acl = json!({ "pub": at_hub(&self.from_site), "sub": at_hub(&self.to_site) });
-        Grant::new(&acl, &Value::Null, None).ok()
+    /// `from_site` as the hub spells it.
+    pub fn sent_at_hub(&self) -> Vec<String> {
+        self.at_hub(&self.from_site).collect()
+    }
+
+    fn at_hub(&self, filters: &[String]) -> impl Iterator<Item = String> {
+        filters.iter().map(|filter| format!("{}{filter}", self.prefix))
+    }
+
+    /// The rights of `site` at the hub; everything else is denied.
+    pub fn grant(&self, site: &str) -> Option<Grant> {
+        let sent: Vec<_> = self.at_hub(&self.from_site).chain([site_report(site)]).collect();
+        let received: Vec<_> = self.at_hub(&self.to_site).chain([site_demand(site)]).collect();
+        Grant::new(&json!({ "pub": sent, "sub": received }), &Value::Null, None).ok()
     }
 
     /// Also drops filters that others cover, which a link would refuse.
@@ -92,7 +103,7 @@ impl Terms {
         json!({
             "protocol": "mqtt",
             // Only 5.0 tells the site why it is refused.
-            "mqtt": { "version": "5.0" },
+            "mqtt": { "version": "5.0", "on_demand": self.on_demand },
             "server": self.server,
             "ssl": {
                 "enable": !self.plaintext,

@@ -2,27 +2,15 @@
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
-use spanmq_link_protocol::config::BufferMode;
-use spanmq_queue::{Admission, Outcome, REJECTED};
+use spanmq_queue::{ClassAdmission, Outcome, REJECTED};
 
-use super::record::Head;
-use super::{Append, LinkBuffer};
+use super::LinkBuffer;
+use super::append::Place;
+use super::log::CopiedBatch;
+use super::log_name::LogName;
+use super::record::{Append, Head};
 
-/// A batch ends with the record that brings it to this size.
-const BATCH_BYTES: usize = 256 << 10;
-
-/// Records of a buffer's log, each behind its length.
-#[derive(Debug, Clone)]
-pub struct CopiedBatch {
-    /// Random, and new each time the buffer is opened.
-    pub run: u64,
-    /// Number behind the last record.
-    pub end: u64,
-    /// The records.
-    pub bytes: Bytes,
-}
-
-/// How far a buffer has come.
+/// How far a log of a buffer has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BufferProgress {
     run: u64,
@@ -50,50 +38,69 @@ impl BufferProgress {
     }
 }
 
-/// Cuts records that were written from number `first` on into batches.
-pub(super) fn batches(run: u64, first: u64, records: &[&[u8]]) -> Vec<CopiedBatch> {
-    let (mut batches, mut bytes) = (Vec::new(), Vec::new());
-    for (end, record) in (first + 1..).zip(records) {
-        bytes.extend((record.len() as u32).to_be_bytes());
-        bytes.extend_from_slice(record);
-        if bytes.len() >= BATCH_BYTES || end == first + records.len() as u64 {
-            batches.push(CopiedBatch { run, end, bytes: std::mem::take(&mut bytes).into() });
-        }
-    }
-    batches
-}
-
 fn records(mut bytes: Bytes) -> impl Iterator<Item = Append> {
     std::iter::from_fn(move || {
         let len = bytes.try_get_u32().ok()? as usize;
         let record = (len <= bytes.len()).then(|| bytes.split_to(len))?;
         let (kind, rest) = record.split_first()?;
-        Some(Append { head: Head::read(*kind, rest)?, record })
+        Some(Append { head: Head::read(*kind, rest)?, record, class: None })
     })
 }
 
 impl LinkBuffer {
-    /// `was_dropped`: an earlier buffer of this link was dropped while this process ran.
-    pub(crate) fn progress(&mut self, was_dropped: bool) -> BufferProgress {
-        let done = self.oldest_record();
-        BufferProgress { run: self.run, done, inherited: (!was_dropped).then_some(self.inherited) }
+    /// Of the log with this name, or of the default class. `was_dropped`: an earlier buffer of this link
+    /// was dropped while this process ran.
+    pub(crate) fn progress(&mut self, log: Option<&str>, was_dropped: bool) -> BufferProgress {
+        let name = log.and_then(LogName::parse);
+        let is_finished = name.as_ref().is_some_and(|name| self.finished.contains(name));
+        match self.logs_mut().find(|log| log.name == name) {
+            Some(log) => BufferProgress {
+                run: log.run,
+                done: log.oldest_needed_copy(),
+                inherited: (!was_dropped).then_some(log.inherited),
+            },
+            None if was_dropped || is_finished => BufferProgress::DROPPED,
+            None => BufferProgress::LOST,
+        }
     }
 
-    /// Appends what another buffer has lost; yields how many messages that are. `None`: there is no room
-    /// for them yet, and nothing gives way for them.
+    /// Appends what a log of another buffer has lost; yields how many messages that are. `None`: there
+    /// is no room for them yet, and nothing gives way for them.
     pub(crate) fn adopt(
         &mut self,
+        log: Option<&str>,
         batches: Vec<Bytes>,
         copies: &mut Vec<CopiedBatch>,
     ) -> Option<usize> {
-        let bytes = batches.iter().map(Bytes::len).sum();
-        let admission = self.admission(bytes, self.config.mode == BufferMode::Disk);
-        if self.queue.first().is_some() && admission != Admission::Fits {
+        let place = log.and_then(LogName::parse).map_or((0, 0), |name| self.backlog_for(&name));
+        let (class, bytes) = (&self.classes[place.0], batches.iter().map(Bytes::len).sum());
+        let fits = self.admission(place.0, bytes, self.tier(true)) == ClassAdmission::Fits;
+        if !fits && class.stats().messages > 0 {
             return None;
         }
-        let (outcomes, _) =
-            self.append(batches.into_iter().flat_map(records).collect(), Some(copies));
+        let is_newest = |it: &Append| {
+            let waiting = class.logs[place.1].replaced_by(it.head.lane);
+            waiting.is_none_or(|waiting| waiting.head.at_ms <= it.head.at_ms)
+        };
+        let appends = batches.into_iter().flat_map(records).filter(is_newest).collect();
+        let (outcomes, _) = self.append_to(appends, |_, _| place, Some(copies));
+        let class = &mut self.classes[place.0];
+        if place.1 + 1 == class.logs.len() {
+            class.seal();
+        }
         (!outcomes.contains(&Outcome::Refused(REJECTED))).then_some(outcomes.len())
+    }
+
+    /// The log for adopted messages. With `live_first` it is the oldest, so that they hold up nothing new.
+    fn backlog_for(&mut self, name: &LogName) -> Place {
+        let at = self.class_named(&name.class);
+        let class = &self.classes[at];
+        let is_alike = class.logs.first().is_some_and(|log| log.is_latest() == name.is_latest);
+        if class.is_live_first() && is_alike {
+            (at, 0)
+        } else {
+            self.log_for(&name.class, name.is_latest)
+        }
     }
 }
 

@@ -1,8 +1,11 @@
 //! The records of a buffer's log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
+use spanmq_link_protocol::config::TrafficClass;
+use spanmq_link_protocol::forward::LATE;
 use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{Queued, Tier};
 
@@ -16,6 +19,11 @@ const HEADER_BYTES: usize = 1 + 8 + 1 + 8;
 const SHARED_BYTES: usize = 4 * 1024;
 /// The end of an [`EXPIRING`] one, in wall-clock milliseconds.
 const END_BYTES: usize = 8;
+
+/// Whether a message that came at `at_ms` is part of a backlog.
+pub(crate) fn is_late(at_ms: u64, now_ms: u64) -> bool {
+    Duration::from_millis(now_ms.saturating_sub(at_ms)) >= LATE
+}
 
 /// What the buffer has to know of a message.
 #[derive(Debug, Clone, Copy)]
@@ -35,8 +43,17 @@ impl Head {
     }
 
     /// What is behind it in its record.
-    pub(super) fn payload(self, record: &Bytes) -> Bytes {
-        record.slice(self.len().min(record.len())..)
+    pub(super) fn payload(self, mut record: Bytes) -> Bytes {
+        record.advance(self.len().min(record.len()));
+        record
+    }
+
+    pub(super) fn is_late(self, now_ms: u64) -> bool {
+        is_late(self.at_ms, now_ms)
+    }
+
+    pub(super) fn is_over(self, max_age: Option<Duration>, now_ms: u64) -> bool {
+        self.ends_ms(max_age).is_some_and(|ends| ends <= now_ms)
     }
 
     /// When it is too old, by its publisher or by the buffer's `max_age`.
@@ -77,6 +94,8 @@ impl Head {
 pub(crate) struct Append {
     pub(super) head: Head,
     pub(super) record: Bytes,
+    /// None: the default class.
+    pub(super) class: Option<Arc<TrafficClass>>,
 }
 
 /// Messages to append. Neighbours share memory, so they should leave together, too.
@@ -85,22 +104,28 @@ pub(crate) struct Appends {
     done: Vec<Append>,
     /// Records that are not in `done` yet, and the end of each.
     bytes: Vec<u8>,
-    heads: Vec<(Head, usize)>,
+    heads: Vec<(Head, Option<Arc<TrafficClass>>, usize)>,
 }
 
 impl Appends {
     /// `write` appends the payload, which takes about `size_hint` bytes.
-    pub(crate) fn add(&mut self, head: Head, size_hint: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn add(
+        &mut self,
+        head: Head,
+        class: Option<Arc<TrafficClass>>,
+        size_hint: usize,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         if size_hint >= SHARED_BYTES {
             self.share();
             let mut record = Vec::with_capacity(head.len() + size_hint);
             head.write(&mut record);
             write(&mut record);
-            return self.done.push(Append { head, record: record.into() });
+            return self.done.push(Append { head, record: record.into(), class });
         }
         head.write(&mut self.bytes);
         write(&mut self.bytes);
-        self.heads.push((head, self.bytes.len()));
+        self.heads.push((head, class, self.bytes.len()));
         if self.bytes.len() >= SHARED_BYTES {
             self.share();
         }
@@ -110,9 +135,9 @@ impl Appends {
     pub(crate) fn share(&mut self) {
         let mut shared = Bytes::copy_from_slice(&self.bytes);
         let mut begin = 0;
-        for (head, end) in self.heads.drain(..) {
+        for (head, class, end) in self.heads.drain(..) {
             let record = shared.split_to(end - begin);
-            self.done.push(Append { head, record });
+            self.done.push(Append { head, record, class });
             begin = end;
         }
         self.bytes.clear();

@@ -1,10 +1,13 @@
 //! What a buffer counts.
 
+use spanmq_link_protocol::status::BufferMetrics;
+
 /// Counters by reason and gauges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BufferStats {
     pub dropped_expired: u64,
     pub dropped_queue_full: u64,
+    pub dropped_replaced: u64,
     pub dropped_other: u64,
     pub rejected: u64,
     pub messages: u64,
@@ -12,6 +15,8 @@ pub struct BufferStats {
     pub disk_bytes: u64,
     /// Unix milliseconds of the oldest message, if any.
     pub oldest_at_ms: Option<u64>,
+    /// Estimated seconds until the messages are sent. None: they are not getting fewer.
+    pub drain_s: Option<u64>,
 }
 
 impl BufferStats {
@@ -19,7 +24,23 @@ impl BufferStats {
     pub(crate) fn add(&mut self, other: &Self) {
         self.dropped_expired += other.dropped_expired;
         self.dropped_queue_full += other.dropped_queue_full;
+        self.dropped_replaced += other.dropped_replaced;
         self.dropped_other += other.dropped_other;
         self.rejected += other.rejected;
+    }
+
+    pub(super) fn add_gauges(&mut self, other: &Self) {
+        self.messages += other.messages;
+        self.bytes += other.bytes;
+        self.disk_bytes += other.disk_bytes;
+        self.oldest_at_ms = self.oldest_at_ms.into_iter().chain(other.oldest_at_ms).min();
+    }
+
+    /// The gauges, as they are reported at this time.
+    #[must_use]
+    pub fn gauges(&self, now_ms: u64) -> BufferMetrics {
+        let Self { messages, bytes, disk_bytes, oldest_at_ms, drain_s, .. } = *self;
+        let lag_ms = oldest_at_ms.map(|at| now_ms.saturating_sub(at));
+        BufferMetrics { messages, bytes, disk_bytes, oldest_at_ms, lag_ms, drain_s }
     }
 }

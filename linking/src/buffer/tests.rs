@@ -1,6 +1,11 @@
+use std::time::Duration;
+
 use super::*;
 use spanmq_clock::wall_ms;
-use spanmq_link_protocol::config::{ByteSize, ReplayRate};
+use spanmq_link_protocol::config::{ByteSize, Overflow, ReplayRate};
+use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::message::Qos;
+use spanmq_queue::{Outcome, REJECTED};
 
 /// What a message takes beside its payload.
 const HEADER_BYTES: u64 = 18;
@@ -15,16 +20,18 @@ fn with_qos(qos: Qos, lane: u64, text: &str) -> Append {
 
 fn until(head: Head, text: &str) -> Append {
     let mut one = Appends::default();
-    one.add(head, text.len(), |out| out.extend_from_slice(text.as_bytes()));
+    one.add(head, None, text.len(), |out| out.extend_from_slice(text.as_bytes()));
     one.finish().remove(0)
 }
 
-fn texts(items: &[Item]) -> Vec<String> {
+pub(super) fn texts(items: &[Item]) -> Vec<String> {
     items.iter().map(|i| String::from_utf8_lossy(&i.payload).into_owned()).collect()
 }
 
-fn fetch(buffer: &mut LinkBuffer, queue: usize, count: usize) -> Vec<Item> {
-    buffer.fetch(buffer.generation, queue, (count, usize::MAX), Instant::now()).unwrap_or_default()
+pub(super) fn fetch(buffer: &mut LinkBuffer, queue: usize, count: usize) -> Vec<Item> {
+    buffer
+        .fetch(buffer.generation, queue, Room::of(count, usize::MAX), Instant::now())
+        .unwrap_or_default()
 }
 
 fn open(dir: &Path, config: BufferConfig) -> LinkBuffer {
@@ -101,8 +108,11 @@ fn connections_of_before_a_deal_get_nothing_more() {
     buffer.append(vec![append(0, "a")], None);
     let old = buffer.generation;
     let new = buffer.rewind(1);
-    assert_eq!(buffer.fetch(old, 0, (10, usize::MAX), Instant::now()), Some(Vec::new()));
-    assert_eq!(texts(&buffer.fetch(new, 0, (10, usize::MAX), Instant::now()).unwrap()), ["a"]);
+    assert_eq!(buffer.fetch(old, 0, Room::of(10, usize::MAX), Instant::now()), Some(Vec::new()));
+    assert_eq!(
+        texts(&buffer.fetch(new, 0, Room::of(10, usize::MAX), Instant::now()).unwrap()),
+        ["a"]
+    );
 }
 
 #[test]
@@ -197,7 +207,7 @@ fn what_has_waited_goes_at_a_pace_and_what_is_new_follows_it() {
     let mut fetched = |now| {
         let fetch = || {
             buffer
-                .fetch(buffer.generation, 0, (100, usize::MAX), now)
+                .fetch(buffer.generation, 0, Room::of(100, usize::MAX), now)
                 .filter(|some| !some.is_empty())
         };
         std::iter::from_fn(fetch).flat_map(|items| texts(&items)).collect::<Vec<_>>()

@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 
 use spanmq_compress::{Compressor, Effort};
 use spanmq_link_protocol::config::Compression;
+use spanmq_link_protocol::forward::ClassTag;
 use spanmq_link_protocol::line::{Liveness, Progress, Traffic};
 use spanmq_link_protocol::message::MessageRecord;
-use spanmq_link_protocol::mqtt::{Alias, Aliases, Remote, Variant};
+use spanmq_link_protocol::mqtt::{Alias, Aliases, Remote, UNSENT_BYTES_MAX, Variant};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
+use super::budget::Budget;
 use super::decode::{Acknowledgement, Offers, Packet, Packets};
 use super::encode::{self, Purpose};
 use super::login::Login;
@@ -39,6 +41,8 @@ pub(crate) struct Connection {
     traffic: Cell<Traffic>,
     /// Messages of QoS 0, and the bytes written up to their end.
     tracked: RefCell<VecDeque<(usize, u64)>>,
+    /// If the link has classes or a cap.
+    budget: Option<RefCell<Budget>>,
 }
 
 impl Connection {
@@ -46,8 +50,8 @@ impl Connection {
         login: &Login,
         stream: Stream,
         mut packets: Packets,
-        remote: &Remote,
-        offers: &Offers,
+        (remote, offers): (&Remote, &Offers),
+        round_trip: Duration,
     ) -> Self {
         let packet_bytes_max = remote.maximum_packet_size.map_or(usize::MAX, |size| size as usize);
         let effort = match login.link.compression {
@@ -69,7 +73,10 @@ impl Connection {
         let theirs = remote.keepalive_s.filter(|it| *it > 0).map_or(ours, seconds);
         let ping_period = ours.min(theirs) / if login.is_link_protocol { 3 } else { 2 };
         let is_behind_buffer = login.server.is_behind_buffer.load(Ordering::Relaxed);
+        let budget =
+            || Budget::new(login.link.buffer.classes.clone(), stream.written(), round_trip);
         Self {
+            budget: login.link.has_budget().then(budget).map(RefCell::new),
             stream,
             server: login.server.clone(),
             variant: remote.variant,
@@ -111,13 +118,16 @@ impl Connection {
         })?;
         match packet {
             None => return Ok(None),
-            Some(Packet::Pong) => self.liveness.borrow_mut().answered(),
+            Some(Packet::Pong) => {
+                self.liveness.borrow_mut().answered();
+                self.with_budget(|budget| budget.queue.answered(Instant::now()));
+            }
             Some(Packet::PubAck { code: 0x80.., .. }) => self.aliases.borrow_mut().forget(),
             Some(_) => {}
         }
         self.taken.set(self.taken.get() + 1);
         let bytes = self.packets.borrow().last_bytes() as u64;
-        self.server.bytes.received_uncompressed.fetch_add(bytes, Ordering::Relaxed);
+        self.server.meter.received_uncompressed.fetch_add(bytes, Ordering::Relaxed);
         Ok(packet)
     }
 
@@ -143,6 +153,7 @@ impl Connection {
 
     /// Brings the line up to date.
     fn measure(&self) -> Traffic {
+        self.count_for(None);
         let before = self.traffic.get();
         if before.acknowledged == self.stream.written() {
             return Traffic { received: self.stream.received(), ..before };
@@ -158,7 +169,41 @@ impl Connection {
     /// Bytes of messages that may be written now.
     pub(crate) fn room(&self) -> usize {
         let Traffic { written, acknowledged, .. } = self.measure();
-        self.server.line.lock().room(written - acknowledged, self.stream.is_full())
+        let (mut allowed, mut is_full) = (usize::MAX, self.stream.is_full());
+        if let Some(budget) = &self.budget {
+            if budget.borrow().queue.wants_ping(written) {
+                self.ping();
+            }
+            let now = Instant::now();
+            let unread_room = budget.borrow_mut().queue.room(now, written);
+            let rate_left = self.server.meter.rate_left(now);
+            if rate_left == 0 {
+                // Paying for a large message takes time, and is no stall.
+                self.server.line.lock().moved(now);
+            }
+            (allowed, is_full) = (unread_room.min(rate_left), is_full || unread_room == 0);
+        }
+        self.server.line.lock().room(written - acknowledged, is_full).min(allowed)
+    }
+
+    /// Bytes of one node that may wait in front of this connection. With a budget they are few, since
+    /// there they can neither be replaced nor overtaken by their own class.
+    pub(crate) fn unsent_bytes_max(&self) -> usize {
+        let Some(portion) = self.with_budget(|budget| budget.queue.portion()) else {
+            return UNSENT_BYTES_MAX;
+        };
+        let rate = self.server.meter.throttle.lock().rate();
+        let bytes = rate.map_or(u64::MAX, |rate| rate / 4).min(2 * portion);
+        usize::try_from(bytes).map_or(UNSENT_BYTES_MAX, |bytes| bytes.min(UNSENT_BYTES_MAX))
+    }
+
+    /// The next packets are messages of this class, up to the next look at the line.
+    pub(crate) fn count_for(&self, class: Option<ClassTag>) {
+        self.with_budget(|budget| budget.switch(class, &self.stream, &self.server.meter));
+    }
+
+    fn with_budget<T>(&self, call: impl FnOnce(&mut Budget) -> T) -> Option<T> {
+        self.budget.as_ref().map(|budget| call(&mut budget.borrow_mut()))
     }
 
     /// `count` messages of QoS 0 were written since the last call.
@@ -179,6 +224,7 @@ impl Connection {
     fn write(&self, parts: &[&[u8]]) {
         self.stream.write(parts);
         let bytes = parts.iter().map(|part| part.len()).sum();
+        self.with_budget(|budget| budget.wrote(bytes));
         if self.liveness.borrow_mut().wrote(bytes) {
             self.ping();
         }
@@ -243,7 +289,9 @@ impl Connection {
 
     pub(crate) fn ping(&self) {
         self.stream.write(&[&[0xC0, 0]]);
-        self.liveness.borrow_mut().pinged(Instant::now(), self.stream.written());
+        let (now, written) = (Instant::now(), self.stream.written());
+        self.liveness.borrow_mut().pinged(now, written);
+        self.with_budget(|budget| budget.queue.pinged(now, written));
     }
 
     /// Pings that the remote has answered so far, and all that were sent.

@@ -12,6 +12,7 @@ use ntex_bytes::BytesMut;
 use ntex_codec::Decoder;
 use ntex_mqtt::v5::codec as v5;
 use spanmq_compress::Decompressor;
+use spanmq_link_protocol::hub::HUB_OFFER;
 use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageProperties, MessageRecord, Publisher, Qos, Sender,
 };
@@ -35,6 +36,8 @@ pub(crate) struct Acknowledgement(pub(super) [u8; 4]);
 pub(crate) struct Offers {
     pub(crate) reads_compact: bool,
     pub(crate) reads_bundles: bool,
+    /// It is a hub, and we are its site.
+    pub(crate) reads_reports: bool,
     pub(super) compresses: bool,
     pub(super) topic_alias_max: u16,
     /// The ID of its node, and how many nodes it has.
@@ -51,6 +54,7 @@ impl Offers {
         Self {
             reads_compact: all().any(|it| it == COMPACT_OFFER),
             reads_bundles: all().any(|it| it == BUNDLE_OFFER),
+            reads_reports: all().any(|it| it == HUB_OFFER),
             compresses: all().any(|it| it == spanmq_compress::OFFER),
             topic_alias_max: ack.topic_alias_max,
             node,

@@ -5,12 +5,14 @@
 //! in the order of sending (docs/ARCHITECTURE.md).
 
 mod breaker;
+mod budget;
 mod connection;
 mod decode;
 mod encode;
 mod failure;
 mod key;
 mod login;
+mod meter;
 mod open;
 mod secret;
 mod server;

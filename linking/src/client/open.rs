@@ -148,8 +148,9 @@ impl Attempt<'_> {
         let (remote, offers) = answer.map_err(|reason| self.explain(reason, variant, &asked))?;
         steps.finish();
         server.nodes.lock().met(offers.node);
-        let connection = Connection::new(self.login, stream, packets, &remote, &offers);
         let (address, round_trip) = (self.position, began.elapsed());
+        let connection =
+            Connection::new(self.login, stream, packets, (&remote, &offers), round_trip);
         Ok(Opened { connection, remote, offers, address, round_trip, stages: Vec::new() })
     }
 
@@ -163,7 +164,7 @@ impl Attempt<'_> {
         let connecting = socket::connect(&targets, link.tcp_opts.as_ref(), self.grace());
         let (tcp, round_trip) = self.within(limit, connecting).await?;
         *server.round_trip.lock() = round_trip;
-        Ok(Stream::new(tcp, server.bytes.clone()))
+        Ok(Stream::new(tcp, server.meter.clone()))
     }
 
     /// Returns what will tell whether the remote has asked for a certificate of ours.

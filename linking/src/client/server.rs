@@ -1,14 +1,14 @@
 //! What the connections of one link on this node know of its server.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use spanmq_link_protocol::line::Line;
-use spanmq_link_protocol::status::LineMetrics;
+use spanmq_link_protocol::line::{Line, LineReport};
 
 use super::breaker::Breaker;
+use super::meter::Meter;
 
 #[derive(Debug, Default)]
 pub(crate) struct Server {
@@ -19,38 +19,19 @@ pub(crate) struct Server {
     /// A proxy on the way seems to acknowledge bytes long before the remote has them.
     pub(super) is_behind_buffer: AtomicBool,
     pub(crate) nodes: Mutex<Nodes>,
-    pub(super) bytes: Arc<LineBytes>,
+    pub(crate) meter: Arc<Meter>,
 }
 
 impl Server {
     /// Knows nothing, and goes on counting.
     pub(crate) fn renewed(&self) -> Self {
-        Self { bytes: self.bytes.clone(), ..Self::default() }
+        Self { meter: self.meter.clone(), ..Self::default() }
     }
 
-    pub(crate) fn line_metrics(&self) -> LineMetrics {
-        let [sent, received, sent_uncompressed, received_uncompressed] =
-            self.bytes.all().map(|it| it.load(Ordering::Relaxed));
-        LineMetrics { sent, received, sent_uncompressed, received_uncompressed }
-    }
-
-    pub(crate) fn reset_line_metrics(&self) {
-        self.bytes.all().iter().for_each(|it| it.store(0, Ordering::Relaxed));
-    }
-}
-
-/// The counters of [`LineMetrics`].
-#[derive(Debug, Default)]
-pub(super) struct LineBytes {
-    pub(super) sent: AtomicU64,
-    pub(super) received: AtomicU64,
-    pub(super) sent_uncompressed: AtomicU64,
-    pub(super) received_uncompressed: AtomicU64,
-}
-
-impl LineBytes {
-    fn all(&self) -> [&AtomicU64; 4] {
-        [&self.sent, &self.received, &self.sent_uncompressed, &self.received_uncompressed]
+    pub(crate) fn line_report(&self) -> LineReport {
+        let now = Instant::now();
+        let is_capped = self.meter.throttle.lock().is_limiting(now);
+        LineReport { is_capped, ..self.line.lock().report(now) }
     }
 }
 

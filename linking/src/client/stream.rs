@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::failure;
-use super::server::LineBytes;
+use super::meter::Meter;
 use super::websocket::Frames;
 
 const READ_BYTES: usize = 64 * 1024;
@@ -41,7 +41,9 @@ struct Socket {
     /// The kernel's count of acknowledged bytes at the start; none if it does not count.
     acknowledged_before: Option<u64>,
     received: Cell<u64>,
-    counted: Arc<LineBytes>,
+    counted: Arc<Meter>,
+    /// Bytes that the meter knows as written.
+    metered: Cell<u64>,
     has_output: Notify,
     is_closed: Notify,
 }
@@ -110,7 +112,7 @@ fn lost(error: &io::Error) -> Reason {
 }
 
 impl Stream {
-    pub(super) fn new(tcp: TcpStream, bytes: Arc<LineBytes>) -> Self {
+    pub(super) fn new(tcp: TcpStream, bytes: Arc<Meter>) -> Self {
         // A kernel that counts has counted the SYN.
         let counted = spanmq_tcp::counters(&tcp).map(|it| it.acknowledged);
         let socket = Rc::new(Socket {
@@ -119,6 +121,7 @@ impl Stream {
             layers: RefCell::default(),
             received: Cell::new(0),
             counted: bytes,
+            metered: Cell::new(0),
             has_output: Notify::new(),
             is_closed: Notify::new(),
         });
@@ -185,7 +188,9 @@ impl Stream {
             }
         };
         received.set(received.get() + bytes.len() as u64);
-        self.0.counted.received.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        for counter in [&self.0.counted.received, &self.0.counted.read] {
+            counter.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
         let layers = &mut *layers.borrow_mut();
         let before = into.len();
         layers.failure = layers.open(&bytes, into).err();
@@ -201,7 +206,7 @@ impl Stream {
     }
 
     pub(super) fn written(&self) -> u64 {
-        self.0.layers.borrow_mut().seal()
+        self.0.seal(&mut self.0.layers.borrow_mut())
     }
 
     /// Costs a system call.
@@ -232,6 +237,13 @@ impl Drop for Stream {
 }
 
 impl Socket {
+    /// [`Layers::seal`], which also brings the meter up to date.
+    fn seal(&self, layers: &mut Layers) -> u64 {
+        let written = layers.seal();
+        self.counted.written.fetch_add(written - self.metered.replace(written), Ordering::Relaxed);
+        written
+    }
+
     /// Where the kernel does not count, bytes count as acknowledged when it takes them.
     fn traffic(&self) -> Traffic {
         let mut layers = self.layers.borrow_mut();
@@ -239,13 +251,13 @@ impl Socket {
             Some(spanmq_tcp::counters(&self.tcp)?.acknowledged.saturating_sub(before))
         });
         let acknowledged = counted.map_or(layers.sent, |counted| counted.min(layers.sent));
-        Traffic { written: layers.seal(), acknowledged, received: self.received.get() }
+        Traffic { written: self.seal(&mut layers), acknowledged, received: self.received.get() }
     }
 
     /// Writes what the socket takes. Returns whether that was all.
     fn send(&self) -> io::Result<bool> {
         let layers = &mut *self.layers.borrow_mut();
-        layers.seal();
+        self.seal(layers);
         let was_large = layers.unsent.capacity() > KEPT_BYTES_MAX;
         while !layers.unsent.is_empty() {
             match self.tcp.try_write(&layers.unsent) {

@@ -2,7 +2,7 @@
 //! buffer only with its result, so the runner holds nothing that could be lost.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -17,15 +17,16 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use tokio::sync::Notify;
 
 use super::{CONNECTION, TICK, relay};
-use crate::buffer::LinkBuffer;
+use crate::buffer::{LinkBuffer, Room};
 use crate::context::LinkContext;
-use crate::forwarder::Wake;
-use crate::registry::Waker;
+use crate::registry::{Wake, Waker};
 
 /// Messages of one offer.
 const OFFER_MESSAGES_MAX: usize = 4_096;
-/// Bytes of the first offer of a stream.
-const FIRST_BYTES: usize = 64 * 1024;
+/// Bytes of the first offer of a stream, without and with a budget.
+const FIRST_BYTES: [usize; 2] = [64 * 1024, 1024];
+/// The runner's count of the volume is ahead of this node's for this long.
+const VOLUME_LAG: Duration = Duration::from_secs(1);
 /// The pause before asking again. It doubles up to [`TICK`] while nothing comes of it.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The pause while the replay rate holds messages back.
@@ -45,12 +46,10 @@ struct Feeder {
     generation: u64,
     stream: u64,
     next: u64,
-    /// Bytes that the runner takes with the next offer.
-    room: usize,
+    /// What the runner takes with the next offer, and when it has said so.
+    room: (Room, Instant),
     /// By number in the stream, with the time of the offer.
     offered: BTreeMap<u64, (Item, Instant)>,
-    /// Left by an earlier stream, in order.
-    again: VecDeque<Item>,
 }
 
 pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipient<Wake>) {
@@ -63,12 +62,14 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
     };
     *state.wakers.write() = vec![Waker { woken: feed.woken.clone(), actor }];
     let generation = buffer.lock().rewind(1);
-    let (stream, (offered, again)) = (rand::random(), Default::default());
-    let mut feeder =
-        Feeder { context, buffer, generation, stream, next: 0, room: FIRST_BYTES, offered, again };
-    let mut pause = PAUSE_MIN;
+    let (stream, room, offered) = (rand::random(), first_room(&context), BTreeMap::new());
+    let mut feeder = Feeder { context, buffer, generation, stream, next: 0, room, offered };
+    let (mut pause, mut was_sending, mut was_open) = (PAUSE_MIN, false, true);
     loop {
         let may_send = !state.entry.read().paused && state.status.is_online();
+        if !std::mem::replace(&mut was_sending, may_send) && may_send {
+            feeder.buffer.lock().resumed();
+        }
         let fetched = if may_send { feeder.fetch() } else { None };
         let (is_drained, items) =
             (fetched.as_ref().is_some_and(Vec::is_empty), fetched.unwrap_or_default());
@@ -85,6 +86,10 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
         let has_moved = has_offered || !receipt.results.is_empty();
         pause = if has_moved { PAUSE_MIN } else { TICK.min(pause * 2) };
         let (is_open, unsent) = (receipt.is_open, receipt.unsent);
+        // An outage may be over before this node has heard of it.
+        if !std::mem::replace(&mut was_open, is_open) && is_open {
+            feeder.buffer.lock().resumed();
+        }
         feeder.settle(receipt);
         feed.inflight.set(feeder.offered.len().saturating_sub(unsent));
         if !is_open {
@@ -99,21 +104,20 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
     }
 }
 
+fn first_room(context: &LinkContext) -> (Room, Instant) {
+    let bytes = FIRST_BYTES[usize::from(context.link.has_budget())];
+    (Room::of(OFFER_MESSAGES_MAX, bytes), Instant::now())
+}
+
 impl Feeder {
     /// The next messages. None: there are some, or may be, but they have to wait.
     fn fetch(&mut self) -> Option<Vec<Item>> {
-        let mut room = Some(self.room).filter(|room| *room > 0)?;
-        let mut items = Vec::new();
-        while room > 0
-            && let Some(item) = self.again.pop_front()
-        {
-            room = room.saturating_sub(item.payload.len());
-            items.push(item);
+        let (mut room, told_at) = self.room;
+        let now = Instant::now();
+        if now >= told_at + VOLUME_LAG {
+            room.volume = usize::MAX;
         }
-        if items.is_empty() {
-            let most = (OFFER_MESSAGES_MAX, room);
-            items = self.buffer.lock().fetch(self.generation, 0, most, Instant::now())?;
-        }
+        let mut items = self.context.fetch(&self.buffer, (self.generation, 0), room, now)?;
         let too_large = items.extract_if(.., |it| it.payload.len() > relay::MESSAGE_BYTES_MAX);
         let too_large: Vec<_> = too_large.map(|it| (it, SendResult::Code(TOO_LARGE))).collect();
         if too_large.is_empty() {
@@ -134,7 +138,7 @@ impl Feeder {
         receipt
     }
 
-    fn settle(&mut self, Receipt { results, is_open, room, .. }: Receipt) {
+    fn settle(&mut self, Receipt { results, is_open, room, volume, .. }: Receipt) {
         let (mut done, mut latencies, mut unsent) = (Vec::new(), Vec::new(), BTreeMap::new());
         for (number, result) in results {
             let Some((item, at)) = self.offered.remove(&number) else { continue };
@@ -150,14 +154,17 @@ impl Feeder {
             }
         }
         self.context.state.status.latencies(&latencies);
-        self.room = if is_open { room } else { FIRST_BYTES };
+        let volume = volume.unwrap_or(usize::MAX);
+        self.room = (Room { count: OFFER_MESSAGES_MAX, bytes: room, volume }, Instant::now());
         if !is_open {
+            self.room = first_room(&self.context);
             (self.stream, self.next) = (rand::random(), 0);
             for (number, (item, _)) in std::mem::take(&mut self.offered) {
                 done.push((item.clone(), SendResult::Unconfirmed));
                 unsent.extend((item.qos != Qos::AtMostOnce).then_some((number, item)));
             }
-            unsent.into_values().rev().for_each(|item| self.again.push_front(item));
+            let sequences: Vec<_> = unsent.into_values().map(|item| item.seq).collect();
+            self.buffer.lock().give_back(self.generation, &sequences);
         }
         self.finish(done);
     }

@@ -8,6 +8,7 @@ pub(crate) mod probe;
 mod reader;
 mod record;
 pub(crate) mod relay;
+pub(crate) mod site;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,7 +22,9 @@ use actix::{
 use futures_util::{Stream, stream};
 use spanmq_link_protocol::forward::{ConnectionState, ForwardCounters};
 use spanmq_link_protocol::line::Progress;
-use spanmq_link_protocol::mqtt::{Command, Event, Intake, Offer, Receipt, Session, Variant};
+use spanmq_link_protocol::mqtt::{
+    Allowance, Command, Event, Intake, Offer, Receipt, Session, UNSENT_BYTES_MAX, Variant,
+};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use tokio::sync::oneshot;
@@ -29,7 +32,7 @@ use tokio::sync::oneshot;
 use crate::client::{self, Connected, Connection, Greeting, Packet, Purpose, Task, Wire};
 use crate::context::LinkContext;
 use crate::demand;
-use crate::forwarder::Wake;
+use crate::registry::Wake;
 use crate::retained::Ping;
 use feeder::Feed;
 use reader::{Inbound, Reader};
@@ -48,6 +51,8 @@ pub(crate) struct MqttLink {
     /// While this node is the runner.
     run: Option<Run>,
     shown: Option<(Phase, Option<Reason>)>,
+    /// Of the hub's demand that this node goes by.
+    demand_revision: Option<u64>,
 }
 
 struct Run {
@@ -57,6 +62,9 @@ struct Run {
     _demand: Task,
     /// Whom to tell when so many pings are answered.
     awaited_ping: Option<(u64, oneshot::Sender<()>)>,
+    /// The remote is a hub that has had no report on this connection yet.
+    owes_report: bool,
+    reporting: Option<Task>,
 }
 
 impl MqttLink {
@@ -64,10 +72,21 @@ impl MqttLink {
         let inbound =
             Inbound { intake: Intake::new(Instant::now()).into(), echoes: Default::default() };
         let (feed, wire) = Default::default();
-        Self { context, feed, inbound: inbound.into(), wire, run: None, shown: None }
+        *context.state.hub_demand.write() = None;
+        let demand_revision = site::follow_demand(&context, None);
+        Self {
+            context,
+            feed,
+            inbound: inbound.into(),
+            wire,
+            run: None,
+            shown: None,
+            demand_revision,
+        }
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
+        self.demand_revision = site::follow_demand(&self.context, self.demand_revision);
         if !self.context.is_runner() {
             return self.resign();
         }
@@ -89,6 +108,8 @@ impl MqttLink {
                 },
             ),
             awaited_ping: None,
+            owes_report: false,
+            reporting: None,
         });
         client::check(self, ctx);
         self.step(Event::Tick, ctx);
@@ -107,16 +128,34 @@ impl MqttLink {
 
     /// Tells the machine what has departed, and lets it send what the line takes.
     fn look_at_line(&mut self, ctx: &mut Context<Self>) {
-        let Some(connection) = &self.wire.connection else { return };
         let is_paused = self.context.state.entry.read().paused;
-        let room = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
-        self.step(Event::Line { room, departed: connection.departed() }, ctx);
+        while let Some(connection) = &self.wire.connection {
+            let room = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
+            let has_sent = self.step(Event::Line { room, departed: connection.departed() }, ctx);
+            // With a budget, the line takes one portion at a time.
+            if !(has_sent && self.context.link.has_budget()) {
+                break;
+            }
+        }
     }
 
-    fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
-        let Some(run) = &mut self.run else { return };
+    /// Returns whether it has sent a message.
+    fn step(&mut self, event: Event, ctx: &mut Context<Self>) -> bool {
+        let Some(run) = &mut self.run else { return false };
         let commands = run.machine.handle(Instant::now(), event);
         let phase = run.machine.phase();
+        // The hub answers a report on a subscription, so that has to stand.
+        if phase.0 == Phase::Online && std::mem::take(&mut run.owes_report) {
+            let reports = site::reports(self.context.clone());
+            run.reporting = Some(Task::of(reports, ctx, |(topic, report), link, _| {
+                // It is far below every packet limit.
+                link.wire
+                    .connection
+                    .iter()
+                    .for_each(|it| _ = it.control(&topic, None, &report, None));
+            }));
+        }
+        let has_sent = commands.iter().any(|it| matches!(it, Command::Publish { .. }));
         let is_tracked = |it: &&Command| matches!(it, Command::Publish { is_tracked: true, .. });
         let tracked = commands.iter().filter(is_tracked).count();
         commands.into_iter().for_each(|command| self.perform(command, ctx));
@@ -124,6 +163,7 @@ impl MqttLink {
         if self.shown.as_ref() != Some(&phase) {
             self.show(phase);
         }
+        has_sent
     }
 
     fn perform(&mut self, command: Command, ctx: &mut Context<Self>) {
@@ -132,7 +172,7 @@ impl MqttLink {
         match (command, &self.wire.connection) {
             (Command::Connect, _) => client::connect(self, ctx, self.context.login(), async {}),
             (Command::Close, _) => {
-                run.awaited_ping = None;
+                (run.awaited_ping, run.reporting, run.owes_report) = (None, None, false);
                 self.wire.close();
             }
             (Command::Record(filters), _) => {
@@ -144,7 +184,7 @@ impl MqttLink {
             (Command::Warn(reason), _) => self.context.warn(reason),
             (_, None) => {}
             (Command::Ping, Some(connection)) => connection.ping(),
-            (Command::Publish { id, record, .. }, Some(connection)) => {
+            (Command::Publish { id, record, class, .. }, Some(connection)) => {
                 if connection.variant == Variant::Bridge && run.machine.is_subscribed(&record.topic)
                 {
                     self.inbound.echoes.borrow_mut().sent(
@@ -154,6 +194,7 @@ impl MqttLink {
                     );
                 }
                 crate::retained::sent(&self.context, &record);
+                connection.count_for(Some(class));
                 connection.publish(id, &record);
             }
             (Command::Subscribe { id, filters }, Some(connection)) => {
@@ -249,8 +290,9 @@ impl Connected for MqttLink {
             .batches()
     }
 
-    fn on_open(&mut self, Greeting { remote, .. }: Greeting, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, Greeting { remote, offers, .. }: Greeting, ctx: &mut Context<Self>) {
         let Some(run) = &mut self.run else { return };
+        run.owes_report = offers.reads_reports;
         self.inbound.intake.borrow_mut().connected(Instant::now(), remote.session_present);
         if !remote.session_present {
             self.context.state.doubts.lock().doubt_remote();
@@ -264,12 +306,13 @@ impl Connected for MqttLink {
 
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
         for packet in packets {
-            match packet {
-                Packet::PubAck { id, code, .. } => self.step(Event::PubAck { id, code }, ctx),
-                Packet::Answer { id, codes } => self.step(Event::Answered { id, codes }, ctx),
-                Packet::Pong => self.step(Event::Pong, ctx),
-                _ => {}
-            }
+            let event = match packet {
+                Packet::PubAck { id, code, .. } => Event::PubAck { id, code },
+                Packet::Answer { id, codes } => Event::Answered { id, codes },
+                Packet::Pong => Event::Pong,
+                _ => continue,
+            };
+            self.step(event, ctx);
         }
         let (Some(run), Some(connection)) = (&mut self.run, &self.wire.connection) else { return };
         if let Some((_, tell)) = run.awaited_ping.take_if(|(ping, _)| *ping <= connection.pings().0)
@@ -311,7 +354,13 @@ impl Handler<Exchange> for MqttLink {
         let node = offer.node;
         let mut receipt = self.run.as_mut()?.machine.offer(offer);
         self.look_at_line(ctx);
-        self.run.as_mut()?.machine.collect(node, &mut receipt);
+        let (connection, state) = (self.wire.connection.as_ref(), &self.context.state);
+        let has_volume = state.volume.lock().is_some();
+        let allowance = Allowance {
+            unsent_bytes: connection.map_or(UNSENT_BYTES_MAX, |it| it.unsent_bytes_max()),
+            volume: has_volume.then(|| state.status.server().meter.volume_left()),
+        };
+        self.run.as_mut()?.machine.collect(node, allowance, &mut receipt);
         Some(Receipt { line: self.context.state.status.line(false), ..receipt })
     }
 }
@@ -361,6 +410,7 @@ impl Handler<Stop> for MqttLink {
     fn handle(&mut self, Stop { ends_session }: Stop, ctx: &mut Context<Self>) {
         if ends_session && self.run.is_some() {
             actix::spawn(record::end_session(self.context.clone()));
+            actix::spawn(site::forget_demand(self.context.clone()));
         }
         self.resign();
         ctx.stop();

@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::{Stream, stream};
 use spanmq_link_protocol::crossing;
+use spanmq_link_protocol::hub::demand_filter;
 use spanmq_link_protocol::inbound::DropCause;
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Echoes, Intake, Variant};
 use spanmq_link_protocol::reason::Reason;
 
-use super::relay;
+use super::{relay, site};
 use crate::client::{Connection, Packet};
 use crate::context::LinkContext;
 
@@ -44,6 +45,10 @@ impl Reader {
         let portion = self.inbound.intake.borrow().portion();
         for packet in self.connection.receive(portion).await? {
             match packet {
+                Packet::Publish(Ok(record), acknowledgement) if self.is_demand(&record.topic) => {
+                    site::store_demand(&self.context, &record.payload).await?;
+                    acknowledgements.extend(acknowledgement);
+                }
                 Packet::Publish(message, acknowledgement) => {
                     records.extend(self.admit(message));
                     acknowledgements.extend(acknowledgement);
@@ -61,6 +66,11 @@ impl Reader {
             let _ = tokio::time::timeout_at(until.into(), self.until_caught_up()).await;
         }
         Ok(others)
+    }
+
+    fn is_demand(&self, topic: &str) -> bool {
+        topic.starts_with('$')
+            && demand_filter(&self.context.link).is_some_and(|it| it.as_str() == topic)
     }
 
     async fn until_caught_up(&self) {

@@ -1,16 +1,13 @@
 //! Between the runner and the other nodes: their messages and subscribers, and its state.
-//!
-//! A request is its kind and then parts, each behind its length; the first names the link. Answers are
-//! JSON, and empty for a kind that the node does not know.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt, stream};
-use serde::de::DeserializeOwned;
-use spanmq_link_protocol::forward::Item;
+use spanmq_link_protocol::config::PRIORITIES;
+use spanmq_link_protocol::forward::{ClassTag, Item};
 use spanmq_link_protocol::message::MessageRecord;
 use spanmq_link_protocol::mqtt::{Offer, Offered, Receipt, SendResult};
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
@@ -19,15 +16,10 @@ use spanmq_link_protocol::term::DecodeLimits;
 
 use super::{Confirm, Exchange, TICK};
 use crate::context::LinkContext;
+use crate::nodes::{self, Kind, json, parse, request};
 use crate::ports::LocalPublish;
-use crate::registry::{LinkState, Registry};
+use crate::registry::LinkState;
 
-const PHASE: u8 = 1;
-/// Version 0.2.0 offers one batch at a time, and waits for all its results.
-const BATCH: u8 = 2;
-const OFFER: u8 = 3;
-const CONFIRM: u8 = 4;
-const IS_BEHIND: u8 = 5;
 const PHASE_PERIOD: Duration = Duration::from_millis(250);
 /// For requests that are answered at once. A dead connection between nodes ends them sooner.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
@@ -38,49 +30,26 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 
 /// Phase, and the word and detail of its reason.
 type ToldPhase = (Phase, Option<(String, Option<String>)>);
-/// Node, stream, first number, and for each message the milliseconds until it expires.
-type OfferHead = (u64, u64, u64, Vec<Option<u64>>);
-
-fn request<'p>(
-    kind: u8,
-    context: &'p LinkContext,
-    parts: impl IntoIterator<Item = &'p [u8]>,
-) -> Bytes {
-    let mut out = vec![kind];
-    for part in [context.link.name.as_bytes()].into_iter().chain(parts) {
-        out.put_u32(part.len() as u32);
-        out.put_slice(part);
-    }
-    out.into()
-}
-
-fn json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).unwrap_or_default()
-}
-
-fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    serde_json::from_slice(bytes).ok()
-}
+/// Node, stream, first number, for each message the milliseconds until it expires, and on a link with
+/// classes the class of each.
+type OfferHead = (u64, u64, u64, Vec<Option<u64>>, Vec<ClassTag>);
 
 /// The side that is asked.
 pub(crate) async fn answer(
-    registry: &Registry,
+    state: &LinkState,
     publish: &dyn LocalPublish,
-    mut request: Bytes,
+    kind: Kind,
+    mut parts: impl Iterator<Item = Bytes>,
 ) -> Option<Vec<u8>> {
-    let kind = request.try_get_u8().ok()?;
-    let mut parts = std::iter::from_fn(|| {
-        let length = request.try_get_u32().ok()? as usize;
-        (length <= request.len()).then(|| request.split_to(length))
-    });
-    let link: Arc<str> = std::str::from_utf8(&parts.next()?).ok()?.into();
-    let state = registry.get(&link)?;
     Some(match kind {
-        OFFER => json(&take(&state, parse(&parts.next()?)?, parts.collect()).await),
-        BATCH => json(&take_batch(&state, parts.collect()).await),
-        CONFIRM => json(&confirm_here(&state, parse(&parts.next()?)?).await?),
-        IS_BEHIND => json(&publish.is_behind(link).await),
-        PHASE => {
+        Kind::Offer => json(&take(state, parse(&parts.next()?)?, parts.collect()).await),
+        Kind::Batch => json(&take_batch(state, parts.collect()).await),
+        Kind::Confirm => json(&confirm_here(state, parse(&parts.next()?)?).await?),
+        Kind::IsBehind => {
+            let link = state.entry.read().config.name.as_str().into();
+            json(&publish.is_behind(link).await)
+        }
+        Kind::Phase => {
             let (_, (standing, _)) = state.status.view().replication.pop_first()?;
             let reason = standing.reason.map(|it| (it.word.as_str().to_owned(), it.detail));
             json(&(standing.state, reason))
@@ -97,16 +66,22 @@ fn unsent(first: u64, count: usize) -> Receipt {
 
 async fn take(
     state: &LinkState,
-    (node, stream, first, lives_ms): OfferHead,
+    (node, stream, first, lives_ms, classes): OfferHead,
     payloads: Vec<Bytes>,
 ) -> Receipt {
     let (now, count) = (Instant::now(), payloads.len());
     let Some(actor) = state.mqtt.read().clone() else { return unsent(first, count) };
     let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
     let lives_ms = lives_ms.into_iter().chain(std::iter::repeat(None));
+    let mut classes = classes.into_iter();
     let messages = payloads.into_iter().zip(lives_ms).map(|(payload, life_ms)| {
+        let class = classes.next().unwrap_or_default();
         let expires_at = life_ms.and_then(|ms| now.checked_add(Duration::from_millis(ms)));
-        Some(Offered { record: MessageRecord::decode(payload, limits).ok()?.message, expires_at })
+        Some(Offered {
+            record: MessageRecord::decode(payload, limits).ok()?.message,
+            expires_at,
+            class,
+        })
     });
     let offer = Offer { node, stream, first, messages: messages.collect() };
     actor.send(Exchange(offer)).await.ok().flatten().unwrap_or_else(|| unsent(first, count))
@@ -116,9 +91,9 @@ async fn take(
 async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResult> {
     let (stream, count) = (rand::random(), payloads.len());
     let (mut results, mut open, mut first) = (vec![SendResult::Unconfirmed; count], count, 0);
+    let head = |first| (stream, stream, first, Vec::new(), Vec::new());
     while open > 0 {
-        let receipt =
-            take(state, (stream, stream, first, Vec::new()), std::mem::take(&mut payloads)).await;
+        let receipt = take(state, head(first), std::mem::take(&mut payloads)).await;
         open = if receipt.is_open { open.saturating_sub(receipt.results.len()) } else { 0 };
         for (number, result) in receipt.results {
             let result =
@@ -128,7 +103,7 @@ async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResu
         first = count as u64;
         tokio::time::sleep(TICK / 20).await;
     }
-    take(state, (stream, stream, u64::MAX - 1, Vec::new()), Vec::new()).await;
+    take(state, head(u64::MAX - 1), Vec::new()).await;
     results
 }
 
@@ -145,13 +120,16 @@ pub(super) async fn offer(
     let now = Instant::now();
     let life_ms =
         |item: &Item| Some(item.expires_at?.saturating_duration_since(now).as_millis() as u64);
-    let head = (context.common.node_id, stream, first, items.iter().map(life_ms).collect());
+    let has_classes = !context.link.buffer.classes.is_empty();
+    let classes = items.iter().filter(|_| has_classes).map(|item| item.class).collect();
+    let head =
+        (context.common.node_id, stream, first, items.iter().map(life_ms).collect(), classes);
     if runner == context.common.node_id {
         return take(&context.state, head, items.iter().map(|it| it.payload.clone()).collect())
             .await;
     }
     let (head, payloads) = (json(&head), items.iter().map(|item| &*item.payload));
-    let request = request(OFFER, context, [&*head].into_iter().chain(payloads));
+    let request = request(Kind::Offer, &context.link.name, [&*head].into_iter().chain(payloads));
     match ask(context, runner, request, OFFER_LIMIT).await {
         Some(answer) if answer.is_empty() => offer_batch(context, runner, first, items).await,
         answer => answer.and_then(|answer| parse(&answer)).unwrap_or_default(),
@@ -162,14 +140,15 @@ pub(super) async fn offer(
 async fn offer_batch(context: &LinkContext, runner: u64, first: u64, items: &[Item]) -> Receipt {
     let is_live = |item: &Item| item.expires_at.is_none_or(|at| Instant::now() < at);
     let (live, expired): (Vec<_>, Vec<_>) = (first..).zip(items).partition(|(_, it)| is_live(it));
-    let request = request(BATCH, context, live.iter().map(|(_, item)| &*item.payload));
+    let request =
+        request(Kind::Batch, &context.link.name, live.iter().map(|(_, item)| &*item.payload));
     let answer = ask(context, runner, request, OFFER_LIMIT).await;
     let told: Vec<SendResult> = answer.and_then(|answer| parse(&answer)).unwrap_or_default();
     let is_done = |result: &&SendResult| matches!(result, SendResult::Code(_));
     let is_open = !items.is_empty() && told.iter().filter(is_done).count() == live.len();
     let expired = expired.into_iter().map(|(number, _)| (number, SendResult::Expired));
     let results = live.into_iter().map(|(number, _)| number).zip(told).chain(expired).collect();
-    Receipt { results, is_open, room: usize::MAX, ..Receipt::default() }
+    Receipt { results, is_open, room: [usize::MAX; PRIORITIES], ..Receipt::default() }
 }
 
 async fn confirm_here(state: &LinkState, filters: Vec<String>) -> Option<Vec<bool>> {
@@ -183,7 +162,15 @@ pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Opti
     if runner == context.common.node_id {
         return confirm_here(&context.state, filters).await;
     }
-    parse(&ask(context, runner, request(CONFIRM, context, [&*json(&filters)]), ASK_LIMIT).await?)
+    parse(
+        &ask(
+            context,
+            runner,
+            request(Kind::Confirm, &context.link.name, [&*json(&filters)]),
+            ASK_LIMIT,
+        )
+        .await?,
+    )
 }
 
 /// Whether a subscriber on any node is behind with the link's messages. A slow node counts as not behind.
@@ -192,9 +179,9 @@ pub(super) async fn is_behind(context: &LinkContext) -> bool {
     if ports.publish.is_behind(context.link.name.as_str().into()).await {
         return true;
     }
-    let members: Vec<_> = ports.cluster.get(|it| it.cluster().members().map(|it| it.id).collect());
-    let others = members.into_iter().filter(|node| *node != context.common.node_id);
-    let ask = |node| ports.cluster.ask(node, request(IS_BEHIND, context, []), TICK * 2);
+    let others = nodes::others(&context.common).into_iter();
+    let ask =
+        |node| ports.cluster.ask(node, request(Kind::IsBehind, &context.link.name, []), TICK * 2);
     let answers: FuturesUnordered<_> = others.map(ask).collect();
     answers.any(|answer| async move { answer.and_then(|it| parse(&it)) == Some(true) }).await
 }
@@ -231,7 +218,8 @@ pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Op
 }
 
 async fn phase_at(context: &LinkContext, runner: u64) -> Option<(Phase, Option<Reason>)> {
-    let answer = ask(context, runner, request(PHASE, context, []), ASK_LIMIT).await?;
+    let answer =
+        ask(context, runner, request(Kind::Phase, &context.link.name, []), ASK_LIMIT).await?;
     let (phase, reason): ToldPhase = parse(&answer)?;
     Some((
         phase,

@@ -11,7 +11,7 @@ use spanmq_segment::SegmentError;
 use spanmq_text::with_causes;
 
 use super::{Folder, Reconciler};
-use crate::buffer::LinkBuffer;
+use crate::buffer::{LinkBuffer, classes_dir};
 use crate::registry::LinkState;
 
 impl Reconciler {
@@ -31,7 +31,7 @@ impl Reconciler {
     }
 
     pub(super) fn open_buffer(&mut self, config: &LinkConfig) {
-        let (dir, pool) = (self.buffer_dir(&config.name), config.pool_size as usize);
+        let (dir, pool) = (self.buffer_dir(&config.name), config.connections() as usize);
         let (buffer, fsync) = (config.buffer.clone(), self.common.fsync);
         self.aside(&config.name, move || LinkBuffer::open(&dir, buffer, pool, fsync).map(Some));
     }
@@ -107,13 +107,17 @@ impl Reconciler {
     }
 
     pub(super) fn remove_folder(&mut self, name: &str) {
-        let dir = self.buffer_dir(name);
-        if !dir.exists() {
+        let buffer = self.buffer_dir(name);
+        let dirs: Vec<_> =
+            [classes_dir(&buffer), buffer].into_iter().filter(|it| it.exists()).collect();
+        if dirs.is_empty() {
             return;
         }
         self.aside(name, move || {
-            if let Err(error) = std::fs::remove_dir_all(&dir) {
-                tracing::warn!(%error, dir = %dir.display(), "an old link buffer cannot be removed");
+            for dir in dirs {
+                if let Err(error) = std::fs::remove_dir_all(&dir) {
+                    tracing::warn!(%error, dir = %dir.display(), "an old link buffer cannot be removed");
+                }
             }
             Ok(None)
         });

@@ -75,7 +75,8 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         if (compared_since.replace(since) != Some(since) || is_due) && !is_full {
             context.state.doubts.lock().doubt_all();
         }
-        if has_backlog(&context) || !sync.has_work() {
+        // A comparison downloads every value, which a spent volume does not allow.
+        if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
             continue;
         }
         let is_full = sync.comparison.as_ref().is_some_and(Comparison::is_full);

@@ -8,6 +8,7 @@
 //! removed, sent or not; memory is proportional to what is queued.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+mod classes;
 mod gather;
 mod outcome;
 mod overflow;
@@ -17,6 +18,7 @@ mod tests;
 
 use std::hash::Hasher;
 
+pub use classes::{ClassAdmission, ClassUsage, admit_to_class};
 pub use gather::Gather;
 pub use outcome::{
     BUSY, EXPIRED, NOT_RETAINED, Outcome, Outcomes, REJECTED, TOO_LARGE, UNREACHABLE,

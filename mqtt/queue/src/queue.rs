@@ -88,6 +88,17 @@ impl<E: Queued> Queue<E> {
         Some(entry)
     }
 
+    /// Puts an entry of the same lane in the place of another, and returns that one.
+    pub fn replace(&mut self, sequence: u64, entry: E) -> Option<E> {
+        let (tier, messages, bytes) = (entry.tier() as usize, entry.messages(), entry.size());
+        let old = std::mem::replace(self.get_mut(sequence)?, entry);
+        self.uncount(&old);
+        self.usage[tier].messages += messages;
+        self.usage[tier].bytes += bytes;
+        self.oldest[tier] = self.oldest[tier].min(sequence);
+        Some(old)
+    }
+
     fn uncount(&mut self, entry: &E) {
         let usage = &mut self.usage[entry.tier() as usize];
         usage.messages -= entry.messages();
@@ -147,6 +158,14 @@ impl<E: Queued> Queue<E> {
         {}
     }
 
+    /// Undoes [`Queue::mark_sent`]. A connection gives back all that it has, newest first.
+    pub fn mark_unsent(&mut self, sequence: u64) {
+        if let Some(entry) = self.get(sequence).filter(|_| self.is_sent(sequence)) {
+            let connection = self.connection_of(entry);
+            self.unsent[connection].push_front(sequence);
+        }
+    }
+
     /// Whether the entry is queued, and was sent since the last [`Queue::rewind`].
     #[must_use]
     pub fn is_sent(&self, sequence: u64) -> bool {
@@ -192,6 +211,12 @@ impl<E: Queued> Queue<E> {
     #[must_use]
     pub fn first(&self) -> Option<&E> {
         self.slots.front()?.1.as_ref()
+    }
+
+    /// The sequence number of [`Queue::first`].
+    #[must_use]
+    pub fn first_sequence(&self) -> Option<u64> {
+        self.slots.front().map(|(sequence, _)| *sequence)
     }
 
     /// The oldest entry of a tier, with its sequence number.

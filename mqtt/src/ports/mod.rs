@@ -324,16 +324,18 @@ pub struct LinkClient {
     pub lane: u64,
 }
 
-/// Which of the two intercepted topics.
+/// Which of the intercepted topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ControlKind {
     /// `$LINK/cluster/route/C`.
     Route,
     /// `$LINK/cluster/msg/C`.
     Msg,
+    /// `$LINK/cluster/site/NAME`.
+    Site,
 }
 
-/// A PUBLISH under `$LINK/cluster/route|msg/…`, authorised, not routed (W-1).
+/// A PUBLISH under `$LINK/cluster/route|msg|site/…`, authorised, not routed (W-1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPublish {
     /// Which topic.

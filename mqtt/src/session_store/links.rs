@@ -16,7 +16,7 @@ use super::bodies::Bodies;
 pub struct BufferId {
     /// Whose.
     pub node: NodeId,
-    /// The link's name.
+    /// The link's name. For a traffic class, `/` and the name of its log follow.
     pub link: Arc<str>,
     /// Random.
     pub run: u64,

@@ -26,6 +26,7 @@ pub(super) fn intercept(
     let kind = match kind {
         "route" => ControlKind::Route,
         "msg" => ControlKind::Msg,
+        "site" => ControlKind::Site,
         _ => return None,
     };
     if **last != *cluster {

@@ -172,6 +172,10 @@ impl Clusters {
         self.proxies.cut(cut);
     }
 
+    pub(crate) fn thin(&self, is_thin: bool) {
+        self.proxies.thin(is_thin);
+    }
+
     /// Ends all nodes and removes everything that was made.
     ///
     /// # Errors

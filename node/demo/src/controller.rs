@@ -107,7 +107,12 @@ impl Running {
                     clusters.cut(cut);
                     self.tell(News::Cut(cut));
                 }
+                Order::Thin(is_thin) => {
+                    clusters.thin(is_thin);
+                    self.tell(News::Thin(is_thin));
+                }
                 Order::Finish { thorough } => {
+                    clusters.thin(false);
                     if thorough {
                         clusters.cut(false);
                         clusters.killed().into_iter().for_each(|p| self.restart(clusters, p));

@@ -71,6 +71,7 @@ fn events(mut typed: &[u8]) -> Vec<Event> {
             (b'k', _) => Key::Kill,
             (b'r', _) => Key::Restart,
             (b'c', _) => Key::Cut,
+            (b't', _) => Key::Thin,
             (b'h', _) => Key::Heal,
             (b'd', _) => Key::Dashboard,
             (b'q' | ESCAPE, _) => Key::Quit,

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::layout::{Layout, NAMES, NODES, NodeIndex};
 use crate::ledger::Numbers;
+use crate::proxies::THIN_KB_PER_S;
 
 /// Rates are those of the last second; so many of them are kept for the curves.
 const SECONDS_KEPT: usize = 240;
@@ -39,6 +40,7 @@ pub(crate) enum Key {
     Kill,
     Restart,
     Cut,
+    Thin,
     Heal,
     Dashboard,
     Quit,
@@ -91,6 +93,7 @@ pub(crate) struct Model {
     pub(crate) nodes: [[NodeState; NODES]; 2],
     pub(crate) views: [ClusterView; 2],
     pub(crate) is_cut: bool,
+    pub(crate) is_thin: bool,
     pub(crate) selected: NodeIndex,
     pub(crate) numbers: Numbers,
     /// Published and crossed, second by second.
@@ -116,6 +119,7 @@ impl Model {
             nodes: [[NodeState::Running; NODES]; 2],
             views: Default::default(),
             is_cut: false,
+            is_thin: false,
             selected: NodeIndex { cluster: 1, node: 0 },
             numbers: Numbers::default(),
             rates: VecDeque::new(),
@@ -172,6 +176,8 @@ impl Model {
             Key::Kill => Order::Kill(self.selected),
             Key::Restart => Order::Restart(self.first_killed()?),
             Key::Cut => Order::Cut(true),
+            Key::Thin => Order::Thin(!self.is_thin),
+            Key::Heal if self.is_thin && !self.is_cut => Order::Thin(false),
             Key::Heal => Order::Cut(false),
             Key::Quit => return None,
         };
@@ -245,13 +251,18 @@ impl Model {
                 let what = if cut { "the link is cut" } else { "the link is whole again" };
                 self.say(now, what.to_owned());
             }
+            News::Thin(is_thin) => {
+                self.is_thin = is_thin;
+                let thin = format!("the line carries {THIN_KB_PER_S} kB/s; the rest waits on disk");
+                self.say(now, if is_thin { thin } else { "the line is fast again".to_owned() });
+            }
             News::Finished => return Some(Command::End),
             News::Failed(why) => {
                 self.failure = Some(why);
                 return Some(Command::End);
             }
         }
-        let whole = !self.is_cut && self.first_killed().is_none();
+        let whole = !self.is_cut && !self.is_thin && self.first_killed().is_none();
         self.whole_since = whole.then(|| self.whole_since.unwrap_or(now));
         None
     }
@@ -335,6 +346,8 @@ pub(crate) enum Order {
     Restart(NodeIndex),
     /// Cuts (true) or heals the link.
     Cut(bool),
+    /// Limits the bandwidth of the link (true), or ends that.
+    Thin(bool),
     /// Ends the traffic. `thorough`: heals everything first and waits for every message.
     Finish {
         thorough: bool,
@@ -355,6 +368,7 @@ pub(crate) enum News {
     /// A node does not come back, and why.
     Away(NodeIndex, String),
     Cut(bool),
+    Thin(bool),
     /// The traffic has ended.
     Finished,
     /// It cannot go on.

@@ -125,3 +125,15 @@ fn the_dashboard_is_that_of_a_node_that_runs() {
     let browse = model.handle(t0, Event::Key(Key::Dashboard));
     assert_eq!(browse, Some(Command::Browse("http://127.0.0.1:11".into())));
 }
+
+#[test]
+fn a_thin_line_ends_with_its_key_or_with_healing() {
+    let t0 = Instant::now();
+    let mut model = running(t0);
+    let order = |is_thin| Some(Command::Order(Order::Thin(is_thin)));
+    assert_eq!(model.handle(t0, Event::Key(Key::Thin)), order(true));
+    model.handle(t0, Event::News(News::Thin(true)));
+    for key in [Key::Thin, Key::Heal] {
+        assert_eq!(model.handle(t0, Event::Key(key)), order(false));
+    }
+}

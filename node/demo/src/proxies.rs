@@ -1,14 +1,30 @@
 //! The cables between the clusters: each MQTT port of a node as the other cluster sees it. Cutting
-//! them ends every connection and lets no new one through, as a broken line does.
+//! them ends every connection and lets no new one through, as a broken line does. A thin line is shared by
+//! all connections.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
-use tokio::net::{TcpListener, TcpStream};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub(crate) const THIN_KB_PER_S: u32 = 5;
+/// Bytes that cross a thin line at a time.
+const PACKET_BYTES: usize = 500;
+/// Small, so that a sender notices a thin line.
+const RECEIVE_BUFFER_BYTES: u32 = 16 * 1024;
+
+/// While the line is thin: when it is free for the next packet.
+type ThinLine = Arc<Mutex<Option<Instant>>>;
 
 pub(crate) struct Proxies {
     cut: watch::Sender<bool>,
+    thin: ThinLine,
     // Ends all connections when it is dropped.
     runtime: tokio::runtime::Runtime,
 }
@@ -21,24 +37,34 @@ impl Proxies {
             .enable_all()
             .build()
             .context("the system refuses a thread")?;
-        Ok(Self { cut: watch::Sender::new(false), runtime })
+        Ok(Self { cut: watch::Sender::new(false), thin: ThinLine::default(), runtime })
     }
 
     /// A new port that leads to `port`.
     pub(crate) fn lay(&self, port: u16) -> anyhow::Result<u16> {
-        let near = self.runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
+        let near = self.runtime.block_on(async {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+            socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+            socket.listen(1_024)
+        });
         let near = near.context("no free port for a link")?;
         let entrance = near.local_addr()?.port();
-        let cut = self.cut.subscribe();
+        let (cut, thin) = (self.cut.subscribe(), self.thin.clone());
         self.runtime.spawn(async move {
             loop {
                 let Ok((stream, _)) = near.accept().await else {
                     // Out of descriptors: others may close some.
-                    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                    tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 };
                 if !*cut.borrow() {
-                    tokio::spawn(carry(stream, (Ipv4Addr::LOCALHOST, port).into(), cut.clone()));
+                    tokio::spawn(carry(
+                        stream,
+                        (Ipv4Addr::LOCALHOST, port).into(),
+                        cut.clone(),
+                        thin.clone(),
+                    ));
                 }
             }
         });
@@ -48,15 +74,51 @@ impl Proxies {
     pub(crate) fn cut(&self, cut: bool) {
         self.cut.send_replace(cut);
     }
+
+    pub(crate) fn thin(&self, is_thin: bool) {
+        *self.thin.lock() = is_thin.then(Instant::now);
+    }
 }
 
-async fn carry(mut near: TcpStream, to: SocketAddr, mut cut: watch::Receiver<bool>) {
+async fn carry(
+    mut near: TcpStream,
+    to: SocketAddr,
+    mut cut: watch::Receiver<bool>,
+    thin: ThinLine,
+) {
     let Ok(mut far) = TcpStream::connect(to).await else { return };
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
+    let ((near_in, near_out), (far_in, far_out)) = (near.split(), far.split());
     tokio::select! {
-        _ = tokio::io::copy_bidirectional(&mut near, &mut far) => {}
+        _ = async { tokio::try_join!(pass(near_in, far_out, &thin), pass(far_in, near_out, &thin)) } => {}
         _ = cut.wait_for(|cut| *cut) => {}
     }
+}
+
+async fn pass(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    thin: &ThinLine,
+) -> std::io::Result<()> {
+    let mut buffer = vec![0; 16 * 1024];
+    while let count @ 1.. = from.read(&mut buffer).await? {
+        let mut rest = &buffer[..count];
+        while !rest.is_empty() {
+            let packet = &rest[..rest.len().min(PACKET_BYTES)];
+            let takes = Duration::from_millis(packet.len() as u64) / THIN_KB_PER_S;
+            let crossed = thin.lock().as_mut().map(|free_at| {
+                *free_at = Instant::now().max(*free_at) + takes;
+                *free_at
+            });
+            let piece = if crossed.is_some() { packet } else { rest };
+            if let Some(at) = crossed {
+                tokio::time::sleep_until(at).await;
+            }
+            to.write_all(piece).await?;
+            rest = &rest[piece.len()..];
+        }
+    }
+    to.shutdown().await
 }
 
 #[cfg(test)]
@@ -95,5 +157,19 @@ mod tests {
         again.write_all(b"y").unwrap();
         again.read_exact(&mut byte).unwrap();
         assert_eq!(&byte, b"y");
+    }
+
+    #[test]
+    fn a_thin_line_takes_its_time_and_loses_nothing() {
+        let proxies = Proxies::new().unwrap();
+        let port = proxies.lay(echo()).unwrap();
+        let mut stream = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+        proxies.thin(true);
+        let (start, mut back) = (Instant::now(), [0; 1_200]);
+        stream.write_all(&[7; 1_200]).unwrap();
+        stream.read_exact(&mut back).unwrap();
+        assert!(
+            back == [7; 1_200] && start.elapsed() >= Duration::from_millis(2_400) / THIN_KB_PER_S
+        );
     }
 }

@@ -10,6 +10,7 @@ use ratatui::widgets::{Block, BorderType, Paragraph, Sparkline, Wrap};
 
 use crate::layout::{NAMES, NODES, NodeIndex};
 use crate::model::{Model, NodeState, Phase};
+use crate::proxies::THIN_KB_PER_S;
 
 /// The smallest terminal that shows everything.
 const WIDTH_MIN: u16 = 80;
@@ -105,6 +106,8 @@ fn draw_links(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     let arrow = |right: bool| -> Span<'static> {
         match (model.is_cut, right) {
             (true, _) => "━━━━━━ ╳ ━━━━━━".red(),
+            (false, true) if model.is_thin => "─────────────▶".yellow(),
+            (false, false) if model.is_thin => "◀─────────────".yellow(),
             (false, true) => "━━━━━━━━━━━━━▶".green(),
             (false, false) => "◀━━━━━━━━━━━━━".green(),
         }
@@ -115,6 +118,7 @@ fn draw_links(frame: &mut Frame<'_>, area: Rect, model: &Model) {
     };
     let middle = match model.is_cut {
         true => "cut".red(),
+        false if model.is_thin => format!("{THIN_KB_PER_S} kB/s").yellow(),
         false => format!("{} routes", model.views[0].routes).dim(),
     };
     let lines: Vec<Line<'static>> = match model.layout {
@@ -195,9 +199,10 @@ fn draw_keys(frame: &mut Frame<'_>, area: Rect, model: &Model) {
         ("↑↓ tab", "node"),
         ("k", "kill"),
         ("r", "restart"),
-        ("c", "cut link"),
+        ("c", "cut"),
+        ("t", "thin"),
         ("h", "heal"),
-        ("d", "dashboard"),
+        ("d", "web"),
         ("q", "quit"),
     ] {
         keys.extend([format!(" {key} ").reversed(), format!(" {what} ").into()]);

@@ -17,7 +17,7 @@ use super::{Homes, TICK, blocking};
 
 /// On the query stream: a [`LinkBatch`] for the home of the node that asks; whether it is safe.
 const KEEP: u16 = spanmq_raft::APPLICATION_KINDS + 17;
-/// On the query stream: the name of a link; the progress of its buffer, if that is known.
+/// On the query stream: the name in a [`BufferId`]; the progress of that log, if that is known.
 const PROGRESS: u16 = spanmq_raft::APPLICATION_KINDS + 18;
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 /// Pause between two looks at the buffers. What crossed since the last one comes twice if its node is lost.
@@ -26,6 +26,11 @@ const PAUSE: Duration = Duration::from_millis(250);
 const WAITING_BYTES_MAX: usize = 256 << 20;
 /// What a batch takes besides its content while it waits.
 const BATCH_BYTES: usize = 2 << 10;
+
+/// The link and the log that a [`BufferId`] names. A link's name has no `/`.
+fn split(name: &str) -> (&str, Option<&str>) {
+    name.split_once('/').map_or((name, None), |(link, log)| (link, Some(log)))
+}
 
 #[derive(Clone)]
 struct LinkCopies {
@@ -89,8 +94,15 @@ impl BufferCopies for LinkCopies {
 impl LinkCopies {
     async fn keep_all(&self, batches: impl IntoIterator<Item = (Arc<str>, CopiedBatch)>) {
         let node = self.homes.raft.id();
-        let keeping = batches.into_iter().map(|(link, CopiedBatch { run, end, bytes })| {
-            self.clone().keep_one(LinkBatch { buffer: BufferId { node, link, run }, end, bytes })
+        let keeping = batches.into_iter().map(|(link, batch)| {
+            let CopiedBatch { log, run, end, bytes, pending } = batch;
+            let link = log.map_or(link.clone(), |log| format!("{link}/{log}").into());
+            let batch = LinkBatch { buffer: BufferId { node, link, run }, end, bytes };
+            let copies = self.clone();
+            async move {
+                copies.keep_one(batch).await;
+                drop(pending);
+            }
         });
         keeping.collect::<JoinSet<()>>().join_all().await;
     }
@@ -129,8 +141,8 @@ impl LinkCopies {
         }
     }
 
-    fn is_enabled(&self, link: &str) -> bool {
-        self.homes.raft.state().links().get(link).is_some_and(|link| link.enable)
+    fn is_enabled(&self, name: &str) -> bool {
+        self.homes.raft.state().links().get(split(name).0).is_some_and(|link| link.enable)
     }
 
     async fn progress_here(&self, link: Arc<str>) -> Option<BufferProgress> {
@@ -138,7 +150,11 @@ impl LinkCopies {
             return Some(BufferProgress::DROPPED);
         }
         let linking = self.linking.clone();
-        blocking(move || linking.buffer_progress(&link)).await
+        blocking(move || {
+            let (link, log) = split(&link);
+            linking.buffer_progress(link, log)
+        })
+        .await
     }
 
     async fn progress(&self, buffer: &BufferId, is_lost: bool) -> Option<BufferProgress> {
@@ -202,10 +218,10 @@ impl LinkCopies {
             let Some(last) = batches.last().map(|batch| batch.end) else { break };
             let (linking, link) = (self.linking.clone(), buffer.link.clone());
             let contents = batches.into_iter().map(|batch| batch.bytes).collect();
-            let Some(written) = blocking(move || linking.adopt(&link, contents)).await else {
-                break;
-            };
-            self.keep_all(written.into_iter().map(|batch| (buffer.link.clone(), batch))).await;
+            let adopt = move || linking.adopt(split(&link).0, split(&link).1, contents);
+            let Some(written) = blocking(adopt).await else { break };
+            let link: Arc<str> = split(&buffer.link).0.into();
+            self.keep_all(written.into_iter().map(|batch| (link.clone(), batch))).await;
             broker.release_link_batches(buffer, after + 1..=last);
             after = last;
         }

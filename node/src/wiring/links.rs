@@ -16,11 +16,13 @@ use parking_lot::Mutex;
 use spanmq_clock::Instant;
 use spanmq_link_protocol::binding::ClientIdentity;
 use spanmq_link_protocol::expiry::StoredActor;
+use spanmq_link_protocol::hub::HUB_OFFER;
 use spanmq_link_protocol::ids::{PROBE_ACTOR, is_forwarder};
 use spanmq_link_protocol::message::{
     BUNDLE_OFFER, CODES, COMPACT_OFFER, MessageRecord, RECEIVE_MAXIMUM,
 };
 use spanmq_link_protocol::mqtt::NODE_PROPERTY;
+use spanmq_link_protocol::topics::site_of;
 use spanmq_link_protocol::upstream::ActorKey;
 use spanmq_linking::ports::DurableSubscription;
 use spanmq_linking::ports::{
@@ -35,6 +37,7 @@ use spanmq_mqtt::ports::{
 };
 use spanmq_raft::RaftNode;
 use spanmq_session::Message;
+use spanmq_state::command::BANS_LEVEL;
 use spanmq_state::{Command, Reply};
 use spanmq_topic::{Subscription, TopicName};
 
@@ -48,6 +51,7 @@ const EARLY_MESSAGES_MAX: usize = 10_000;
 const VISIBLE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
 /// DISCONNECT: busy. A remote that reads it comes again, with all that was not acknowledged.
 const SERVER_BUSY: u8 = 0x89;
+const NOT_AUTHORIZED: u8 = 0x87;
 
 /// The broker's side: out over links, in over links.
 pub(crate) struct LinkPort {
@@ -125,6 +129,18 @@ impl LinkPort {
         };
         let (connection, lane) = (client.connection, client.lane);
         let inbound = InboundClient { connection, lane, identity };
+        if batch.iter().any(|publish| publish.kind == ControlKind::Site) {
+            let report = |it: mqtt::ControlPublish| {
+                let is_taken = it.kind == ControlKind::Site
+                    && linking.site_reported(&inbound, &it.cluster, &it.payload);
+                if is_taken {
+                    mqtt::Verdict::Ack(0)
+                } else {
+                    mqtt::Verdict::Disconnect(NOT_AUTHORIZED)
+                }
+            };
+            return done.answer(batch.into_iter().map(report).collect());
+        }
         let publishes = batch.into_iter().map(|publish| ControlPublish {
             is_message: publish.kind == ControlKind::Msg,
             cluster: publish.cluster,
@@ -218,7 +234,9 @@ impl LinkIn for LinkPort {
             true => &[COMPACT_OFFER, BUNDLE_OFFER, spanmq_compress::OFFER][..],
             false => is_bridge.then_some(&[spanmq_compress::OFFER][..])?,
         };
-        let forms = forms.iter().map(|(name, value)| (*name, (*value).to_owned()));
+        let is_site = site_of(client_id).is_some() && self.policy.level() >= BANS_LEVEL;
+        let forms = forms.iter().chain(is_site.then_some(&HUB_OFFER));
+        let forms = forms.map(|(name, value)| (*name, (*value).to_owned()));
         let properties = forms.chain([(NODE_PROPERTY, self.policy.node())]).collect();
         Some(LinkOffer { properties, receive_max: RECEIVE_MAXIMUM })
     }

@@ -36,7 +36,7 @@ pub use options::{SegmentOptions, Verify};
 pub use reader::{Records, SegmentReader};
 pub use salvage::{Damage, Inspection, inspect, salvage};
 pub use scan::{OpenReport, TornTail};
-pub use spool::{Replayed, Spool};
+pub use spool::{Replayed, Spool, folders_in};
 
 #[cfg(test)]
 mod tests;

@@ -103,6 +103,11 @@ impl SegmentLog {
         index.segments.iter().take(sealed).map(|segment| segment.end).sum::<u64>() + self.allocated
     }
 
+    /// Changes [`SegmentOptions::segment_bytes`], from the next append on.
+    pub fn set_segment_bytes(&mut self, bytes: u64) {
+        self.options.segment_bytes = bytes;
+    }
+
     /// A reader for other threads.
     pub fn reader(&self) -> SegmentReader {
         SegmentReader {

@@ -6,6 +6,7 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
+use crate::files::io_error;
 use crate::{SegmentError, SegmentLog, SegmentOptions};
 
 const MARK: u8 = 0x12;
@@ -59,6 +60,18 @@ impl Spool {
         self.log.next()
     }
 
+    /// Space that its files take, with the records that are done.
+    pub fn bytes_on_disk(&self) -> u64 {
+        self.log.bytes_on_disk()
+    }
+
+    /// Sizes the files for a spool that holds `bytes`. Space is freed by whole files, so a small spool
+    /// needs small ones, and a large one must not run out of descriptors.
+    pub fn size_files_for(&mut self, bytes: u64) {
+        let most = SegmentOptions::default().segment_bytes;
+        self.log.set_segment_bytes((bytes / 8).clamp(1 << 20, most));
+    }
+
     /// Appends messages in one write, and returns the record number of the first.
     ///
     /// # Errors
@@ -106,4 +119,17 @@ impl Spool {
             tracing::warn!(error = &error as &dyn Error, dir = %self.dir.display(), "{what}");
         }
     }
+}
+
+/// The folders in `dir`, where each is a spool. None if `dir` does not exist.
+///
+/// # Errors
+/// It cannot be listed.
+pub fn folders_in(dir: &Path) -> Result<Vec<PathBuf>, SegmentError> {
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.and_then(Iterator::collect::<Result<Vec<_>, _>>),
+    };
+    let paths = entries.map_err(io_error("list", dir))?.into_iter().map(|entry| entry.path());
+    Ok(paths.filter(|path| path.is_dir()).collect())
 }

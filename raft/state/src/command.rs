@@ -50,7 +50,8 @@ pub const CROSSING_LEVEL: u32 = 6;
 /// The feature level from which on a node admits invited sites.
 pub const SITES_LEVEL: u32 = 7;
 
-/// The feature level that brings bans, mountpoints, revoked join tokens, and offline members in the routes of groups.
+/// The feature level that brings bans, mountpoints, revoked join tokens, offline members in the routes of groups, and
+/// the classes, caps and demand of links.
 pub const BANS_LEVEL: u32 = 8;
 
 /// One log entry: commands applied together, in order. openraft's `D`.

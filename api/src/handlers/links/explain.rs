@@ -1,9 +1,10 @@
 //! What happens to a message of a topic: which local filters match, and what each link does with it.
 
 use actix_web::{HttpResponse, web};
-use serde_json::json;
+use serde_json::{Value, json};
 use spanmq_api_model::{ExplainQuery, Explanation, LinkExplanation, LinkSummary, LinkWarning};
-use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::config::{DEFAULT_CLASS, DEFAULT_PRIORITY, LinkConfig};
+use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::status::{Dialect, NodeLinkState, PoolState, roll_up};
 use spanmq_link_protocol::topics::{may_cross, may_leave};
 use spanmq_state::{Link, State};
@@ -93,12 +94,15 @@ fn one(
     let is_mqtt = config.mqtt.is_some();
     let (reserved, stays) = (!may_cross(topic), !may_leave(topic));
     let held = peer.is_some_and(|peer| peer.held_since_ms().is_some());
+    let is_unwanted =
+        there.as_deref().is_some_and(|there| is_unwanted_at_hub(state, config, there));
     let because = match () {
         () if reserved => "of the topics that begin with $ only $SYS/ can leave the cluster",
         () if stays => "topics under $SYS/brokers/ stay in their cluster",
         () if !link.enable => "the link is disabled here",
         () if there.is_none() => "it is not under the link's local_prefix",
         () if is_mqtt && matching.is_empty() => "no filter of send matches",
+        () if is_unwanted => "the hub has no subscriber, so it is sent only if it is retained",
         () if is_mqtt && link.paused => "it matches send; the link is paused, so it is kept",
         () if is_mqtt && is_down => "it matches send; the link is down, so it is kept",
         () if is_mqtt => "it matches send",
@@ -113,11 +117,24 @@ fn one(
     let renamed = renamed.map(|there| format!("; at the remote it is {there}"));
     LinkExplanation {
         name: link.name.to_string(),
-        forwarded: link.enable && !stays && !matching.is_empty(),
+        forwarded: link.enable && !stays && !matching.is_empty() && !is_unwanted,
+        class: class(config, topic),
         matching,
         wanted: wanted.map(|filter| filter.as_str().to_owned()).collect(),
         because: because.to_owned() + &renamed.unwrap_or_default(),
         status: None,
         reason: None,
     }
+}
+
+fn is_unwanted_at_hub(state: &State, config: &LinkConfig, there: &str) -> bool {
+    let stored =
+        state.cluster().setting(&SiteDemand::key(config)).filter(|_| config.sends_on_demand());
+    stored.and_then(|it| SiteDemand::parse(&it.value)).is_some_and(|it| !it.wants(there, false))
+}
+
+fn class(config: &LinkConfig, topic: &str) -> Option<Value> {
+    let default = || json!({ "name": DEFAULT_CLASS, "priority": DEFAULT_PRIORITY });
+    let class = config.class_of(topic).map_or_else(default, |class| class.to_json());
+    (!config.buffer.classes.is_empty()).then_some(class)
 }

@@ -12,7 +12,7 @@ use spanmq_link_protocol::config::{
 };
 use spanmq_link_protocol::status::Dialect;
 use spanmq_linking::Linking;
-use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, LinkSpec};
+use spanmq_state::command::{LinkCommand, LinkReply, LinkSpec};
 use spanmq_state::{Command, Reply, Revision, SecretText};
 
 use super::{dialect, read};
@@ -243,9 +243,9 @@ pub(super) async fn check_nodes(
     link: &LinkConfig,
     base: PathBase,
 ) -> ApiResult<()> {
-    let old = shared.node.get(|state| state.cluster().member_below(CROSSING_LEVEL));
-    if let Some(node) = old.filter(|_| link.is_extended()) {
-        return Err(ApiError::new(409, "CONFLICT", link.too_new_for(&node)));
+    if let Some(why) = link.too_new(|level| shared.node.get(|it| it.cluster().member_below(level)))
+    {
+        return Err(ApiError::new(409, "CONFLICT", why));
     }
     if !(link.enable && link.ssl.enable) {
         return Ok(());

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use spanmq_link_protocol::replication::Phase;
-use spanmq_link_protocol::status::{ForwardingMetrics, LineMetrics, LinkMetrics, PoolState};
+use spanmq_link_protocol::status::{
+    BufferMetrics, ClassMetrics, ForwardingMetrics, LineMetrics, LinkMetrics, PoolState,
+};
 use strum::VariantArray;
 
 use spanmq_linking::LatencyView;
@@ -75,7 +77,8 @@ fn states(text: &mut Text, link: &str, pool: PoolState, replication: Phase) {
 }
 
 fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
-    let LinkMetrics { router, forwarding, replication, inbound, buffer, line } = metrics;
+    let LinkMetrics { router, forwarding, replication, inbound, buffer, line, classes, volume } =
+        metrics;
     let label = [("link", link)];
     let mut counter = |name: &str, help: &str, value: u64| {
         text.add(Kind::Counter, &format!("cluster_link_{name}_total"), help, &label, value as f64);
@@ -107,6 +110,7 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     counter("bootstraps", "Full sets of routes sent.", replication.bootstraps);
     lost(text, link, forwarding);
     line_bytes(text, link, line);
+    classes.iter().for_each(|it| class(text, link, it));
     let mut gauge = |name: &str, help: &str, value: f64| {
         text.add(Kind::Gauge, &format!("cluster_link_{name}"), help, &label, value);
     };
@@ -117,9 +121,65 @@ fn counters(text: &mut Text, link: &str, metrics: &LinkMetrics) {
     gauge("buffer_disk_bytes", "Bytes of the buffer's files on disk.", buffer.disk_bytes as f64);
     let since = buffer.oldest_at_ms.map_or(0, |at| now_ms().saturating_sub(at));
     gauge("forward_lag_seconds", "Age of the oldest message that waits.", since as f64 / 1e3);
+    let help = "Estimated time until the backlog is sent; +Inf if it does not shrink.";
+    gauge("forward_drain_seconds", help, drain_seconds(buffer));
+    if let Some(volume) = volume {
+        gauge("volume_limit_bytes", "The volume of the link's cap.", volume.limit as f64);
+        let help = "Bytes of that volume used in this period; about the same on all nodes.";
+        gauge("volume_used_bytes", help, volume.used as f64);
+    }
     gauge("route_ops_pending", "Route changes not told yet.", replication.pending as f64);
     let seconds = replication.last_bootstrap_ms as f64 / 1e3;
     gauge("bootstrap_duration_seconds", "How long the last full set of routes took.", seconds);
+}
+
+fn drain_seconds(buffer: &BufferMetrics) -> f64 {
+    let none = if buffer.messages == 0 { 0.0 } else { f64::INFINITY };
+    buffer.drain_s.map_or(none, |seconds| seconds as f64)
+}
+
+fn class(text: &mut Text, link: &str, class: &ClassMetrics) {
+    let (labels, buffer) = ([("link", link), ("class", &class.name)], &class.buffer);
+    let lag_s = buffer.lag_ms.unwrap_or(0) as f64 / 1e3;
+    for (name, help, value) in [
+        (
+            "queuing",
+            "Messages of a traffic class that wait or are under way.",
+            buffer.messages as f64,
+        ),
+        ("queuing_bytes", "Bytes of a traffic class in the buffer.", buffer.bytes as f64),
+        ("lag_seconds", "Age of the oldest message of a traffic class.", lag_s),
+        (
+            "drain_seconds",
+            "Estimated time until a class's backlog is sent; +Inf if it does not shrink.",
+            drain_seconds(buffer),
+        ),
+        (
+            "sent_total",
+            "Messages of a traffic class that the remote has answered.",
+            class.sent as f64,
+        ),
+        ("line_bytes_total", "TCP payload sent for a traffic class.", class.line_bytes as f64),
+        (
+            "uncompressed_bytes_total",
+            "MQTT bytes sent for a traffic class, before compression.",
+            class.uncompressed_bytes as f64,
+        ),
+    ] {
+        let kind = if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
+        text.add(kind, &format!("cluster_link_class_{name}"), help, &labels, value);
+    }
+    for (reason, count) in [
+        ("expired", class.dropped_expired),
+        ("queue_full", class.dropped_queue_full),
+        ("replaced", class.dropped_replaced),
+    ] {
+        let (labels, help) = (
+            [labels[0], labels[1], ("reason", reason)],
+            "Messages of a traffic class that were given up.",
+        );
+        text.add(Kind::Counter, "cluster_link_class_dropped_total", help, &labels, count as f64);
+    }
 }
 
 fn line_bytes(text: &mut Text, link: &str, line: &LineMetrics) {
@@ -164,6 +224,7 @@ fn lost(text: &mut Text, link: &str, forwarding: &ForwardingMetrics) {
     let dropped = [
         ("expired", forwarding.dropped_expired),
         ("queue_full", forwarding.dropped_queue_full),
+        ("replaced", forwarding.dropped_replaced),
         ("other", forwarding.dropped_other),
     ];
     for (reason, value) in dropped {

@@ -79,7 +79,10 @@ impl Text {
             // Writing to a String does not fail.
             let _ = writeln!(out, "# HELP {name} {}\n# TYPE {name} {kind}", family.help);
             for (labels, value) in family.samples {
-                let _ = writeln!(out, "{name}{labels} {value}");
+                let _ = match value == f64::INFINITY {
+                    true => writeln!(out, "{name}{labels} +Inf"),
+                    false => writeln!(out, "{name}{labels} {value}"),
+                };
             }
         }
         out

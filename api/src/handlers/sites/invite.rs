@@ -6,7 +6,7 @@ use spanmq_api_model::{IssuedInvitation, NewInvitation, SiteTrust};
 use spanmq_link_protocol::config::Servers;
 use spanmq_sites::{Identity, Invitation, Site, Terms};
 use spanmq_state::State;
-use spanmq_state::command::SITES_LEVEL;
+use spanmq_state::command::{BANS_LEVEL, SITES_LEVEL};
 use spanmq_tls::Source;
 
 use super::SITES_MAX;
@@ -53,6 +53,12 @@ fn check_room(state: &State, new: &NewInvitation, exists: bool) -> ApiResult<()>
         let message = format!("Node {old} cannot admit sites; upgrade it first");
         return Err(ApiError::new(409, "CONFLICT", message));
     }
+    if let Some(old) =
+        state.cluster().member_below(BANS_LEVEL).filter(|_| new.on_demand == Some(true))
+    {
+        let message = format!("Node {old} cannot tell sites what it wants; upgrade it first");
+        return Err(ApiError::new(409, "CONFLICT", message));
+    }
     if exists && !new.replace {
         let message = format!(
             "Site {} is already invited; --replace issues a new token and voids the former one",
@@ -93,6 +99,7 @@ async fn terms(
         from_site: new.from_site.unwrap_or(old.from_site),
         prefix: new.prefix.unwrap_or(old.prefix),
         sync_retained: new.sync_retained.unwrap_or(old.sync_retained),
+        on_demand: new.on_demand.unwrap_or(old.on_demand),
     };
     match (new.cacert, new.trust) {
         _ if keeps_trust => terms.authorities = old.authorities,

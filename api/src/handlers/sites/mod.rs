@@ -5,7 +5,10 @@ mod invite;
 use std::collections::HashMap;
 
 use actix_web::{HttpResponse, web};
-use spanmq_api_model::{Client, IssuedInvitation, NewInvitation, SiteStatus, SiteView, SitesQuery};
+use spanmq_api_model::{
+    Client, IssuedInvitation, NewInvitation, SiteBacklogView, SiteStatus, SiteView, SitesQuery,
+};
+use spanmq_linking::ReportedBacklog;
 use spanmq_sites::{LOGIN_PREFIX, Site, login_name};
 use spanmq_state::State;
 
@@ -47,7 +50,9 @@ async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiRe
         limit: 2 * SITES_MAX,
         ..ClientFilter::default()
     });
-    let (rows, unreachable) = gather::<Vec<Client>>(&*shared.node, &question, None).await;
+    let linking = shared.node.linking();
+    let gathering = gather::<Vec<Client>>(&*shared.node, &question, None);
+    let ((rows, unreachable), reports) = tokio::join!(gathering, linking.site_reports());
     let mut clients: Vec<_> = rows.iter().flat_map(|(_, rows)| rows).collect();
     // During a takeover two nodes report a session; the later owner wins.
     clients.sort_by_key(|client| client.epoch);
@@ -57,12 +62,19 @@ async fn list(shared: web::Data<Shared>, query: web::Query<SitesQuery>) -> ApiRe
         .filter(|name| query.cursor.as_deref().is_none_or(|after| *name > after))
         .filter(|name| query.like_name.as_deref().is_none_or(|part| name.contains(part)))
         .filter_map(|name| {
-            Some(view(Site::find(&state, name)?, clients.get(&login_name(name)).copied(), &state))
+            let site =
+                view(Site::find(&state, name)?, clients.get(&login_name(name)).copied(), &state);
+            Some(SiteView { backlog: reports.get(name).map(backlog), ..site })
         })
         .filter(|site| query.status.is_none_or(|status| status == site.status));
     let sites = sites.take(limit + 1).collect();
     let page = super::clients::page(sites, limit, unreachable, |last| last.name.clone());
     Ok(HttpResponse::Ok().json(page))
+}
+
+fn backlog(ReportedBacklog { backlog, at_ms }: &ReportedBacklog) -> SiteBacklogView {
+    let (messages, bytes, lag_ms) = (backlog.messages, backlog.bytes, backlog.lag_ms);
+    SiteBacklogView { messages, bytes, lag_ms, reported_at: rfc3339_ms(*at_ms) }
 }
 
 fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
@@ -94,6 +106,8 @@ fn view(site: Site, client: Option<&Client>, state: &State) -> SiteView {
         from_site: site.terms.from_site,
         prefix: site.terms.prefix,
         sync_retained: site.terms.sync_retained,
+        on_demand: site.terms.on_demand,
+        backlog: None,
     }
 }
 

@@ -219,6 +219,13 @@ fn a_full_qos_2_backlog_of_a_bridge_arrives_once_and_in_order() -> anyhow::Resul
         let mut here = Client::simple(node.mqtt_port(), &format!("reader-{version}"))?;
         here.subscribe(&topic, 1)?;
         line.set(Fault::reset());
+        // A 5.0 bridge keeps no session here, so a message that the cut interrupts may come twice.
+        eventually(LIMIT, || {
+            let path = format!("/clients?conn_state=connected&like_clientid={name}");
+            let found = node.rest().get(&path)?.expect(200)?;
+            anyhow::ensure!(found["data"][0].is_null(), "{found}");
+            Ok(())
+        })?;
         let mut there = Client::simple(site.port, "there")?;
         for number in 0..QUEUED {
             there.publish(&topic, &number.to_be_bytes(), 2)?;

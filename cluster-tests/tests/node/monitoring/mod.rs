@@ -27,13 +27,16 @@ fn read(path: &str) -> anyhow::Result<String> {
 fn exported() -> anyhow::Result<Exposition> {
     let cluster = Cluster::start("monitored", 1)?;
     let rest = cluster.nodes[0].rest();
-    let link = json!({ "name": "eu", "server": "127.0.0.1:1", "clientid": "c", "topics": ["t/#"] });
-    rest.post("/cluster/links", &link)?.expect(201)?;
+    let link = json!({
+        "name": "eu", "server": "127.0.0.1:1", "clientid": "c", "topics": ["t/#"],
+        "classes": [{ "name": "alarms", "topics": ["t/alarm"] }], "cap": { "volume": "1GB/month" },
+    });
+    eventually(Duration::from_secs(20), || rest.post("/cluster/links", &link)?.expect(201))?;
     eventually(Duration::from_secs(20), || {
         let answer = rest.get("/prometheus/stats")?;
         anyhow::ensure!(answer.status == 200, "{}", answer.text);
         let found = Exposition::parse(&answer.text)?;
-        anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_reconnects_total"));
+        anyhow::ensure!(found.families.contains_key("spanmq_cluster_link_class_queuing"));
         Ok(found)
     })
 }

@@ -46,5 +46,6 @@ fn forwards_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
         || old.max_inflight != new.max_inflight
         || old.resource_opts != new.resource_opts
         || old.buffer != new.buffer
+        || old.has_budget() != new.has_budget()
         || old.tcp_opts != new.tcp_opts
 }

@@ -43,8 +43,8 @@ impl ValidationError {
         ValidationError::new(serde_json::json!({ "reason": reason, "advice": advice }))
     }
 
-    pub(crate) fn at(mut self, path: &[&str]) -> ValidationError {
-        self.path = Some(path.iter().map(|part| (*part).to_owned()).collect());
+    pub(crate) fn at(mut self, path: &[String]) -> ValidationError {
+        self.path = Some(path.to_vec());
         self
     }
 

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 /// left over in [`Fields::finish`] is unknown.
 pub(super) struct Fields<'v, 'e> {
     object: &'v Map<String, Value>,
-    path: Vec<&'static str>,
+    path: Vec<String>,
     known: Vec<&'static str>,
     errors: &'e mut Vec<ValidationError>,
 }
@@ -31,7 +31,7 @@ impl<'v, 'e> Fields<'v, 'e> {
     /// Records a violation at a field.
     pub(super) fn fail(&mut self, name: &'static str, error: ValidationError) {
         let mut path = self.path.clone();
-        path.push(name);
+        path.push(name.to_owned());
         self.errors.push(error.at(&path));
     }
 
@@ -124,6 +124,20 @@ impl<'v, 'e> Fields<'v, 'e> {
         }
     }
 
+    /// Text that `parse` accepts; the error says what to use instead.
+    pub(super) fn advised<T>(
+        &mut self,
+        name: &'static str,
+        parse: impl Fn(&str) -> Option<T>,
+        advice: &str,
+    ) -> Option<T> {
+        let parsed = scalar_text(self.value(name)?).as_deref().and_then(parse);
+        if parsed.is_none() {
+            self.fail(name, ValidationError::advised(&format!("invalid_{name}"), advice));
+        }
+        parsed
+    }
+
     /// One of a closed list of words.
     pub(super) fn choice<T: DeserializeOwned>(&mut self, name: &'static str) -> Option<T> {
         let value = self.value(name)?;
@@ -165,11 +179,39 @@ impl<'v, 'e> Fields<'v, 'e> {
         read: impl FnOnce(&mut Fields<'v, '_>) -> T,
     ) -> Option<T> {
         let value = self.value(name)?;
-        let Value::Object(object) = value else {
-            return self.reason(name, "bad_value_for_struct");
+        self.nested(value, [name.to_owned()], read)
+    }
+
+    /// An array of up to `most` objects. Their positions count from 1 in the paths of errors.
+    pub(super) fn objects<T>(
+        &mut self,
+        name: &'static str,
+        most: usize,
+        read: impl Fn(&mut Fields<'v, '_>) -> T,
+    ) -> Vec<T> {
+        let Some(value) = self.value(name) else { return Vec::new() };
+        let Some(elements) = value.as_array().filter(|all| all.len() <= most) else {
+            let advice = format!("Use a list of at most {most} objects.");
+            self.fail(name, ValidationError::advised("invalid_list", &advice));
+            return Vec::new();
         };
-        let mut path = self.path.clone();
-        path.push(name);
+        let nested = |(position, element): (usize, _)| {
+            self.nested(element, [name.to_owned(), position.to_string()], &read)
+        };
+        (1..).zip(elements).filter_map(nested).collect()
+    }
+
+    fn nested<T>(
+        &mut self,
+        value: &'v Value,
+        steps: impl IntoIterator<Item = String>,
+        read: impl FnOnce(&mut Fields<'v, '_>) -> T,
+    ) -> Option<T> {
+        let path: Vec<_> = self.path.iter().cloned().chain(steps).collect();
+        let Value::Object(object) = value else {
+            self.errors.push(ValidationError::reason("bad_value_for_struct").at(&path));
+            return None;
+        };
         let mut inner = Fields { object, path, known: Vec::new(), errors: self.errors };
         let result = read(&mut inner);
         inner.report_unknown(&[]);

@@ -1,8 +1,10 @@
 //! One link, checked (docs/linking.md).
 
+use std::sync::Arc;
+
 use super::{
-    BufferConfig, Compression, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Span,
-    SslConfig, TcpOpts, TopicList,
+    BufferConfig, Cap, Compression, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Span,
+    SslConfig, TcpOpts, TopicList, TrafficClass,
 };
 use crate::binding::InboundRule;
 
@@ -46,6 +48,7 @@ pub struct LinkConfig {
     pub tcp_opts: Option<TcpOpts>,
     pub resource_opts: ResourceOpts,
     pub buffer: BufferConfig,
+    pub cap: Cap,
     /// Who may speak for the remote.
     pub inbound: InboundRule,
     /// Send the publisher's address along (W-55). Default: true.
@@ -64,12 +67,42 @@ impl LinkConfig {
             || !self.ssl.alpn.is_empty()
     }
 
-    /// Why such a link is refused while `node` runs an older release.
-    pub fn too_new_for(&self, node: &str) -> String {
-        format!(
-            "link {} uses protocol = mqtt, a prefix, retained, transit or ssl.alpn, which node {node} does not know yet; upgrade all nodes first",
-            self.name
-        )
+    /// Whether it has classes or a cap. Such a link keeps little on its line, and uses few connections.
+    pub fn has_budget(&self) -> bool {
+        !self.buffer.classes.is_empty() || self.cap.is_set()
+    }
+
+    /// Whether it sends only what its hub has subscribers for.
+    pub fn sends_on_demand(&self) -> bool {
+        self.mqtt.as_ref().is_some_and(|mqtt| mqtt.on_demand)
+    }
+
+    /// Why the link is refused, if a member would silently ignore some of its settings. `member_below`
+    /// names a member whose release is older than a feature level.
+    pub fn too_new(&self, member_below: impl Fn(u32) -> Option<Arc<str>>) -> Option<String> {
+        let settings = [
+            (6, self.is_extended(), "protocol = mqtt, a prefix, retained, transit or ssl.alpn"),
+            (8, self.has_budget() || self.sends_on_demand(), "classes, cap or mqtt.on_demand"),
+        ];
+        settings.into_iter().filter(|(_, is_used, _)| *is_used).find_map(|(level, _, names)| {
+            let (link, node) = (&self.name, member_below(level)?);
+            Some(format!(
+                "link {link} uses {names}, which node {node} does not know yet; upgrade all nodes first"
+            ))
+        })
+    }
+
+    /// The class of a local topic. None: the default class.
+    pub fn class_of(&self, topic: &str) -> Option<&Arc<TrafficClass>> {
+        let classes = Some(&self.buffer.classes).filter(|classes| !classes.is_empty())?;
+        classes.of(topic.strip_prefix(&self.prefixes.local)?)
+    }
+
+    /// Forwarding connections per node, unless the path needs more. Priorities hold only within one
+    /// connection.
+    pub fn connections(&self) -> u32 {
+        let is_single = self.mqtt.is_some() || (self.pool_size == POOL_UNSET && self.has_budget());
+        if is_single { 1 } else { self.pool_size }
     }
 
     /// `send` of an MQTT link. Over the link protocol, the remote says what it wants.

@@ -8,7 +8,9 @@
 //! holds; no `Debug`, no error and no [`LinkConfig::to_json`] with [`Reveal::Redacted`] contains a
 //! secret.
 
+mod cap;
 mod change;
+mod classes;
 mod edit;
 mod error;
 mod fields;
@@ -29,7 +31,11 @@ mod tuning;
 mod units;
 mod warnings;
 
+pub use cap::{Cap, Period};
 pub use change::Restarts;
+pub use classes::{
+    CLASSES_MAX, Classes, DEFAULT_CLASS, DEFAULT_PRIORITY, PRIORITIES, TrafficClass,
+};
 pub use edit::{edit, merge};
 pub use error::{PathBase, ValidationError, all_errors_text, first_error_text};
 pub use link::{INFLIGHT_UNSET, LinkConfig, POOL_UNSET};

@@ -27,6 +27,8 @@ pub struct MqttOptions {
     pub max_subscriptions: u32,
     /// Default: no WebSocket.
     pub websocket_path: Option<String>,
+    /// A site sends only the part of `send` that its hub wants. Default: false.
+    pub on_demand: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +49,7 @@ impl Default for MqttOptions {
             session_expiry: Span::from_ms(86_400_000),
             max_subscriptions: 100,
             websocket_path: None,
+            on_demand: false,
         }
     }
 }
@@ -86,6 +89,9 @@ impl MqttOptions {
         });
         if let Some(path) = &self.websocket_path {
             out["websocket_path"] = json!(path);
+        }
+        if self.on_demand {
+            out["on_demand"] = json!(true);
         }
         out
     }
@@ -169,6 +175,7 @@ fn read_section(fields: &mut Fields<'_, '_>) -> MqttOptions {
             .int32("max_subscriptions", 1..=1_000, "1..1000")
             .unwrap_or(defaults.max_subscriptions),
         websocket_path,
+        on_demand: fields.flag("on_demand").unwrap_or(defaults.on_demand),
     }
 }
 

@@ -3,9 +3,9 @@
 use super::fields::Fields;
 use super::redact::{drop_redacted, keep_stored_secrets};
 use super::{
-    BufferConfig, Compression, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET, Prefixes,
-    ReplayRate, ResourceOpts, Reveal, Scheme, Secret, ServerName, Servers, Span, SslConfig,
-    TcpOpts, TlsVersion, TopicList, ValidationError,
+    BufferConfig, Cap, Classes, Compression, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET,
+    Prefixes, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, ServerName, Servers, Span,
+    SslConfig, TcpOpts, TlsVersion, TopicList, ValidationError,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
@@ -172,6 +172,7 @@ fn read_link(
         fields.int32("max_inflight", 0..=u32::MAX, "non_neg_integer()").unwrap_or(INFLIGHT_UNSET);
     let tcp_opts = fields.object("tcp_opts", read_tcp_opts);
     let (resource_opts, buffer) = read_buffering(fields);
+    let cap = fields.object("cap", Cap::read).unwrap_or_default();
     let inbound = fields.object("inbound", read_inbound).unwrap_or_default();
     let share_client_address = fields.flag("share_client_address").unwrap_or(true);
     let ps_actor_incarnation = fields
@@ -204,6 +205,7 @@ fn read_link(
         tcp_opts,
         resource_opts,
         buffer,
+        cap,
         inbound,
         share_client_address,
         ps_actor_incarnation,
@@ -212,7 +214,7 @@ fn read_link(
 
 /// Both sections set the buffer's limits; `buffer` wins.
 fn read_buffering(fields: &mut Fields<'_, '_>) -> (ResourceOpts, BufferConfig) {
-    let mut buffer = BufferConfig::default();
+    let mut buffer = BufferConfig { classes: Classes::read(fields), ..BufferConfig::default() };
     let resource_opts =
         fields.object("resource_opts", |inner| read_resource_opts(inner, &mut buffer));
     fields.object("buffer", |inner| read_buffer(inner, &mut buffer));

@@ -47,6 +47,9 @@ impl LinkConfig {
         put(&mut out, "tcp_opts", self.tcp_opts.as_ref().map(tcp_opts));
         out.insert("resource_opts".into(), resource_opts(&self.resource_opts, &self.buffer));
         out.insert("buffer".into(), buffer(&self.buffer));
+        let classes = &self.buffer.classes;
+        put(&mut out, "classes", (!classes.is_empty()).then(|| classes.to_json()));
+        put(&mut out, "cap", self.cap.is_set().then(|| self.cap.to_json()));
         if !self.inbound.is_empty() {
             out.insert("inbound".into(), inbound(&self.inbound));
         }

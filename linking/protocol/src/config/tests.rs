@@ -1,6 +1,7 @@
 use super::*;
 use serde_json::{Value, json};
 
+mod budget;
 mod edits;
 mod effects;
 mod errors;

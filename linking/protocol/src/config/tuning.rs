@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, DurationOrInfinity, Span};
+use super::{ByteSize, Classes, DurationOrInfinity, Span};
 
 /// Unset = the system's default.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -116,6 +116,8 @@ pub struct BufferConfig {
     /// Default: drop the oldest.
     pub overflow: Overflow,
     pub replay_rate: ReplayRate,
+    /// `classes` of the link. Default: none.
+    pub classes: Classes,
 }
 
 /// How fast messages follow that have waited for the remote, beside those that come new.
@@ -155,6 +157,7 @@ impl Default for BufferConfig {
             max_age: DurationOrInfinity::Infinity,
             overflow: Overflow::DropOldest,
             replay_rate: ReplayRate::Measured,
+            classes: Classes::default(),
         }
     }
 }

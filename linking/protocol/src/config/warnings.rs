@@ -57,7 +57,42 @@ pub fn warnings(link: &LinkConfig) -> Vec<ConfigWarning> {
     found.extend(comma_in_topic(link));
     found.extend(overlapping_topics(link));
     found.extend(wildcards_at_aws(link));
+    found.extend(unmatched_class(link));
+    found.extend(latest_and_live_first(link));
+    found.extend(on_demand_without_hub(link));
     found
+}
+
+/// A class gets no message if earlier ones have all its topics, or if none of them is sent.
+fn unmatched_class(link: &LinkConfig) -> Option<ConfigWarning> {
+    let classes: Vec<_> = link.buffer.classes.iter().collect();
+    let message = classes.iter().enumerate().find_map(|(at, class)| {
+        let (name, earlier) = (&class.name, || classes[..at].iter().flat_map(|it| it.topics.iter()));
+        if class.topics.iter().all(|own| earlier().any(|wide| spanmq_topic::is_subset(own, wide))) {
+            return Some(format!("Earlier classes have all topics of class {name}. The first match counts, so move it up."));
+        }
+        let send = link.send()?;
+        class.topics.iter().all(|own| send.intersections(own).is_empty()).then(|| {
+            format!("No topic of class {name} is in send. Write its filters like those of send, without a prefix.")
+        })
+    })?;
+    Some(ConfigWarning { code: "class_never_matches", message })
+}
+
+fn latest_and_live_first(link: &LinkConfig) -> Option<ConfigWarning> {
+    let class = link.buffer.classes.iter().find(|class| class.latest && class.live_first)?;
+    let message = format!(
+        "live_first has no effect on class {}: with latest, every message that waits is the newest of its topic.",
+        class.name
+    );
+    Some(ConfigWarning { code: "live_first_ignored", message })
+}
+
+fn on_demand_without_hub(link: &LinkConfig) -> Option<ConfigWarning> {
+    (link.sends_on_demand() && crate::topics::site_of(&link.clientid).is_none()).then(|| ConfigWarning {
+        code: "on_demand_ignored",
+        message: "mqtt.on_demand works only for a site that a hub has invited. This link sends all of send.".to_owned(),
+    })
 }
 
 /// A comma is valid in a filter, but mostly the sign of a list in one pair of quotes.

@@ -24,7 +24,7 @@ pub struct Forwarder {
     state: State,
     retry: Retry,
     attempt: u64,
-    /// Fetched and not yet trimmed, in order of `seq`.
+    /// Fetched and not yet trimmed, in that order.
     queue: VecDeque<WindowSlot>,
     /// Entries at the front that this connection has dealt with: on the wire, or settled.
     cursor: usize,
@@ -223,6 +223,7 @@ impl Forwarder {
             self.counters.reconnects += 1;
         }
         self.retry.succeeded();
+        self.more |= self.settings.has_classes;
         #[cfg(feature = "mutants")]
         self.send_acknowledged_again();
         self.state = State::Connected { window, packet_bytes_max };
@@ -237,9 +238,13 @@ impl Forwarder {
     }
 
     fn answered(&mut self, now: Instant, acks: Vec<(u64, u8)>, out: &mut Vec<Command>) {
-        let (before, mut sent) = (self.inflight, None);
+        let (before, mut sent, mut last) = (self.inflight, None, 0);
         for (seq, code) in acks {
-            sent = self.acknowledged(seq, code, out).or(sent);
+            // Answers mostly come in order, so the search begins at the last one.
+            let mut positions = (last..self.queue.len()).chain(0..last);
+            let position = positions.find(|at| self.queue[*at].item.seq == seq);
+            last = position.unwrap_or(last);
+            sent = self.acknowledged(position, code, out).or(sent);
         }
         if let (Some(sent), State::Connected { window, .. }) = (sent, &mut self.state) {
             let (count, took) = (before - self.inflight, now.saturating_duration_since(sent));
@@ -253,14 +258,18 @@ impl Forwarder {
     }
 
     /// When it was sent, if it was under way.
-    fn acknowledged(&mut self, seq: u64, code: u8, out: &mut Vec<Command>) -> Option<Instant> {
-        let position = self.queue.binary_search_by_key(&seq, |entry| entry.item.seq).ok();
+    fn acknowledged(
+        &mut self,
+        position: Option<usize>,
+        code: u8,
+        out: &mut Vec<Command>,
+    ) -> Option<Instant> {
         let entry = position.and_then(|position| self.queue.get_mut(position));
         let Some(entry) = entry.filter(|entry| entry.on_wire.is_some()) else {
             self.counters.late_reply += 1;
             return None;
         };
-        let sent = entry.on_wire.take();
+        let (seq, sent) = (entry.item.seq, entry.on_wire.take());
         entry.settled = true;
         self.inflight -= 1;
         let outcome = if code < 0x80 { Outcome::Held } else { Outcome::Refused(code) };
@@ -296,7 +305,8 @@ impl Forwarder {
         }
         self.is_full |= self.inflight >= window.size();
         self.trim(out);
-        let count = window.held().saturating_sub(self.queue.len());
+        let held = if self.settings.has_classes { window.size() } else { window.held() };
+        let count = held.saturating_sub(self.queue.len());
         if self.more && !self.fetching && count > 0 {
             self.fetching = true;
             out.push(Command::Fetch { count });
@@ -402,6 +412,15 @@ impl Forwarder {
         }
         (self.cursor, self.inflight, self.is_full, self.progress) = (0, 0, false, None);
         self.fail_departing();
+        // Unanswered items stay, so that their strikes add up.
+        if self.settings.has_classes
+            && reason.word != ReasonWord::UnackedTooLong
+            && self.queue.iter().all(|entry| entry.silences == 0)
+        {
+            let open: Vec<_> = self.queue.drain(..).filter(|entry| !entry.settled).collect();
+            self.counters.retried += open.iter().filter(|entry| entry.sent_before).count() as u64;
+            out.push(Command::GiveBack(open.iter().map(|entry| entry.item.seq).collect()));
+        }
         let reason = self.retry.judge_takeover(now, reason);
         let retry_at = self.retry.next_attempt(now, (self.entropy)());
         self.state = State::Disconnected { retry_at };

@@ -11,10 +11,15 @@ struct Rig {
 
 impl Rig {
     fn new(max_inflight: u16) -> Rig {
+        Rig::of(max_inflight, false)
+    }
+
+    fn of(max_inflight: u16, has_classes: bool) -> Rig {
         let settings = ForwardSettings {
             max_inflight: Some(max_inflight),
             retry_interval: 15 * SECOND,
             topic: "$LINK/cluster/msg/cl.a".into(),
+            has_classes,
         };
         let now = Instant::now();
         Rig { forwarder: Forwarder::new(settings, Box::new(|| 0), now), now }
@@ -54,7 +59,7 @@ impl Rig {
 }
 
 fn item(seq: u64, qos: Qos) -> Item {
-    Item { seq, qos, payload: Bytes::from_static(b"payload"), expires_at: None }
+    Item::new(seq, qos, Bytes::from_static(b"payload"))
 }
 
 fn items(seqs: std::ops::RangeInclusive<u64>) -> Vec<Item> {
@@ -322,4 +327,17 @@ fn a_message_is_given_up_only_if_the_remote_acknowledges_later_ones() {
         rig.connect();
     }
     assert_eq!(settled(&rig.after(WATCHDOG_MIN)), [(1, Outcome::Refused(UNACKNOWLEDGED))]);
+}
+
+#[test]
+fn with_classes_items_come_in_any_order_and_go_back_when_the_connection_breaks() {
+    let mut rig = Rig::of(8, true);
+    rig.connect();
+    rig.feed(Event::Fetched([90, 3, 70, 4].map(|seq| item(seq, Qos::AtLeastOnce)).to_vec()));
+    assert!(rig.ack(70, 0).contains(&Command::Settle { seq: 70, outcome: Outcome::Held }));
+    rig.feed(Event::Fetched(Vec::new()));
+    let commands = rig.feed(Event::Lost(ReasonWord::ConnectionLost.into()));
+    assert!(commands.contains(&Command::GiveBack(vec![90, 3, 4])), "{commands:?}");
+    rig.now += SECOND;
+    assert_eq!(rig.connect().last(), Some(&Command::Fetch { count: 8 }));
 }

@@ -21,6 +21,8 @@ pub enum Sending {
     Up,
     Down,
     Paused,
+    /// The volume of its cap is used up.
+    OutOfVolume,
 }
 
 /// One link on one node at one moment.
@@ -61,8 +63,8 @@ impl Backlog {
             return BacklogFinding::default();
         }
         if let Some((at, last)) = self.samples.back() {
-            if sample.done != last.done || sample.line.is_moving || last.sending == Sending::Paused
-            {
+            let was_held = matches!(last.sending, Sending::Paused | Sending::OutOfVolume);
+            if sample.done != last.done || sample.line.is_moving || was_held {
                 self.still_for = Duration::ZERO;
             } else if sample.sending == Sending::Up {
                 self.still_for += now.saturating_duration_since(*at);
@@ -96,11 +98,13 @@ fn waiting(sample: &BacklogSample) -> String {
 }
 
 fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
-    let LineReport { bytes_per_s, is_saturated, .. } = sample.line;
+    let LineReport { bytes_per_s, is_saturated, is_capped, .. } = sample.line;
     let cause = match sample.sending {
         Sending::Down => "the link is down",
         Sending::Paused => "the link is paused",
+        Sending::OutOfVolume => "the volume of its cap is used up",
         Sending::Up if is_stalled => "the remote takes nothing",
+        Sending::Up if is_capped => "the link sends at the rate of its cap",
         Sending::Up if is_saturated => "the line is saturated",
         Sending::Up => "the line or the remote is at its limit",
     };
@@ -114,7 +118,8 @@ fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
     text
 }
 
-fn size(bytes: u64) -> String {
+/// Bytes for people.
+pub fn size(bytes: u64) -> String {
     match bytes {
         0..1_000 => format!("{bytes} B"),
         1_000..1_000_000 => format!("{:.1} kB", bytes as f64 / 1e3),
@@ -122,7 +127,8 @@ fn size(bytes: u64) -> String {
     }
 }
 
-fn time(seconds: u64) -> String {
+/// Seconds for people.
+pub fn time(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
         120..7_200 => format!("{} min", seconds / 60),
@@ -145,7 +151,7 @@ mod tests {
                 oldest_age: Duration::from_secs(second),
                 done: second,
                 dropped: 0,
-                line: LineReport { bytes_per_s: 2_500, is_saturated: true, is_moving: false },
+                line: LineReport { bytes_per_s: 2_500, is_saturated: true, ..Default::default() },
             };
             change(second, &mut sample);
             backlog.look(start + Duration::from_secs(second), sample)

@@ -44,6 +44,8 @@ pub struct LineReport {
     pub is_saturated: bool,
     /// Bytes that had to wait are getting through.
     pub is_moving: bool,
+    /// The rate of the link's cap holds messages back.
+    pub is_capped: bool,
 }
 
 impl Default for Line {
@@ -101,7 +103,7 @@ impl Line {
         if ended.was_full {
             self.capacity = bytes_per_s * PERIOD.as_secs();
         }
-        self.last = LineReport { bytes_per_s, is_saturated: ended.was_full, is_moving: false };
+        self.last = LineReport { bytes_per_s, is_saturated: ended.was_full, ..Default::default() };
     }
 }
 

@@ -7,7 +7,7 @@ use spanmq_topic::TopicFilter;
 
 use super::outbox::Outbox;
 use super::subscriptions::Subscriptions;
-use super::{Command, Event, Filters, Offer, Receipt, Remote, SessionReport, Variant};
+use super::{Allowance, Command, Event, Filters, Offer, Receipt, Remote, SessionReport, Variant};
 use crate::Entropy;
 use crate::config::{LinkConfig, MqttOptions};
 use crate::forward::{RETRY_BASE, WATCHDOG_MIN};
@@ -48,7 +48,8 @@ impl Session {
     /// `recorded`: the last [`Command::Record`] of any node.
     pub fn new(link: Arc<LinkConfig>, recorded: Filters, entropy: Entropy, now: Instant) -> Self {
         let options = link.mqtt.clone().unwrap_or_default();
-        let topics = link.prefixes.there(&link.topics);
+        let mut topics = link.prefixes.there(&link.topics);
+        topics.extend(crate::hub::demand_filter(&link));
         Self {
             subscriptions: Subscriptions::new(topics, options.max_subscriptions as usize, recorded),
             outbox: Outbox::new(link.inflight(), options.retain),
@@ -92,8 +93,8 @@ impl Session {
     }
 
     /// Adds the results that have come since a node's last receipt.
-    pub fn collect(&mut self, node: u64, receipt: &mut Receipt) {
-        self.outbox.streams.collect(node, receipt);
+    pub fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {
+        self.outbox.streams.collect(node, allowance, receipt);
     }
 
     /// A SUBACK is held for these filters; they are subscribed to with the next event. Returns whether

@@ -176,7 +176,7 @@ impl Outbox {
         now: Instant,
         remote: &Remote,
         (place, is_probe): (Place, bool),
-        Offered { mut record, expires_at }: Offered,
+        Offered { mut record, expires_at, class }: Offered,
         out: &mut Vec<Command>,
     ) {
         if expires_at.is_some_and(|at| now >= at) {
@@ -194,6 +194,7 @@ impl Outbox {
             return out.push(Command::Publish {
                 id: None,
                 record: record.into(),
+                class,
                 is_tracked: false,
             });
         } else if record.qos == Qos::AtMostOnce || remote.maximum_qos == 0 {
@@ -208,7 +209,7 @@ impl Outbox {
             self.round.orders.insert(id, self.round.sent);
             Some(id)
         };
-        out.push(Command::Publish { id, record: record.into(), is_tracked: id.is_none() });
+        out.push(Command::Publish { id, record: record.into(), class, is_tracked: id.is_none() });
     }
 
     fn free_id(&mut self) -> NonZeroU16 {

@@ -2,19 +2,23 @@
 //!
 //! Each node offers its buffer as a numbered stream, without waiting for results. A stream ends with the
 //! connection. The node then begins a new one with all that has no result, which keeps the order.
+//! A message leaves before those of a lower priority, in its own stream and in others.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::PRIORITIES;
+use crate::forward::ClassTag;
 use crate::line::LineReport;
 use crate::message::MessageRecord;
 
 /// Streams at a time; each node has one.
 const STREAMS_MAX: usize = 256;
-/// Unsent bytes of one stream at which its node waits.
-const UNSENT_BYTES_MAX: usize = 256 * 1024;
+/// Unsent bytes of one stream at which its node waits, unless the link has a budget.
+pub const UNSENT_BYTES_MAX: usize = 256 * 1024;
 /// Counted for each message besides its topic and payload.
 const MESSAGE_BYTES: usize = 8;
 const PAYLOAD_FORMAT_INVALID: u8 = 0x99;
@@ -34,6 +38,16 @@ pub struct Offer {
 pub struct Offered {
     pub record: MessageRecord,
     pub expires_at: Option<Instant>,
+    pub class: ClassTag,
+}
+
+/// What the runner's connection takes at present.
+#[derive(Debug, Clone, Copy)]
+pub struct Allowance {
+    /// Unsent bytes of one stream at which its node waits, unless it has a higher priority to offer.
+    pub unsent_bytes: usize,
+    /// Bytes left of the volume of `cap`.
+    pub volume: Option<usize>,
 }
 
 /// The answer to an [`Offer`].
@@ -43,8 +57,10 @@ pub struct Receipt {
     pub results: Vec<(u64, SendResult)>,
     /// False: the stream has ended, and a message without a result may have been sent.
     pub is_open: bool,
-    /// Bytes that may be offered next.
-    pub room: usize,
+    /// Bytes that may be offered next, by priority.
+    pub room: [usize; PRIORITIES],
+    /// Bytes that may be offered next of the classes that are not exempt from the volume.
+    pub volume: Option<usize>,
     /// Messages that still wait at the runner.
     pub unsent: usize,
     pub line: LineReport,
@@ -78,8 +94,10 @@ struct Stream {
     id: u64,
     next: u64,
     is_open: bool,
+    /// Highest priority first.
     unsent: VecDeque<(u64, Offered)>,
-    unsent_bytes: usize,
+    /// By priority.
+    unsent_bytes: [usize; PRIORITIES],
     results: Vec<(u64, SendResult)>,
 }
 
@@ -93,6 +111,12 @@ pub(super) struct Streams {
 /// About the bytes of a message on the line.
 pub(super) fn weight(record: &MessageRecord) -> usize {
     MESSAGE_BYTES + record.topic.len() + record.payload.len()
+}
+
+impl Offered {
+    fn level(&self) -> usize {
+        usize::from(self.class.priority).min(PRIORITIES - 1)
+    }
 }
 
 impl Streams {
@@ -121,18 +145,23 @@ impl Streams {
     }
 
     /// Completes the receipt of an open stream.
-    pub(super) fn collect(&mut self, node: u64, receipt: &mut Receipt) {
+    pub(super) fn collect(&mut self, node: u64, allowance: Allowance, receipt: &mut Receipt) {
+        let unsent = || self.by_node.values().flat_map(|stream| stream.unsent_bytes).sum();
+        receipt.volume = allowance.volume.map(|left| left.saturating_sub(unsent()));
         if let Some(stream) = self.by_node.get_mut(&node).filter(|_| receipt.is_open) {
             receipt.results = std::mem::take(&mut stream.results);
-            receipt.room = UNSENT_BYTES_MAX.saturating_sub(stream.unsent_bytes);
+            let ahead = |priority| stream.unsent_bytes[priority..].iter().sum();
+            receipt.room =
+                std::array::from_fn(|it| allowance.unsent_bytes.saturating_sub(ahead(it)));
             receipt.unsent = stream.unsent.len();
         }
     }
 
-    /// The node whose turn it is, and its next message.
+    /// The node whose turn it is among those with the highest priority, and its next message.
     pub(super) fn peek(&self) -> Option<(u64, &Offered)> {
-        let later = self.by_node.iter().filter(|(node, _)| **node > self.last);
-        later.chain(&self.by_node).find_map(|(node, it)| Some((*node, &it.unsent.front()?.1)))
+        let heads =
+            self.by_node.iter().filter_map(|(node, it)| Some((*node, &it.unsent.front()?.1)));
+        heads.min_by_key(|(node, head)| (Reverse(head.class.priority), *node <= self.last))
     }
 
     /// The node and position of the first message that is `wanted`.
@@ -145,7 +174,7 @@ impl Streams {
     pub(super) fn take(&mut self, node: u64, position: usize) -> Option<(Place, Offered)> {
         let stream = self.by_node.get_mut(&node)?;
         let (number, message) = stream.unsent.remove(position)?;
-        stream.unsent_bytes -= weight(&message.record);
+        stream.unsent_bytes[message.level()] -= weight(&message.record);
         self.last = node;
         Some((Place { node, stream: stream.id, number }, message))
     }
@@ -168,15 +197,17 @@ impl Stream {
         match message {
             None => self.results.push((number, SendResult::Code(PAYLOAD_FORMAT_INVALID))),
             Some(message) => {
-                self.unsent_bytes += weight(&message.record);
-                self.unsent.push_back((number, message));
+                let level = message.level();
+                self.unsent_bytes[level] += weight(&message.record);
+                let behind = self.unsent.iter().rposition(|(_, it)| it.level() >= level);
+                self.unsent.insert(behind.map_or(0, |at| at + 1), (number, message));
             }
         }
     }
 
     /// Returns all results.
     fn end(&mut self) -> Vec<(u64, SendResult)> {
-        (self.is_open, self.unsent_bytes) = (false, 0);
+        (self.is_open, self.unsent_bytes) = (false, [0; PRIORITIES]);
         let unsent = self.unsent.drain(..).map(|(number, _)| (number, SendResult::Unsent));
         self.results.drain(..).chain(unsent).collect()
     }

@@ -32,6 +32,10 @@ pub(crate) fn record(number: u8) -> MessageRecord {
     }
 }
 
+fn offered(record: MessageRecord) -> Offered {
+    Offered { record, expires_at: None, class: Default::default() }
+}
+
 /// A machine, and a remote that answers every subscription.
 struct Rig {
     machine: Session,
@@ -131,7 +135,7 @@ impl Rig {
     /// Begins a new stream. Returns the packet ids of what is sent at once, with their first bytes.
     fn offer_records(&mut self, records: Vec<MessageRecord>) -> Vec<(NonZeroU16, u8)> {
         self.stream = (self.stream.0 + 1, records.len() as u64);
-        let messages = records.into_iter().map(|record| Some(Offered { record, expires_at: None }));
+        let messages = records.into_iter().map(|record| Some(offered(record)));
         let (stream, messages) = (self.stream.0, messages.collect());
         self.machine.offer(Offer { node: 1, stream, first: 0, messages });
         let sent = self.step(Event::Line { room: usize::MAX, departed: 0 }).into_iter();
@@ -151,7 +155,7 @@ impl Rig {
     fn results(&mut self) -> Vec<Option<SendResult>> {
         let (stream, first) = self.stream;
         let mut receipt = self.machine.offer(Offer { node: 1, stream, first, messages: vec![] });
-        self.machine.collect(1, &mut receipt);
+        self.machine.collect(1, Allowance { unsent_bytes: 100, volume: None }, &mut receipt);
         let of = |number| receipt.results.iter().find(|it| it.0 == number).map(|it| it.1);
         (0..first).map(of).collect()
     }
@@ -260,7 +264,7 @@ fn a_qos_0_message_succeeds_when_it_has_left_the_machine() {
 fn a_message_that_expires_while_it_waits_for_the_line_is_not_sent() {
     let mut rig = Rig::new(|_| {});
     let expires_at = Some(rig.now + Duration::from_secs(2));
-    let messages = vec![Some(Offered { record: record(0), expires_at })];
+    let messages = vec![Some(Offered { expires_at, ..offered(record(0)) })];
     rig.machine.offer(Offer { node: 1, stream: 1, first: 0, messages });
     rig.stream = (1, 1);
     rig.wait(2);
@@ -278,4 +282,31 @@ fn a_held_filter_is_subscribed_to_before_the_replicated_demand_has_it() {
     rig.wait(1);
     rig.want([""; 0]);
     assert_eq!(rig.subscribed, Filters::new());
+}
+
+#[test]
+fn the_runner_sends_by_priority_across_nodes_and_keeps_room_for_higher_ones() {
+    let mut rig = Rig::new(|_| {});
+    let mut offer = |node, messages: &[(u8, u8)]| {
+        let messages = messages.iter().map(|&(number, priority)| {
+            Some(Offered {
+                class: ClassTag { position: None, priority },
+                ..offered(record(number))
+            })
+        });
+        let offer = Offer { node, stream: 1, first: 0, messages: messages.collect() };
+        let mut receipt = rig.machine.offer(offer);
+        rig.machine.collect(node, Allowance { unsent_bytes: 20, volume: Some(50) }, &mut receipt);
+        receipt
+    };
+    // Each message weighs 11 bytes.
+    let receipt = offer(1, &[(1, 1), (2, 1), (3, 9)]);
+    assert_eq!((receipt.room[1], receipt.room[2], receipt.volume), (0, 9, Some(17)));
+    offer(2, &[(4, 5), (5, 5)]);
+    let sent = rig.step(Event::Line { room: usize::MAX, departed: 0 }).into_iter();
+    let numbers = sent.filter_map(|command| match command {
+        Command::Publish { record, .. } => Some(record.payload[0]),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(numbers), [3, 4, 5, 1, 2]);
 }

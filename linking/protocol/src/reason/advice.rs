@@ -54,6 +54,7 @@ impl Reason {
             W::BufferFull => "Raise buffer.disk_max_bytes, or find out why the remote takes so long.".to_owned(),
             W::BacklogNotShrinking => "See the detail for the cause. Send less over this link, or remove what limits it; otherwise the buffer fills up.".to_owned(),
             W::BacklogStalled => "Check the load, the disks and the log of the remote, and any proxy on the way.".to_owned(),
+            W::VolumeUsedUp => "Wait for the next period, or raise cap.volume.".to_owned(),
             W::SingleAddress => format!("List the addresses of all its nodes in server, separated by commas. If {server} is a load balancer, nothing needs to be done."),
             W::BufferUnusable => "See the detail: mend or move away the folder that it names; the link tries again every second.".to_owned(),
             W::ClockSkew => "Run a time service on the nodes of both clusters: message expiry across the link counts by both clocks.".to_owned(),

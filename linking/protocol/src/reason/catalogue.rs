@@ -64,6 +64,7 @@ words! {
     BufferFull = "buffer_full", "The buffer of the link is full.";
     BacklogNotShrinking = "backlog_not_shrinking", "The backlog of the link does not shrink.";
     BacklogStalled = "backlog_stalled", "The link is connected, but the messages that wait do not move.";
+    VolumeUsedUp = "volume_used_up", "The link has used up the volume of its cap. Only exempt classes are sent; the rest waits.";
     SingleAddress = "single_address", "The link has one address of a remote with several nodes, so it is down whenever that node is.";
     BufferUnusable = "buffer_unusable", "The buffer of the link cannot be opened on this node; QoS 1 and 2 messages for it are refused.";
     ClockSkew = "clock_skew", "The clocks of this node and of the remote differ.";

@@ -34,6 +34,8 @@ pub struct ForwardingMetrics {
     pub dropped_expired: u64,
     pub dropped_queue_full: u64,
     pub dropped_other: u64,
+    /// Replaced by a newer message of their topic, in a class with `latest`.
+    pub dropped_replaced: u64,
     pub late_reply: u64,
     pub bytes: u64,
     /// Failures by reason word.
@@ -70,6 +72,45 @@ pub struct BufferMetrics {
     /// Its age by the clock of its node, for readers whose clock differs; of all nodes the highest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
+    /// Estimated seconds until it is sent, on the slowest node. Absent if it does not shrink.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_s: Option<u64>,
+}
+
+/// One traffic class of a link.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClassMetrics {
+    pub name: String,
+    pub priority: u8,
+    pub buffer: BufferMetrics,
+    /// Messages that the remote has answered.
+    pub sent: u64,
+    pub dropped_expired: u64,
+    /// With those that were refused to their publishers.
+    pub dropped_queue_full: u64,
+    pub dropped_replaced: u64,
+    /// TCP payload of its messages, and the MQTT packets that this stands for.
+    pub line_bytes: u64,
+    pub uncompressed_bytes: u64,
+    /// The second by the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compression_ratio: Option<f64>,
+}
+
+/// The volume of a link's cap. Each node knows the count of all, so it is combined with max.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VolumeMetrics {
+    pub limit: u64,
+    pub used: u64,
+    /// Unix milliseconds at which the next period begins.
+    pub resets_at_ms: u64,
+}
+
+/// To two decimals; none before anything was sent.
+pub fn compression_ratio(uncompressed: u64, on_line: u64) -> Option<f64> {
+    (on_line > 0).then(|| (uncompressed as f64 / on_line as f64 * 100.0).round() / 100.0)
 }
 
 /// Our routes told to the remote.
@@ -111,6 +152,9 @@ pub struct LineMetrics {
     /// The MQTT packets that these stand for.
     pub sent_uncompressed: u64,
     pub received_uncompressed: u64,
+    /// `sent_uncompressed` by `sent`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compression_ratio: Option<f64>,
 }
 
 /// Everything about one link on one node, or on all.
@@ -123,6 +167,11 @@ pub struct LinkMetrics {
     pub inbound: InboundMetrics,
     pub buffer: BufferMetrics,
     pub line: LineMetrics,
+    /// Of a link with classes; the default class comes last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub classes: Vec<ClassMetrics>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<VolumeMetrics>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -150,6 +199,13 @@ impl LinkMetrics {
         self.inbound.add(&other.inbound);
         self.buffer.add(&other.buffer);
         self.line.add(&other.line);
+        for class in &other.classes {
+            match self.classes.iter_mut().find(|known| known.name == class.name) {
+                Some(known) => known.add(class),
+                None => self.classes.push(class.clone()),
+            }
+        }
+        self.volume = self.volume.into_iter().chain(other.volume).max_by_key(|it| it.used);
     }
 }
 
@@ -162,7 +218,7 @@ macro_rules! sum_fields {
 impl ForwardingMetrics {
     fn add(&mut self, other: &ForwardingMetrics) {
         sum_fields!(self, other: matched, success, unwanted, failed, dropped, retried, queuing, inflight,
-            dropped_expired, dropped_queue_full, dropped_other, late_reply, bytes);
+            dropped_expired, dropped_queue_full, dropped_other, dropped_replaced, late_reply, bytes);
         self.rate += other.rate;
         self.rate_last5m += other.rate_last5m;
         self.rate_max += other.rate_max;
@@ -186,9 +242,20 @@ impl LatencyMetrics {
 
 impl BufferMetrics {
     fn add(&mut self, other: &BufferMetrics) {
+        let drain_s = |of: &Self| of.drain_s.or((of.messages == 0).then_some(0));
+        self.drain_s = drain_s(self).zip(drain_s(other)).map(|(own, other)| own.max(other));
         sum_fields!(self, other: messages, bytes, disk_bytes);
         self.oldest_at_ms = self.oldest_at_ms.into_iter().chain(other.oldest_at_ms).min();
         self.lag_ms = self.lag_ms.into_iter().chain(other.lag_ms).max();
+    }
+}
+
+impl ClassMetrics {
+    fn add(&mut self, other: &ClassMetrics) {
+        sum_fields!(self, other: sent, dropped_expired, dropped_queue_full, dropped_replaced, line_bytes,
+            uncompressed_bytes);
+        self.buffer.add(&other.buffer);
+        self.compression_ratio = compression_ratio(self.uncompressed_bytes, self.line_bytes);
     }
 }
 
@@ -202,6 +269,7 @@ impl ReplicationMetrics {
 impl LineMetrics {
     fn add(&mut self, other: &LineMetrics) {
         sum_fields!(self, other: sent, received, sent_uncompressed, received_uncompressed);
+        self.compression_ratio = compression_ratio(self.sent_uncompressed, self.sent);
     }
 }
 

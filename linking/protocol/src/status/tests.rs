@@ -128,6 +128,8 @@ fn metrics(routes: u64, matched: u64, rate: f64) -> LinkMetrics {
         },
         inbound: InboundMetrics { received: 1, ..InboundMetrics::default() },
         line: Default::default(),
+        classes: Vec::new(),
+        volume: None,
         buffer: BufferMetrics {
             messages: 1,
             oldest_at_ms: Some(matched),

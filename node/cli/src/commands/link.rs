@@ -3,6 +3,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod both;
+pub(crate) mod budget;
 pub(crate) mod plan;
 pub(crate) mod run;
 pub(crate) mod settings;
@@ -160,6 +161,8 @@ pub(crate) struct Settings {
     /// Settings as a JSON file; flags win over it. `-` reads standard input
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    #[command(flatten)]
+    pub budget: budget::BudgetArgs,
 }
 
 /// One condition for those who speak for the remote.

@@ -122,6 +122,8 @@ settings! {
         /// Pause between full route syncs with remotes that need them, and between comparisons of
         /// retained messages (`retained = sync`); 0s = off.
         "resync_interval" => resync_interval: Duration = Duration::from_secs(600),
+        /// A hub raises an alarm for a site that has not been connected for this long; 0s = never.
+        "site_absent_after" => site_absent_after: Duration = Duration::from_secs(600),
         /// Silence after which a remote's actor counts as gone.
         "actor_ttl" => actor_ttl: Duration = Duration::from_secs(30)
             => Duration::from_millis(100)..=Duration::from_secs(86_400),

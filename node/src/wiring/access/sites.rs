@@ -71,7 +71,7 @@ fn granted(site: &Site) -> Option<Authenticated> {
         principal: format!("site:user:{username}").into(),
         is_superuser: false,
         username: Some(username.into()),
-        grant: site.terms.grant()?.into(),
+        grant: site.terms.grant(&site.name)?.into(),
     })
 }
 

@@ -1,7 +1,7 @@
 //! What publishers and retained messages have to do with `send`, prefixes, transit and retained sync.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -25,7 +25,8 @@ pub(crate) struct LinkPolicy {
     pub(crate) crossings: ArcSwap<Crossings>,
     /// Spares clusters with only plain links a look at `crossings`.
     has_crossings: AtomicBool,
-    has_stamps: AtomicBool,
+    /// The feature level of the cluster.
+    level: AtomicU32,
     signature: Arc<str>,
     node: NodeId,
     members: AtomicUsize,
@@ -48,7 +49,7 @@ impl LinkPolicy {
         let policy = Self {
             crossings: ArcSwap::default(),
             has_crossings: false.into(),
-            has_stamps: false.into(),
+            level: 0.into(),
             signature: signature(raft),
             node: raft.id(),
             members: 0.into(),
@@ -66,8 +67,12 @@ impl LinkPolicy {
     }
 
     pub(crate) fn follow_level(&self, state: &State) {
-        self.has_stamps.store(state.cluster().features() >= CROSSING_LEVEL, Ordering::Release);
+        self.level.store(state.cluster().features(), Ordering::Release);
         self.members.store(state.cluster().members().len(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn level(&self) -> u32 {
+        self.level.load(Ordering::Acquire)
     }
 
     /// What a link of another cluster is told: the ID of this node, and the size of its cluster.
@@ -97,7 +102,7 @@ impl LinkPolicy {
 
     pub(crate) fn stamped(&self, command: Command, of: &Message) -> Command {
         let (topic, message, expiry_at_ms) = match command {
-            _ if !self.has_stamps.load(Ordering::Acquire) => return command,
+            _ if self.level() < CROSSING_LEVEL => return command,
             Command::Retained(RetainedCommand::Set { topic, message, expiry_at_ms }) => {
                 (topic, Some(message), expiry_at_ms)
             }

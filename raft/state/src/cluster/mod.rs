@@ -6,6 +6,7 @@ pub(crate) mod home;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,12 @@ impl Cluster {
     #[must_use]
     pub fn setting(&self, key: &str) -> Option<&Setting> {
         self.settings.get(key)
+    }
+
+    /// The settings whose keys begin with `prefix`.
+    pub fn settings_below(&self, prefix: &str) -> impl Iterator<Item = (&Arc<str>, &Setting)> {
+        let from = self.settings.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        from.take_while(move |(key, _)| key.starts_with(prefix))
     }
 
     /// A member whose release does not know this feature level.

@@ -44,6 +44,12 @@ impl Stamp {
         self.link == crc32fast::hash(link.unwrap_or_default().as_bytes())
     }
 
+    /// Whether it is of another payload than this one, and not older than `at_ms`.
+    #[must_use]
+    pub fn replaces(&self, at_ms: Millis, payload: &[u8]) -> bool {
+        self.at_ms >= at_ms && self.payload != crc32fast::hash(payload)
+    }
+
     /// One client's writes arrive in order, whatever its clock does. The payload breaks a tie the same
     /// way in every cluster.
     pub(super) fn supersedes(&self, old: &Self) -> bool {

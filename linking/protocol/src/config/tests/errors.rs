@@ -26,7 +26,7 @@ fn unknown_fields_name_themselves_and_what_else_could_have_been_given() {
     assert_eq!(shown["unknown"], "bar,foo");
     let unmatched = shown["unmatched"].as_str().unwrap();
     assert!(
-        unmatched.starts_with("buffer,clientid,compression,inbound,local_prefix,"),
+        unmatched.starts_with("buffer,cap,classes,clientid,compression,inbound,local_prefix,"),
         "{unmatched}"
     );
     assert!(!unmatched.contains("enable") && !unmatched.contains("topics"), "{unmatched}");

@@ -6,6 +6,7 @@ use spanmq_link_protocol::config::edit;
 
 use super::apply::run_apply;
 use super::both::run_both;
+use super::budget::print_traffic;
 use super::settings::{from_file, from_flags, settings};
 use super::show::{explained, list, shown, status, warned};
 use super::sites::{run_accept, run_invite, run_revoke, run_sites};
@@ -126,6 +127,11 @@ fn run_show(args: &ShowArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
         let client = Client::new(remote)?;
         let link = look(&client)?;
         let printed = shown(&link, remote);
+        if remote.output == Format::Table
+            && let Ok(report) = client.get(&format!("{}/metrics", one(&args.name)))
+        {
+            print_traffic(&report["metrics"]);
+        }
         if remote.output == Format::Table && link["retained"] != "sync" {
             tell_stored(&client, &args.name);
         }

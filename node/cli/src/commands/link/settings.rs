@@ -21,7 +21,7 @@ pub(crate) fn from_file(given: &Settings) -> Result<Map<String, Value>, Failure>
 }
 
 pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure> {
-    let mut link = Map::new();
+    let mut link = given.budget.settings();
     let mut set = |field: &str, value: Value| link.insert(field.to_owned(), value);
     for (field, value) in [
         ("server", &given.server),

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use spanmq_api_model::LinkSummary;
 
+use super::budget;
 use crate::Exit;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::advice::for_link;
@@ -108,6 +109,10 @@ fn optional_lines(link: &Value) -> String {
         };
         lines += &format!("  {:<9} {text}\n", field.replace('_', " "));
     }
+    if link["mqtt"]["on_demand"] == true {
+        lines += "  sends     only what has subscribers at the hub\n";
+    }
+    lines += &budget::setting_lines(link);
     if let Some(sync) = link.get("retained_sync") {
         let [state, received, repaired] =
             ["state", "received", "repaired"].map(|field| cell(&sync[field]));
@@ -129,6 +134,9 @@ pub(crate) fn explained(answer: &Value, format: Format) -> Exit {
     for link in items(&answer["links"]) {
         let word = if link["forwarded"] == true { "forwarded" } else { "not forwarded" };
         lines += &format!("  {}: {word}: {}\n", cell(&link["name"]), cell(&link["because"]));
+        if let Some(class) = link.get("class") {
+            lines += &format!("    class:  {}\n", budget::described(class));
+        }
         if let Some(status) = link["status"].as_str() {
             lines += &format!("    status: {}\n", printable(status));
         }

@@ -47,6 +47,9 @@ pub(crate) struct InviteArgs {
     /// The site keeps copies of the retained messages that it may receive
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     sync_retained: Option<bool>,
+    /// The site sends only what has subscribers at the hub, and retained messages
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    on_demand: Option<bool>,
     /// HOST:PORT that the site dials, several separated by commas [default: those of the members]
     #[arg(long, value_name = "ADDR")]
     server: Option<String>,
@@ -83,7 +86,7 @@ pub(crate) struct AcceptArgs {
     dry_run: bool,
 }
 
-/// Lists the sites of this hub: which are connected, since when, and what waits for them.
+/// Lists the sites of this hub: which are connected, since when, and what waits on either side.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -121,6 +124,10 @@ pub(crate) fn run_invite(args: &InviteArgs, remote: &RemoteArgs) -> Result<Exit,
         "valid_s": args.valid_for.as_secs(),
         "replace": args.replace,
     });
+    // A hub of an older release refuses the field.
+    if let Some(on_demand) = args.on_demand {
+        body["on_demand"] = json!(on_demand);
+    }
     if [&args.topics, &args.to_site, &args.from_site].iter().any(|filters| !filters.is_empty()) {
         body["to_site"] = json!([&args.topics[..], &args.to_site].concat());
         body["from_site"] = json!([&args.topics[..], &args.from_site].concat());
@@ -186,6 +193,7 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
         ("security", &security(terms)),
         ("receives", &terms.to_site.join(" ")),
         ("sends", &terms.from_site.join(" ")),
+        ("on demand", &if terms.on_demand { "yes".to_owned() } else { String::new() }),
         ("hub prefix", &terms.prefix),
     ];
     let given = fields.into_iter().filter(|(_, value)| !value.is_empty());
@@ -194,9 +202,13 @@ fn describe(Invitation { hub, site, terms, .. }: &Invitation, format: Format) ->
 
 pub(crate) fn run_sites(args: &SitesArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let query = [("status", args.status.as_deref())];
-    let header = ["NAME", "STATUS", "SINCE", "QUEUED", "ADDRESS", "ACCEPT BEFORE"];
+    let header =
+        ["NAME", "STATUS", "SINCE", "QUEUED", "ADDRESS", "ACCEPT BEFORE", "WAITING AT SITE"];
     let row = |site: &Value| {
-        cells(site, &["name", "status", "since", "queued", "ip_address", "expires_at"])
+        let mut row =
+            cells(site, &["name", "status", "since", "queued", "ip_address", "expires_at"]);
+        row.push(cell(&site["backlog"]["messages"]));
+        row
     };
     paging::list(remote, ("/sites", &query), args.paging, &header, row)
 }

@@ -1,0 +1,217 @@
+//! The loss and the order that each option of a class allows. Pure.
+
+use std::collections::{BTreeMap, HashMap};
+
+/// Messages that may be on the line or in front of it, where nothing overtakes them.
+const UNDER_WAY_MAX: usize = 40;
+
+/// The classes of a run, by falling priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Class {
+    Urgent,
+    /// Its `max_age` is shorter than the outage.
+    Aging,
+    Latest,
+    /// The default class.
+    Plain,
+    /// Its messages are retained.
+    LiveFirst,
+    /// Its `buffer_share` is smaller than its backlog.
+    Small,
+}
+
+impl Class {
+    pub(super) fn name(self) -> &'static str {
+        ["urgent", "aging", "latest", "default", "live", "small"][self as usize]
+    }
+
+    pub(super) fn priority(self) -> u8 {
+        8 - self as u8
+    }
+
+    pub(super) fn is_lossless(self) -> bool {
+        matches!(self, Self::Urgent | Self::Plain | Self::LiveFirst)
+    }
+}
+
+/// An acknowledged message. Its position in the list of all is its number.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Published {
+    pub(super) class: Class,
+    pub(super) topic: usize,
+    pub(super) round: usize,
+    /// It was published after the outage.
+    pub(super) is_new: bool,
+    /// Messages of the `live_first` class that waited once all new ones were published.
+    pub(super) waiting: usize,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Receipt {
+    pub(super) number: usize,
+    pub(super) retain: bool,
+}
+
+/// The broken promises. Repeats are allowed, so only first receipts are ordered. `keeps_retain`: the
+/// retain flag reaches the subscriber.
+pub(super) fn all(
+    published: &[Published],
+    receipts: &[Receipt],
+    keeps_retain: bool,
+) -> Vec<String> {
+    if let Some(stray) = receipts.iter().find(|receipt| receipt.number >= published.len()) {
+        return vec![format!("{} was never published", stray.number)];
+    }
+    let mut arrival = HashMap::new();
+    let mut firsts = receipts.to_vec();
+    firsts.retain(|receipt| {
+        let position = arrival.len();
+        *arrival.entry(receipt.number).or_insert(position) == position
+    });
+    let mut broken = loss(published, &arrival);
+    broken.extend(order(published, &firsts));
+    broken.extend(live_first(published, &firsts));
+    broken.extend(retained(published, &firsts, receipts).filter(|_| keeps_retain));
+    broken
+}
+
+fn loss(published: &[Published], arrival: &HashMap<usize, usize>) -> Vec<String> {
+    let judge = |(number, message): (usize, &Published)| {
+        let has_arrived = arrival.contains_key(&number);
+        let mut later = (number + 1..published.len()).filter(|later| {
+            (published[*later].class, published[*later].round) == (message.class, message.round)
+        });
+        let next_of_topic =
+            later.clone().map(|it| &published[it]).find(|it| it.topic == message.topic);
+        let fault = match message.class {
+            Class::Aging if has_arrived => "arrived after its max_age",
+            Class::Aging => return None,
+            Class::Latest if has_arrived && next_of_topic.is_some_and(|next| !next.is_new) => {
+                "arrived though a newer value waited"
+            }
+            Class::Latest if next_of_topic.is_some() => return None,
+            Class::Small if has_arrived && later.any(|later| !arrival.contains_key(&later)) => {
+                "was kept while a newer one was dropped"
+            }
+            Class::Small if !has_arrived && later.next().is_some() => return None,
+            _ if has_arrived => return None,
+            _ => "is lost",
+        };
+        Some(format!("{number} of class {} {fault}", message.class.name()))
+    };
+    published.iter().enumerate().filter_map(judge).collect()
+}
+
+/// Publishing order within a class, and falling priority within a backlog.
+fn order(published: &[Published], firsts: &[Receipt]) -> Vec<String> {
+    let (mut last_number, mut last_class, mut broken) =
+        (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    for &Receipt { number, .. } in firsts {
+        let Published { class, topic, round, is_new, .. } = published[number];
+        let sequence = match class {
+            Class::Latest => (class, topic, false),
+            Class::LiveFirst => (class, round, is_new),
+            _ => (class, 0, false),
+        };
+        if let Some(last) = last_number.insert(sequence, number).filter(|last| *last > number) {
+            broken.push(format!("{number} of class {} arrived after {last}", class.name()));
+        }
+        if !is_new && let Some(lower) = last_class.insert(round, class).filter(|last| *last > class)
+        {
+            broken.push(format!(
+                "{number} of class {} arrived after class {}",
+                class.name(),
+                lower.name()
+            ));
+        }
+    }
+    broken
+}
+
+/// What still waited when the new messages were published comes after them.
+fn live_first(published: &[Published], firsts: &[Receipt]) -> Vec<String> {
+    let arrived: Vec<_> = firsts
+        .iter()
+        .map(|it| (it.number, published[it.number]))
+        .filter(|it| it.1.class == Class::LiveFirst)
+        .collect();
+    let judge = |(position, (number, message)): (usize, &(usize, Published))| {
+        let behind = arrived[position..].iter().filter(|(_, it)| it.round == message.round).count();
+        let new = published
+            .iter()
+            .filter(|it| it.class == message.class && it.round == message.round && it.is_new);
+        (behind + new.count() + UNDER_WAY_MAX < message.waiting)
+            .then(|| format!("{number} is new, and waited for the backlog of its class"))
+    };
+    arrived.iter().enumerate().filter_map(judge).collect()
+}
+
+/// No value is retained after a newer one, and the newest is retained in the end.
+fn retained(
+    published: &[Published],
+    firsts: &[Receipt],
+    receipts: &[Receipt],
+) -> impl Iterator<Item = String> {
+    let all = published.iter().enumerate().filter(|(_, it)| it.class == Class::LiveFirst);
+    let newest: BTreeMap<_, _> = all.map(|(number, it)| (it.topic, number)).collect();
+    newest.into_iter().filter_map(|(topic, newest)| {
+        let numbers = |of: &[Receipt]| -> Vec<_> {
+            let flagged = of.iter().filter(|it| it.retain && published[it.number].topic == topic);
+            flagged.map(|it| it.number).collect()
+        };
+        let is_right = numbers(firsts).is_sorted() && numbers(receipts).last() == Some(&newest);
+        (!is_right).then(|| {
+            format!("topic {topic} has retained {:?}, the newest is {newest}", numbers(receipts))
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Class::*;
+    use super::*;
+
+    /// One topic and one round. The messages from position `new` on follow the outage.
+    fn broken(classes: &[Class], new: usize, received: &[usize]) -> String {
+        let message = |(number, class): (usize, &Class)| {
+            let waiting = if number >= new { classes.len() } else { 0 };
+            Published { class: *class, topic: 0, round: 0, is_new: number >= new, waiting }
+        };
+        let receipt =
+            |number: &usize| Receipt { number: *number, retain: *number + 1 == classes.len() };
+        let published = Vec::from_iter(classes.iter().enumerate().map(message));
+        all(&published, &Vec::from_iter(received.iter().map(receipt)), true).join("; ")
+    }
+
+    #[test]
+    fn each_option_allows_its_own_loss_and_no_other() {
+        let classes = [Small, Small, Small, Latest, Latest, Aging, Plain];
+        assert_eq!(broken(&classes, 7, &[4, 6, 6, 1, 2]), "");
+        for (received, fault) in [
+            (&[4, 1, 2][..], "6 of class default is lost"),
+            (&[6, 2], "4 of class latest is lost"),
+            (&[3, 4, 6, 2], "a newer value waited"),
+            (&[5, 4, 6, 2], "max_age"),
+            (&[4, 6, 0, 2], "a newer one was dropped"),
+            (&[6, 4, 2], "after class default"),
+            (&[4, 6, 2, 1], "arrived after 2"),
+        ] {
+            let found = broken(&classes, 7, received);
+            assert!(found.contains(fault), "{received:?}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_new_message_must_pass_the_backlog_and_stay_the_retained_one() {
+        let (classes, backlog) = ([LiveFirst; 100], Vec::from_iter(0..99));
+        assert_eq!(broken(&classes, 99, &[&[99], &backlog[..]].concat()), "");
+        assert!(
+            broken(&classes, 99, &[&backlog[..], &[99]].concat())
+                .contains("waited for the backlog")
+        );
+        let message =
+            |is_new| Published { class: LiveFirst, topic: 0, round: 0, is_new, waiting: 0 };
+        let overwritten = [1, 0].map(|number| Receipt { number, retain: true });
+        assert_eq!(all(&[message(false), message(true)], &overwritten, true).len(), 1);
+    }
+}

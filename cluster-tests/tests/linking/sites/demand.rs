@@ -1,0 +1,119 @@
+//! Sites that send on demand, and what a hub knows of its sites.
+
+use cluster_tests::harness::links::{Setup, create_link, metrics_become};
+use cluster_tests::harness::{Fault, FaultProxy};
+
+use super::*;
+
+/// A hub, and a site that reaches its first node over a line that can be cut.
+fn linked(
+    hub_nodes: usize,
+    site_nodes: usize,
+    terms: &str,
+) -> Result<(Cluster, Cluster, FaultProxy)> {
+    let hub = Setup::default().config("links.site_absent_after = 2s").start("hub", hub_nodes)?;
+    let site = Setup::default().start("plant", site_nodes)?;
+    let line = FaultProxy::start(([127, 0, 0, 1], hub.nodes[0].mqtt_port()).into())?;
+    let words = format!("link invite a --trust plaintext --server {} {terms}", line.address());
+    let invite = || on_node(&hub.nodes[0], &Vec::from_iter(words.split(' ')), 0);
+    let (token, _) = eventually(PATIENCE, invite)?;
+    eventually(PATIENCE, || accept(&site, token.trim()))?;
+    Ok((hub, site, line))
+}
+
+/// Waits until the site goes by the hub's interest in a topic.
+fn is_sent(site: &Cluster, topic: &str, expected: bool) -> Result<()> {
+    let verdict = if expected { "hub: forwarded" } else { "the hub has no subscriber" };
+    eventually(PATIENCE, || link(site, &format!("explain {topic}"), 0, verdict))?;
+    // `explain` reads the replicated state, which the link follows ten times a second.
+    std::thread::sleep(Duration::from_millis(500));
+    Ok(())
+}
+
+#[test]
+fn a_site_sends_what_any_node_of_the_hub_wants_and_remembers_that_in_an_outage() -> Result<()> {
+    let (hub, mut site, line) = linked(3, 1, "--on-demand --prefix p/a/ --topic data/#")?;
+    // The site's own subscription at the hub is no reason to send.
+    let _device = subscriber(&site, "data/#")?;
+    eventually(PATIENCE, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "p/a/data/#"))?;
+    is_sent(&site, "data/1", false)?;
+    let mut service = Client::simple(hub.nodes[2].mqtt_port(), "")?;
+    service.subscribe("$share/g/p/+/data/1", 1)?;
+    is_sent(&site, "data/1", true)?;
+
+    line.set(Fault::reset());
+    site.nodes[0].kill();
+    site.nodes[0].start()?;
+    ["data/2", "data/1"].iter().try_for_each(|topic| publish(&site, topic))?;
+    Client::simple(site.nodes[0].mqtt_port(), "")?.publish_retained("data/state", b"on", 1)?;
+    metrics_become(&site.nodes[0], "hub", |it| it["forwarding"]["matched"] == 2)?;
+    line.heal();
+    assert_eq!(service.payload()?, b"data/1");
+    eventually(PATIENCE, || {
+        hub.nodes[0].rest().get("/retainer/messages")?.expect_text(200, "p/a/data/state")
+    })?;
+    service.disconnect()?;
+    is_sent(&site, "data/1", false)
+}
+
+#[test]
+fn the_hubs_clients_beside_the_site_and_its_own_links_count_as_demand() -> Result<()> {
+    let (hub, site, _line) = linked(1, 1, "--on-demand --topic data/#")?;
+    let _device = subscriber(&site, "data/1")?;
+    eventually(PATIENCE, || hub.nodes[0].rest().get("/routes")?.expect_text(200, "data/1"))?;
+    is_sent(&site, "data/1", false)?;
+    let _same_filter = subscriber(&hub, "data/1")?;
+    is_sent(&site, "data/1", true)?;
+    is_sent(&site, "data/cloud/1", false)?;
+    let cloud = FaultProxy::unaimed()?;
+    let server = cloud.address().to_string();
+    let body = json!({ "name": "cloud", "protocol": "mqtt", "server": server, "topics": [], "send": ["data/cloud/#"] });
+    create_link(&hub, &body)?;
+    is_sent(&site, "data/cloud/1", true)
+}
+
+#[test]
+fn a_hub_shows_the_backlog_of_all_nodes_of_a_site_and_raises_an_alarm_while_it_is_away()
+-> Result<()> {
+    let (hub, site, line) = linked(2, 3, "--from-site data/#")?;
+    let backlog_is = |count: u64| {
+        eventually(2 * PATIENCE, || {
+            let sites = hub.nodes[1].rest().get("/sites")?.expect(200)?;
+            anyhow::ensure!(sites["data"][0]["backlog"]["messages"] == count, "{sites}");
+            Ok(())
+        })
+    };
+    let has_alarm = |expected: bool| {
+        eventually(PATIENCE, || {
+            let alarms =
+                hub.nodes[1].rest().get("/alarms?activated=true")?.expect(200)?.to_string();
+            anyhow::ensure!(alarms.contains("cluster_link_site_absent:a") == expected, "{alarms}");
+            Ok(())
+        })
+    };
+    backlog_is(0)?;
+    link(&site, "pause hub", 0, "paused")?;
+    line.set(Fault::reset());
+    for node in &site.nodes {
+        Client::simple(node.mqtt_port(), "")?.publish("data/1", b"waits", 1)?;
+    }
+    has_alarm(true)?;
+    line.heal();
+    has_alarm(false)?;
+    backlog_is(3)?;
+    link(&hub, "sites", 0, "WAITING AT SITE")?;
+    link(&site, "resume hub", 0, "")?;
+    backlog_is(0)
+}
+
+#[test]
+fn no_other_client_can_report_for_a_site() -> Result<()> {
+    let (hub, _site, _line) = linked(1, 1, "--from-site data/#")?;
+    // The rules of these tests open `$LINK/#` to this client ID.
+    let mut stranger = Client::simple(hub.nodes[0].mqtt_port(), "clink-stranger")?;
+    stranger.send_publish("$LINK/cluster/site/a", br#"{"messages":777}"#, 0, false, &[])?;
+    stranger.expect_close(PATIENCE)?;
+    let sites = hub.nodes[0].rest().get("/sites")?.expect(200)?;
+    assert_ne!(sites["data"][0]["backlog"]["messages"], 777);
+    Ok(())
+}

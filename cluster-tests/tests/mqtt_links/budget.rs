@@ -1,0 +1,201 @@
+//! Traffic classes and the cap, on both kinds of link. `cluster-tests classes` adds faults.
+
+use std::time::{Duration, Instant};
+
+use cluster_tests::harness::links::{
+    adds_up, change_link, link_body, metrics_become, routes_learnt,
+};
+use cluster_tests::harness::{Fault, Node, on_node};
+
+use crate::brokers::Foreign;
+use crate::*;
+
+/// A site that sends `up/#` to a hub with a subscriber.
+struct Linked {
+    site: Cluster,
+    _hub: Cluster,
+    line: FaultProxy,
+    reader: Client,
+}
+
+/// Runs a case on a cluster link and on an MQTT link at once.
+fn on_both(nodes: usize, settings: Value, case: fn(Linked) -> Result<()>) -> Result<()> {
+    let runs = ["link", "mqtt"].map(|protocol| {
+        let settings = settings.clone();
+        let run = move || Linked::start(protocol, nodes, settings).and_then(case);
+        std::thread::spawn(move || run().map_err(|error| error.context(protocol)))
+    });
+    runs.map(|run| run.join().expect("no panic")).into_iter().collect()
+}
+
+impl Linked {
+    fn start(protocol: &str, nodes: usize, mut settings: Value) -> Result<Self> {
+        let (site, hub) = (Setup::default().start("site", nodes)?, single(HUB)?);
+        // With the large buffers of loopback, as of a TLS proxy or a modem.
+        let line = proxy(port(&hub))?;
+        let reader = listener(port(&hub), "up/#")?;
+        if protocol == "link" {
+            let plain = json!({ "protocol": "link", "send": [], "clientid": "clink-site-" });
+            spanmq_link_protocol::config::merge(&mut settings, &plain);
+            create_link(&hub, &link_body(HUB, &site, &["up/#"]))?;
+        }
+        eventually(SETTLE, || create_link(&site, &body(line.address().port(), settings.clone())))?;
+        running(&site, HUB)?;
+        if protocol == "link" {
+            site.nodes.iter().try_for_each(|node| routes_learnt(node, HUB, 1))?;
+        }
+        Ok(Self { site, _hub: hub, line, reader })
+    }
+
+    fn metrics(&self, wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+        metrics_become(&self.site.nodes[0], HUB, wanted)
+    }
+
+    fn cut(&self) -> Result<()> {
+        self.line.set(Fault::reset());
+        is_down(&self.site, HUB).map(drop)
+    }
+
+    fn has_alarm(&self, name: &str, expected: bool) -> Result<()> {
+        eventually(SETTLE, || {
+            let alarms = self.site.nodes[0].rest().get("/alarms?activated=true")?.expect(200)?;
+            ensure!(alarms.to_string().contains(name) == expected, "{alarms}");
+            Ok(())
+        })
+    }
+}
+
+/// Publishes messages of 1,000 bytes that do not compress.
+fn noise(node: &Node, topic: &str, count: usize) -> Result<()> {
+    let mut publisher = client(node.mqtt_port())?;
+    (0..count).try_for_each(|_| {
+        let payload: Vec<u8> = (0..1_000).map(|_| rand::random()).collect();
+        publisher.publish(topic, &payload, 1).map(drop)
+    })
+}
+
+fn alarms() -> Value {
+    json!([{ "name": "alarms", "topics": ["up/alarm"], "priority": 9, "exempt": true }])
+}
+
+#[test]
+fn an_alarm_passes_a_backlog_even_behind_a_proxy_with_large_buffers() -> Result<()> {
+    on_both(1, json!({ "classes": alarms() }), |mut linked| {
+        linked.cut()?;
+        noise(&linked.site.nodes[0], "up/bulk", 900)?;
+        linked.line.set(Fault::bandwidth(20_000));
+        (0..40).try_for_each(|_| linked.reader.payload().map(drop))?;
+        publish(port(&linked.site), "up/alarm", "fire")?;
+        let sent = linked.metrics(|_| true)?["classes"][1]["sent"].as_u64().unwrap_or(0);
+        let mut before = 40;
+        while linked.reader.payload()? != b"fire" {
+            before += 1;
+        }
+        ensure!(before <= sent + 40, "{before} came before the alarm, {sent} had left at its time");
+        let metrics =
+            linked.metrics(|it| it["classes"][1]["buffer"]["drain_s"].as_u64() > Some(5))?;
+        let bytes = |class: usize| metrics["classes"][class]["line_bytes"].as_u64().unwrap_or(0);
+        ensure!((1..500).contains(&bytes(0)) && bytes(1) > 40_000, "{metrics:#}");
+        let (shown, _) = on_node(&linked.site.nodes[0], &["link", "show", HUB], 0)?;
+        ensure!(
+            shown.contains("alarms,topic=up/alarm,priority=9,exempt")
+                && shown.contains("DRAINS IN"),
+            "{shown}"
+        );
+        eventually(SETTLE, || {
+            let history = linked.site.nodes[0].rest().get("/metrics/history?link=hub")?;
+            history.expect_text(200, "class/default/line_bytes_per_s")
+        })
+    })
+}
+
+#[test]
+fn only_the_latest_values_cross_after_an_outage_and_a_kill() -> Result<()> {
+    let classes = json!([{ "name": "state", "topics": ["up/#"], "latest": true }]);
+    on_both(1, json!({ "classes": classes }), |mut linked| {
+        linked.cut()?;
+        let mut publisher = client(port(&linked.site))?;
+        for number in 0..300 {
+            publisher.publish(&format!("up/{}", number % 3), number.to_string().as_bytes(), 1)?;
+        }
+        linked.metrics(|it| it["forwarding"]["dropped_replaced"] == 297 && adds_up(it))?;
+        linked.site.nodes[0].kill();
+        linked.site.nodes[0].start()?;
+        linked.line.heal();
+        let mut values = [(); 3].map(|()| linked.reader.payload().unwrap_or_default());
+        values.sort();
+        ensure!(values == [b"297", b"298", b"299"], "{values:?}");
+        linked
+            .metrics(|it| it["buffer"]["messages"] == 0 && it["forwarding"]["success"] == 3)
+            .map(drop)
+    })
+}
+
+#[test]
+fn a_used_up_volume_holds_all_but_exempt_classes_also_after_a_restart() -> Result<()> {
+    let settings = json!({ "classes": alarms(), "cap": { "volume": "100KB/month" } });
+    on_both(3, settings, |mut linked| {
+        linked.site.nodes.iter().try_for_each(|node| noise(node, "up/bulk", 100))?;
+        warns(&linked.site, "volume_used_up")?;
+        linked.has_alarm("cluster_link_volume:hub", true)?;
+        linked.site.nodes.iter_mut().for_each(Node::kill);
+        linked.site.nodes.iter_mut().try_for_each(Node::spawn)?;
+        linked.site.nodes.iter_mut().try_for_each(Node::wait_ready)?;
+        running(&linked.site, HUB)?;
+        eventually(SETTLE, || publish(linked.site.nodes[2].mqtt_port(), "up/alarm", "fire"))?;
+        let mut crossed = std::collections::HashSet::new();
+        while !crossed.contains(&b"fire"[..]) {
+            crossed.insert(linked.reader.payload()?);
+        }
+        // Logins and routes take their part, and each node may add a last message.
+        ensure!((60..=106).contains(&crossed.len()), "{} have crossed", crossed.len());
+        linked.metrics(|it| it["volume"]["used"].as_u64() >= Some(102_400))?;
+        linked.reader.expect_silence()?;
+        change_link(&linked.site, HUB, &json!({ "cap": { "volume": "10MB/month" } }))?;
+        while crossed.len() < 301 {
+            crossed.insert(linked.reader.payload()?);
+        }
+        linked.has_alarm("cluster_link_volume:hub", false)
+    })
+}
+
+/// A slow machine only makes it take longer, so the time is a safe lower bound.
+#[test]
+fn all_nodes_together_keep_to_the_rate() -> Result<()> {
+    on_both(3, json!({ "cap": { "rate": "50KB/s" } }), |mut linked| {
+        let start = Instant::now();
+        for (node, count) in linked.site.nodes.iter().zip([40, 240, 20]) {
+            noise(node, "up/bulk", count)?;
+        }
+        (0..300).try_for_each(|_| linked.reader.payload().map(drop))?;
+        ensure!(start.elapsed() > Duration::from_secs(5), "{:?}", start.elapsed());
+        Ok(())
+    })
+}
+
+#[test]
+fn mosquitto_keeps_the_new_retained_value_that_overtook_an_old_one() -> Result<()> {
+    let Some(broker) = Foreign::mosquitto("", &[])? else { return Ok(()) };
+    let line = proxy(broker.port)?;
+    let class = |name: &str, topic: &str, priority: u8| json!({ "name": name, "topics": [topic], "priority": priority });
+    let mut site = site(line.address().port(), json!({ "classes": [class("low", "up/#", 1)] }))?;
+    let mut reader = listener(broker.port, "up/#")?;
+    line.set(Fault::reset());
+    is_down(&site, HUB)?;
+    let retain = |site: &Cluster, values: [(&str, &str); 2]| {
+        let mut publisher = client(port(site))?;
+        values.iter().try_for_each(|(topic, it)| {
+            publisher.publish_retained(topic, it.as_bytes(), 1).map(drop)
+        })
+    };
+    retain(&site, [("up/t", "old"), ("up/gone", "old")])?;
+    change_link(&site, HUB, &json!({ "classes": [class("high", "up/#", 9)] }))?;
+    retain(&site, [("up/t", "new"), ("up/gone", "")])?;
+    site.nodes[0].kill();
+    site.nodes[0].start()?;
+    line.heal();
+    hears(&mut reader, &["up/t=new", "up/gone=", "up/t=old", "up/gone=old"])?;
+    let mut late = listener(broker.port, "up/#")?;
+    hears(&mut late, &["up/t=new"])?;
+    late.expect_silence()
+}

@@ -1,0 +1,148 @@
+//! How much of a day's or month's volume is used, by the counts that the nodes have stored.
+
+use serde::{Deserialize, Serialize};
+use time::{Date, Duration, OffsetDateTime};
+
+use crate::config::Period;
+
+/// The start of 2025. A clock before it is not set yet, as on a device without a battery.
+const CLOCK_SET_S: u64 = 1_735_689_600;
+/// A node stores its count after this part of the volume, which is what a crash can forget.
+const STEPS: u64 = 1_000;
+
+/// What one node has used, as it is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeRecord {
+    /// The start of the period, in Unix seconds.
+    pub since_s: u64,
+    pub bytes: u64,
+    /// Its counter when `bytes` was taken. Storing a record twice therefore counts nothing twice.
+    pub counter: Counter,
+}
+
+/// Bytes of a link on one node, since a start that `run` names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counter {
+    pub run: u64,
+    pub bytes: u64,
+}
+
+/// The volume as one node sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Volume {
+    pub limit: u64,
+    pub used: u64,
+    /// The end of the period, in Unix seconds.
+    pub resets_at_s: u64,
+    /// Bytes that this node may use until it looks again.
+    pub allowance: u64,
+    /// This node's present count, unless it is stored already.
+    pub unstored: Option<VolumeRecord>,
+    /// The others need that count now.
+    pub is_urgent: bool,
+}
+
+impl Volume {
+    /// Each of the `senders` may use an equal part of what the stored counts leave. So together they
+    /// stay within the limit, also while they cannot store.
+    pub fn of(
+        (limit, period): (u64, Period),
+        now_s: u64,
+        counter: Counter,
+        (own, others): (Option<VolumeRecord>, &[VolumeRecord]),
+        senders: u64,
+    ) -> Self {
+        let all = || others.iter().chain(&own);
+        let last_s = all().map(|record| record.since_s).max().filter(|_| now_s < CLOCK_SET_S);
+        let (since_s, resets_at_s) = bounds(period, last_s.unwrap_or(now_s));
+        let bytes =
+            |record: &VolumeRecord| if record.since_s >= since_s { record.bytes } else { 0 };
+        let stored: u64 = all().map(bytes).sum();
+        let counted =
+            own.filter(|it| it.counter.run == counter.run).map_or(0, |it| it.counter.bytes);
+        let news = counter.bytes.saturating_sub(counted);
+        let part = limit.saturating_sub(stored).div_ceil(senders.max(1));
+        let record = VolumeRecord { since_s, bytes: own.as_ref().map_or(0, bytes) + news, counter };
+        Self {
+            limit,
+            used: stored + news,
+            resets_at_s,
+            allowance: part.saturating_sub(news),
+            unstored: (news > 0).then_some(record),
+            is_urgent: news > limit / STEPS || (part > 0 && news > part / 2),
+        }
+    }
+
+    pub fn is_used_up(&self) -> bool {
+        self.used >= self.limit
+    }
+}
+
+/// The start and the end of the period that contains a time, in Unix seconds.
+fn bounds(period: Period, at_s: u64) -> (u64, u64) {
+    let at = i64::try_from(at_s).ok().and_then(|it| OffsetDateTime::from_unix_timestamp(it).ok());
+    let today = at.unwrap_or(OffsetDateTime::UNIX_EPOCH).date();
+    let begins = |date: &Date| period == Period::Day || period == Period::Month(date.day());
+    let first = |days: &mut dyn Iterator<Item = i64>| {
+        let found = days.filter_map(|days| today.checked_add(Duration::days(days))).find(begins);
+        let seconds = found.unwrap_or(today).midnight().assume_utc().unix_timestamp();
+        u64::try_from(seconds).unwrap_or(0)
+    };
+    (first(&mut (-31..=0).rev()), first(&mut (1..=31)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY_S: u64 = 86_400;
+    /// 2028-03-01, after a leap day.
+    const MARCH_S: u64 = 1_835_481_600;
+
+    fn record(since_s: u64, bytes: u64, run: u64) -> VolumeRecord {
+        VolumeRecord { since_s, bytes, counter: Counter { run, bytes: 100 } }
+    }
+
+    /// Run 1 of one of three nodes has counted 130 bytes, under a limit of 1,000 a day.
+    fn volume(now_s: u64, own: VolumeRecord, others: &[VolumeRecord]) -> Volume {
+        Volume::of(
+            (1_000, Period::Day),
+            now_s,
+            Counter { run: 1, bytes: 130 },
+            (Some(own), others),
+            3,
+        )
+    }
+
+    #[test]
+    fn periods_follow_the_calendar() {
+        assert_eq!(bounds(Period::Day, MARCH_S - 1), (MARCH_S - DAY_S, MARCH_S));
+        assert_eq!(bounds(Period::Month(1), MARCH_S - 1), (MARCH_S - 29 * DAY_S, MARCH_S));
+        assert_eq!(bounds(Period::Month(1), MARCH_S), (MARCH_S, MARCH_S + 31 * DAY_S));
+        assert_eq!(bounds(Period::Month(28), MARCH_S), (MARCH_S - 2 * DAY_S, MARCH_S + 27 * DAY_S));
+    }
+
+    #[test]
+    fn a_node_may_use_its_part_of_what_is_left() {
+        let seen = volume(MARCH_S, record(MARCH_S, 100, 1), &[record(MARCH_S, 600, 7)]);
+        assert_eq!((seen.used, seen.allowance), (730, 100 - 30));
+        let stored = seen.unstored.unwrap();
+        let again = volume(MARCH_S, stored, &[record(MARCH_S, 600, 7)]);
+        assert_eq!((again.used, again.allowance, again.unstored), (730, 90, None));
+    }
+
+    #[test]
+    fn a_restart_keeps_the_count_and_a_new_period_ends_it() {
+        assert_eq!(volume(MARCH_S, record(MARCH_S, 500, 9), &[]).used, 630);
+        assert_eq!(volume(MARCH_S + DAY_S, record(MARCH_S, 500, 1), &[]).used, 30);
+    }
+
+    #[test]
+    fn a_clock_that_is_not_set_or_was_ahead_gives_no_new_volume() {
+        for (now_s, since_s) in [(60, MARCH_S), (MARCH_S, MARCH_S + 900 * DAY_S)] {
+            let seen = volume(now_s, record(since_s, 990, 1), &[]);
+            assert!(seen.is_used_up() && seen.allowance == 0);
+            assert_eq!(seen.unstored.map(|record| record.since_s), Some(MARCH_S));
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! What a site and its hub tell each other besides messages (decision 35).
+//!
+//! A site publishes a [`SiteReport`] when it connects and when its backlog changes. If it sends on
+//! demand, the hub answers with the filters that it wants, and again whenever those change.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use spanmq_topic::{FilterTable, TopicFilter, intersect, union};
+
+use crate::config::LinkConfig;
+use crate::topics::{site_demand, site_of};
+
+/// User property in the CONNACK for a site: the hub reads reports.
+pub const HUB_OFFER: (&str, &str) = ("spanmq-hub", "1");
+/// A hub that wants more of one site asks for all that the site may send.
+const DEMAND_FILTERS_MAX: usize = 1_000;
+const DEMAND_BYTES_MAX: usize = 32 << 10;
+/// The shortest time between two reports, since each costs bytes on the line.
+const REPORT_PAUSE: Duration = Duration::from_secs(10);
+
+/// What waits at a site, on all its nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteBacklog {
+    pub messages: u64,
+    pub bytes: u64,
+    /// The age of the oldest message.
+    pub lag_ms: u64,
+}
+
+impl SiteBacklog {
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            messages: self.messages + other.messages,
+            bytes: self.bytes + other.bytes,
+            lag_ms: self.lag_ms.max(other.lag_ms),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SiteReport {
+    #[serde(flatten)]
+    pub backlog: SiteBacklog,
+    pub on_demand: bool,
+}
+
+/// When a site reports on one connection.
+#[derive(Debug, Default)]
+pub struct Reporting {
+    last: Option<(Instant, SiteBacklog)>,
+}
+
+impl Reporting {
+    /// Whether to report this backlog now. An empty one is reported once, and one that changes by less
+    /// than a tenth only every five minutes.
+    pub fn is_due(&mut self, now: Instant, backlog: SiteBacklog) -> bool {
+        let is_due = self.last.is_none_or(|(at, last)| match backlog.messages {
+            0 => last.messages > 0,
+            count if count.abs_diff(last.messages) > last.messages / 10 => now >= at + REPORT_PAUSE,
+            _ => now >= at + REPORT_PAUSE * 30,
+        });
+        if is_due {
+            self.last = Some((now, backlog));
+        }
+        is_due
+    }
+}
+
+/// The subscription of a site that sends on demand.
+pub fn demand_filter(link: &LinkConfig) -> Option<TopicFilter> {
+    let site = site_of(&link.clientid).filter(|_| link.sends_on_demand())?;
+    TopicFilter::new(site_demand(site)).ok()
+}
+
+/// What a hub has asked a site for, in the hub's spelling. It travels and is stored as a JSON array.
+#[derive(Debug)]
+pub struct SiteDemand(FilterTable<()>);
+
+impl SiteDemand {
+    /// The replicated setting in which a site keeps it.
+    pub fn key(link: &LinkConfig) -> String {
+        format!("links.demand/{}/{}", link.name, link.clientid)
+    }
+
+    pub fn parse(json: &str) -> Option<Self> {
+        let texts: Vec<String> = serde_json::from_str(json).ok()?;
+        let filters = texts.into_iter().map(|text| Some((TopicFilter::new(text).ok()?, ())));
+        filters.collect::<Option<_>>().filter(|_| json.len() <= 8 * DEMAND_BYTES_MAX).map(Self)
+    }
+
+    /// `topic` has the hub's spelling. The hub stores what is retained, so it always wants that.
+    pub fn wants(&self, topic: &str, is_retained: bool) -> bool {
+        is_retained || self.0.matches_any(topic)
+    }
+}
+
+/// The filters that anybody at a hub wants, in order, so that those of one site are found without a
+/// pass over all.
+#[derive(Debug, Default)]
+pub struct HubDemand {
+    /// With the site that wants the filter, if nobody else does.
+    filters: BTreeMap<String, Option<String>>,
+}
+
+impl HubDemand {
+    /// `site`: the subscriber, if that is a site.
+    pub fn add(&mut self, filter: &str, site: Option<&str>) {
+        match self.filters.get_mut(filter) {
+            Some(only) => drop(only.take_if(|only| Some(only.as_str()) != site)),
+            None => drop(self.filters.insert(filter.to_owned(), site.map(str::to_owned))),
+        }
+    }
+
+    pub fn contains(&self, filter: &str) -> bool {
+        self.filters.contains_key(filter)
+    }
+
+    /// The part of `sent` that is wanted of a site. Its own subscriptions do not count: they would only
+    /// bring its messages back.
+    pub fn of_site(&self, site: &str, sent: &[String]) -> Vec<String> {
+        let mut wanted = Vec::new();
+        for sent in sent {
+            let others = self.candidates(sent).filter(|(_, only)| only.as_deref() != Some(site));
+            let common = others.filter_map(|(filter, _)| intersect(filter, sent));
+            let common: Vec<_> = common.filter_map(|it| TopicFilter::new(it).ok()).collect();
+            wanted.extend(union(&common).effective.iter().map(|it| it.as_str().to_owned()));
+        }
+        let bytes: usize = wanted.iter().map(String::len).sum();
+        if wanted.len() > DEMAND_FILTERS_MAX || bytes > DEMAND_BYTES_MAX {
+            return sent.to_vec();
+        }
+        wanted.sort_unstable();
+        wanted
+    }
+
+    /// The filters that begin with the plain levels of `sent`, or have a wildcard within them.
+    fn candidates(&self, sent: &str) -> impl Iterator<Item = (&String, &Option<String>)> {
+        let plain = sent.split(['+', '#']).next().unwrap_or_default();
+        let levels = [0].into_iter().chain(plain.match_indices('/').map(|(at, _)| at + 1));
+        let wildcards = levels
+            .filter(|at| *at < plain.len())
+            .flat_map(|at| ["+", "#"].map(|wildcard| format!("{}{wildcard}", &plain[..at])));
+        let plain = plain.strip_suffix('/').unwrap_or(plain);
+        let starts: Vec<_> = wildcards.chain([plain.to_owned()]).collect();
+        starts.into_iter().flat_map(|start| {
+            let from = self.filters.range::<str, _>((Bound::Included(&*start), Bound::Unbounded));
+            from.take_while(move |(filter, _)| filter.starts_with(&start))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use spanmq_topic::matches;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_site_sends_exactly_the_topics_that_the_hub_wants(
+            filters in prop::collection::vec("[ab+](/[ab+]){0,3}(/#)?|#", 0..6),
+            sent in "[ab+](/[ab+]){0,2}(/#)?|#",
+            topics in prop::collection::vec("[ab](/[ab]){0,3}", 20),
+        ) {
+            let mut demand = HubDemand::default();
+            filters.iter().for_each(|filter| demand.add(filter, None));
+            let wanted = demand.of_site("s", std::slice::from_ref(&sent));
+            for topic in topics {
+                let any = |all: &[String]| all.iter().any(|filter| matches(&topic, filter));
+                prop_assert_eq!(any(&wanted), any(&filters) && matches(&topic, &sent), "{}", topic);
+            }
+        }
+    }
+
+    #[test]
+    fn a_sites_own_subscription_counts_only_if_somebody_else_has_it_too() {
+        let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
+        demand.add("p/1", Some("a"));
+        assert_eq!((demand.of_site("a", &sent).len(), demand.of_site("b", &sent).len()), (0, 1));
+        demand.add("p/1", Some("b"));
+        assert_eq!(demand.of_site("a", &sent), ["p/1"]);
+    }
+
+    #[test]
+    fn too_many_filters_give_way_to_all_that_the_site_may_send() {
+        let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
+        (0..=DEMAND_FILTERS_MAX).for_each(|number| demand.add(&format!("p/{number}"), None));
+        assert_eq!(demand.of_site("a", &sent), sent);
+    }
+
+    #[test]
+    fn an_idle_site_reports_once_and_a_busy_one_every_ten_seconds() {
+        let reports = |messages: fn(u64) -> u64| {
+            let (start, mut reporting) = (Instant::now(), Reporting::default());
+            let is_due = |second: &u64| {
+                let backlog = SiteBacklog { messages: messages(*second), ..Default::default() };
+                reporting.is_due(start + Duration::from_secs(*second), backlog)
+            };
+            (0..60).filter(is_due).count()
+        };
+        assert_eq!([reports(|_| 0), reports(|_| 500), reports(|second| second * 100)], [1, 1, 6]);
+    }
+}

@@ -1,0 +1,167 @@
+//! Keeps the queue in front of a line short, so that an urgent message waits less than a second there.
+//!
+//! TCP's acknowledgements do not show the buffers of a proxy, a modem or the remote itself. So a ping
+//! follows each portion, and its answer shows that the remote has read that far. A connection may have
+//! as many unread bytes as the remote has read in the last one and a half round trips, and a few more.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// Allowed on top of what was read lately, so that the rate can grow.
+const FLOOR_BYTES: u64 = 4 * 1024;
+/// Added to the round trips; it covers the pauses of the sender.
+const SLACK: Duration = Duration::from_millis(250);
+/// How often at most the line is left to run empty, to measure a round trip that seems to have grown.
+const PROBE_PERIOD: Duration = Duration::from_secs(30);
+/// Unanswered pings that are remembered.
+const PINGS_MAX: usize = 1_024;
+
+/// The unread bytes of one connection.
+#[derive(Debug)]
+pub struct ShortQueue {
+    round_trip: Duration,
+    unanswered: VecDeque<Ping>,
+    /// Bytes written up to the last ping.
+    pinged: u64,
+    read: u64,
+    /// Recent answers, each with the bytes that were read before it.
+    answers: VecDeque<(Instant, u64)>,
+    probed_at: Option<Instant>,
+    /// Nothing is written until every ping is answered.
+    is_probing: bool,
+}
+
+#[derive(Debug)]
+struct Ping {
+    at: Instant,
+    written: u64,
+    /// So little was ahead of it that its delay is that of the path.
+    is_on_idle_line: bool,
+}
+
+impl ShortQueue {
+    /// The remote has read the first `written` bytes, and answered them after `round_trip`.
+    pub fn new(written: u64, round_trip: Duration) -> Self {
+        let (unanswered, answers, probed_at, is_probing) = Default::default();
+        let (pinged, read) = (written, written);
+        Self { round_trip, unanswered, pinged, read, answers, probed_at, is_probing }
+    }
+
+    pub fn pinged(&mut self, now: Instant, written: u64) {
+        if self.unanswered.len() == PINGS_MAX {
+            self.unanswered.pop_front();
+        }
+        let ends_probe = self.is_probing && self.unanswered.is_empty();
+        self.is_probing &= !ends_probe;
+        let is_on_idle_line = ends_probe || written - self.read <= FLOOR_BYTES;
+        self.unanswered.push_back(Ping { at: now, written, is_on_idle_line });
+        self.pinged = written;
+    }
+
+    /// PINGRESP.
+    pub fn answered(&mut self, now: Instant) {
+        let Some(ping) = self.unanswered.pop_front() else { return };
+        let took = now.saturating_duration_since(ping.at);
+        // The path may have become longer, but our own queue must not pass for that.
+        self.round_trip = if ping.is_on_idle_line { took } else { took.min(self.round_trip) };
+        if took > self.horizon() * 2 && self.probed_at.is_none_or(|at| at + PROBE_PERIOD < now) {
+            (self.probed_at, self.is_probing) = (Some(now), true);
+        }
+        self.answers.push_back((now, self.read));
+        self.read = ping.written;
+        self.forget_old_answers(now);
+    }
+
+    /// Whether a portion was written since the last ping, or the line has run empty for a probe.
+    pub fn wants_ping(&self, written: u64) -> bool {
+        written - self.pinged >= self.portion() || (self.is_probing && self.unanswered.is_empty())
+    }
+
+    /// Bytes that may be written before asking again. The last message may exceed them.
+    pub fn room(&mut self, now: Instant, written: u64) -> usize {
+        self.forget_old_answers(now);
+        let has_room = !self.is_probing && written - self.read + self.portion() <= self.limit();
+        if has_room { usize::try_from(self.portion()).unwrap_or(usize::MAX) } else { 0 }
+    }
+
+    /// Bytes between two pings.
+    pub fn portion(&self) -> u64 {
+        (self.limit() / 8).max(FLOOR_BYTES / 2)
+    }
+
+    fn limit(&self) -> u64 {
+        FLOOR_BYTES + self.answers.front().map_or(0, |(_, before)| self.read - before)
+    }
+
+    fn horizon(&self) -> Duration {
+        self.round_trip * 3 / 2 + SLACK
+    }
+
+    fn forget_old_answers(&mut self, now: Instant) {
+        let horizon = self.horizon();
+        while self.answers.pop_front_if(|(at, _)| *at + horizon < now).is_some() {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(5);
+
+    /// Sends messages of 1,000 bytes for two minutes. Returns, for the second minute, the share of the
+    /// line that was used and the longest wait in front of it.
+    fn backlog_on(bytes_per_s: u32, round_trip: impl Fn(u32) -> u64) -> (f64, Duration) {
+        let start = Instant::now();
+        let mut queue = ShortQueue::new(0, Duration::from_millis(round_trip(0)));
+        let (mut written, mut free_at, mut answers) = (0, start, VecDeque::new());
+        let (mut crossed, mut longest) = (0, Duration::ZERO);
+        for step in 0..24_000 {
+            let now = start + STEP * step;
+            while answers.pop_front_if(|at| *at <= now).is_some() {
+                queue.answered(now);
+            }
+            loop {
+                if queue.wants_ping(written) {
+                    queue.pinged(now, written);
+                    answers.push_back(free_at + Duration::from_millis(round_trip(step / 200)));
+                }
+                let bytes = queue.room(now, written).next_multiple_of(1_000) as u32;
+                if bytes == 0 {
+                    break;
+                }
+                written += u64::from(bytes);
+                free_at = free_at.max(now) + Duration::from_secs(bytes.into()) / bytes_per_s;
+                if step >= 12_000 {
+                    (crossed, longest) = (crossed + bytes, longest.max(free_at - now));
+                }
+            }
+        }
+        (f64::from(crossed) / f64::from(bytes_per_s * 60), longest)
+    }
+
+    #[test]
+    fn a_backlog_fills_the_line_and_its_queue_stays_short() {
+        for (bytes_per_s, round_trip_ms, longest_ms) in
+            [(20_000, 600, 1_100), (20_000, 20, 800), (1_250_000, 100, 500), (2_500, 1_500, 6_000)]
+        {
+            let (used, longest) = backlog_on(bytes_per_s, |_| round_trip_ms);
+            assert!(used > 0.9, "{bytes_per_s} B/s: {used}");
+            assert!(longest.as_millis() < longest_ms, "{bytes_per_s} B/s: {longest:?}");
+        }
+    }
+
+    #[test]
+    fn a_round_trip_that_grows_is_measured_again() {
+        let (used, _) = backlog_on(20_000, |second| if second < 10 { 50 } else { 2_000 });
+        assert!(used > 0.9, "{used}");
+    }
+
+    /// The queue takes the place of what the path held, until the line is idle once.
+    #[test]
+    fn a_round_trip_that_shrinks_makes_no_message_slower() {
+        let (_, before) = backlog_on(20_000, |_| 600);
+        let (_, after) = backlog_on(20_000, |second| if second < 10 { 600 } else { 50 });
+        assert!(after <= before + Duration::from_millis(550), "{before:?}, {after:?}");
+    }
+}

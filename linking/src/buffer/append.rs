@@ -1,0 +1,179 @@
+//! How messages enter a buffer, and what gives way for them.
+
+use std::time::Instant;
+
+use spanmq_clock::wall_ms;
+use spanmq_link_protocol::config::{BufferMode, Overflow};
+use spanmq_link_protocol::message::Qos;
+use spanmq_queue::{ClassAdmission, Outcome, Queued as _, REJECTED, Tier, admit_to_class};
+
+use super::log::{CopiedBatch, Inserted};
+use super::log_name::LogName;
+use super::record::{Append, Buffered};
+use super::{Dropped, LinkBuffer};
+
+/// The positions of a class, and of a log in it.
+pub(super) type Place = (usize, usize);
+
+/// The admitted messages of one log, and their positions in the batch.
+struct Admitted {
+    place: Place,
+    entries: Vec<Buffered>,
+    positions: Vec<usize>,
+}
+
+impl LinkBuffer {
+    /// Appends in order; one write for each class of the batch. Gives the outcome of each message and
+    /// the connections that have something to fetch, and adds what went to disk to `copies`.
+    pub(crate) fn append(
+        &mut self,
+        batch: Vec<Append>,
+        copies: Option<&mut Vec<CopiedBatch>>,
+    ) -> (Vec<Outcome>, Vec<usize>) {
+        let place = |buffer: &mut Self, append: &Append| {
+            append.class.as_ref().map_or((0, 0), |class| buffer.log_for(&class.name, class.latest))
+        };
+        self.append_to(batch, place, copies)
+    }
+
+    pub(super) fn append_to(
+        &mut self,
+        batch: Vec<Append>,
+        place_of: impl Fn(&mut Self, &Append) -> Place,
+        mut copies: Option<&mut Vec<CopiedBatch>>,
+    ) -> (Vec<Outcome>, Vec<usize>) {
+        let (count, mut admitted) = (batch.len(), Vec::<Admitted>::new());
+        let mut outcomes = Vec::with_capacity(count);
+        for append in batch {
+            let place = place_of(self, &append);
+            let entry = self.admit(place, append);
+            outcomes.push(entry.as_ref().map_or_else(|refusal| *refusal, |_| Outcome::Held));
+            let Ok(entry) = entry else { continue };
+            let at = admitted.iter().position(|it| it.place == place).unwrap_or_else(|| {
+                let (entries, positions) = (Vec::with_capacity(count), Vec::with_capacity(count));
+                admitted.push(Admitted { place, entries, positions });
+                admitted.len() - 1
+            });
+            admitted[at].entries.push(entry);
+            admitted[at].positions.push(outcomes.len() - 1);
+        }
+        let mut wake = Vec::new();
+        for Admitted { place, mut entries, positions } in admitted {
+            let class = &mut self.classes[place.0];
+            if self.config.mode == BufferMode::Disk
+                && let Err(error) = class.logs[place.1].write(&mut entries, copies.as_deref_mut())
+            {
+                let error = &error as &dyn std::error::Error;
+                tracing::error!(error, "a link buffer cannot be written");
+                class.counted.rejected += entries.len() as u64;
+                positions.into_iter().for_each(|at| outcomes[at] = Outcome::Refused(REJECTED));
+                continue;
+            }
+            self.pace.came(Instant::now(), entries.len(), self.config.replay_rate);
+            self.insert(place, entries, &mut wake);
+        }
+        (outcomes, wake)
+    }
+
+    /// The log that takes the new messages of a class.
+    pub(super) fn log_for(&mut self, name: &str, is_latest: bool) -> Place {
+        let class = self.class_named(name);
+        let logs = &mut self.classes[class].logs;
+        if let Some(log) = logs.last_mut().filter(|log| log.is_latest() == is_latest) {
+            log.is_sealed &= !log.is_empty();
+            if !log.is_sealed {
+                return (class, logs.len() - 1);
+            }
+        }
+        let last = logs.last().and_then(|log| log.name.as_ref()).map_or(0, |name| name.number);
+        let name = LogName { class: name.into(), number: wall_ms().max(last + 1), is_latest };
+        (class, self.add_log(class, name))
+    }
+
+    /// Applies the overflow policy to one message.
+    fn admit(&mut self, (class, log): Place, append: Append) -> Result<Buffered, Outcome> {
+        let Append { head, record, .. } = append;
+        let is_acknowledged = head.qos != Qos::AtMostOnce;
+        let tier = self.tier(is_acknowledged);
+        loop {
+            let replaced = self.classes[class].logs[log].replaced_by(head.lane);
+            let freed = replaced.filter(|old| old.tier() == tier).map_or(0, |old| old.size);
+            match self.admission(class, record.len().saturating_sub(freed), tier) {
+                ClassAdmission::Fits => break,
+                ClassAdmission::EvictFrom(other) if self.may_evict(tier) => self.evict(other, tier),
+                _ if self.config.overflow == Overflow::RejectQos1 && is_acknowledged => {
+                    self.classes[class].counted.rejected += 1;
+                    return Err(Outcome::Refused(REJECTED));
+                }
+                _ => {
+                    self.classes[class].counted.dropped_queue_full += 1;
+                    // Counted here; the publisher is acknowledged.
+                    return Err(Outcome::NoSubscribers);
+                }
+            }
+        }
+        Ok(Buffered { head, size: record.len(), bytes: Some(record), record: None })
+    }
+
+    pub(super) fn tier(&self, is_acknowledged: bool) -> Tier {
+        let is_on_disk = self.config.mode == BufferMode::Disk && is_acknowledged;
+        if is_on_disk { Tier::Disk } else { Tier::Memory }
+    }
+
+    /// `reject_qos1` promises that no acknowledged message is dropped, whatever its class.
+    fn may_evict(&self, tier: Tier) -> bool {
+        self.config.overflow != Overflow::RejectQos1 || tier != self.tier(true)
+    }
+
+    pub(super) fn admission(&self, class: usize, bytes: usize, tier: Tier) -> ClassAdmission {
+        let memory = self.config.memory_max_bytes.as_bytes();
+        let limit = match (tier, self.config.mode) {
+            (Tier::Disk, _) => self.config.disk_max_bytes.as_bytes(),
+            // The other half caches what is on disk, so a flood of QoS 0 never pushes out a message
+            // that was acknowledged to its publisher.
+            (Tier::Memory, BufferMode::Disk) => memory / 2,
+            (Tier::Memory, BufferMode::Memory) => memory,
+        } as usize;
+        let overflow = match self.config.overflow {
+            Overflow::DropOldest => spanmq_queue::Overflow::DropOldest,
+            Overflow::DropNewest | Overflow::RejectQos1 => spanmq_queue::Overflow::Refuse,
+        };
+        let usage = self.classes.iter().map(|class| class.usage(tier, limit));
+        admit_to_class(usage, class, bytes, limit, overflow)
+    }
+
+    /// Drops the oldest message that a class has in a tier.
+    fn evict(&mut self, class: usize, tier: Tier) {
+        let class = &mut self.classes[class];
+        for log in &mut class.logs {
+            let Some((sequence, _)) = log.queue.oldest(tier) else { continue };
+            if log.queue.is_sent(sequence) {
+                self.dropped_on_the_way.insert(sequence, Dropped::ForRoom);
+            }
+            class.counted.dropped_queue_full += 1;
+            log.remove(sequence);
+            return log.mark();
+        }
+    }
+
+    fn insert(&mut self, (class, log): Place, entries: Vec<Buffered>, wake: &mut Vec<usize>) {
+        let cache_room = self.cache_room();
+        let class = &mut self.classes[class];
+        let (priority, log) = (class.tag().priority, &mut class.logs[log]);
+        let cache_max = log.cached_bytes() + cache_room;
+        for entry in entries {
+            let size = entry.size;
+            let Inserted { connection, replaced } = log.insert(entry, cache_max);
+            self.drain.added(priority, size.saturating_sub(replaced.map_or(0, |old| old.1)));
+            class.counted.dropped_replaced += u64::from(replaced.is_some());
+            // A message that a connection has is replaced at the end of the queue.
+            if let Some((sequence, _)) = replaced.filter(|_| connection.is_some()) {
+                self.dropped_on_the_way.insert(sequence, Dropped::Replaced);
+            }
+            wake.extend(connection.filter(|connection| !wake.contains(connection)));
+        }
+        if log.is_latest() {
+            log.mark();
+        }
+    }
+}

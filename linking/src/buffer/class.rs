@@ -1,0 +1,125 @@
+//! One traffic class of a buffer, and its logs.
+//!
+//! A class mostly has one log. With `live_first`, the end of an outage seals it: new messages go to a
+//! new log, and the newest log is sent first. Each log so stays a plain queue that is trimmed at its
+//! front, and a restart or the loss of the node repeats nothing that was sent ahead of the backlog.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use spanmq_link_protocol::config::{DEFAULT_CLASS, DurationOrInfinity, TrafficClass};
+use spanmq_link_protocol::forward::ClassTag;
+use spanmq_queue::{ClassUsage, Tier};
+
+use super::log::Log;
+use super::log_name::LogName;
+use super::stats::BufferStats;
+
+/// With so many logs, new messages queue behind the backlog of the last outage.
+const LOGS_MAX: usize = 8;
+/// Messages of one log that expire in one go, so that appends do not wait long for the buffer.
+const EXPIRED_MAX: usize = 100_000;
+
+#[derive(Debug)]
+pub(super) struct Class {
+    pub(super) name: Arc<str>,
+    /// With its position in `classes`. None: the default class, or one that was removed.
+    pub(super) settings: Option<(u8, Arc<TrafficClass>)>,
+    /// Oldest first.
+    pub(super) logs: Vec<Log>,
+    /// The last fetch that it has served.
+    pub(super) turn: u64,
+    pub(super) counted: BufferStats,
+    pub(super) sent: u64,
+}
+
+impl Default for Class {
+    fn default() -> Self {
+        let (name, counted) = (DEFAULT_CLASS.into(), BufferStats::default());
+        Self { name, settings: None, logs: Vec::new(), turn: 0, counted, sent: 0 }
+    }
+}
+
+impl Class {
+    fn setting<T>(&self, read: impl FnOnce(&TrafficClass) -> T) -> Option<T> {
+        self.settings.as_ref().map(|(_, settings)| read(settings))
+    }
+
+    pub(super) fn tag(&self) -> ClassTag {
+        let tag = |(at, it): &(u8, Arc<TrafficClass>)| ClassTag {
+            position: Some(*at),
+            priority: it.priority,
+        };
+        self.settings.as_ref().map(tag).unwrap_or_default()
+    }
+
+    pub(super) fn is_exempt(&self) -> bool {
+        self.setting(|it| it.exempt) == Some(true)
+    }
+
+    pub(super) fn is_live_first(&self) -> bool {
+        self.setting(|it| it.live_first && !it.latest) == Some(true)
+    }
+
+    pub(super) fn max_age(&self, of_buffer: &DurationOrInfinity) -> Option<Duration> {
+        let own = self.settings.as_ref().and_then(|(_, settings)| settings.max_age.as_ref());
+        own.unwrap_or(of_buffer).as_duration()
+    }
+
+    /// Of a tier that may hold `limit`.
+    pub(super) fn usage(&self, tier: Tier, limit: usize) -> ClassUsage {
+        let percent = self.setting(|it| it.buffer_share).filter(|percent| *percent < 100);
+        ClassUsage {
+            priority: self.tag().priority,
+            bytes: self.logs.iter().map(|log| log.queue.usage(tier).bytes).sum(),
+            share: percent.map_or(limit, |percent| limit / 100 * usize::from(percent)),
+        }
+    }
+
+    /// Whether new messages would queue behind ones that have waited.
+    pub(super) fn has_late_messages(&self, now_ms: u64) -> bool {
+        let oldest = self.logs.last().and_then(|log| log.queue.first());
+        oldest.is_some_and(|entry| entry.head.is_late(now_ms))
+    }
+
+    /// With `live_first`, makes what waits a backlog. Returns whether it has.
+    pub(super) fn seal(&mut self) -> bool {
+        let may = self.is_live_first() && self.logs.len() < LOGS_MAX;
+        self.logs.last_mut().filter(|_| may).map(|log| log.is_sealed = true).is_some()
+    }
+
+    pub(super) fn drop_expired(&mut self, of_buffer: &DurationOrInfinity, now_ms: u64) {
+        let max_age = self.max_age(of_buffer);
+        for log in &mut self.logs {
+            for _ in 0..EXPIRED_MAX {
+                let is_over = log.queue.first().is_some_and(|it| it.head.is_over(max_age, now_ms));
+                let first =
+                    log.queue.first_sequence().filter(|it| is_over && !log.queue.is_sent(*it));
+                let Some(sequence) = first else { break };
+                log.remove(sequence);
+                self.counted.dropped_expired += 1;
+            }
+        }
+    }
+
+    /// Deletes the empty logs that take no more messages, and returns their names.
+    pub(super) fn remove_finished_logs(&mut self) -> Vec<LogName> {
+        let current = self.logs.last().filter(|_| self.settings.is_some()).map(|log| log.id);
+        let is_finished = |log: &mut Log| log.is_empty() && Some(log.id) != current;
+        self.logs.extract_if(.., is_finished).filter_map(Log::delete).collect()
+    }
+
+    pub(super) fn stats(&self) -> BufferStats {
+        let mut stats = self.counted;
+        for queue in self.logs.iter().map(|log| &log.queue) {
+            stats.add_gauges(&BufferStats {
+                messages: queue.total().messages as u64,
+                bytes: queue.total().bytes as u64,
+                disk_bytes: queue.usage(Tier::Disk).bytes as u64,
+                oldest_at_ms: queue.first().map(|entry| entry.head.at_ms),
+                ..BufferStats::default()
+            });
+        }
+        stats
+    }
+}

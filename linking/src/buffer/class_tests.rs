@@ -1,0 +1,274 @@
+use serde_json::{Value, json};
+use spanmq_link_protocol::config::{ParseContext, parse_create};
+use spanmq_link_protocol::message::Qos;
+use spanmq_queue::{Outcome, REJECTED, lane_of};
+
+use super::tests::{fetch, texts};
+use super::*;
+
+/// A buffer with one connection. A message is the text `TOPIC=VALUE`.
+struct Rig {
+    buffer: LinkBuffer,
+    dir: tempfile::TempDir,
+    copies: Vec<CopiedBatch>,
+}
+
+/// Each class has the topics below its name.
+fn config(mut classes: Value, mut buffer: Value) -> BufferConfig {
+    for class in classes.as_array_mut().unwrap() {
+        class["topics"] = json!([format!("{}/#", class["name"].as_str().unwrap())]);
+    }
+    buffer["replay_rate"] = "infinity".into();
+    let link =
+        json!({ "name": "b", "server": "b", "topics": [], "classes": classes, "buffer": buffer });
+    parse_create(&link, ParseContext { local_cluster: "a" }).unwrap().buffer
+}
+
+impl Rig {
+    fn new(classes: Value) -> Self {
+        Self::with(config(classes, json!({})))
+    }
+
+    fn with(config: BufferConfig) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let buffer = LinkBuffer::open(&dir.path().join("buffer"), config, 1, false).unwrap();
+        Self { buffer, dir, copies: Vec::new() }
+    }
+
+    fn restart(&mut self) {
+        self.buffer.rest();
+        let (dir, config) = (self.buffer.dir.clone(), self.buffer.config.clone());
+        self.buffer = LinkBuffer::open(&dir, config, 1, false).unwrap();
+    }
+
+    fn add_aged(&mut self, age_ms: u64, messages: &[impl AsRef<str>]) -> Vec<Outcome> {
+        let mut appends = Appends::default();
+        for text in messages.iter().map(AsRef::as_ref) {
+            let topic = text.split('=').next().unwrap();
+            let class = self.buffer.config.classes.of(topic).cloned();
+            let lane = if class.as_ref().is_some_and(|it| it.latest) { lane_of(topic) } else { 0 };
+            let head =
+                Head { lane, qos: Qos::AtLeastOnce, at_ms: wall_ms() - age_ms, ends_ms: None };
+            appends.add(head, class, text.len(), |out| out.extend_from_slice(text.as_bytes()));
+        }
+        self.buffer.append(appends.finish(), Some(&mut self.copies)).0
+    }
+
+    fn add(&mut self, messages: &[impl AsRef<str>]) -> Vec<Outcome> {
+        self.add_aged(0, messages)
+    }
+
+    /// Fetches and settles up to `count` messages.
+    fn send(&mut self, count: usize) -> Vec<String> {
+        let items = fetch(&mut self.buffer, 0, count);
+        self.buffer.settle(&Vec::from_iter(items.iter().map(|item| (item.seq, false))));
+        texts(&items)
+    }
+
+    fn folders(&self) -> usize {
+        spanmq_segment::folders_in(&self.dir.path().join("classes")).unwrap().len()
+    }
+
+    fn bytes_on_disk(&self) -> u64 {
+        let logs = spanmq_segment::folders_in(&self.dir.path().join("classes")).unwrap();
+        let files = logs.into_iter().flat_map(|log| std::fs::read_dir(log).unwrap());
+        files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
+    }
+
+    /// Takes over the copies of a lost buffer.
+    fn adopt(&mut self, lost: Vec<CopiedBatch>) {
+        for CopiedBatch { log, bytes, .. } in lost {
+            assert!(self.buffer.adopt(log.as_deref(), vec![bytes], &mut self.copies).is_some());
+        }
+    }
+}
+
+fn three_priorities() -> Value {
+    json!([{ "name": "high", "priority": 9 }, { "name": "low", "priority": 1 }])
+}
+
+#[test]
+fn higher_priorities_go_first_also_after_a_restart_and_on_another_node() {
+    let (mut rig, mut other) = (Rig::new(three_priorities()), Rig::new(three_priorities()));
+    rig.add(&["low=1", "x=1", "high=1", "low=2", "high=2"]);
+    rig.restart();
+    other.adopt(std::mem::take(&mut rig.copies));
+    for rig in [&mut rig, &mut other] {
+        assert_eq!(rig.send(10), ["high=1", "high=2", "x=1", "low=1", "low=2"]);
+    }
+}
+
+#[test]
+fn classes_of_one_priority_take_turns() {
+    let mut rig = Rig::new(json!([{ "name": "a" }]));
+    rig.add(&["x=1", "x=2", "a=1", "a=2"]);
+    assert_eq!([(); 4].map(|()| rig.send(1)).concat(), ["x=1", "a=1", "x=2", "a=2"]);
+}
+
+#[test]
+fn what_is_given_back_is_overtaken_by_a_higher_priority() {
+    let mut rig = Rig::new(three_priorities());
+    rig.add(&["low=1", "x=1", "low=2", "low=3"]);
+    let held = Vec::from_iter(fetch(&mut rig.buffer, 0, 3).iter().map(|item| item.seq));
+    rig.add(&["high=1"]);
+    rig.buffer.give_back(rig.buffer.generation, &held);
+    assert_eq!(rig.send(10), ["high=1", "x=1", "low=1", "low=2", "low=3"]);
+}
+
+#[test]
+fn a_full_buffer_drops_from_the_lowest_class_unless_it_must_drop_nothing() {
+    // Three messages fit.
+    let full = |overflow: &str| {
+        let buffer = json!({ "disk_max_bytes": "75B", "overflow": overflow });
+        let mut rig = Rig::with(config(three_priorities(), buffer));
+        let last = ["low=1", "low=2", "xxx=1", "high=1", "xxx=2"].map(|it| rig.add(&[it])[0])[4];
+        (last, rig.send(10))
+    };
+    for overflow in ["drop_oldest", "drop_newest"] {
+        assert_eq!(full(overflow).1, ["high=1", "xxx=1", "xxx=2"]);
+    }
+    let (last, kept) = full("reject_qos1");
+    assert_eq!((last, kept.join(" ").as_str()), (Outcome::Refused(REJECTED), "xxx=1 low=1 low=2"));
+}
+
+#[test]
+fn a_class_keeps_to_its_share_and_its_age() {
+    let classes = json!([{ "name": "a", "buffer_share": "5%" }, { "name": "b", "max_age": "1m" }]);
+    let mut rig = Rig::with(config(classes, json!({ "disk_max_bytes": "1000B" })));
+    (1..=5).for_each(|value| drop(rig.add(&[format!("a={value}")])));
+    rig.add_aged(61_000, &["b=old", "x=old"]);
+    rig.buffer.rest();
+    let metrics = rig.buffer.class_metrics();
+    let dropped = metrics.iter().map(|it| (&*it.name, it.dropped_queue_full, it.dropped_expired));
+    assert_eq!(Vec::from_iter(dropped), [("a", 3, 0), ("b", 0, 1), ("default", 0, 0)]);
+    assert_eq!(rig.send(10), ["x=old", "a=4", "a=5"]);
+}
+
+#[test]
+fn only_exempt_classes_go_without_volume() {
+    let mut rig = Rig::new(json!([{ "name": "a", "priority": 0, "exempt": true }]));
+    rig.add(&["x=1", "a=1"]);
+    let (room, now) = (Room { volume: 0, ..Room::of(10, usize::MAX) }, Instant::now());
+    let mut fetched = || rig.buffer.fetch(0, 0, room, now).map(|items| texts(&items));
+    assert_eq!((fetched(), fetched()), (Some(vec!["a=1".to_owned()]), Some(Vec::new())));
+}
+
+fn latest() -> Rig {
+    Rig::new(json!([{ "name": "s", "latest": true }]))
+}
+
+#[test]
+fn a_topic_that_changes_often_keeps_its_place() {
+    let mut rig = latest();
+    rig.add(&["s/fast=1", "s/slow=1", "s/fast=2"]);
+    rig.add(&["s/fast=3"]);
+    rig.restart();
+    assert_eq!(rig.send(10), ["s/fast=3", "s/slow=1"]);
+}
+
+#[test]
+fn a_value_that_is_under_way_is_followed_by_the_newest_and_counts_once() {
+    let mut rig = latest();
+    rig.add(&["s/t=1"]);
+    let first = fetch(&mut rig.buffer, 0, 10);
+    rig.add(&["s/t=2", "s/t=3"]);
+    rig.buffer.settle(&[(first[0].seq, false)]);
+    assert_eq!((rig.send(10), rig.buffer.stats().dropped_replaced), (vec!["s/t=3".into()], 1));
+}
+
+#[test]
+fn a_value_that_never_changes_does_not_keep_the_files_of_others() {
+    let (mut rig, padding) = (latest(), "x".repeat(1_000));
+    rig.add(&["s/once=1"]);
+    for round in 0..300 {
+        rig.add(&Vec::from_iter((0..100).map(|topic| format!("s/{topic}={round}{padding}"))));
+        rig.copies.clear();
+        assert!(rig.bytes_on_disk() < 6 << 20, "round {round}: {}", rig.bytes_on_disk());
+    }
+    rig.restart();
+    let (once, others): (Vec<_>, Vec<_>) =
+        rig.send(1_000).into_iter().partition(|it| it == "s/once=1");
+    assert_eq!((once.len(), others.len()), (1, 100));
+    assert!(others.iter().all(|text| text.contains("=299x")));
+}
+
+#[test]
+fn the_copy_of_a_replaced_value_is_kept_until_the_new_one_is_safe() {
+    let mut rig = latest();
+    rig.add(&["s/t=1"]);
+    let CopiedBatch { log, run, end, .. } = rig.copies.remove(0);
+    rig.add(&["s/t=2"]);
+    let is_released = |rig: &mut Rig| rig.buffer.progress(log.as_deref(), false).of(run).0 >= end;
+    assert!(!is_released(&mut rig));
+    rig.copies.clear();
+    assert!(is_released(&mut rig));
+}
+
+#[test]
+fn an_adopted_value_replaces_no_newer_one() {
+    let (mut lost, mut rig) = (latest(), latest());
+    lost.add_aged(5_000, &["s/a=old", "s/b=old"]);
+    rig.add(&["s/a=new"]);
+    rig.adopt(lost.copies);
+    assert_eq!(rig.send(10), ["s/a=new", "s/b=old"]);
+}
+
+fn live_first() -> Rig {
+    Rig::new(json!([{ "name": "l", "live_first": true }]))
+}
+
+#[test]
+fn new_messages_pass_the_backlog_and_a_restart_does_not_repeat_them() {
+    let mut rig = live_first();
+    rig.add_aged(5_000, &["l=1", "l=2", "l=3"]);
+    rig.buffer.resumed();
+    rig.add(&["l=4", "l=5"]);
+    assert_eq!(rig.send(3), ["l=4", "l=5", "l=1"]);
+    rig.add(&["l=6"]);
+    rig.restart();
+    assert_eq!((rig.folders(), rig.send(10).join(" ").as_str()), (2, "l=6 l=2 l=3"));
+    rig.buffer.rest();
+    assert_eq!(rig.folders(), 1);
+}
+
+#[test]
+fn a_line_that_flaps_makes_a_limited_number_of_logs_and_loses_nothing() {
+    let mut rig = live_first();
+    for outage in 0..30 {
+        rig.add_aged(5_000, &[format!("l={outage}")]);
+        rig.buffer.resumed();
+    }
+    assert_eq!((rig.folders(), rig.send(100).len()), (8, 30));
+}
+
+#[test]
+fn an_adopted_backlog_holds_up_no_new_message() {
+    let (mut lost, mut rig) = (live_first(), live_first());
+    lost.add_aged(5_000, &["l=1"]);
+    lost.add_aged(5_000, &["l=2"]);
+    rig.adopt(lost.copies);
+    rig.add(&["l=3"]);
+    assert_eq!(rig.send(10), ["l=3", "l=1", "l=2"]);
+}
+
+#[test]
+fn messages_of_a_removed_class_are_sent_and_its_copies_released() {
+    let mut rig = Rig::new(json!([{ "name": "a" }]));
+    rig.add(&["a=1"]);
+    rig.buffer.configure(config(json!([]), json!({})));
+    rig.restart();
+    assert_eq!(rig.send(10), ["a=1"]);
+    rig.buffer.rest();
+    assert_eq!((rig.folders(), rig.buffer.class_metrics().len()), (0, 0));
+    assert_eq!(rig.buffer.progress(rig.copies[0].log.as_deref(), false), BufferProgress::DROPPED);
+}
+
+#[test]
+fn turning_latest_on_replaces_nothing_that_was_queued_without_it() {
+    let mut rig = Rig::new(json!([{ "name": "s" }]));
+    rig.add(&["s/a=1", "s/b=1"]);
+    rig.buffer.configure(config(json!([{ "name": "s", "latest": true }]), json!({})));
+    rig.add(&["s/a=2", "s/a=3"]);
+    rig.restart();
+    assert_eq!(rig.send(10), ["s/a=1", "s/b=1", "s/a=3"]);
+}

@@ -1,0 +1,337 @@
+//! An outbound [`Queue`] with its [`Spool`]: the messages of a class, or those of one of its outages.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use spanmq_link_protocol::message::Qos;
+use spanmq_queue::{Queue, Tier};
+use spanmq_segment::{Replayed, SegmentError, Spool};
+
+use super::latest::Latest;
+use super::log_name::{self, LogName};
+use super::record::Buffered;
+
+/// Settled messages on disk between two marks: at most so many are sent twice after a kill -9, which
+/// the remote's window of message ids covers (W-44).
+const SETTLED_PER_MARK: u32 = 64;
+/// Shortest pause between two marks of fewer: one for each time that the buffer becomes empty would
+/// be a write for every few messages of a link that keeps up.
+const MARK_PAUSE: Duration = Duration::from_millis(20);
+/// The ID of a log is in the bits of its sequence numbers from this one on.
+const ID_SHIFT: u32 = 48;
+/// With `latest`, the files may take this much more than twice what waits.
+const SLACK_BYTES: u64 = 3 << 20;
+/// What a record takes on disk besides its content, rounded up.
+const RECORD_BYTES: usize = 32;
+/// A copied batch ends with the record that brings it to this size.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// Records of a log, each behind its length.
+#[derive(Debug, Clone)]
+pub struct CopiedBatch {
+    /// The name of the log. None: that of the default class.
+    pub log: Option<Arc<str>>,
+    /// Random, and new each time the log is opened.
+    pub run: u64,
+    /// Number behind the last record.
+    pub end: u64,
+    /// The records.
+    pub bytes: Bytes,
+    /// To be kept until the copies are safe.
+    pub pending: Arc<()>,
+}
+
+#[derive(Debug)]
+pub(super) struct Log {
+    pub(super) id: u16,
+    /// None: the log of the default class.
+    pub(super) name: Option<LogName>,
+    dir: PathBuf,
+    fsync: bool,
+    spool: Option<Spool>,
+    /// Names this opening of the log, which ended before record `inherited` then.
+    pub(super) run: u64,
+    pub(super) inherited: u64,
+    pub(super) queue: Queue<Buffered>,
+    latest: Option<Latest>,
+    /// It takes no more messages.
+    pub(super) is_sealed: bool,
+    next: u64,
+    settled_since_mark: u32,
+    marked_at: Instant,
+    /// Payloads kept in memory although they are on disk.
+    cached_bytes: u64,
+}
+
+/// Where a message went.
+pub(super) struct Inserted {
+    /// The connection that has something new to fetch.
+    pub(super) connection: Option<usize>,
+    /// The sequence number and size of the message that it has replaced.
+    pub(super) replaced: Option<(u64, usize)>,
+}
+
+impl Log {
+    pub(super) fn new(
+        id: u16,
+        name: Option<LogName>,
+        dir: PathBuf,
+        fsync: bool,
+        connections: usize,
+    ) -> Self {
+        Self {
+            id,
+            latest: name.as_ref().filter(|name| name.is_latest).map(|_| Latest::default()),
+            name,
+            dir,
+            fsync,
+            spool: None,
+            run: rand::random(),
+            inherited: 0,
+            queue: Queue::new(connections),
+            is_sealed: false,
+            next: (u64::from(id) << ID_SHIFT) + 1,
+            settled_since_mark: 0,
+            marked_at: Instant::now(),
+            cached_bytes: 0,
+        }
+    }
+
+    /// Opens or creates the files, and takes back what they hold.
+    pub(super) fn open(&mut self, cache_room: u64) -> Result<(), SegmentError> {
+        let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
+            Replayed::Message(number, bytes) => match Buffered::read(number, bytes.into()) {
+                Some(entry) => _ = self.insert(entry, cache_room),
+                None => tracing::warn!(number, "link buffer holds a record of another version"),
+            },
+            Replayed::DoneBefore(done) => {
+                while let Some((_, sequence)) = self.oldest_on_disk().filter(|it| it.0 < done) {
+                    self.remove(sequence);
+                }
+            }
+        })?;
+        (self.inherited, self.spool, self.settled_since_mark) = (spool.end(), Some(spool), 0);
+        Ok(())
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.spool.is_some()
+    }
+
+    pub(super) fn is_latest(&self) -> bool {
+        self.latest.is_some()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.first().is_none()
+    }
+
+    /// Whether a sequence number is one of this log.
+    pub(super) fn has_numbered(&self, sequence: u64) -> bool {
+        sequence >> ID_SHIFT == u64::from(self.id)
+    }
+
+    pub(super) fn cached_bytes(&self) -> u64 {
+        self.cached_bytes
+    }
+
+    /// With `latest`, the message that one of this lane would replace.
+    pub(super) fn replaced_by(&self, lane: u64) -> Option<&Buffered> {
+        self.queue.get(self.latest.as_ref()?.of_topic(lane)?)
+    }
+
+    /// One write for all entries that belong on disk, which get their records. Adds it to `copies`.
+    pub(super) fn write(
+        &mut self,
+        entries: &mut [Buffered],
+        copies: Option<&mut Vec<CopiedBatch>>,
+    ) -> Result<(), SegmentError> {
+        let durable = |entry: &Buffered| entry.head.qos != Qos::AtMostOnce;
+        if !entries.iter().any(durable) {
+            return Ok(());
+        }
+        if self.spool.is_none() {
+            self.open(0)?;
+        }
+        let (oldest, moved) = (self.oldest_record(), self.to_move(entries));
+        let Some(spool) = &mut self.spool else { return Ok(()) };
+        if self.name.is_some() {
+            spool.size_files_for(self.queue.usage(Tier::Disk).bytes as u64);
+        }
+        let new = entries.iter().filter(|it| durable(it)).filter_map(|it| it.bytes.as_deref());
+        let records: Vec<&[u8]> = moved.iter().map(|(_, bytes)| &**bytes).chain(new).collect();
+        let first = spool.append(&records)?;
+        if let Some(copies) = copies {
+            let pending = Arc::default();
+            self.latest.iter_mut().for_each(|latest| latest.copying(&pending, oldest));
+            copies.extend(self.batches(first, &records, &pending));
+        }
+        let mut numbers = first..;
+        for ((sequence, _), record) in moved.iter().zip(numbers.by_ref()) {
+            self.relocate(*sequence, record);
+        }
+        for (entry, record) in entries.iter_mut().filter(|it| durable(it)).zip(numbers) {
+            entry.record = Some(record);
+        }
+        Ok(())
+    }
+
+    /// With `latest`, one value that is never replaced would keep all later files. So when these are
+    /// mostly dead, the oldest records are written again, twice as fast as new ones come.
+    fn to_move(&self, new: &[Buffered]) -> Vec<(u64, Bytes)> {
+        let (Some(latest), Some(spool)) = (&self.latest, &self.spool) else { return Vec::new() };
+        let live = self.queue.usage(Tier::Disk);
+        let needed = (live.bytes + live.messages * RECORD_BYTES) as u64;
+        if spool.bytes_on_disk() <= 2 * needed + SLACK_BYTES {
+            return Vec::new();
+        }
+        let mut left = 2 * new.iter().map(|entry| entry.size).sum::<usize>();
+        let read = |sequence: &u64| {
+            let bytes = self.read(self.queue.get(*sequence).filter(|_| left > 0)?).ok()??;
+            left = left.saturating_sub(bytes.len());
+            Some((*sequence, bytes))
+        };
+        latest.by_record.values().map_while(read).collect()
+    }
+
+    fn relocate(&mut self, sequence: u64, record: u64) {
+        if let (Some(latest), Some(entry)) = (&mut self.latest, self.queue.get_mut(sequence)) {
+            latest.remove(entry);
+            entry.record = Some(record);
+            latest.add(sequence, entry);
+            self.settled_since_mark += 1;
+        }
+    }
+
+    /// Cuts records that were written from number `first` on into batches.
+    fn batches(&self, first: u64, records: &[&[u8]], pending: &Arc<()>) -> Vec<CopiedBatch> {
+        let log: Option<Arc<str>> = self.name.as_ref().map(|name| name.to_string().into());
+        let (mut batches, mut bytes) = (Vec::new(), Vec::new());
+        for (end, record) in (first + 1..).zip(records) {
+            bytes.extend((record.len() as u32).to_be_bytes());
+            bytes.extend_from_slice(record);
+            if bytes.len() >= BATCH_BYTES || end == first + records.len() as u64 {
+                let (log, pending) = (log.clone(), pending.clone());
+                let bytes = std::mem::take(&mut bytes).into();
+                batches.push(CopiedBatch { log, run: self.run, end, bytes, pending });
+            }
+        }
+        batches
+    }
+
+    /// The record of an entry, from memory or from the disk.
+    pub(super) fn read(&self, entry: &Buffered) -> Result<Option<Bytes>, SegmentError> {
+        match (&entry.bytes, self.spool.as_ref().zip(entry.record)) {
+            (None, Some((spool, record))) => Ok(spool.read(record)?.map(Bytes::from)),
+            (bytes, _) => Ok(bytes.clone()),
+        }
+    }
+
+    /// `cache_max` limits the bytes of this log that are both on disk and in memory.
+    pub(super) fn insert(&mut self, mut entry: Buffered, cache_max: u64) -> Inserted {
+        if entry.record.is_some() {
+            let cached = self.cached_bytes + entry.size as u64;
+            if cached > cache_max {
+                entry.bytes = None;
+            } else {
+                self.cached_bytes = cached;
+            }
+        }
+        let mut replaced = None;
+        if let Some(latest) = &mut self.latest {
+            // It may stay much longer than the neighbours whose memory it shares.
+            entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
+            match latest.of_topic(entry.head.lane) {
+                Some(sequence) if !self.queue.is_sent(sequence) => {
+                    let old = self.queue.replace(sequence, entry);
+                    let replaced = old.map(|old| (sequence, self.forget(&old)));
+                    self.index(sequence);
+                    return Inserted { connection: None, replaced };
+                }
+                Some(sequence) => replaced = self.remove(sequence).map(|size| (sequence, size)),
+                None => {}
+            }
+        }
+        let connection = Some(self.queue.push(self.next, entry));
+        self.index(self.next);
+        self.next += 1;
+        Inserted { connection, replaced }
+    }
+
+    fn index(&mut self, sequence: u64) {
+        if let Some(latest) = &mut self.latest
+            && let Some(entry) = self.queue.get(sequence)
+        {
+            latest.add(sequence, entry);
+        }
+    }
+
+    /// Returns its size, if it was there.
+    pub(super) fn remove(&mut self, sequence: u64) -> Option<usize> {
+        let entry = self.queue.remove(sequence)?;
+        Some(self.forget(&entry))
+    }
+
+    fn forget(&mut self, entry: &Buffered) -> usize {
+        self.latest.iter_mut().for_each(|latest| latest.remove(entry));
+        if entry.record.is_some() {
+            self.settled_since_mark += 1;
+            self.cached_bytes -= entry.bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
+        }
+        entry.size
+    }
+
+    /// One mark for all that was settled since the last, when it is time for it.
+    pub(super) fn mark(&mut self) {
+        let is_due =
+            || self.queue.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
+        if self.settled_since_mark >= SETTLED_PER_MARK || (self.settled_since_mark > 0 && is_due())
+        {
+            self.rest();
+        }
+    }
+
+    /// Marks what is done and frees the files that hold nothing else.
+    pub(super) fn rest(&mut self) {
+        if self.settled_since_mark > 0 {
+            (self.settled_since_mark, self.marked_at) = (0, Instant::now());
+            let oldest = self.oldest_record();
+            self.spool.iter_mut().for_each(|spool| spool.trim(oldest));
+        }
+    }
+
+    pub(super) fn close(&mut self) {
+        self.spool.iter_mut().for_each(Spool::close);
+    }
+
+    /// Deletes its files, and returns its name.
+    pub(super) fn delete(self) -> Option<LogName> {
+        if self.spool.is_some() {
+            drop(self.spool);
+            log_name::delete(&self.dir);
+        }
+        self.name
+    }
+
+    /// The lowest record that is not done, and its sequence number.
+    fn oldest_on_disk(&mut self) -> Option<(u64, u64)> {
+        match &self.latest {
+            Some(latest) => latest.by_record.first_key_value().map(|(record, at)| (*record, *at)),
+            None => self.queue.oldest(Tier::Disk).and_then(|(at, entry)| Some((entry.record?, at))),
+        }
+    }
+
+    /// All records before this one are done.
+    fn oldest_record(&mut self) -> u64 {
+        let oldest = self.oldest_on_disk().map(|(record, _)| record);
+        oldest.unwrap_or_else(|| self.spool.as_ref().map_or(0, Spool::end))
+    }
+
+    /// The copies of all records before this one can be released.
+    pub(super) fn oldest_needed_copy(&mut self) -> u64 {
+        let held = self.latest.as_mut().and_then(Latest::oldest_needed_copy);
+        held.unwrap_or_else(|| self.oldest_record())
+    }
+}

@@ -1,0 +1,228 @@
+//! A hub's side of its sites: their reports, what it wants of them, and which of them stay away.
+//!
+//! The node that has a site's session gets its reports, and tells it the demand of the whole cluster.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use spanmq_clock::wall_ms;
+use spanmq_link_protocol::config::LinkConfig;
+use spanmq_link_protocol::hub::{HubDemand, SiteBacklog, SiteReport};
+use spanmq_link_protocol::topics::{site_demand, site_of};
+use spanmq_sites::{Site, login_name};
+use spanmq_state::State;
+use spanmq_topic::Subscription;
+use tokio::sync::Notify;
+
+use crate::context::Common;
+use crate::nodes;
+use crate::ports::InterestEvent;
+
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The pause after a pass is this many times its length, which bounds its share of a core.
+const PAUSE_FACTOR: u32 = 10;
+/// The demand is repeated this often, since a full session queue may have dropped it.
+const REPEAT_PERIOD: Duration = Duration::from_secs(600);
+
+/// The last report of a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedBacklog {
+    /// What waited there.
+    pub backlog: SiteBacklog,
+    /// When the hub got it, in Unix milliseconds.
+    pub at_ms: u64,
+}
+
+/// The sites that have reported to this node.
+#[derive(Default)]
+pub(crate) struct Hub {
+    sites: Mutex<HashMap<String, Reporter>>,
+    has_new_site: Notify,
+}
+
+struct Reporter {
+    /// None once it has ended.
+    connection: Option<u64>,
+    last: ReportedBacklog,
+    is_on_demand: bool,
+    /// The demand that this connection was sent last.
+    told: Option<(Vec<String>, Instant)>,
+}
+
+impl Hub {
+    /// A site has published on its report topic. What cannot be read is ignored.
+    pub(crate) fn reported(&self, site: &str, connection: u64, payload: &[u8]) {
+        let Some(SiteReport { backlog, on_demand }) = nodes::parse(payload) else { return };
+        let (mut sites, connection) = (self.sites.lock(), Some(connection));
+        let told =
+            sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.told);
+        let last = ReportedBacklog { backlog, at_ms: wall_ms() };
+        sites.insert(site.to_owned(), Reporter { connection, last, is_on_demand: on_demand, told });
+        if on_demand {
+            self.has_new_site.notify_one();
+        }
+    }
+
+    pub(crate) fn closed(&self, connection: u64) {
+        let mut sites = self.sites.lock();
+        if let Some(site) = sites.values_mut().find(|it| it.connection == Some(connection)) {
+            (site.connection, site.told) = (None, None);
+        }
+    }
+
+    pub(crate) fn reports(&self) -> BTreeMap<String, ReportedBacklog> {
+        self.sites.lock().iter().map(|(name, site)| (name.clone(), site.last)).collect()
+    }
+
+    pub(crate) fn is_connected_here(&self, site: &str) -> bool {
+        self.sites.lock().get(site).is_some_and(|site| site.connection.is_some())
+    }
+
+    /// Forgets the sites that were revoked.
+    pub(crate) fn keep_only(&self, invited: impl Fn(&str) -> bool) {
+        self.sites.lock().retain(|name, site| site.connection.is_some() || invited(name));
+    }
+
+    /// The connected sites that send on demand, each with whether it is to be told in any case.
+    fn on_demand(&self) -> Vec<(String, bool)> {
+        let sites = self.sites.lock();
+        let all = sites.iter().filter(|(_, site)| site.is_on_demand && site.connection.is_some());
+        all.map(|(name, site)| (name.clone(), site.is_due())).collect()
+    }
+
+    /// Tells sites what is wanted of them, until the node stops.
+    pub(crate) async fn tell_demand(self: Arc<Self>, common: Common) {
+        loop {
+            self.has_new_site.notified().await;
+            self.follow_demand(&common).await;
+        }
+    }
+
+    /// Ends when no such site is connected here.
+    async fn follow_demand(&self, common: &Common) {
+        let next = async |mut interest: Box<dyn crate::ports::InterestStream>| {
+            Some((interest.next().await, interest))
+        };
+        let mut events = pin!(stream::unfold(common.ports.interest.follow(), next));
+        let (mut local, mut seen, mut pause) = (HashSet::new(), None, Duration::ZERO);
+        // The first event has all subscriptions.
+        events.next().await.into_iter().for_each(|event| apply(&mut local, event));
+        loop {
+            let until = tokio::time::Instant::now() + pause;
+            while tokio::time::Instant::now() < until
+                && let Ok(Some(event)) = tokio::time::timeout_at(until, events.next()).await
+            {
+                apply(&mut local, event);
+                seen = None;
+            }
+            let (sites, version, began) = (self.on_demand(), Some(version(common)), Instant::now());
+            if sites.is_empty() {
+                return;
+            }
+            if std::mem::replace(&mut seen, version) != version || sites.iter().any(|it| it.1) {
+                let (state, local) = (common.ports.cluster.get(State::clone), local.clone());
+                let links = common.registry.all();
+                let links: Vec<_> = links.iter().map(|it| it.entry.read().config.clone()).collect();
+                let look = move || wanted(&state, &demand(&state, &local, &links), sites);
+                self.tell(common, tokio::task::spawn_blocking(look).await.unwrap_or_default());
+            }
+            pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
+        }
+    }
+
+    fn tell(&self, common: &Common, wanted: Vec<(String, Vec<String>)>) {
+        let mut sites = self.sites.lock();
+        for (name, filters) in wanted {
+            let Some(site) = sites.get_mut(&name) else { continue };
+            if site.is_due() || site.told.as_ref().is_some_and(|(told, _)| *told != filters) {
+                let payload = nodes::json(&filters).into();
+                common.ports.publish.answer(site_demand(&name), Bytes::new(), payload);
+                site.told = Some((filters, Instant::now()));
+            }
+        }
+    }
+}
+
+impl Reporter {
+    fn is_due(&self) -> bool {
+        self.told.as_ref().is_none_or(|(_, at)| at.elapsed() >= REPEAT_PERIOD)
+    }
+}
+
+fn apply(local: &mut HashSet<Subscription>, event: InterestEvent) {
+    match event {
+        InterestEvent::Snapshot(all) => *local = all.into_iter().collect(),
+        InterestEvent::Changes(changes) => {
+            for (subscription, is_wanted) in changes {
+                if is_wanted {
+                    local.insert(subscription)
+                } else {
+                    local.remove(&subscription)
+                };
+            }
+        }
+    }
+}
+
+/// Changes with the parts of the state that the demand is made of, and with the links of this node.
+fn version(common: &Common) -> [u64; 4] {
+    let [_, routes, sessions, _, remotes, ..] = common.ports.cluster.get(|it| it.digest().areas);
+    let links = common.registry.all().iter().map(|it| it.applied.load(Ordering::Acquire)).sum();
+    [routes, sessions, remotes, links]
+}
+
+/// What the clients of all nodes and the hub's own links want. `local` has the subscriptions of this
+/// node's clean sessions.
+fn demand(state: &State, local: &HashSet<Subscription>, links: &[Arc<LinkConfig>]) -> HubDemand {
+    let mut demand = HubDemand::default();
+    for (client_id, session) in state.sessions().page(None, usize::MAX) {
+        let stored = session.subscriptions().iter();
+        for subscription in stored.filter_map(|it| Subscription::parse(&it.filter).ok()) {
+            demand.add(subscription.filter(), site_of(client_id));
+        }
+    }
+    // A route does not say who wants it. One of a single node may be a site's own, which is known by now.
+    for (filter, route) in state.routes().iter() {
+        if !demand.contains(filter) || route.nodes().len() > 1 || !route.groups().is_empty() {
+            demand.add(filter, None);
+        }
+    }
+    local.iter().for_each(|subscription| demand.add(subscription.filter(), None));
+    for link in links.iter().filter(|link| link.enable) {
+        let sent = link.send().map(|send| link.prefixes.here(send)).unwrap_or_default();
+        let learnt = state.remotes().peer(&link.name).into_iter().flat_map(|peer| peer.filters());
+        let learnt = learnt.filter_map(|filter| link.prefixes.feeding(filter));
+        sent.into_iter().chain(learnt).for_each(|filter| demand.add(&filter, None));
+    }
+    demand
+}
+
+fn wanted(
+    state: &State,
+    demand: &HubDemand,
+    sites: Vec<(String, bool)>,
+) -> Vec<(String, Vec<String>)> {
+    let of_site = |(name, _): (String, bool)| {
+        let sent = Site::find(state, &name).map(|site| site.terms.sent_at_hub());
+        let wanted = demand.of_site(&name, &sent?);
+        Some((name, wanted))
+    };
+    sites.into_iter().filter_map(of_site).collect()
+}
+
+/// The sites that have accepted their invitation and have no connection, with the time at which they
+/// left, if that is known.
+pub(crate) fn disconnected(state: &State) -> impl Iterator<Item = (&str, Option<u64>)> {
+    Site::names(state).filter_map(|name| {
+        let left_ms = state.sessions().get(&login_name(name)).map(|it| it.detached_at_ms);
+        let is_away = left_ms != Some(None) && Site::find(state, name)?.accepted_ms.is_some();
+        is_away.then(|| (name, left_ms.flatten()))
+    })
+}

@@ -1,0 +1,75 @@
+//! What the link of a site does besides carrying messages: it reports its backlog, and keeps what the
+//! hub wants in the replicated state, so that every node knows it during an outage.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{Stream, stream};
+use spanmq_clock::wall_ms;
+use spanmq_link_protocol::hub::{Reporting, SiteBacklog, SiteDemand, SiteReport};
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::topics::{site_of, site_report};
+
+use crate::buffer::is_late;
+use crate::context::LinkContext;
+use crate::nodes::{self, Kind};
+use crate::registry::LinkState;
+
+const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const ASK_LIMIT: Duration = Duration::from_millis(500);
+
+/// What waits on this node. Messages that are merely under way are no backlog.
+pub(crate) fn backlog(state: &LinkState) -> SiteBacklog {
+    let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), wall_ms());
+    let backlog = |at_ms: u64| SiteBacklog {
+        messages: stats.messages,
+        bytes: stats.bytes,
+        lag_ms: now_ms - at_ms,
+    };
+    stats.oldest_at_ms.filter(|at_ms| is_late(*at_ms, now_ms)).map(backlog).unwrap_or_default()
+}
+
+/// The topic and payload of each report on one connection, the first at once.
+pub(super) fn reports(context: Arc<LinkContext>) -> impl Stream<Item = (String, Vec<u8>)> {
+    stream::unfold((context, Reporting::default()), |(context, mut reporting)| async {
+        let LinkContext { common, link, state } = &*context;
+        let topic = site_report(site_of(&link.clientid)?);
+        loop {
+            let others = nodes::ask_others(common, Kind::Backlog, &link.name, ASK_LIMIT).await;
+            let backlog = others.into_iter().flatten().fold(backlog(state), SiteBacklog::plus);
+            if reporting.is_due(Instant::now(), backlog) {
+                let report =
+                    nodes::json(&SiteReport { backlog, on_demand: link.sends_on_demand() });
+                return Some(((topic, report), (context, reporting)));
+            }
+            tokio::time::sleep(LOOK_PERIOD).await;
+        }
+    })
+}
+
+/// Makes this node go by the stored demand, unless it has the `known` revision. Returns the revision.
+pub(super) fn follow_demand(context: &LinkContext, known: Option<u64>) -> Option<u64> {
+    let key = context.link.sends_on_demand().then(|| SiteDemand::key(&context.link))?;
+    let stored = context.common.ports.cluster.get(|state| state.cluster().setting(&key).cloned());
+    let revision = stored.as_ref().map(|setting| setting.revision);
+    if revision != known {
+        let demand = stored.and_then(|setting| SiteDemand::parse(&setting.value));
+        *context.state.hub_demand.write() = demand.map(Arc::new);
+    }
+    revision
+}
+
+/// Stores what the hub has said. After something unreadable, the site sends everything.
+///
+/// # Errors
+/// There is no quorum; the hub says it again on the next connection.
+pub(super) async fn store_demand(context: &LinkContext, payload: &[u8]) -> Result<(), Reason> {
+    let text = std::str::from_utf8(payload).ok().filter(|text| SiteDemand::parse(text).is_some());
+    let is_stored = context.common.put_setting(&SiteDemand::key(&context.link), text).await;
+    if is_stored { Ok(()) } else { Err(ReasonWord::NoQuorum.into()) }
+}
+
+/// One attempt. If it fails, a later link of this name goes by the old demand until it has connected.
+pub(super) async fn forget_demand(context: Arc<LinkContext>) {
+    context.common.put_setting(&SiteDemand::key(&context.link), None).await;
+}

@@ -1,0 +1,56 @@
+//! What other nodes ask of linking on this one, and what sites report to it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use spanmq_sites::login_name;
+
+use crate::hub::ReportedBacklog;
+use crate::mqtt_link::{relay, site};
+use crate::nodes::{self, Kind, json};
+use crate::{InboundClient, Linking};
+
+/// How long the list of sites waits for another node.
+const ASK_LIMIT: Duration = Duration::from_secs(1);
+
+impl Linking {
+    /// Answers what another node has sent with [`crate::ports::Cluster::ask`].
+    pub async fn answer(&self, request: Bytes) -> Bytes {
+        let answer = async {
+            let (kind, link, parts) = nodes::split(request)?;
+            if kind == Kind::SiteReports {
+                return Some(json(&self.hub.reports()));
+            }
+            let state = self.registry.get(&link)?;
+            match kind {
+                Kind::RateDemand => Some(json(&*state.rate_demand.lock())),
+                Kind::Backlog => Some(json(&site::backlog(&state))),
+                _ => relay::answer(&state, &*self.common.ports.publish, kind, parts).await,
+            }
+        };
+        answer.await.unwrap_or_default().into()
+    }
+
+    /// A client has published on the report topic of `site`. Returns whether it is that site.
+    pub fn site_reported(&self, client: &InboundClient, site: &str, payload: &[u8]) -> bool {
+        // Only a site can log in under this name.
+        let is_site = client.identity.client_id == login_name(site);
+        if is_site {
+            self.hub.reported(site, client.connection, payload);
+        }
+        is_site
+    }
+
+    /// The last report of each site, on any node that answers.
+    pub async fn site_reports(&self) -> BTreeMap<String, ReportedBacklog> {
+        let mut all = self.hub.reports();
+        let asked = nodes::ask_others(&self.common, Kind::SiteReports, "", ASK_LIMIT);
+        let others: Vec<Option<BTreeMap<_, ReportedBacklog>>> = asked.await;
+        for (site, report) in others.into_iter().flatten().flatten() {
+            let known = all.entry(site).or_insert(report);
+            *known = std::cmp::max_by_key(*known, report, |it| it.at_ms);
+        }
+        all
+    }
+}
