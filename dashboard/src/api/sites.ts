@@ -18,6 +18,9 @@ export interface Site {
   from_site: string[];
   prefix: string;
   sync_retained: boolean;
+  on_demand: boolean;
+  /** By its last report. */
+  backlog?: { messages: number; bytes: number; lag_ms: number; reported_at: string };
 }
 
 export interface Issued {

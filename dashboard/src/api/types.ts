@@ -75,6 +75,8 @@ export interface Link {
   retained?: string;
   transit?: boolean;
   compression?: string;
+  classes?: TrafficClass[];
+  cap?: { rate?: string; volume?: string; reset_day?: number };
   mqtt?: Record<string, unknown>;
   session?: LinkSession;
   retained_sync?: RetainedSync;
@@ -144,7 +146,7 @@ export interface Inbound {
 export interface LinkMetrics {
   router: { routes: number };
   forwarding: Forwarding;
-  line?: { sent: number; received: number; sent_uncompressed: number; received_uncompressed: number };
+  line?: { sent: number; received: number; sent_uncompressed: number; received_uncompressed: number; compression_ratio?: number };
   replication?: {
     sent_adds: number;
     sent_deletes: number;
@@ -154,7 +156,42 @@ export interface LinkMetrics {
     pending: number;
   };
   inbound?: Inbound;
-  buffer?: { messages: number; bytes: number; disk_bytes: number; oldest_at_ms?: number; lag_ms?: number };
+  buffer?: BufferMetrics;
+  classes?: ClassMetrics[];
+  volume?: { limit: number; used: number; resets_at_ms: number };
+}
+
+export interface BufferMetrics {
+  messages: number;
+  bytes: number;
+  disk_bytes: number;
+  oldest_at_ms?: number;
+  lag_ms?: number;
+  /** Absent if the backlog does not shrink. */
+  drain_s?: number;
+}
+
+export interface TrafficClass {
+  name: string;
+  topics: string[];
+  priority: number;
+  max_age?: string;
+  buffer_share?: string;
+  latest?: boolean;
+  live_first?: boolean;
+  exempt?: boolean;
+}
+
+export interface ClassMetrics {
+  name: string;
+  priority: number;
+  buffer: BufferMetrics;
+  sent: number;
+  dropped_expired: number;
+  dropped_queue_full: number;
+  dropped_replaced: number;
+  line_bytes: number;
+  compression_ratio?: number;
 }
 
 export interface MetricsReport {
@@ -217,7 +254,7 @@ export interface Explain {
   /** Filters with subscribers in this cluster. */
   local: string[];
   /** `status` and `reason` are those of an enabled link that is not running. */
-  links: { name: string; forwarded: boolean; matching: string[]; wanted: string[]; because: string; status?: string; reason?: Reason }[];
+  links: { name: string; forwarded: boolean; matching: string[]; wanted: string[]; because: string; class?: Pick<TrafficClass, "name" | "priority">; status?: string; reason?: Reason }[];
 }
 
 /** GET /stats and /metrics: one row per node. */

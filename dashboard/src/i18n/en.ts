@@ -1,10 +1,12 @@
 /** English texts. `{name}` is filled in. */
 import { enAdmin } from "./en-admin";
+import { enBudget } from "./en-budget";
 import { enLimits } from "./en-limits";
 import { enSites } from "./en-sites";
 
 export const en = {
   ...enAdmin,
+  ...enBudget,
   ...enLimits,
   ...enSites,
   "menu": "Menu",

@@ -171,6 +171,10 @@ export const REASONS: Record<string, Entry> = {
     en: ["The link is connected, but the messages that wait do not move.", "Check the load, the disks and the log of the remote, and any proxy on the way."],
     zh: ["连接已建立，但等待中的消息没有发出。", "请检查远程的负载、磁盘和日志，以及途经的代理。"],
   },
+  volume_used_up: {
+    en: ["The link has used up the volume of its cap. Only exempt classes are sent; the rest waits.", "Wait for the next period, or raise cap.volume."],
+    zh: ["该连接已用完流量限额。只发送豁免的类别，其余消息等待。", "请等待下一个周期，或提高流量限额。"],
+  },
   single_address: {
     en: ["The link has one address of a remote with several nodes, so it is down whenever that node is.", "List the addresses of all its nodes in server, separated by commas. If {server} is a load balancer, nothing needs to be done."],
     zh: ["远程有多个节点，而该连接只有其中一个地址；该节点停机时连接就会中断。", "请在服务器地址中列出远程所有节点的地址，以逗号分隔。若 {server} 是负载均衡器，则无需处理。"],
@@ -305,6 +309,18 @@ export const REASONS: Record<string, Entry> = {
     en: ["A topic filter contains a comma, and counts as one filter.", "If several filters were meant, enter each on its own."],
     zh: ["某个主题过滤器含有逗号，将被视为一个过滤器。", "若本意是多个过滤器，请分别填写。"],
   },
+  class_never_matches: {
+    en: ["A traffic class gets no message.", "A message belongs to the first class that matches. Move the class up, and write its filters like the topics that are sent, without a prefix."],
+    zh: ["有一个流量类别不会收到任何消息。", "消息属于第一个匹配的类别；请把它上移，并按发送主题的写法（不含前缀）填写过滤器。"],
+  },
+  live_first_ignored: {
+    en: ["live_first has no effect on a class with latest."],
+    zh: ["对于只保留最新值的类别，“新消息先于积压消息发送”不起作用。"],
+  },
+  on_demand_ignored: {
+    en: ["mqtt.on_demand works only for a site that a hub has invited."],
+    zh: ["mqtt.on_demand 只适用于受中心邀请的站点；该连接会发送所有匹配的消息。"],
+  },
   topics_overlap: {
     en: ["Two topic filters overlap, so the remote may send a message twice.", "Use filters that do not overlap."],
     zh: ["两个主题过滤器互相重叠，远程可能重复发送同一条消息。", "请改用互不重叠的过滤器。"],
@@ -315,6 +331,7 @@ export const REASONS: Record<string, Entry> = {
 /** Alarms of nodes (node/src/alarms.rs, unreachable.rs); the server tells them in English. */
 export const ALARMS: Record<string, string> = {
   session_queue_full: "会话队列已满，消息被丢弃或拒绝：有客户端离线或处理过慢太久，或 mqtt.max_mqueue_len、limits.session_stored_* 过小。",
+  cluster_link_site_absent: "有站点长时间未连接：请在“站点”页面查看，并检查其线路和供电。",
   session_copies_missing: "持久会话的副本数量不足：请在概览页的“会话归属”中查看缺少的副本，并恢复或添加节点。",
   auth_service_failing: "认证或授权服务不可达、超时或返回了无效响应：具体服务和原因请查看日志。",
   retained_full: "保留消息被拒绝：请检查 retainer.max_payload_size 和 retainer.backend。",
@@ -352,6 +369,8 @@ export function alarmReason(alarm: Alarm): string | undefined {
 export function sayAlarm(alarm: Alarm): string {
   const message = alarmText(alarm);
   if (lang.value === "zh" && ALARMS[alarm.name]) return `${ALARMS[alarm.name]}${fullQueues(alarm.details)}`;
+  const [kind = "", site] = alarm.name.split(":");
+  if (lang.value === "zh" && kind === "cluster_link_site_absent") return `${ALARMS[kind]}（${site}）`;
   const code = alarmReason(alarm);
   return code ? tell({ code, message }).sentence : message;
 }
@@ -365,6 +384,7 @@ export const BECAUSE: Record<string, string> = {
   "no filter of send matches": "发送主题均不匹配。",
   "it matches send; the link is paused, so it is kept": "匹配发送主题；连接已暂停，消息会被缓存。",
   "it matches send; the link is down, so it is kept": "匹配发送主题；连接已断开，消息会被缓存。",
+  "the hub has no subscriber, so it is sent only if it is retained": "匹配发送主题，但中心没有订阅者；只有保留消息会被发送。",
   "it matches send": "匹配发送主题。",
   "the remote has not told us any route yet": "远程集群尚未告知任何路由。",
   "no filter that the remote asked for matches": "远程集群请求的主题过滤器均不匹配。",

@@ -1,11 +1,13 @@
 /** 中文文本，键与英文完全一致。 */
 import type { en } from "./en";
 import { zhAdmin } from "./zh-admin";
+import { zhBudget } from "./zh-budget";
 import { zhLimits } from "./zh-limits";
 import { zhSites } from "./zh-sites";
 
 export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
+  ...zhBudget,
   ...zhLimits,
   ...zhSites,
   "menu": "菜单",

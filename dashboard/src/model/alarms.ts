@@ -9,7 +9,7 @@ export interface Cause {
   nodes: string[];
 }
 
-const linkOf = (alarm: Alarm) => /^cluster_link(?:_replication|_backlog)?:(.+)$/.exec(alarm.name)?.[1];
+const linkOf = (alarm: Alarm) => /^cluster_link(?:_replication|_backlog|_volume)?:(.+)$/.exec(alarm.name)?.[1];
 const startOf = (alarm: Alarm) => alarm.activate_at ?? "";
 
 /** The detail in brackets names a host or an error number; the sentence is the cause. */

@@ -4,6 +4,7 @@
  */
 import type { Link } from "../api/types";
 import type { Key } from "../i18n";
+import { budgetJson, budgetOf, type BudgetForm } from "./link-budget";
 import type { Complaint } from "./refusal";
 import {
   joinQuantity,
@@ -21,7 +22,7 @@ export type Size = Quantity<SizeUnit>;
 /** Unset = the system decides. */
 export type Choice = "" | "true" | "false";
 
-export interface LinkForm {
+export interface LinkForm extends BudgetForm {
   name: string;
   enable: boolean;
   server: string;
@@ -78,6 +79,7 @@ export function emptyForm(): LinkForm {
     password: "",
     topics: [],
     ...crossingOf({}),
+    ...budgetOf({}),
     ssl: { enable: false, verify: true, sni: "", alpn: "", certfile: "", keyfile: "", cacertfile: "" },
     poolSize: "8",
     retryInterval: { number: "15", unit: "s" },
@@ -141,6 +143,7 @@ export function toForm(link: Link): LinkForm {
     password: text(link.password),
     topics: [...link.topics],
     ...crossingOf(link),
+    ...budgetOf(link),
     ssl: {
       enable: ssl.enable === true,
       // A link without TLS has no opinion; the safe one is offered when TLS is switched on.
@@ -233,6 +236,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   body["max_inflight"] = number(form.maxInflight);
   putSsl(body, form, stored);
   putCrossing(body, form);
+  for (const [name, value] of Object.entries(budgetJson(form))) put(body, name, value);
   const resource = section(body, "resource_opts");
   resource["start_timeout"] = joinQuantity(form.startTimeout);
   resource["worker_pool_size"] = number(form.bufferPoolSize);
@@ -360,7 +364,7 @@ export function toRows(complaints: Complaint[], topics: string[], send: string[]
   });
 }
 
-const ADVANCED = /^(pool_size|retry_interval|max_inflight|resource_opts|buffer|tcp_opts|inbound)(\.|$)/;
+const ADVANCED = /^(cap|classes\.\d+\.\w+$|pool_size|retry_interval|max_inflight|resource_opts|buffer|tcp_opts|inbound)(\.|$)/;
 /** A complaint in the collapsed part opens it. */
 export const isAdvanced = (field: string): boolean => ADVANCED.test(field);
 

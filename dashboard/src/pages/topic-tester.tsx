@@ -140,6 +140,7 @@ function Answer({ found }: { found: Found }) {
                 <a href={linkHref(row.name)}>{row.name}</a> {row.status ? <Tag tone={toneOf(row.status)}>{word("state", row.status)}</Tag> : null}
               </p>
               <p class="soft">{because(row.because)}</p>
+              {row.class ? <p class="soft">{t("budget.explained", { name: row.class.name, priority: row.class.priority })}</p> : null}
               {row.reason ? <p class="soft">{tell(row.reason).sentence}</p> : null}
               <Filters filters={row.matching} />
             </li>

@@ -72,14 +72,14 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
       )}
       {choose("buffer.mode", "form.buffer_mode", form.bufferMode, ["disk", "memory"], "buffer", (bufferMode) => set({ bufferMode }), "form.buffer_mode.hint")}
       {choose("buffer.overflow", "form.overflow", form.overflow, ["drop_oldest", "drop_newest", "reject_qos1"], "overflow", (overflow) => set({ overflow }))}
-      <h3 class="wide">{t("form.tcp")}</h3>
+      <h2 class="wide">{t("form.tcp")}</h2>
       {flag("tcp_opts.nodelay", "form.tcp.nodelay", form.tcp.nodelay, (nodelay) => tcp({ nodelay }))}
       {flag("tcp_opts.keepalive", "form.tcp.keepalive", form.tcp.keepalive, (keepalive) => tcp({ keepalive }))}
       {size("tcp_opts.sndbuf", "form.tcp.sndbuf", form.tcp.sndbuf, (sndbuf) => tcp({ sndbuf }))}
       {size("tcp_opts.recbuf", "form.tcp.recbuf", form.tcp.recbuf, (recbuf) => tcp({ recbuf }))}
       {form.protocol === "mqtt" ? null : (
         <>
-          <h3 class="wide">{t("form.inbound")}</h3>
+          <h2 class="wide">{t("form.inbound")}</h2>
           <p class="hint wide">{t("form.inbound.hint")}</p>
           {plain("inbound.clientid_prefix", "form.inbound.prefix", form.inbound.clientidPrefix, (clientidPrefix) => inbound({ clientidPrefix }))}
           {plain("inbound.username", "form.inbound.username", form.inbound.username, (username) => inbound({ username }))}

@@ -14,6 +14,7 @@ import { Card, Empty, Failure, PageHead, When } from "../../ui/blocks";
 import { Button, Skeleton, Switch, Tag } from "../../ui/controls";
 import { DirectionsPicture } from "../../ui/topology";
 import { pauseLink, removeLink, switchLink } from "./actions";
+import { Budget } from "./budget";
 import { Course, LastErrors } from "./course";
 import { CrossingFacts } from "./crossing";
 import { Events } from "./events";
@@ -90,7 +91,7 @@ export function LinkDetail({ name, tab }: { name: string; tab: LinkTab }) {
             ))}
           </nav>
           {tab === "overview" ? <LinkOverview link={value} onChanged={link.refresh} /> : null}
-          {tab === "history" ? <OverTime link={name} /> : null}
+          {tab === "history" ? <OverTime link={name} classes={value.classes?.map((one) => one.name) ?? []} /> : null}
           {tab === "routes" ? <RouteBrowser name={name} learnt={value.routes} first={value.protocol === "mqtt" ? "sent" : "learnt"} /> : null}
           {tab === "events" ? <LinkEvents link={value} /> : null}
           {tab === "settings" ? <Settings link={value} onSaved={link.refresh} /> : null}
@@ -118,6 +119,7 @@ function LinkOverview({ link, onChanged }: { link: Link; onChanged: () => void }
       </Card>
       <CrossingFacts link={link} />
       <Failure error={metrics.error} retry={metrics.refresh} />
+      <Budget link={link} metrics={report?.metrics} />
       <Statistics link={link} report={report} refresh={metrics.refresh} />
       <NodeStatusTable link={link} report={report} local={local} />
       {linkWord(link) === "running" ? null : <TestConnection body={() => ({ ...toJson(toForm(link), link), name: link.name })} ready />}

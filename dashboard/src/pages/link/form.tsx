@@ -10,6 +10,7 @@ import { Field, Input, PemInput, Secret } from "../../ui/fields";
 import { Icon } from "../../ui/icons";
 import { say } from "../../ui/say";
 import { Advanced } from "./advanced";
+import { BudgetFields } from "./budget";
 import { CrossingFields, MqttFields, Protocol } from "./crossing";
 
 export interface FormProps {
@@ -152,6 +153,7 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
         {open ? (
           <div id="advanced" class="fields">
             <Advanced form={form} set={set} complaints={complaints} locked={locked} />
+            <BudgetFields {...part} />
           </div>
         ) : null}
       </section>

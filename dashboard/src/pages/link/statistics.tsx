@@ -11,6 +11,7 @@ import { Card, Facts, noteOf } from "../../ui/blocks";
 import { Bars, Ring } from "../../ui/charts";
 import { Button } from "../../ui/controls";
 import { resetStatistics } from "./actions";
+import { showDrain, showRatio } from "./budget";
 import { NodeChoice } from "./over-time";
 
 /** A minute of samples. */
@@ -126,6 +127,7 @@ function others(metrics: ReturnType<typeof chosen>): [string, string][] {
   if (line?.sent) {
     facts.push([t("others.line"), `${showBytes(line.sent)} / ${showBytes(line.received)}`]);
     facts.push([t("others.uncompressed"), `${showBytes(line.sent_uncompressed)} / ${showBytes(line.received_uncompressed)}`]);
+    facts.push([t("budget.ratio"), showRatio(line.compression_ratio)]);
   }
   const latency = metrics?.forwarding.latency_us;
   if (latency) {
@@ -136,6 +138,7 @@ function others(metrics: ReturnType<typeof chosen>): [string, string][] {
   if (buffer) {
     facts.push([t("others.buffer"), showBytes(buffer.bytes)]);
     if (buffer.lag_ms !== undefined) facts.push([t("others.lag"), showDuration(buffer.lag_ms)]);
+    if (buffer.messages > 0 && buffer.drain_s !== 0) facts.push([t("budget.drain"), showDrain(buffer)]);
   }
   const replication = metrics?.replication;
   if (replication) {

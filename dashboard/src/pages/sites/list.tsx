@@ -89,6 +89,7 @@ function columns(replace: (site: Site) => void, refresh: () => void): Column<Sit
     { name: "status", title: t("status"), cell: (site) => <Tag tone={TONES[site.status]}>{t(`state.site.${site.status}`)}</Tag> },
     { name: "since", title: t("sites.since"), cell: (site) => <When at={site.since} /> },
     { name: "queued", title: t("sites.queued"), end: true, cell: (site) => showCount(site.queued) },
+    { name: "backlog", title: t("sites.backlog"), end: true, cell: (site) => (site.backlog ? showCount(site.backlog.messages) : "–") },
     { name: "peer", title: t("sites.address"), cell: (site) => <Cut mono text={site.ip_address} /> },
     { name: "topics", title: t("form.topics"), cell: (site) => <Cut mono text={topics(site)} /> },
     { name: "actions", title: t("links.actions"), cell: actions },
