@@ -92,7 +92,8 @@ pub(crate) struct AuditBody(pub(crate) Value);
 
 impl AuditBody {
     pub(crate) fn of(body: &Value) -> Self {
-        let redacted = redacted(body);
+        // A link knows which of its HTTP headers are secrets.
+        let redacted = redacted(&spanmq_link_protocol::config::redact(body));
         if redacted.to_string().len() > BODY_BYTES_MAX {
             return Self(Value::String("(too long to be kept)".to_owned()));
         }

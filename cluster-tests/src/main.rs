@@ -104,6 +104,20 @@ enum Command {
         #[arg(long, value_name = "SEED", default_value_t = 1)]
         from: u64,
     },
+    /// Links to HTTP and Kafka over an outage of their receivers, during which a node is lost for good
+    ///
+    /// Needs kcat, and the Python packages of .ci/requirements.txt.
+    Sinks {
+        /// How many runs
+        #[arg(long, value_name = "N", default_value_t = 6)]
+        seeds: u64,
+        /// The first seed
+        #[arg(long, value_name = "SEED", default_value_t = 1)]
+        from: u64,
+        /// Length of the outage
+        #[arg(long, value_name = "TIME", default_value = "70s")]
+        outage: String,
+    },
     /// Links firewalled sites to a hub of three, cuts them off, and restarts the hub
     ///
     /// Each site has a network namespace; this needs what --netns needs.
@@ -195,6 +209,11 @@ fn start(args: &Args) -> anyhow::Result<Verdict> {
         Some(Command::Classes { seeds, from }) => {
             binary()?;
             return Ok(told(&seeded("Traffic classes", classes::run, *from, *seeds)));
+        }
+        Some(Command::Sinks { seeds, from, outage }) => {
+            let (_, outage) = (binary()?, duration(outage)?);
+            let run = |seed| cluster_tests::chaos::sinks::run(seed, outage);
+            return Ok(told(&seeded("HTTP and Kafka", run, *from, *seeds)));
         }
         Some(Command::Sites { count, cut }) => return Ok(told(&sites(*count, duration(cut)?)?)),
         Some(Command::Site { number, token }) => {
@@ -330,7 +349,7 @@ fn lost_disks(first: u64, seeds: u64) -> Part {
 /// One run for each seed.
 fn seeded(
     title: &'static str,
-    run: fn(u64) -> anyhow::Result<String>,
+    run: impl Fn(u64) -> anyhow::Result<String>,
     first: u64,
     seeds: u64,
 ) -> Part {

@@ -80,7 +80,9 @@ impl LinkContext {
             room.volume = room.volume.min(self.state.status.server().meter.volume_left());
         }
         let mut items = buffer.lock().fetch(generation, connection, room, now)?;
-        for item in items.iter_mut().filter(|item| item.may_be_overtaken) {
+        for item in
+            items.iter_mut().filter(|item| item.may_be_overtaken && self.link.sink.is_none())
+        {
             if let Some(payload) = self.without_outdated_retain(&item.payload) {
                 item.payload = payload;
             }
@@ -118,6 +120,14 @@ impl LinkContext {
         self.common.log_limit.warn(&self.link.name, reason);
     }
 
+    /// Publishes in this cluster, as messages that came over the link.
+    pub(crate) async fn publish(&self, records: Vec<MessageRecord>) -> Vec<Outcome> {
+        let ((tell, told), name) = (tokio::sync::oneshot::channel(), self.link.name.as_str());
+        let done = Box::new(|all| drop(tell.send(all)));
+        self.common.ports.publish.deliver(name.into(), spanmq_queue::lane_of(name), records, done);
+        told.await.unwrap_or_else(|_| vec![Outcome::Refused(BUSY)])
+    }
+
     /// Publishes messages of the remote in this cluster, in order, and waits until they are held.
     ///
     /// # Errors
@@ -126,16 +136,8 @@ impl LinkContext {
         if records.is_empty() {
             return Ok(());
         }
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let name = self.link.name.as_str();
-        self.common.ports.publish.deliver(
-            name.into(),
-            spanmq_queue::lane_of(name),
-            records,
-            Box::new(|all| drop(tell.send(all))),
-        );
         let counters = &self.state.status.inbound;
-        for delivered in told.await.unwrap_or_else(|_| vec![Outcome::Refused(BUSY)]) {
+        for delivered in self.publish(records).await {
             match delivered {
                 Outcome::Held => counters.delivered.fetch_add(1, Ordering::Relaxed),
                 Outcome::Refused(_) if delivered.is_final() => {

@@ -42,7 +42,7 @@ pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSub
             });
         let Some(config) = config else { continue };
         demand.sent(&config);
-        let peer = state.remotes().peer(&other.name).filter(|_| config.mqtt.is_none());
+        let peer = state.remotes().peer(&other.name).filter(|_| config.is_cluster_link());
         for route in peer.map(|peer| peer.page(None, peer.routes() as usize)).unwrap_or_default() {
             demand.learnt(&config, &route.filter, &route.id);
         }

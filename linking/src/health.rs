@@ -82,7 +82,7 @@ fn look(state: &LinkState, leader: &dyn Leader) -> Option<String> {
     let (enabled, name) = {
         let entry = state.entry.read();
         // The signs are those of the link protocol.
-        (entry.config.enable && entry.config.mqtt.is_none(), entry.config.name.clone())
+        (entry.config.enable && entry.config.is_cluster_link(), entry.config.name.clone())
     };
     let online = enabled && state.status.is_online();
     let heard = online && leader.is_heard(&name);

@@ -348,7 +348,7 @@ impl Caller {
 
 fn facts<'a>(config: &'a LinkConfig, holder: Option<&'a Principal>) -> InboundLink<'a> {
     InboundLink {
-        enabled: config.enable && config.mqtt.is_none(),
+        enabled: config.enable && config.is_cluster_link(),
         remote_prefix: &config.prefixes.remote,
         topics: &config.topics,
         rule: &config.inbound,

@@ -3,7 +3,8 @@
 //! The decisions are in `linking/protocol`; here they are performed: one replication actor and
 //! `pool_size` forwarding actors per link (`reconciler`), inbound messages where they were read
 //! (`inbound`) and a task for each connection that tells routes (`upstream`), one thread that appends to buffers (`store`), and on the leader the watch over
-//! learnt actors (`expiry`). A link with `protocol = mqtt` has one actor instead (`mqtt_link`).
+//! learnt actors (`expiry`). A link with `protocol = mqtt` has one actor instead (`mqtt_link`),
+//! and one to HTTP or Kafka only a pool (`sink`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
@@ -35,6 +36,7 @@ mod registry;
 mod replicator;
 mod requests;
 mod retained;
+mod sink;
 mod standing;
 mod status;
 mod store;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::ResponseFuture;
-use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
+use actix::{Actor, Addr, AsyncContext, Context, Handler, Message, Recipient};
 use spanmq_link_protocol::config::{LinkConfig, POOL_UNSET, Restarts};
 use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::ReasonWord;
@@ -22,8 +22,9 @@ use crate::certs;
 use crate::context::{Common, LinkContext};
 use crate::forwarder::{ForwardActor, ForwarderParts, SetPaused, StopForwarding};
 use crate::probe::{ProbeReport, probe};
-use crate::registry::{LinkEntry, LinkState, Waker};
+use crate::registry::{LinkEntry, LinkState, Wake, Waker};
 use crate::replicator::{Doubt, RemoteSpoke};
+use crate::sink::{self, SinkActor};
 use spanmq_supervisor::{RESTART_PAUSE, record_restart};
 use subscriber::Subscriber;
 
@@ -41,8 +42,28 @@ struct Running {
     /// As the actors use it: with files where the list has PEM text.
     config: Arc<LinkConfig>,
     subscriber: Subscriber,
-    pool: Vec<Addr<ForwardActor>>,
+    pool: Vec<Pooled>,
     cap: CapKeeper,
+}
+
+/// The actor of one connection that sends.
+struct Pooled {
+    pause: Recipient<SetPaused>,
+    stop: Recipient<StopForwarding>,
+}
+
+impl Pooled {
+    fn start<A>(actor: A, woken: Arc<AtomicBool>) -> (Self, Waker)
+    where
+        A: Actor<Context = Context<A>>
+            + Handler<SetPaused>
+            + Handler<StopForwarding>
+            + Handler<Wake>,
+    {
+        let actor = actor.start();
+        let pooled = Self { pause: actor.clone().recipient(), stop: actor.clone().recipient() };
+        (pooled, Waker { woken, actor: actor.recipient() })
+    }
 }
 
 pub(crate) struct Reconciler {
@@ -144,7 +165,7 @@ impl Reconciler {
         } else if old.paused != new.paused
             && let Some(running) = self.running.get(name)
         {
-            running.pool.iter().for_each(|actor| actor.do_send(SetPaused(new.paused)));
+            running.pool.iter().for_each(|actor| actor.pause.do_send(SetPaused(new.paused)));
         }
         let sends_differently = new.config.mqtt.is_some() && restarts.pool;
         if restarts.replication || sends_differently {
@@ -171,7 +192,7 @@ impl Reconciler {
     fn restart_pool(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
         for actor in running.pool.drain(..) {
-            actor.do_send(StopForwarding);
+            actor.stop.do_send(StopForwarding);
         }
         if running.config.mqtt.is_some() {
             return;
@@ -196,8 +217,10 @@ impl Reconciler {
                 woken: woken.clone(),
                 paused,
             };
-            let actor = ForwardActor::new(parts).start();
-            (actor.clone(), Waker { woken, actor: actor.recipient() })
+            match &context.link.sink {
+                Some(sink) => Pooled::start(SinkActor::new(parts, sink.clone()), woken),
+                None => Pooled::start(ForwardActor::new(parts), woken),
+            }
         };
         (running.pool, *state.wakers.write()) = (1..=size).map(start).unzip();
     }
@@ -205,7 +228,7 @@ impl Reconciler {
     fn stop(&mut self, name: &str, word: ReasonWord) {
         let Some(running) = self.running.remove(name) else { return };
         running.subscriber.stop(word, None);
-        running.pool.iter().for_each(|actor| actor.do_send(StopForwarding));
+        running.pool.iter().for_each(|actor| actor.stop.do_send(StopForwarding));
         if let Some(state) = self.common.registry.get(name) {
             state.wakers.write().clear();
             state.status.forget_connections_above(0);
@@ -234,7 +257,7 @@ impl Reconciler {
     fn replace_dead_actors(&mut self) {
         let dead = self.running.iter().filter_map(|(name, running)| {
             let subscriber = running.subscriber.has_died();
-            let pool = running.pool.iter().any(|actor| !actor.connected());
+            let pool = running.pool.iter().any(|actor| !actor.stop.connected());
             (subscriber || pool || running.cap.has_died()).then(|| (name.clone(), subscriber, pool))
         });
         for (name, subscriber, pool) in dead.collect::<Vec<_>>() {
@@ -356,6 +379,9 @@ impl Handler<Probe> for Reconciler {
     type Result = ResponseFuture<ProbeReport>;
 
     fn handle(&mut self, Probe(link): Probe, _: &mut Self::Context) -> Self::Result {
+        if let Some(sink) = link.sink.clone() {
+            return Box::pin(sink::probe(link, sink));
+        }
         if link.mqtt.is_some() {
             return Box::pin(crate::mqtt_link::probe::probe(link));
         }

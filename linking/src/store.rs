@@ -284,7 +284,8 @@ fn encode(
     mine.sort_by_key(|(lane, ..)| lane % connections);
     let demand = config.sends_on_demand().then(|| state.hub_demand.read().clone()).flatten();
     let mut indexes = Vec::with_capacity(mine.len());
-    let reads_compact = config.mqtt.is_some() || state.status.reads_compact.load(Ordering::Relaxed);
+    let reads_compact =
+        !config.is_cluster_link() || state.status.reads_compact.load(Ordering::Relaxed);
     let (at_ms, mut appends) = (wall_ms(), Appends::default());
     for of_connection in mine.chunk_by(|a, b| a.0 % connections == b.0 % connections) {
         for &(lane, index, outbound, class) in of_connection {

@@ -173,7 +173,7 @@ impl Connection {
             link.as_ref().and_then(|link| self.caller.lock().holder(link, &publish.cluster));
         // An MQTT link has no other half.
         let facts =
-            link.as_ref().filter(|link| link.entry.read().config.mqtt.is_none()).map(|link| {
+            link.as_ref().filter(|link| link.entry.read().config.is_cluster_link()).map(|link| {
                 let entry = link.entry.read();
                 let (enabled, inbound) = (entry.config.enable, entry.config.inbound.clone());
                 LinkFacts { enabled, inbound, holder }

@@ -35,6 +35,10 @@ impl Warnings {
                 | W::PublishUnacknowledged
                 | W::PacketTooLarge
                 | W::InboundUnusable
+                | W::DeadLetterRefused
+                | W::MessageRefused
+                | W::MessageUnsendable
+                | W::KafkaRecordTooLarge
         );
         self.clear(reason.word);
         self.incidents.push((reason, Instant::now() + if is_loss { LOSS_SHOWN } else { SHOWN }));

@@ -13,6 +13,7 @@ use serde_json::Value;
 /// Crate → layer. An arrow must lead from a higher layer to a lower one.
 const LAYERS: &[(&str, u8)] = &[
     ("spanmq-clock", 0),
+    ("spanmq-http", 0),
     ("spanmq-supervisor", 0),
     ("spanmq-tcp", 0),
     ("spanmq-text", 0),
@@ -60,6 +61,7 @@ const PURE: &[&str] = &[
     "spanmq-sites",
     "spanmq-queue",
     "spanmq-compress",
+    "spanmq-http",
 ];
 
 /// What a pure crate must not depend on, directly.

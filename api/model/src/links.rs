@@ -35,7 +35,7 @@ pub struct LinkBody {
     /// Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enable: Option<bool>,
-    /// `host:port`, several separated by commas.
+    /// `host:port`, several separated by commas; with `protocol = http`, a URL.
     pub server: String,
     /// Prefix of the client ids. Default: this cluster's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,18 +46,28 @@ pub struct LinkBody {
     /// Password at the remote, or `file://PATH`; answered as `******`, which keeps it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// Filters that this cluster wants from the remote.
+    /// Filters that this cluster wants from the remote. Required, but for `http` and `kafka`.
+    #[serde(default)]
     pub topics: Vec<String>,
-    /// `link` (default), or `mqtt` to be an ordinary client of any broker.
+    /// `link` (default), `mqtt` to be an ordinary client of any broker, `http` or `kafka`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
-    /// Filters whose messages go to the remote; only with `protocol = mqtt`.
+    /// Filters whose messages go to the remote; not with `protocol = link`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<Vec<String>>,
     /// `version`, `bridge`, `retain`, `keepalive`, `session_expiry`, `max_subscriptions`, `websocket_path`,
     /// `on_demand`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mqtt: Option<serde_json::Value>,
+    /// `method`, `headers`, `body`, `payload_encoding`, `batch_size`, `hmac_secret`, `timeout`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<serde_json::Value>,
+    /// `topic`, `key`, `value`, `payload_encoding`, `acks`, `compression`, `sasl`, `max_record_bytes`, `timeout`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<serde_json::Value>,
+    /// Where an HTTP or Kafka link publishes the messages that it gives up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_topic: Option<String>,
     /// Topic levels in front of the link's topics in this cluster; ends with `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_prefix: Option<String>,

@@ -22,5 +22,6 @@ pub mod recorder;
 pub mod report;
 pub mod run;
 pub mod scenarios;
+pub mod sinks;
 pub mod target;
 mod workload;

@@ -1,9 +1,11 @@
 //! Real nodes as child processes, the faults that befall them, and waiting without sleeping blindly.
 
 mod command;
+pub mod kafka;
 pub mod links;
 mod node;
 mod proxy;
+pub mod receiver;
 mod reserved;
 mod rest;
 mod shared;

@@ -151,6 +151,23 @@ fn the_commands_of_the_cellular_guide_work() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_commands_of_the_http_guide_work() -> anyhow::Result<()> {
+    let printed = run("docs/http.md", CLUSTER)?;
+    assert!(printed.contains(r#""topic":"plant/7/temp","payload":"21.5""#), "{printed}");
+    Ok(())
+}
+
+#[test]
+fn the_commands_of_the_kafka_guide_work() -> anyhow::Result<()> {
+    let Some(kafka) = cluster_tests::harness::kafka::Kafka::start(&[])? else { return Ok(()) };
+    // Its ports must stay as they are.
+    let servers = kafka.servers.replace("127.0.0.1", "localhost");
+    let printed = run("docs/kafka.md", &format!("{CLUSTER}KAFKA={servers}\n"))?;
+    assert!(printed.contains("sensor-7 21.5 spanmq-id="), "{printed}");
+    Ok(())
+}
+
 /// The commands without their comments.
 fn commands(page: &str) -> anyhow::Result<Vec<String>> {
     let bare = |line: &str| line.split("  # ").next().unwrap_or_default().trim_end().to_owned();

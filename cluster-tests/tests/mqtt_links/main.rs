@@ -1,5 +1,5 @@
 //! Links with `protocol = mqtt` against real brokers, and prefixes, retained sync and transit over both
-//! kinds of link.
+//! kinds of link. Also links to HTTP and Kafka.
 
 mod brokers;
 mod budget;
@@ -10,6 +10,7 @@ mod operating;
 mod outages;
 mod requests;
 mod retained;
+mod sinks;
 mod slow_lines;
 mod strict;
 mod subscriptions;

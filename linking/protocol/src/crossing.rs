@@ -32,6 +32,10 @@ pub fn leave<'r>(
     came_over: Option<&str>,
     own: &str,
 ) -> Result<Cow<'r, MessageRecord>, DropCause> {
+    if link.sink.is_some() {
+        // Nothing comes back from there, so it needs no trail.
+        return Ok(Cow::Borrowed(record));
+    }
     let trail = Trail::of(record);
     let signs = trail.is_some() || came_over.is_some() || link.mqtt.is_some();
     if !signs && link.prefixes.is_empty() {

@@ -9,6 +9,7 @@
 //! - [`upstream`], [`expiry`], [`binding`]: the upstream half, routes learnt from the remote.
 //! - [`forward`], [`inbound`], [`dedup`]: forwarded messages out and in.
 //! - [`mqtt`]: a link as an ordinary client of any broker.
+//! - [`sink`], [`template`]: links to HTTP and Kafka.
 //! - [`crossing`], [`retained`]: prefixes, transit, loops, and retained messages in sync.
 //! - [`line`](mod@line): whether the line to a remote moves, and how much to put on it.
 //! - [`cap`]: the rate and the volume that a link may use.
@@ -41,8 +42,10 @@ pub mod reason;
 pub mod replication;
 pub mod retained;
 mod retry;
+pub mod sink;
 pub mod skew;
 pub mod status;
+pub mod template;
 pub mod term;
 pub mod topics;
 pub mod upstream;

@@ -36,6 +36,12 @@ pub fn site_of(client_id: &str) -> Option<&str> {
     client_id.strip_prefix(LOGIN_PREFIX)?.split(':').next()
 }
 
+/// The topics by which `send` of a sink names client events. They have no subscribers, and what a client
+/// publishes there reaches no link.
+pub const CLIENT_EVENTS: [&str; 2] = [CLIENT_CONNECTED, CLIENT_DISCONNECTED];
+pub const CLIENT_CONNECTED: &str = "$events/client_connected";
+pub const CLIENT_DISCONNECTED: &str = "$events/client_disconnected";
+
 /// Of the `$` topics only `$SYS/` crosses a link, and only under a filter that names it (C-8, K5,
 /// W-30).
 pub fn may_cross(topic: &str) -> bool {

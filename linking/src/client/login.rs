@@ -15,8 +15,8 @@ const LINK_PACKET_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Login {
-    pub(super) link: Arc<LinkConfig>,
-    pub(super) server: Arc<Server>,
+    pub(crate) link: Arc<LinkConfig>,
+    pub(crate) server: Arc<Server>,
     pub(super) client_id: String,
     pub(super) is_link_protocol: bool,
     pub(super) keepalive_s: u16,

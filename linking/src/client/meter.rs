@@ -64,10 +64,17 @@ impl Meter {
         self.classes.lock().clear();
     }
 
-    pub(super) fn count_for(&self, class: Arc<str>, on_line: u64, uncompressed: u64) {
+    pub(crate) fn count_for(&self, class: Arc<str>, on_line: u64, uncompressed: u64) {
         let mut classes = self.classes.lock();
         let counted = classes.entry(class).or_default();
         *counted = [counted[0] + on_line, counted[1] + uncompressed];
+    }
+
+    /// Counts bytes that a library has sent over its own connections.
+    pub(crate) fn count_sent(&self, bytes: u64) {
+        for counter in [&self.sent, &self.sent_uncompressed, &self.written] {
+            counter.fetch_add(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Adds the bytes of a class to its metrics.
@@ -87,7 +94,7 @@ impl Meter {
     }
 
     /// Bytes that the rate allows now.
-    pub(super) fn rate_left(&self, now: Instant) -> usize {
+    pub(crate) fn rate_left(&self, now: Instant) -> usize {
         self.throttle.lock().room(now, self.written())
     }
 

@@ -1,5 +1,5 @@
 //! The MQTT client of all links: 5.0 or 3.1.1, over TCP, TLS or WebSocket. Knows nothing of routes or
-//! buffers.
+//! buffers. Sinks use only its connections.
 //!
 //! ntex-mqtt gives the codec. Its client session layer is not used, because it matches acknowledgements
 //! in the order of sending (docs/ARCHITECTURE.md).
@@ -28,10 +28,12 @@ pub(crate) use connection::Connection;
 pub(crate) use decode::Packet;
 pub(crate) use encode::Purpose;
 pub(crate) use login::Login;
-pub(crate) use open::{Opened, open};
+pub(crate) use open::{Opened, dial, open};
+pub(crate) use secret::read as read_secret;
 pub(crate) use server::Server;
 pub use stages::Stage;
 pub(crate) use stages::{Failed, millis};
+pub(crate) use stream::Stream;
 pub(crate) use tls::check as check_tls;
 pub(crate) use wire::{Connected, Greeting, Task, Wire, check, connect, lose};
 

@@ -66,6 +66,34 @@ pub(crate) async fn open(login: &Login) -> Result<Opened, Failed> {
     Err(furthest)
 }
 
+/// Opens TCP, and TLS if the link has it, to the first address that answers. Also returns the steps.
+///
+/// # Errors
+/// The failure that got furthest.
+pub(crate) async fn dial(login: &Login) -> Result<(Stream, Vec<(Stage, u64)>), Failed> {
+    let mut furthest = Steps::new().failed(ReasonWord::NameNotFound.into());
+    for (position, address) in login.link.server.round(None, rand::random()) {
+        let (attempt, mut steps) = (Attempt { login, address, position }, Steps::new());
+        let opening = async {
+            let stream = attempt.dial(&mut steps).await?;
+            if login.link.ssl.enable {
+                steps.next(Stage::Tls);
+                attempt.encrypt(&stream).await?;
+            }
+            steps.finish();
+            Ok(stream)
+        };
+        match opening.await {
+            Ok(stream) => return Ok((stream, steps.done)),
+            Err(reason) if steps.done.len() >= furthest.done.len() => {
+                furthest = steps.failed(reason)
+            }
+            Err(_) => {}
+        }
+    }
+    Err(furthest)
+}
+
 /// The attempts at one address.
 struct Attempt<'a> {
     login: &'a Login,

@@ -8,7 +8,7 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 ///
 /// # Errors
 /// When the file cannot be read; the reason names it.
-pub(super) fn read(secret: &Secret) -> Result<String, Reason> {
+pub(crate) fn read(secret: &Secret) -> Result<String, Reason> {
     let Some(path) = secret.file().map(expand) else { return Ok(secret.reveal().to_owned()) };
     match spanmq_text::read(path.as_ref()) {
         Ok(text) => Ok(text.trim_end().to_owned()),

@@ -23,6 +23,12 @@ pub enum Stage {
     Suback,
     /// The answer to a handshake (only in a test of the link).
     Handshake,
+    /// The answer of an HTTP receiver.
+    Request,
+    /// The first answers of Kafka, with SASL if the link has a user.
+    Login,
+    /// The partitions of a Kafka topic.
+    Topic,
 }
 
 impl Stage {

@@ -33,7 +33,7 @@ const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 const LEFT_BYTES_MAX: u64 = 1_024;
 
 /// Dropping it closes the connection.
-pub(super) struct Stream(Rc<Socket>);
+pub(crate) struct Stream(Rc<Socket>);
 
 struct Socket {
     tcp: TcpStream,
@@ -160,7 +160,7 @@ impl Stream {
     }
 
     /// A connection that is gone says so to its reader.
-    pub(super) fn write(&self, parts: &[&[u8]]) {
+    pub(crate) fn write(&self, parts: &[&[u8]]) {
         let layers = &mut *self.0.layers.borrow_mut();
         self.0
             .counted
@@ -174,7 +174,7 @@ impl Stream {
     }
 
     /// Waits for bytes, and appends what they yield; perhaps nothing. Cancel-safe.
-    pub(super) async fn read(&self, into: &mut BytesMut) -> Result<(), Reason> {
+    pub(crate) async fn read(&self, into: &mut BytesMut) -> Result<(), Reason> {
         let Socket { tcp, layers, received, has_output, .. } = &*self.0;
         layers.borrow().failure.clone().map_or(Ok(()), Err)?;
         let bytes = loop {
@@ -201,6 +201,11 @@ impl Stream {
         layers.failure.clone().filter(|_| into.len() == before).map_or(Ok(()), Err)
     }
 
+    /// For a reader that inflates nothing.
+    pub(crate) fn count_as_uncompressed(&self, bytes: usize) {
+        self.0.counted.received_uncompressed.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     pub(super) fn received(&self) -> u64 {
         self.0.received.get()
     }
@@ -210,7 +215,7 @@ impl Stream {
     }
 
     /// Costs a system call.
-    pub(super) fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> Traffic {
         self.0.traffic()
     }
 

@@ -28,6 +28,8 @@ enum Speaker {
     Link(Addr<Replicator>),
     /// It sends too: an MQTT link has no pool.
     Mqtt(Addr<MqttLink>),
+    /// A sink asks for nothing.
+    Nobody,
 }
 
 impl Subscriber {
@@ -41,12 +43,14 @@ impl Subscriber {
         let actor = if link.mqtt.is_some() {
             state.status.forget_connections_above(0);
             Speaker::Mqtt(state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone())
+        } else if link.sink.is_some() {
+            Speaker::Nobody
         } else {
             Speaker::Link(Replicator::new(context.clone()).start())
         };
         let mqtt = match &actor {
             Speaker::Mqtt(actor) => Some(actor.clone().recipient()),
-            Speaker::Link(_) => None,
+            Speaker::Link(_) | Speaker::Nobody => None,
         };
         let comparing =
             link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone(), mqtt)));
@@ -58,6 +62,7 @@ impl Subscriber {
     pub(super) fn stop(&self, word: ReasonWord, next: Option<&LinkConfig>) {
         self.comparing.iter().chain([&self.confirming]).for_each(JoinHandle::abort);
         match &self.actor {
+            Speaker::Nobody => {}
             Speaker::Link(actor) => actor.do_send(replicator::Stop(word)),
             Speaker::Mqtt(actor) => {
                 let is_other = |next: &LinkConfig| {
@@ -75,6 +80,7 @@ impl Subscriber {
         let lives = match &self.actor {
             Speaker::Link(actor) => actor.connected(),
             Speaker::Mqtt(actor) => actor.connected(),
+            Speaker::Nobody => true,
         };
         !lives || self.comparing.iter().chain([&self.confirming]).any(JoinHandle::is_finished)
     }
@@ -82,7 +88,7 @@ impl Subscriber {
     pub(super) fn replicator(&self) -> Option<&Addr<Replicator>> {
         match &self.actor {
             Speaker::Link(actor) => Some(actor),
-            Speaker::Mqtt(_) => None,
+            Speaker::Mqtt(_) | Speaker::Nobody => None,
         }
     }
 }
@@ -90,6 +96,7 @@ impl Subscriber {
 async fn confirm(context: Arc<LinkContext>, actor: Speaker) {
     let confirm = async |subscriptions: Vec<LocalSubscription>| match &actor {
         Speaker::Link(actor) => actor.send(replicator::Confirm(subscriptions)).await.ok(),
+        Speaker::Nobody => None,
         Speaker::Mqtt(_) => {
             let filters = subscriptions.into_iter().map(|it| it.filter).collect();
             mqtt_link::relay::confirm(&context, filters).await

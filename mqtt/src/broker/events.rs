@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use spanmq_session::{ProtocolVersion, Publisher};
 
 use super::BrokerHandle;
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::Done;
-use crate::worker::events::{message, topic};
+use crate::worker::events::{DISCONNECTED, for_links, message, topic};
 
 /// A connection that ended with its node, as the session directory knows it.
 #[derive(Debug, Clone)]
@@ -25,13 +26,11 @@ impl BrokerHandle {
     /// Publishes `disconnected` for clients whose own node could not.
     pub fn announce_lost(&self, clients: &[LostClient]) {
         let shared = self.shared();
-        if !shared.config.client_events.disconnected {
-            return;
-        }
         let (mut ids, now_ms) = (MessageIds::new(), expiry_clock_ms());
-        let messages = clients.iter().filter_map(|client| {
+        let (mut messages, mut forwards) = (Vec::new(), Vec::new());
+        for client in clients {
             let username = shared.ports.authenticate.username(&client.principal);
-            let payload = json!({
+            let fields = json!({
                 "clientid": client.client_id,
                 "username": username.as_deref().unwrap_or("undefined"),
                 "protocol": "mqtt",
@@ -39,12 +38,17 @@ impl BrokerHandle {
                 "disconnected_at": now_ms,
                 "ts": now_ms,
             });
-            Some(message(
-                topic(&client.node, &client.client_id, "disconnected")?,
-                &payload,
-                &mut ids,
-            ))
-        });
-        self.publish(messages.collect(), Done::ignore());
+            if shared.config.client_events.disconnected {
+                let topic = topic(&client.node, &client.client_id, "disconnected");
+                messages.extend(topic.map(|topic| message(topic, &fields, &mut ids)));
+            }
+            let publisher = Publisher { username, peer: None, version: ProtocolVersion::V5 };
+            let event = || (client.node.clone(), client.client_id.clone(), publisher, fields);
+            forwards.extend(for_links(&*shared.ports.link_out, DISCONNECTED, event, &mut ids));
+        }
+        self.publish(messages, Done::ignore());
+        if !forwards.is_empty() {
+            shared.ports.link_out.append(forwards, Done::ignore());
+        }
     }
 }

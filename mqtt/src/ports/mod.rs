@@ -284,6 +284,11 @@ pub trait LinkOut: Send + Sync + 'static {
         None
     }
 
+    /// The links that send the client events of this topic.
+    fn of_event(&self, _topic: &str) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
     /// Whether what came over this link may go on over others.
     fn is_transit(&self, _link: &str) -> bool {
         false

@@ -2,35 +2,45 @@
 //!
 //! The node that serves the session publishes them, and they are routed through the cluster like any
 //! QoS 0 message. A node that only relays the connection publishes nothing.
+//!
+//! Links to HTTP and Kafka get the same events directly, at QoS 1, with the fields of EMQX's webhooks.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use spanmq_session::{CloseCause, Message};
+use spanmq_session::{CloseCause, Message, Publisher, QoS};
 use spanmq_topic::TopicName;
 
 use super::mail::SlotKey;
 use super::{Close, CloseReason, Worker, lane_of};
 use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
-use crate::ports::Client;
+use crate::ports::{Client, LinkForward, LinkOut, Ports};
+
+/// The topics by which links ask for the events.
+const CONNECTED: &str = "$events/client_connected";
+pub(crate) const DISCONNECTED: &str = "$events/client_disconnected";
 
 impl Worker {
     pub(super) fn announce_connected(&mut self, key: SlotKey, clean_start: bool) {
-        let slot = self.slots.get(key).filter(|_| self.shared.config.client_events.connected);
-        let Some(client) = slot.map(|slot| slot.client.clone()) else { return };
-        let Some(topic) = self.subscribed_topic(&client, "connected") else { return };
         let Some(slot) = self.slots.get(key) else { return };
         let Some(conn) = &slot.conn else { return };
-        let mut payload = describe(&client, conn.connected_at_ms);
-        payload["connack"] = 0.into();
-        payload["keepalive"] = conn.keep_alive_s.into();
-        payload["clean_start"] = clean_start.into();
-        // In milliseconds, as EMQX 5 publishes it.
-        payload["expiry_interval"] =
-            (u64::from(slot.session.meta().expiry.interval()) * 1_000).into();
-        let message = message(topic, &payload, &mut self.ids);
-        self.publish(&message, lane_of(&client.client_id), None);
+        let (client, at_ms, keepalive) =
+            (slot.client.clone(), conn.connected_at_ms, conn.keep_alive_s);
+        let expiry_s = u64::from(slot.session.meta().expiry.interval());
+        let fields = |expiry: u64| {
+            let mut fields = describe(&client, at_ms);
+            fields["connack"] = 0.into();
+            fields["keepalive"] = keepalive.into();
+            fields["clean_start"] = clean_start.into();
+            fields["expiry_interval"] = expiry.into();
+            fields
+        };
+        self.send_to_links(CONNECTED, &client, || fields(expiry_s));
+        if self.shared.config.client_events.connected {
+            // In milliseconds, as EMQX 5 publishes it.
+            self.publish_event("connected", &client, || fields(expiry_s * 1_000));
+        }
     }
 
     pub(super) fn announce_disconnected(
@@ -39,15 +49,35 @@ impl Worker {
         connected_at_ms: u64,
         close: Close,
     ) {
-        if !self.shared.config.client_events.disconnected {
-            return;
+        let fields = || {
+            let mut fields = describe(client, connected_at_ms);
+            fields["reason"] = reason(close, client).into();
+            fields["disconnected_at"] = fields["ts"].clone();
+            fields
+        };
+        self.send_to_links(DISCONNECTED, client, fields);
+        if self.shared.config.client_events.disconnected {
+            self.publish_event("disconnected", client, fields);
         }
-        let Some(topic) = self.subscribed_topic(client, "disconnected") else { return };
-        let mut payload = describe(client, connected_at_ms);
-        payload["reason"] = reason(close, client).into();
-        payload["disconnected_at"] = payload["ts"].clone();
-        let message = message(topic, &payload, &mut self.ids);
+    }
+
+    fn publish_event(&mut self, event: &str, client: &Client, fields: impl FnOnce() -> Value) {
+        let Some(topic) = self.subscribed_topic(client, event) else { return };
+        let message = message(topic, &fields(), &mut self.ids);
         self.publish(&message, lane_of(&client.client_id), None);
+    }
+
+    fn send_to_links(&mut self, topic: &str, client: &Client, fields: impl FnOnce() -> Value) {
+        let Ports { link_out, identity, .. } = &self.shared.ports;
+        let publisher = || Publisher {
+            username: client.username.clone(),
+            peer: client.peer,
+            version: client.version,
+        };
+        let event = || (identity.name.clone(), client.client_id.clone(), publisher(), fields());
+        if let Some(forward) = for_links(&**link_out, topic, event, &mut self.ids) {
+            self.outbox.link(forward, None);
+        }
     }
 
     /// The topic of an event, if it has a subscriber anywhere: without one, no JSON is built.
@@ -120,4 +150,29 @@ pub(crate) fn message(topic: TopicName, payload: &Value, ids: &mut MessageIds) -
         retain: false,
         ..crate::worker::sys_topics::message(topic, payload.to_string(), ids)
     })
+}
+
+/// An event for the links that want it, if there are any. `event` yields its node, client ID, client and fields.
+pub(crate) fn for_links(
+    links: &dyn LinkOut,
+    topic: &str,
+    event: impl FnOnce() -> (Arc<str>, Arc<str>, Publisher, Value),
+    ids: &mut MessageIds,
+) -> Option<LinkForward> {
+    let links = Some(links.of_event(topic)).filter(|links| !links.is_empty())?;
+    let (node, from, publisher, mut fields) = event();
+    let object = fields.as_object_mut()?;
+    let timestamp = object.shift_remove("ts");
+    object.retain(|name, _| {
+        !["connack", "ipaddress", "protocol", "sockport"].contains(&name.as_str())
+    });
+    object.extend(publisher.peer.map(|peer| {
+        let peer = std::net::SocketAddr::new(peer.ip().to_canonical(), peer.port());
+        ("peername".to_owned(), json!(peer))
+    }));
+    (fields["timestamp"], fields["node"]) = (json!(timestamp), json!(node));
+    let message = super::sys_topics::message(TopicName::new(topic).ok()?, fields.to_string(), ids);
+    let lane = lane_of(&from);
+    let message = Message { qos: QoS::AtLeastOnce, retain: false, from, publisher, ..message };
+    Some(LinkForward { message: Arc::new(message), links: links.into(), lane })
 }

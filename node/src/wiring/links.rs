@@ -191,6 +191,10 @@ impl LinkOut for LinkPort {
         self.linking.get()?.announced(session, filters)
     }
 
+    fn of_event(&self, topic: &str) -> Vec<Arc<str>> {
+        self.policy.of_event(topic)
+    }
+
     fn is_transit(&self, link: &str) -> bool {
         self.policy.crossings.load().is_transit(link)
     }

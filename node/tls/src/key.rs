@@ -7,7 +7,10 @@ use crate::pem::{Section, sections};
 use crate::source::{BadFile, Problem, Source};
 
 /// The first private key of a source.
-pub(crate) fn private_key(
+///
+/// # Errors
+/// There is none, or it cannot be decrypted.
+pub fn private_key(
     source: Source<'_>,
     password: Option<&str>,
 ) -> Result<PrivateKeyDer<'static>, BadFile> {

@@ -19,6 +19,7 @@ pub use anchor::trust_anchor;
 pub use certificate::{Certificate, Flaw, explain, flaw};
 pub use filter::{TlsFilter, accept};
 pub use identity::Identity;
+pub use key::private_key;
 pub use pem::certificates;
 pub use revocation::{ClientChain, RevocationList, Revocations, Standing};
 pub use source::{BadFile, Problem, Source};

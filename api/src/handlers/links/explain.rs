@@ -6,7 +6,7 @@ use spanmq_api_model::{ExplainQuery, Explanation, LinkExplanation, LinkSummary, 
 use spanmq_link_protocol::config::{DEFAULT_CLASS, DEFAULT_PRIORITY, LinkConfig};
 use spanmq_link_protocol::hub::SiteDemand;
 use spanmq_link_protocol::status::{Dialect, NodeLinkState, PoolState, roll_up};
-use spanmq_link_protocol::topics::{may_cross, may_leave};
+use spanmq_link_protocol::topics::{CLIENT_EVENTS, may_cross, may_leave};
 use spanmq_state::{Link, State};
 use spanmq_topic::{TopicFilter, matches};
 
@@ -91,8 +91,9 @@ fn one(
         (None, None) => Vec::new(),
     };
     let wanted = config.topics.iter().filter(covers);
-    let is_mqtt = config.mqtt.is_some();
-    let (reserved, stays) = (!may_cross(topic), !may_leave(topic));
+    let has_send = config.send().is_some();
+    let is_event = config.sink.is_some() && CLIENT_EVENTS.contains(&topic);
+    let [reserved, stays] = [may_cross, may_leave].map(|may| !is_event && !may(topic));
     let held = peer.is_some_and(|peer| peer.held_since_ms().is_some());
     let is_unwanted =
         there.as_deref().is_some_and(|there| is_unwanted_at_hub(state, config, there));
@@ -101,11 +102,11 @@ fn one(
         () if stays => "topics under $SYS/brokers/ stay in their cluster",
         () if !link.enable => "the link is disabled here",
         () if there.is_none() => "it is not under the link's local_prefix",
-        () if is_mqtt && matching.is_empty() => "no filter of send matches",
+        () if has_send && matching.is_empty() => "no filter of send matches",
         () if is_unwanted => "the hub has no subscriber, so it is sent only if it is retained",
-        () if is_mqtt && link.paused => "it matches send; the link is paused, so it is kept",
-        () if is_mqtt && is_down => "it matches send; the link is down, so it is kept",
-        () if is_mqtt => "it matches send",
+        () if has_send && link.paused => "it matches send; the link is paused, so it is kept",
+        () if has_send && is_down => "it matches send; the link is down, so it is kept",
+        () if has_send => "it matches send",
         () if peer.is_none() => "the remote has not told us any route yet",
         () if matching.is_empty() => "no filter that the remote asked for matches",
         () if link.paused => "the remote asked for it; the link is paused, so it is kept",

@@ -30,6 +30,7 @@ fn connects_differently(old: &LinkConfig, new: &LinkConfig) -> bool {
         || old.password != new.password
         || old.ssl != new.ssl
         || old.mqtt != new.mqtt
+        || old.sink != new.sink
         || old.compression != new.compression
 }
 

@@ -4,6 +4,7 @@ use super::{ByteSize, DurationOrInfinity, Span, ValidationError};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::ops::RangeInclusive;
+use std::sync::LazyLock;
 
 /// A cursor over one object of the configuration. Each read registers the field as known; what is
 /// left over in [`Fields::finish`] is unknown.
@@ -182,6 +183,17 @@ impl<'v, 'e> Fields<'v, 'e> {
         self.nested(value, [name.to_owned()], read)
     }
 
+    /// As [`Fields::object`], but one that is absent reads as empty.
+    pub(super) fn section<T>(
+        &mut self,
+        name: &'static str,
+        read: impl FnOnce(&mut Fields<'v, '_>) -> Option<T>,
+    ) -> Option<T> {
+        static EMPTY: LazyLock<Value> = LazyLock::new(|| json!({}));
+        let value = self.value(name).unwrap_or(&EMPTY);
+        self.nested(value, [name.to_owned()], read)?
+    }
+
     /// An array of up to `most` objects. Their positions count from 1 in the paths of errors.
     pub(super) fn objects<T>(
         &mut self,
@@ -233,6 +245,7 @@ impl<'v, 'e> Fields<'v, 'e> {
         let mut unmatched: Vec<&str> =
             self.known.iter().copied().filter(|name| !self.object.contains_key(*name)).collect();
         unmatched.sort_unstable();
+        unmatched.dedup();
         let error = ValidationError::new(json!({
             "reason": "unknown_fields",
             "unknown": crate::reason::bounded(&unknown.join(",")),

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{
-    BufferConfig, Cap, Compression, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Span,
-    SslConfig, TcpOpts, TopicList, TrafficClass,
+    BufferConfig, Cap, Compression, MqttOptions, Prefixes, ResourceOpts, Secret, Servers, Sink,
+    Span, SslConfig, TcpOpts, TopicList, TrafficClass,
 };
 use crate::binding::InboundRule;
 
@@ -33,6 +33,8 @@ pub struct LinkConfig {
     pub topics: TopicList,
     /// With `protocol = mqtt`: this cluster is an ordinary client of the remote.
     pub mqtt: Option<MqttOptions>,
+    /// With `protocol = http` or `kafka`.
+    pub sink: Option<Arc<Sink>>,
     pub prefixes: Prefixes,
     /// `retained = sync`. Default: off.
     pub syncs_retained: bool,
@@ -58,9 +60,14 @@ pub struct LinkConfig {
 }
 
 impl LinkConfig {
+    /// Whether it speaks the link protocol.
+    pub fn is_cluster_link(&self) -> bool {
+        self.mqtt.is_none() && self.sink.is_none()
+    }
+
     /// Whether it has a setting that nodes below feature level 6 would silently ignore.
     pub fn is_extended(&self) -> bool {
-        self.mqtt.is_some()
+        !self.is_cluster_link()
             || !self.prefixes.is_empty()
             || self.syncs_retained
             || self.transit
@@ -81,6 +88,7 @@ impl LinkConfig {
     /// names a member whose release is older than a feature level.
     pub fn too_new(&self, member_below: impl Fn(u32) -> Option<Arc<str>>) -> Option<String> {
         let settings = [
+            (8, self.sink.is_some(), "protocol = http or kafka"),
             (6, self.is_extended(), "protocol = mqtt, a prefix, retained, transit or ssl.alpn"),
             (8, self.has_budget() || self.sends_on_demand(), "classes, cap or mqtt.on_demand"),
         ];
@@ -105,9 +113,9 @@ impl LinkConfig {
         if is_single { 1 } else { self.pool_size }
     }
 
-    /// `send` of an MQTT link. Over the link protocol, the remote says what it wants.
+    /// `send`. None for a cluster link, whose remote says what it wants.
     pub fn send(&self) -> Option<&TopicList> {
-        self.mqtt.as_ref().map(|mqtt| &mqtt.send)
+        self.mqtt.as_ref().map(|mqtt| &mqtt.send).or(self.sink.as_ref().map(|sink| &sink.send))
     }
 
     /// The window of one forwarding connection, where somebody has set it.

@@ -19,10 +19,13 @@ mod list;
 mod mqtt;
 mod parse;
 mod prefixes;
+mod protocol;
 mod redact;
 mod render;
 mod secret;
 mod server;
+mod sink;
+mod sink_rules;
 mod ssl;
 #[cfg(test)]
 mod tests;
@@ -47,6 +50,7 @@ pub use redact::{REDACTED, keep_stored_secrets, redact};
 pub use render::Reveal;
 pub use secret::Secret;
 pub use server::{Scheme, ServerAddress, Servers};
+pub use sink::{Body, HttpOptions, KafkaCompression, KafkaOptions, Receiver, Sasl, Sink};
 pub use ssl::{ServerName, SslConfig, TlsVersion, Verify, pem_path};
 pub use topics::TopicList;
 pub use tuning::{

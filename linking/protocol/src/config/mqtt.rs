@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use spanmq_topic::intersect;
 
 use super::fields::Fields;
+use super::protocol::Protocol;
 use super::{Prefixes, Span, TopicList, ValidationError};
 use crate::mqtt::Variant;
 use crate::topics::{may_cross, may_leave};
@@ -96,12 +97,16 @@ impl MqttOptions {
         out
     }
 
-    /// None for a link that speaks the link protocol.
-    pub(super) fn read(fields: &mut Fields<'_, '_>, topics: Option<&TopicList>) -> Option<Self> {
-        let is_mqtt = fields.word("protocol", &[("link", false), ("mqtt", true)]).unwrap_or(false);
-        let send = fields.texts("send").unwrap_or_default();
+    /// None for other protocols.
+    pub(super) fn read(
+        fields: &mut Fields<'_, '_>,
+        protocol: Protocol,
+        topics: Option<&TopicList>,
+    ) -> Option<Self> {
+        let send =
+            if protocol.is_sink() { Vec::new() } else { fields.texts("send").unwrap_or_default() };
         let mut options = fields.object("mqtt", read_section).unwrap_or_default();
-        if !is_mqtt {
+        if protocol != Protocol::Mqtt {
             let given = [("send", !send.is_empty()), ("mqtt", options != Self::default())];
             for (name, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
                 let advice = format!("Set protocol = mqtt, or remove {name}.");

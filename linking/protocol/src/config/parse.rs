@@ -1,11 +1,13 @@
 //! From a JSON object to a [`LinkConfig`], all violations collected (docs/linking.md).
 
 use super::fields::Fields;
+use super::protocol::Protocol;
 use super::redact::{drop_redacted, keep_stored_secrets};
+use super::ssl::read_ssl;
 use super::{
     BufferConfig, Cap, Classes, Compression, INFLIGHT_UNSET, LinkConfig, MqttOptions, POOL_UNSET,
-    Prefixes, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, ServerName, Servers, Span,
-    SslConfig, TcpOpts, TlsVersion, TopicList, ValidationError,
+    Prefixes, ReplayRate, ResourceOpts, Reveal, Scheme, Secret, Servers, Sink, Span, TcpOpts,
+    TopicList, ValidationError, sink_rules,
 };
 use crate::binding::InboundRule;
 use serde_json::{Map, Value, json};
@@ -37,6 +39,14 @@ const HEALTH_CHECK_MS: std::ops::RangeInclusive<u64> = 1..=3_600_000;
 pub struct ParseContext<'a> {
     /// Name of this cluster: the default client id, and a name no link may have (C-3).
     pub local_cluster: &'a str,
+}
+
+impl ParseContext<'_> {
+    /// Several sinks may have one server, which two links with the same client id may not.
+    fn default_clientid(self, protocol: Protocol, link: &str) -> String {
+        let cluster = self.local_cluster;
+        if protocol.is_sink() { format!("{cluster}-{link}") } else { cluster.to_owned() }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,7 +149,14 @@ fn parse(
         return Err(vec![ValidationError::reason("bad_value_for_struct").at(&[])]);
     };
     let mut errors = Vec::new();
-    let link = read_link(&mut Fields::root(object, &mut errors), context, strictness);
+    let mut fields = Fields::root(object, &mut errors);
+    let mut link = read_link(&mut fields, context, strictness);
+    if let Some(link) = &mut link {
+        sink_rules::apply(&mut fields, link);
+        if matches!(strictness, Strictness::Create | Strictness::Update) && !link.ssl.enable {
+            refuse_tls_scheme(&mut fields, &link.server);
+        }
+    }
     match link {
         Some(link) if errors.is_empty() => Ok(link),
         _ => Err(errors),
@@ -154,13 +171,15 @@ fn read_link(
 ) -> Option<LinkConfig> {
     let name = read_name(fields, context, strictness);
     let enable = fields.flag("enable").unwrap_or(true);
-    let server = read_server(fields);
+    let protocol = Protocol::read(fields);
+    let server = read_server(fields, protocol);
     let clientid = fields.text_not_empty("clientid");
     let username = fields.text_not_empty("username");
     let password = fields.text_not_empty("password").map(Secret::new);
     let ssl = fields.object("ssl", read_ssl).unwrap_or_default();
-    let topics = read_topics(fields);
-    let mqtt = MqttOptions::read(fields, topics.as_ref());
+    let topics = read_topics(fields, protocol);
+    let mqtt = MqttOptions::read(fields, protocol, topics.as_ref());
+    let sink = Sink::read(fields, protocol, server.as_ref()).map(std::sync::Arc::new);
     let prefixes = Prefixes::read(fields, mqtt.is_some());
     let syncs_retained = fields.word("retained", &[("off", false), ("sync", true)]) == Some(true);
     let transit = fields.flag("transit").unwrap_or(false);
@@ -182,19 +201,17 @@ fn read_link(
         fields.report_unknown(&READ_ONLY);
         mqtt.iter().for_each(|mqtt| mqtt.refuse_reserved(fields, topics.as_ref(), &prefixes));
     }
-    if matches!(strictness, Strictness::Create | Strictness::Update) && !ssl.enable {
-        refuse_tls_scheme(fields, server.as_ref());
-    }
     Some(LinkConfig {
+        clientid: clientid.unwrap_or(context.default_clientid(protocol, name.as_ref()?)),
         name: name?,
         enable,
         server: server?,
-        clientid: clientid.unwrap_or_else(|| context.local_cluster.to_owned()),
         username,
         password,
         ssl,
         topics: topics?,
         mqtt,
+        sink,
         prefixes,
         syncs_retained,
         transit,
@@ -221,8 +238,8 @@ fn read_buffering(fields: &mut Fields<'_, '_>) -> (ResourceOpts, BufferConfig) {
     (resource_opts.unwrap_or_default(), buffer)
 }
 
-fn refuse_tls_scheme(fields: &mut Fields<'_, '_>, server: Option<&Servers>) {
-    if let Some(server) = server.filter(|server| server.scheme() == Some(Scheme::Mqtts)) {
+fn refuse_tls_scheme(fields: &mut Fields<'_, '_>, server: &Servers) {
+    if server.scheme() == Some(Scheme::Mqtts) {
         let body = json!({ "reason": "mqtts_requires_ssl_enable", "value": server.as_text() });
         fields.fail("server", ValidationError::new(body));
     }
@@ -283,74 +300,30 @@ fn is_unusable(name: &str) -> bool {
         || name.contains(|c: char| matches!(c, '/' | '+' | '#') || c.is_control())
 }
 
-fn read_server(fields: &mut Fields<'_, '_>) -> Option<Servers> {
+fn read_server(fields: &mut Fields<'_, '_>, protocol: Protocol) -> Option<Servers> {
     if fields.value("server").is_none() {
         fields.required("server");
         return None;
     }
     let text = fields.text("server")?;
-    Servers::parse(&text).map_err(|error| fields.fail("server", error)).ok()
+    let servers = match protocol {
+        Protocol::Link | Protocol::Mqtt => Servers::parse(&text),
+        Protocol::Http => Servers::parse_url(text.trim()),
+        Protocol::Kafka => Servers::parse_kafka(&text),
+    };
+    servers.map_err(|error| fields.fail("server", error)).ok()
 }
 
-fn read_topics(fields: &mut Fields<'_, '_>) -> Option<TopicList> {
+fn read_topics(fields: &mut Fields<'_, '_>, protocol: Protocol) -> Option<TopicList> {
     if fields.value("topics").is_none() {
+        if protocol.is_sink() {
+            return Some(TopicList::default());
+        }
         fields.required("topics");
         return None;
     }
     let texts = fields.texts("topics")?;
     TopicList::new(&texts).map_err(|error| fields.fail("topics", error)).ok()
-}
-
-fn read_ssl(fields: &mut Fields<'_, '_>) -> SslConfig {
-    let defaults = SslConfig::default();
-    let mut ignored = Map::new();
-    for (name, default) in super::ssl::ignored_defaults() {
-        // Kept only when it differs, so that writing back what was read changes nothing.
-        if let Some(value) = fields.value(name).filter(|value| Some(*value) != default.as_ref()) {
-            ignored.insert(name.to_owned(), value.clone());
-        }
-    }
-    SslConfig {
-        enable: fields.flag("enable").unwrap_or(defaults.enable),
-        cacertfile: fields.text_not_empty("cacertfile"),
-        certfile: fields.text_not_empty("certfile"),
-        keyfile: fields.text_not_empty("keyfile").map(Secret::new),
-        password: fields.text_not_empty("password").map(Secret::new),
-        verify: fields.choice("verify").unwrap_or(defaults.verify),
-        server_name_indication: match fields.text_not_empty("server_name_indication") {
-            None => ServerName::FromServer,
-            Some(name) if name == "disable" => ServerName::Disable,
-            Some(name) => ServerName::Name(name),
-        },
-        depth: fields.int32("depth", 0..=255, "non_neg_integer()").unwrap_or(defaults.depth),
-        versions: read_versions(fields).unwrap_or(defaults.versions),
-        alpn: read_alpn(fields),
-        ignored,
-    }
-}
-
-fn read_alpn(fields: &mut Fields<'_, '_>) -> Vec<String> {
-    let names = fields.texts("alpn").unwrap_or_default();
-    if names.len() > 16 || names.iter().any(|name| !(1..=255).contains(&name.len())) {
-        let advice = "Use up to 16 protocol names of 1 to 255 bytes, such as mqtt.";
-        fields.fail("alpn", ValidationError::advised("invalid_alpn", advice));
-    }
-    names
-}
-
-fn read_versions(fields: &mut Fields<'_, '_>) -> Option<Vec<TlsVersion>> {
-    let texts = match fields.value("versions")? {
-        Value::String(list) => list.split(',').map(|text| text.trim().to_owned()).collect(),
-        _ => fields.texts("versions")?,
-    };
-    let versions = texts.iter().map(|text| serde_json::from_value(json!(text)).ok());
-    match versions.collect::<Option<Vec<_>>>() {
-        Some(versions) if !versions.is_empty() => Some(versions),
-        _ => {
-            fields.fail("versions", ValidationError::reason("not_a_enum_symbol"));
-            None
-        }
-    }
 }
 
 fn read_tcp_opts(fields: &mut Fields<'_, '_>) -> TcpOpts {

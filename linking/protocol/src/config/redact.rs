@@ -7,17 +7,30 @@ use serde_json::Value;
 pub const REDACTED: &str = "******";
 
 /// Fields that hold secrets, at any depth.
-const SECRET_FIELDS: [&str; 2] = ["password", "keyfile"];
+const SECRET_FIELDS: [&str; 3] = ["password", "keyfile", "hmac_secret"];
+/// The section whose fields are HTTP headers.
+const HEADERS: &str = "headers";
+
+/// Whether the name of an HTTP header suggests a secret.
+pub(super) fn is_secret_header(name: &str) -> bool {
+    let words =
+        ["auth", "cookie", "credential", "key", "pass", "secret", "session", "sign", "token"];
+    words.iter().any(|word| name.to_ascii_lowercase().contains(word))
+}
 
 /// The JSON with every secret replaced, for audit records and for error texts that quote a body.
 /// References to files stay, a key stays only when it is a path.
 pub fn redact(value: &Value) -> Value {
+    redact_in("", value)
+}
+
+fn redact_in(section: &str, value: &Value) -> Value {
     match value {
         Value::Object(fields) => fields
             .iter()
-            .map(|(name, field)| {
-                let shown = if is_secret(name, field) { REDACTED.into() } else { redact(field) };
-                (name.clone(), shown)
+            .map(|(name, field)| match is_secret(section, name, field) {
+                true => (name.clone(), REDACTED.into()),
+                false => (name.clone(), redact_in(name, field)),
             })
             .collect(),
         Value::Array(elements) => elements.iter().map(redact).collect(),
@@ -25,18 +38,16 @@ pub fn redact(value: &Value) -> Value {
     }
 }
 
-fn is_secret(name: &str, value: &Value) -> bool {
-    match (name, value) {
-        (_, Value::Null) => false,
-        ("password", Value::String(text)) => !text.starts_with("file://"),
-        ("password", _) => true,
-        ("keyfile", Value::String(text)) => is_pem(text),
-        _ => false,
-    }
+fn may_be_secret(section: &str, name: &str) -> bool {
+    SECRET_FIELDS.contains(&name) || (section == HEADERS && is_secret_header(name))
 }
 
-fn is_redacted(name: &str, value: &Value) -> bool {
-    SECRET_FIELDS.contains(&name) && value.as_str() == Some(REDACTED)
+fn is_secret(section: &str, name: &str, value: &Value) -> bool {
+    match (name, value) {
+        _ if value.is_null() || !may_be_secret(section, name) => false,
+        ("keyfile", value) => value.as_str().is_some_and(is_pem),
+        (_, value) => !value.as_str().is_some_and(|text| text.starts_with("file://")),
+    }
 }
 
 /// A certificate that was given as text is shown as the path of its file (C-10).
@@ -48,15 +59,20 @@ fn stands_for_text(name: &str, value: &Value, stored: Option<&Value>) -> bool {
 /// Puts the stored value where `body` carries the mark, or the path that is shown for a certificate,
 /// at any depth; a mark without a stored value is dropped.
 pub fn keep_stored_secrets(body: &mut Value, stored: &Value) {
+    keep_in("", body, stored);
+}
+
+fn keep_in(section: &str, body: &mut Value, stored: &Value) {
     match body {
         Value::Object(fields) => {
             fields.retain(|name, field| {
                 let old = stored.get(name);
-                if is_redacted(name, field) || stands_for_text(name, field, old) {
+                let is_redacted = may_be_secret(section, name) && *field == REDACTED;
+                if is_redacted || stands_for_text(name, field, old) {
                     let Some(old) = old else { return false };
                     *field = old.clone();
                 } else {
-                    keep_stored_secrets(field, stored.get(name).unwrap_or(&Value::Null));
+                    keep_in(name, field, stored.get(name).unwrap_or(&Value::Null));
                 }
                 true
             });

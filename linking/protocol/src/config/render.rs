@@ -35,6 +35,9 @@ impl LinkConfig {
             out.insert("send".into(), mqtt.send.iter().map(|filter| filter.as_str()).collect());
             out.insert("mqtt".into(), mqtt.to_json());
         }
+        if let Some(sink) = &self.sink {
+            sink.render(&mut out, &|secret| json!(password(secret, reveal)));
+        }
         put(&mut out, "local_prefix", Some(&self.prefixes.local).filter(|it| !it.is_empty()));
         put(&mut out, "remote_prefix", Some(&self.prefixes.remote).filter(|it| !it.is_empty()));
         put(&mut out, "retained", self.syncs_retained.then_some("sync"));

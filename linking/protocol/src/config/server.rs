@@ -1,10 +1,11 @@
-//! `server`: one or several addresses of the remote's MQTT listener (C-5, C-14).
+//! `server`: one or several addresses of the remote's listener (C-5, C-14), or a URL.
 
 use super::ValidationError;
 use serde_json::json;
 use std::fmt;
 
-const DEFAULT_PORT: u16 = 1883;
+const MQTT_PORT: u16 = 1883;
+const KAFKA_PORT: u16 = 9092;
 
 /// The addresses of one link, at least one, in the order given.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,24 +42,58 @@ impl Servers {
     /// # Errors
     /// One error with the word of C-5, without a path.
     pub fn parse(text: &str) -> Result<Servers, ValidationError> {
+        Self::parse_list(text, MQTT_PORT)
+    }
+
+    /// The bootstrap servers of Kafka.
+    pub(super) fn parse_kafka(text: &str) -> Result<Servers, ValidationError> {
+        Self::parse_list(text, KAFKA_PORT)
+    }
+
+    /// The one address in a URL. The error does not quote it, since it may hold a secret.
+    pub(super) fn parse_url(text: &str) -> Result<Servers, ValidationError> {
+        let refusal = |advice| ValidationError::advised("invalid_url", advice);
+        let origin = split_url(text).and_then(|(origin, _)| origin.split_once("://"));
+        let (scheme, host) =
+            origin.ok_or_else(|| refusal("Use a URL that begins with http:// or https://."))?;
+        let is_plain =
+            host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte));
+        let (_, address) = match parse_one(host, if scheme == "https" { 443 } else { 80 }) {
+            _ if host.contains("${") => {
+                Err("Placeholders are allowed only in the path and the query.")
+            }
+            _ if host.contains('@') => Err("Move the login from the URL to username and password."),
+            parsed => {
+                parsed.ok().filter(|_| is_plain).ok_or("Check the host and the port of the URL.")
+            }
+        }
+        .map_err(refusal)?;
+        Ok(Servers { text: text.to_owned(), scheme: None, addresses: vec![address] })
+    }
+
+    fn parse_list(text: &str, default_port: u16) -> Result<Servers, ValidationError> {
         let refuse = |word: &str| {
             Err(ValidationError::new(json!({ "reason": word, "value": without_login(text) })))
         };
         if text.trim().is_empty() {
             return refuse("cannot_be_empty");
         }
-        if text.starts_with("ws://") || text.starts_with("wss://") {
-            let mut error = ValidationError::advised(
-                "unsupported_scheme",
+        let advice = match text.split_once("://") {
+            Some(("ws" | "wss", _)) => Some(
                 "For WebSocket, use HOST:PORT with protocol = mqtt and mqtt.websocket_path; for wss, also ssl.enable.",
-            );
+            ),
+            Some(("http" | "https", _)) => Some("To send messages to a URL, set protocol = http."),
+            _ => None,
+        };
+        if let Some(advice) = advice {
+            let mut error = ValidationError::advised("unsupported_scheme", advice);
             error.body.insert("value".into(), without_login(text).into());
             return Err(error);
         }
         let mut scheme = None;
         let mut addresses = Vec::new();
         for part in text.split(',') {
-            match parse_one(part.trim()) {
+            match parse_one(part.trim(), default_port) {
                 Ok((given, address)) => {
                     // One TLS scheme is enough to ask for TLS.
                     scheme = match (scheme, given) {
@@ -104,6 +139,13 @@ impl Servers {
     }
 }
 
+/// The origin of an HTTP URL, and the rest.
+pub(super) fn split_url(url: &str) -> Option<(&str, &str)> {
+    let rest = url.strip_prefix("https://").or(url.strip_prefix("http://"))?;
+    let target = rest.find(['/', '?']).map_or(0, |at| rest.len().saturating_sub(at));
+    url.split_at_checked(url.len().saturating_sub(target))
+}
+
 /// The text without a login that does not belong there and may be a secret.
 fn without_login(text: &str) -> String {
     match text.rsplit_once('@') {
@@ -112,7 +154,10 @@ fn without_login(text: &str) -> String {
     }
 }
 
-fn parse_one(text: &str) -> Result<(Option<Scheme>, ServerAddress), &'static str> {
+fn parse_one(
+    text: &str,
+    default_port: u16,
+) -> Result<(Option<Scheme>, ServerAddress), &'static str> {
     let (scheme, rest) = match text.split_once("://") {
         None => (None, text),
         Some(("mqtt", rest)) => (Some(Scheme::Mqtt), rest),
@@ -144,7 +189,7 @@ fn parse_one(text: &str) -> Result<(Option<Scheme>, ServerAddress), &'static str
     if host.is_empty() || host.contains(['/', '@', '?', '#']) || host.contains(char::is_control) {
         return Err("bad_host_port");
     }
-    let port = port.map_or(Ok(DEFAULT_PORT), parse_port)?;
+    let port = port.map_or(Ok(default_port), parse_port)?;
     Ok((scheme, ServerAddress { host: host.to_owned(), port }))
 }
 

@@ -1,6 +1,7 @@
 //! TLS of the client side of a link (docs/linking.md).
 
-use super::Secret;
+use super::fields::Fields;
+use super::{Secret, ValidationError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -138,4 +139,56 @@ pub(super) fn ignored_defaults() -> [(&'static str, Option<Value>); 9] {
         ("verify_peer_ext_key_usage", None),
         ("managed_certs", None),
     ]
+}
+
+pub(super) fn read_ssl(fields: &mut Fields<'_, '_>) -> SslConfig {
+    let defaults = SslConfig::default();
+    let mut ignored = Map::new();
+    for (name, default) in ignored_defaults() {
+        // Kept only when it differs, so that writing back what was read changes nothing.
+        if let Some(value) = fields.value(name).filter(|value| Some(*value) != default.as_ref()) {
+            ignored.insert(name.to_owned(), value.clone());
+        }
+    }
+    SslConfig {
+        enable: fields.flag("enable").unwrap_or(defaults.enable),
+        cacertfile: fields.text_not_empty("cacertfile"),
+        certfile: fields.text_not_empty("certfile"),
+        keyfile: fields.text_not_empty("keyfile").map(Secret::new),
+        password: fields.text_not_empty("password").map(Secret::new),
+        verify: fields.choice("verify").unwrap_or(defaults.verify),
+        server_name_indication: match fields.text_not_empty("server_name_indication") {
+            None => ServerName::FromServer,
+            Some(name) if name == "disable" => ServerName::Disable,
+            Some(name) => ServerName::Name(name),
+        },
+        depth: fields.int32("depth", 0..=255, "non_neg_integer()").unwrap_or(defaults.depth),
+        versions: read_versions(fields).unwrap_or(defaults.versions),
+        alpn: read_alpn(fields),
+        ignored,
+    }
+}
+
+fn read_alpn(fields: &mut Fields<'_, '_>) -> Vec<String> {
+    let names = fields.texts("alpn").unwrap_or_default();
+    if names.len() > 16 || names.iter().any(|name| !(1..=255).contains(&name.len())) {
+        let advice = "Use up to 16 protocol names of 1 to 255 bytes, such as mqtt.";
+        fields.fail("alpn", ValidationError::advised("invalid_alpn", advice));
+    }
+    names
+}
+
+fn read_versions(fields: &mut Fields<'_, '_>) -> Option<Vec<TlsVersion>> {
+    let texts = match fields.value("versions")? {
+        Value::String(list) => list.split(',').map(|text| text.trim().to_owned()).collect(),
+        _ => fields.texts("versions")?,
+    };
+    let versions = texts.iter().map(|text| serde_json::from_value(json!(text)).ok());
+    match versions.collect::<Option<Vec<_>>>() {
+        Some(versions) if !versions.is_empty() => Some(versions),
+        _ => {
+            fields.fail("versions", ValidationError::reason("not_a_enum_symbol"));
+            None
+        }
+    }
 }

@@ -76,6 +76,11 @@ impl TopicList {
         self.0.table.matches_any(topic)
     }
 
+    /// Whether one of its filters matches all that `filter` does.
+    pub fn covers(&self, filter: &str) -> bool {
+        self.iter().any(|wide| spanmq_topic::is_subset(filter, wide))
+    }
+
     /// What the remote must know for one subscription (T-4).
     pub fn intersections(&self, subscription: &str) -> Vec<TopicFilter> {
         // Most subscriptions are names, and some links have thousands of topics.

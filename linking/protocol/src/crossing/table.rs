@@ -46,6 +46,16 @@ impl Crossings {
         self.links.get(link).is_some_and(|link| link.syncs_retained)
     }
 
+    /// The sinks that send a client event, named by its topic.
+    pub fn of_event(&self, topic: &str) -> Vec<Arc<str>> {
+        let mut chosen = Vec::new();
+        self.candidates.for_each_match(topic, |names| chosen.extend(names.iter().cloned()));
+        chosen.retain(|name| self.links.get(name).is_some_and(|link| link.sink.is_some()));
+        chosen.sort_unstable();
+        chosen.dedup();
+        chosen
+    }
+
     /// Turns the links whose learnt routes match `topic` into the links that take it. `is_learnt`
     /// tells whether a link has a learnt route for another spelling of the topic.
     pub fn choose(
@@ -55,7 +65,9 @@ impl Crossings {
         mut is_learnt: impl FnMut(&str, &str) -> bool,
     ) {
         chosen.retain(|name| {
-            self.links.get(name).is_none_or(|link| link.mqtt.is_none() && link.prefixes.is_empty())
+            self.links
+                .get(name)
+                .is_none_or(|link| link.is_cluster_link() && link.prefixes.is_empty())
         });
         if !may_cross(topic) {
             return;
@@ -65,7 +77,7 @@ impl Crossings {
                 if !chosen.contains(name)
                     && let Some(link) = self.links.get(name)
                     && let Some(there) = link.prefixes.outward(topic, link.send())
-                    && (link.mqtt.is_some() || is_learnt(name, &there))
+                    && (!link.is_cluster_link() || is_learnt(name, &there))
                 {
                     chosen.push(name.clone());
                 }

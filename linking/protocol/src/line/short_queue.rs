@@ -1,4 +1,4 @@
-//! Keeps the queue in front of a line short, so that an urgent message waits less than a second there.
+//! Keeps the queue in front of a line short, so that an urgent message waits about a second there.
 //!
 //! TCP's acknowledgements do not show the buffers of a proxy, a modem or the remote itself. So a ping
 //! follows each portion, and its answer shows that the remote has read that far. A connection may have

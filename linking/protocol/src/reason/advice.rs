@@ -25,7 +25,7 @@ impl Reason {
         let AdviceContext { local_cluster, remote_cluster, clientid, server, .. } = *context;
         match self.word {
             W::NameNotFound => format!("Check the host in server = \"{server}\" and the name service of this node."),
-            W::ConnectionRefused => format!("Check that an MQTT listener of {remote_cluster} runs at {server} and that the port is right."),
+            W::ConnectionRefused => format!("Check that {remote_cluster} listens at {server} and that the port is right."),
             W::ConnectTimeout | W::Unreachable => format!("Check routes and firewalls between this node and {server}."),
             W::TlsUntrusted => "Set ssl.cacertfile to the authority that signed the remote's certificate.".to_owned(),
             W::TlsNameMismatch => "Set ssl.server_name_indication to a name in the remote's certificate, or use that name in server.".to_owned(),
@@ -36,7 +36,7 @@ impl Reason {
             W::NotTls => "Use the TLS port of the remote, or set ssl.enable = false.".to_owned(),
             W::TlsFailed => "Compare TLS versions and ciphers of both sides; the detail names the alert.".to_owned(),
             W::LocalTlsFiles => "Check that the ssl files of the link exist on every node and are readable.".to_owned(),
-            W::SecretUnreadable => "Check that the file named by password = \"file://…\" exists on every node and is readable.".to_owned(),
+            W::SecretUnreadable => "Check that each file that the link names by file://… exists on every node and is readable.".to_owned(),
             W::LoginRefused => format!("Check username and password of the link; the remote must know them for client ids beginning with {clientid}."),
             W::ClientIdRefused => "Choose another clientid for the link.".to_owned(),
             W::Banned => "Remove the ban at the remote.".to_owned(),
@@ -96,7 +96,50 @@ fn about_any_broker(word: W, clientid: &str) -> String {
         W::RetainedSyncIncomplete => "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split topics into narrower filters.".to_owned(),
         W::RetainedWildcardsIgnored => "List the retained topics in topics by name.".to_owned(),
         W::RetainedSyncLimited => "Use a remote with MQTT 5, or lower links.resync_interval.".to_owned(),
-        _ => String::new(),
+        word => about_sinks(word).to_owned(),
+    }
+}
+
+/// For links with `protocol = http` or `kafka`.
+fn about_sinks(word: W) -> &'static str {
+    match word {
+        W::NotHttp => "Check the port, and whether the URL must begin with https://.",
+        W::RequestTimeout => {
+            "Make the receiver answer before it does slow work, or raise http.timeout."
+        }
+        W::HttpUnavailable => {
+            "See the log of the receiver. It must answer 400 or 422, not 500, for a message that it will never take."
+        }
+        W::HttpDenied => {
+            "Check username and password, the authorization in http.headers, and http.hmac_secret."
+        }
+        W::HttpWrongTarget => {
+            "Check the path of the URL in server, http.method, and the content-type in http.headers."
+        }
+        W::HttpRedirected => {
+            "Put the final URL into server; often it has https:// or a slash at the end."
+        }
+        W::KafkaUnavailable => {
+            "See the detail. This node must reach every address in advertised.listeners, and ssl.enable and username must fit the listener. On a slow line, raise kafka.timeout."
+        }
+        W::SaslRefused => "Check username, password and kafka.sasl.",
+        W::KafkaTopicMissing => "Create the topic, or correct kafka.topic.",
+        W::KafkaTopicDenied => {
+            "Allow the link's user to write to and describe the topic: kafka-acls.sh --add --producer --topic TOPIC --allow-principal User:NAME."
+        }
+        W::KafkaRecordTooLarge => {
+            "Raise max.message.bytes of the Kafka topic, and kafka.max_record_bytes to the same size. Set dead_letter_topic to keep such messages."
+        }
+        W::MessageRefused => {
+            "See the log of the receiver. Set dead_letter_topic to keep such messages, with the receiver's answer."
+        }
+        W::MessageUnsendable => {
+            "See the detail, and change the template or the publisher. Set dead_letter_topic to keep such messages."
+        }
+        W::DeadLetterRefused => {
+            "Read the dead letters sooner, or raise the queue and packet limits of their subscriber."
+        }
+        _ => "",
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod plan;
 pub(crate) mod run;
 pub(crate) mod settings;
 pub(crate) mod show;
+pub(crate) mod sink;
 pub(crate) mod sites;
 pub(crate) mod watch;
 
@@ -97,16 +98,17 @@ pub(crate) struct ShowArgs {
 /// The settings of a link that have flags of their own.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Settings {
-    /// Address of an MQTT listener of the remote: HOST[:PORT]; list all its nodes, separated by commas
+    /// Address of the remote: HOST[:PORT]; list all its nodes, separated by commas. For HTTP, a URL
     #[arg(long, value_name = "ADDR")]
     pub server: Option<String>,
     /// Topic filter that this cluster wants to receive; may be repeated
     #[arg(long = "topic", value_name = "FILTER")]
     pub topics: Vec<String>,
-    /// `mqtt` makes this cluster an ordinary client of any broker, which needs no link of its own
-    #[arg(long, value_parser = ["link", "mqtt"])]
+    /// `mqtt` makes this cluster an ordinary client of any broker, which needs no link of its own;
+    /// `http` and `kafka` only send
+    #[arg(long, value_parser = ["link", "mqtt", "http", "kafka"])]
     pub protocol: Option<String>,
-    /// Topic filter whose messages go to the remote, with --protocol mqtt; may be repeated
+    /// Topic filter whose messages go to the remote, with --protocol mqtt, http or kafka; may be repeated
     #[arg(long, value_name = "FILTER")]
     pub send: Vec<String>,
     /// Topic levels in front of the link's topics in this cluster, such as plant-17/
@@ -163,6 +165,8 @@ pub(crate) struct Settings {
     pub file: Option<PathBuf>,
     #[command(flatten)]
     pub budget: budget::BudgetArgs,
+    #[command(flatten)]
+    pub sink: sink::SinkArgs,
 }
 
 /// One condition for those who speak for the remote.
@@ -191,6 +195,8 @@ Examples:
   spanmq link add eu-west --server n1.eu.example,n2.eu.example,n3.eu.example --topic 'global/#'
   spanmq link add eu-west -f eu-west.json
   spanmq link add cloud --protocol mqtt --server broker.example --topic 'cmd/#' --send 'data/#'
+  spanmq link add hook --protocol http --server https://example.com/mqtt --send 'data/#'
+  spanmq link add lake --protocol kafka --server k1,k2 --kafka-topic readings --send 'data/#'
   spanmq link add --both us eu --topic 'g/#'   each side dials all members of the other
   spanmq link add --both us eu --server lb.eu.example --server-back lb.us.example --topic 'g/#'")]
 pub(crate) struct AddArgs {

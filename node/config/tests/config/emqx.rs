@@ -42,7 +42,7 @@ fn functions_that_are_missing_are_named_once_with_their_reason() {
         "3:61: `listeners.tcp.inside.access_rules` does not exist here: addresses are allowed and denied by rules (`authorization`); remove it",
         "4:1: `zones` does not exist here: settings are the same for all listeners; write them under `mqtt`; remove it",
         "5:1: `rule_engine.rules`, `schema_registry.schemas` do not exist here: there is no rule engine; remove them",
-        "6:1: `bridges`, `connectors`, `actions` do not exist here: there are no data bridges; `cluster.links` links MQTT clusters; remove them",
+        "6:1: `bridges`, `connectors`, `actions` do not exist here: `cluster.links` sends to MQTT, HTTP and Kafka; `spanmq config import FILE` converts the last two; remove them",
         "11:1: `exhook.servers` does not exist here: there are no hooks and plugins; remove it",
         "12:1: `rewrite` does not exist here: topics are not rewritten; remove it",
         "13:1: `psk_authentication` does not exist here: TLS needs certificates; remove it",

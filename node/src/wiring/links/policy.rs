@@ -96,6 +96,13 @@ impl LinkPolicy {
         });
     }
 
+    pub(crate) fn of_event(&self, topic: &str) -> Vec<Arc<str>> {
+        match self.has_crossings.load(Ordering::Acquire) {
+            true => self.crossings.load().of_event(topic),
+            false => Vec::new(),
+        }
+    }
+
     pub(crate) fn has_returned(&self, message: &Message) -> bool {
         trail(message).is_some_and(|trail| trail.has_passed(&self.signature))
     }

@@ -26,7 +26,7 @@ fn unknown_fields_name_themselves_and_what_else_could_have_been_given() {
     assert_eq!(shown["unknown"], "bar,foo");
     let unmatched = shown["unmatched"].as_str().unwrap();
     assert!(
-        unmatched.starts_with("buffer,cap,classes,clientid,compression,inbound,local_prefix,"),
+        unmatched.starts_with("buffer,cap,classes,clientid,compression,dead_letter_topic,http,"),
         "{unmatched}"
     );
     assert!(!unmatched.contains("enable") && !unmatched.contains("topics"), "{unmatched}");
@@ -82,7 +82,7 @@ fn servers_are_refused_with_the_words_of_the_reference() {
         ("a:1:2", "bad_host_port"),
         ("[::1", "bad_host_port"),
         ("[nope]:1", "bad_host_port"),
-        ("http://h", "unsupported_scheme"),
+        ("amqp://h", "unsupported_scheme"),
         ("h:1,", "bad_host_port"),
         ("mqtts://h", "mqtts_requires_ssl_enable"),
     ] {

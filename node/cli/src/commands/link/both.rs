@@ -40,8 +40,11 @@ pub(crate) fn run_both(args: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Fail
         return Err(Failure::new(Exit::Usage, "--both needs two contexts"));
     };
     let there = settings(&args.settings)?;
-    if there.get("protocol").is_some_and(|protocol| protocol == "mqtt") {
-        return Err(Failure::new(Exit::Usage, "an MQTT link has no counterpart; leave out --both"));
+    if there.get("protocol").is_some_and(|protocol| protocol != "link") {
+        return Err(Failure::new(
+            Exit::Usage,
+            "only a cluster link has a counterpart; leave out --both",
+        ));
     }
     let back = back(args, &there)?;
     let (mut a, mut b) = (open(a, there)?, open(b, back)?);

@@ -6,7 +6,10 @@ use serde_json::Value;
 use spanmq_link_protocol::config::{LinkConfig, REDACTED, Reveal};
 
 /// Fields that a link may lack; their going is a change too.
-const OPTIONAL: [&str; 10] = [
+const OPTIONAL: [&str; 13] = [
+    "classes",
+    "cap",
+    "dead_letter_topic",
     "username",
     "password",
     "tcp_opts",

@@ -64,16 +64,18 @@ fn run_rm(rm: &super::RmArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let question = format!("Delete link {} with what its buffers hold?", rm.name);
     confirm(rm.yes, &question, "not deleted")?;
     let client = Client::for_links(&Target::of(remote)?, remote)?;
-    let is_mqtt = client.get(&one(&rm.name)).is_ok_and(|link| link["protocol"] == "mqtt");
+    let is_one_sided = client.get(&one(&rm.name)).is_ok_and(|link| link["protocol"].is_string());
     client.delete(&one(&rm.name))?;
-    let rest = if is_mqtt { "" } else { "; delete it on the other side too" };
+    let rest = if is_one_sided { "" } else { "; delete it on the other side too" };
     out::notice(format!("link {} is deleted{rest}", rm.name));
     Ok(Exit::Ok)
 }
 
 fn run_add(add: &AddArgs, remote: &RemoteArgs) -> Result<Exit, Failure> {
     let mut link = settings(&add.settings)?;
-    if link.contains_key("send") {
+    if link.contains_key("send")
+        || link.get("protocol").is_some_and(|it| it == "http" || it == "kafka")
+    {
         link.entry("topics").or_insert(json!([]));
     }
     if !link.contains_key("topics") || !link.contains_key("server") {

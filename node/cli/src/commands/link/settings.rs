@@ -22,6 +22,7 @@ pub(crate) fn from_file(given: &Settings) -> Result<Map<String, Value>, Failure>
 
 pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure> {
     let mut link = given.budget.settings();
+    link.extend(of_sink(given)?);
     let mut set = |field: &str, value: Value| link.insert(field.to_owned(), value);
     for (field, value) in [
         ("server", &given.server),
@@ -77,6 +78,12 @@ pub(crate) fn from_flags(given: &Settings) -> Result<Map<String, Value>, Failure
         set("inbound", rule.into());
     }
     Ok(link)
+}
+
+fn of_sink(given: &Settings) -> Result<Map<String, Value>, Failure> {
+    let secret = given.sink.hmac_secret_file.as_deref().map(read).transpose()?;
+    let patch = given.sink.settings(secret.as_deref().map(str::trim_end));
+    Ok(patch.as_object().cloned().unwrap_or_default())
 }
 
 fn present<T: serde::Serialize>(flags: &[(&str, &Option<T>)]) -> Map<String, Value> {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use spanmq_api_model::LinkSummary;
 
-use super::budget;
+use super::{budget, sink};
 use crate::Exit;
 use crate::api::remote::RemoteArgs;
 use crate::terminal::advice::for_link;
@@ -66,13 +66,15 @@ pub(crate) fn shown(link: &Value, remote: &RemoteArgs) -> Exit {
         Some(remote.command(&words.iter().map(String::as_str).collect::<Vec<_>>()))
     };
     let mut lines = format!(
-        "Link {}: {}\n  server    {}\n  topics    {}\n  client id {}\n",
+        "Link {}: {}\n  server    {}\n",
         cell(&link["name"]),
         status(link),
-        cell(&link["server"]),
-        topics(link),
-        cell(&link["clientid"])
+        cell(&link["server"])
     );
+    if link.get("http").or(link.get("kafka")).is_none() {
+        lines +=
+            &format!("  topics    {}\n  client id {}\n", topics(link), cell(&link["clientid"]));
+    }
     lines += &optional_lines(link);
     for node in items(&link["node_status"]) {
         lines +=
@@ -112,7 +114,7 @@ fn optional_lines(link: &Value) -> String {
     if link["mqtt"]["on_demand"] == true {
         lines += "  sends     only what has subscribers at the hub\n";
     }
-    lines += &budget::setting_lines(link);
+    lines += &(sink::setting_lines(link) + &budget::setting_lines(link));
     if let Some(sync) = link.get("retained_sync") {
         let [state, received, repaired] =
             ["state", "received", "repaired"].map(|field| cell(&sync[field]));

@@ -15,10 +15,10 @@ use spanmq_config::{
     AclSource, Authenticator, ClientTls, HttpMethod, NodeCache, RequestBody, Secret, TlsVerify,
     TlsVersion,
 };
+use spanmq_http::Uri;
 use spanmq_tls::{Identity, ServerTrust, Source};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
-use ureq_proto::http::Uri;
 
 use super::pool::Pool;
 use super::{Service, Stats};

@@ -1,0 +1,157 @@
+"""Three brokers of librdkafka's mock cluster, each behind a front that can require TLS and SASL.
+
+The mock has neither. The fronts answer the two SASL requests themselves, with scramp for SCRAM, and pass
+all others on. Prints the bootstrap servers, then answers each command on standard input with `ok`.
+"""
+
+import argparse
+import ctypes
+import glob
+import importlib.util
+import socket
+import ssl
+import struct
+import sys
+import threading
+from ctypes import c_char_p, c_int, c_size_t, c_void_p
+
+import scramp
+
+BROKERS = (1, 2, 3)
+PRODUCE, SASL_HANDSHAKE, API_VERSIONS, SASL_AUTHENTICATE = 0, 17, 18, 36
+UNSUPPORTED_SASL_MECHANISM, UNSUPPORTED_VERSION, SASL_AUTHENTICATION_FAILED = 33, 35, 58
+USER, PASSWORD = "plant", "s3cret, with a comma"
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("--sasl", help="the mechanism of the user plant; the user reader has PLAIN")
+parser.add_argument("--tls", nargs=3, metavar=("CERTIFICATE", "KEY", "CLIENT_CA"))
+args = parser.parse_args()
+
+package = importlib.util.find_spec("confluent_kafka").submodule_search_locations[0]
+library = ctypes.CDLL(glob.glob(package + ".libs/librdkafka*")[0])
+for constructor in (library.rd_kafka_conf_new, library.rd_kafka_new, library.rd_kafka_mock_cluster_new):
+    constructor.restype = c_void_p
+library.rd_kafka_mock_cluster_bootstraps.restype = c_char_p
+settings = c_void_p(library.rd_kafka_conf_new())
+library.rd_kafka_conf_set(settings, b"log_level", b"3", None, c_size_t(0))
+handle = c_void_p(library.rd_kafka_new(0, settings, None, c_size_t(0)))
+cluster = c_void_p(library.rd_kafka_mock_cluster_new(handle, len(BROKERS)))
+
+
+def mock(name, *arguments):
+    return getattr(library, "rd_kafka_mock_" + name)(cluster, *arguments)
+
+
+def read_frame(stream):
+    (size,) = struct.unpack(">i", stream.read(4))
+    return stream.read(size)
+
+
+def write_frame(connection, frame):
+    connection.sendall(struct.pack(">i", len(frame)) + frame)
+
+
+def with_sasl(response):
+    """Adds both SASL requests to an answer to ApiVersions."""
+    added = [struct.pack(">hhh", key, 0, 1) for key in (SASL_HANDSHAKE, SASL_AUTHENTICATE)]
+    (count,) = struct.unpack(">i", response[6:10])
+    return response[:6] + struct.pack(">i", count + 2) + b"".join(added) + response[10:]
+
+
+def login(name):
+    """Is sent each message of the client, and yields the answer and whether that was the last."""
+    first = yield
+    if name == "PLAIN":
+        _, user, password = first.decode().split("\0")
+        assert password == PASSWORD and (user, name) in ((USER, args.sasl), ("reader", "PLAIN"))
+        yield b"", True
+    mechanism = scramp.ScramMechanism(args.sasl)
+    server = mechanism.make_server(lambda user: {USER: mechanism.make_auth_info(PASSWORD)}[user])
+    server.set_client_first(first.decode())
+    server.set_client_final((yield server.get_server_first().encode(), False).decode())
+    yield server.get_server_final().encode(), True
+
+
+def serve(client, broker):
+    upstream = socket.create_connection(broker)
+    upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    requests, responses = client.makefile("rb"), upstream.makefile("rb")
+    steps, is_logged_in = None, not args.sasl
+    while True:
+        request = read_frame(requests)
+        key, version, correlation, name_bytes = struct.unpack(">hhih", request[:10])
+        body, head = request[10 + max(name_bytes, 0) :], struct.pack(">i", correlation)
+        if key == API_VERSIONS and version > 2:
+            # The mock refuses these too, but not in the format of KIP-511.
+            write_frame(client, head + struct.pack(">hihhh", UNSUPPORTED_VERSION, 1, key, 0, 2))
+        elif key == SASL_HANDSHAKE:
+            name, steps = args.sasl.encode(), login(body[2:].decode())
+            next(steps)
+            error = 0 if body[2:] in (name, b"PLAIN") else UNSUPPORTED_SASL_MECHANISM
+            write_frame(client, head + struct.pack(">hih", error, 1, len(name)) + name)
+        elif key == SASL_AUTHENTICATE:
+            try:
+                (answer, is_logged_in), error = steps.send(body[4:]), 0
+            except (AssertionError, KeyError, scramp.ScramException):
+                answer, error = b"", SASL_AUTHENTICATION_FAILED
+            lifetime = bytes(8 if version >= 1 else 0)
+            write_frame(client, head + struct.pack(">hhi", error, -1, len(answer)) + answer + lifetime)
+        elif key == API_VERSIONS or is_logged_in:
+            write_frame(upstream, request)
+            response = read_frame(responses)
+            write_frame(client, with_sasl(response) if key == API_VERSIONS and args.sasl else response)
+        else:
+            return
+
+
+def accept(client, broker):
+    try:
+        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if args.tls:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(*args.tls[:2])
+            context.load_verify_locations(args.tls[2])
+            context.verify_mode = ssl.CERT_REQUIRED
+            client = context.wrap_socket(client, server_side=True)
+        serve(client, broker)
+    except (OSError, struct.error):
+        pass
+    finally:
+        client.close()
+
+
+def listen(front, broker):
+    while True:
+        threading.Thread(target=accept, args=(front.accept()[0], broker), daemon=True).start()
+
+
+def obey(command, *words):
+    topic = words[0].encode() if words else b""
+    if command in ("down", "up"):
+        for broker in words or BROKERS:
+            mock("broker_set_" + command, int(broker))
+    elif command == "topic":
+        mock("topic_delete", topic)
+        mock("topic_create", topic, int(words[1]), len(BROKERS))
+    elif command == "leader":
+        mock("partition_set_leader", topic, int(words[1]), int(words[2]))
+    elif command == "topic-error":
+        mock("topic_set_error", topic, int(words[1]))
+    elif command == "produce-errors":
+        errors = (c_int * len(words))(*map(int, words))
+        mock("push_request_errors_array", PRODUCE, c_size_t(len(words)), errors)
+    else:
+        sys.exit("no such command: " + command)
+
+
+servers = mock("cluster_bootstraps").decode().split(",")
+for number, address in zip(BROKERS, servers):
+    front = socket.create_server(("127.0.0.1", 0))
+    host, port = address.split(":")
+    threading.Thread(target=listen, args=(front, (host, int(port))), daemon=True).start()
+    mock("broker_set_host_port", number, b"127.0.0.1", front.getsockname()[1])
+    servers[number - 1] = f"127.0.0.1:{front.getsockname()[1]}"
+print(",".join(servers), flush=True)
+for line in sys.stdin:
+    obey(*line.split())
+    print("ok", flush=True)

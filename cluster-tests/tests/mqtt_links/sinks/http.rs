@@ -1,0 +1,253 @@
+//! What an HTTP receiver gets, and what its answers cause.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use cluster_tests::client::Property;
+use cluster_tests::harness::Fault;
+
+use super::*;
+
+fn hook(path: &str, more: Value) -> Result<(Cluster, Receiver)> {
+    let receiver = Receiver::start()?;
+    let site = sending("http", &format!("http://{}{path}", receiver.address), more)?;
+    running(&site, HUB)?;
+    Ok((site, receiver))
+}
+
+fn payloads(receiver: &Receiver) -> Vec<String> {
+    let bodies = receiver.requests().into_iter().filter(|it| it.is_accepted).map(|it| it.json());
+    let events = bodies.flat_map(|body| body.as_array().cloned().unwrap_or(vec![body]));
+    events.map(|event| event["payload"].as_str().unwrap_or_default().to_owned()).collect()
+}
+
+#[test]
+fn a_client_and_its_message_arrive_in_order_with_the_fields_of_emqx() -> Result<()> {
+    let (site, receiver) = hook("/in", json!({ "send": ["up/#", "$events/#"] }))?;
+    let (mut device, _) = Client::connect(port(&site), &Connect::new("d1").persistent())?;
+    device.publish("$events/client_connected", b"{}", 1).ok();
+    let id = device.send_publish(
+        "up/a",
+        "21 °C".as_bytes(),
+        1,
+        true,
+        &[Property::User("unit".into(), "C".into())],
+    )?;
+    device.finish_publish(id, 1)?;
+    device.disconnect()?;
+    let requests = receiver.accepted(3)?;
+    let [connected, message, disconnected] = [0, 1, 2].map(|at| requests[at].json());
+    for (event, name, fields) in [
+        (
+            &connected,
+            "client.connected",
+            "peername proto_ver keepalive clean_start expiry_interval connected_at",
+        ),
+        (
+            &message,
+            "message.publish",
+            "topic payload qos flags peerhost pub_props publish_received_at",
+        ),
+        (&disconnected, "client.disconnected", "reason disconnected_at"),
+    ] {
+        ensure!(event["event"] == name && event["clientid"] == "d1", "{event}");
+        let mut all = fields.split(' ').chain(["id", "timestamp", "node", "username"]);
+        ensure!(all.all(|field| !event[field].is_null()), "{event}");
+    }
+    ensure!(message["payload"] == "21 °C" && message["flags"]["retain"] == true, "{message}");
+    ensure!(
+        message["pub_props"]["User-Property"]["unit"] == "C" && disconnected["reason"] == "normal"
+    );
+    ensure!(requests[1].line == "POST /in" && message["id"] == *requests[1].headers["webhook-id"]);
+    settles(&site, 3, 0).map(drop)
+}
+
+#[test]
+fn a_raw_request_is_signed_and_its_secrets_come_from_files() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let token = dir.path().join("token");
+    std::fs::write(&token, "Bearer old\n")?;
+    let headers = json!({ "Authorization": format!("file://{}", token.display()), "x-topic": "${topic}", "x-api-key": "planted" });
+    let http = json!({ "method": "put", "body": "${payload}", "headers": headers, "hmac_secret": "whsec_a2V5" });
+    let (site, receiver) = hook("/d/${clientid}?q=${qos}", json!({ "http": http }))?;
+    receiver.answer(|it| {
+        response(if it.headers["authorization"] == "Bearer new" { "200 OK" } else { "401 No" })
+    });
+    Client::simple(port(&site), "a/b@evil.example")?.publish("up/ä", &[0xFF, 0], 1)?;
+    fails_with(&site, "http_denied")?;
+    std::fs::write(&token, "Bearer new\n")?;
+    let request = &receiver.accepted(1)?[0];
+    ensure!(
+        request.line == "PUT /d/a%2Fb%40evil.example?q=1" && request.body == [0xFF, 0],
+        "{request:?}"
+    );
+    let header = |name: &str| &request.headers[name];
+    ensure!(
+        header("x-topic") == "up/%C3%A4" && header("content-type") == "application/octet-stream"
+    );
+    let signed = [
+        format!("{}.{}.", header("webhook-id"), header("webhook-timestamp")).as_bytes(),
+        &request.body,
+    ]
+    .concat();
+    let signature =
+        ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"key"), &signed);
+    ensure!(*header("webhook-signature") == format!("v1,{}", BASE64_STANDARD.encode(signature)));
+    let (shown, _) = on_node(&site.nodes[0], &["link", "show", HUB, "-o", "json"], 0)?;
+    let audit = site.nodes[0].rest().get("/audit")?.expect(200)?.to_string();
+    ensure!(audit.contains("x-api-key"), "{audit}");
+    let all = shown + &audit + &site.nodes[0].log();
+    ensure!(!all.contains("a2V5") && !all.contains("planted"), "{all}");
+    Ok(())
+}
+
+#[test]
+fn every_failure_has_its_reason_and_loses_nothing() -> Result<()> {
+    let (site, receiver) = hook("/", json!({ "http": { "timeout": "500ms" } }))?;
+    let elsewhere = Receiver::start()?;
+    let failures = [
+        (response("500 Oops"), "http_unavailable"),
+        (Some(String::new()), "request_timeout"),
+        (Some("SSH-2.0-OpenSSH\r\n\r\n".to_owned()), "not_http"),
+        (
+            response(&format!("307 Moved\r\nlocation: http://{}/", elsewhere.address)),
+            "http_redirected",
+        ),
+        (response("403 No"), "http_denied"),
+        (response("404 No"), "http_wrong_target"),
+    ];
+    publish_numbers(&site, [0])?;
+    receiver.accepted(1)?;
+    for (number, (answer, code)) in (1..).zip(failures) {
+        receiver.answer(move |_| answer.clone());
+        publish_numbers(&site, [number])?;
+        fails_with(&site, code)?;
+    }
+    eventually(SETTLE, || {
+        site.nodes[0].rest().get("/alarms?activated=true")?.expect_text(200, "cluster_link:hub")
+    })?;
+    receiver.answer(|_| response("200 OK"));
+    settles(&site, 7, 0)?;
+    ensure!(
+        payloads(&receiver) == ["0", "1", "2", "3", "4", "5", "6"]
+            && elsewhere.requests().is_empty()
+    );
+    running(&site, HUB)
+}
+
+#[test]
+fn retry_after_is_followed_and_a_repeat_has_the_same_id() -> Result<()> {
+    let (site, receiver) = hook("/", json!({}))?;
+    let mut answers = [response("429 Later\r\nretry-after: 2")].into_iter();
+    receiver.answer(move |_| answers.next().unwrap_or(response("200 OK")));
+    publish_numbers(&site, 0..2)?;
+    settles(&site, 2, 0)?;
+    let requests = receiver.requests();
+    ensure!(
+        requests[1].at - requests[0].at >= Duration::from_secs(2)
+            && requests[0].body == requests[1].body
+    );
+    Ok(())
+}
+
+#[test]
+fn a_server_that_closes_connections_or_cuts_its_body_short_causes_no_failure() -> Result<()> {
+    let (site, receiver) = hook("/", json!({ "http": { "timeout": "500ms" } }))?;
+    let answers = [
+        response("200 OK"),
+        None,
+        Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\nHTTP/1.1 400 Stray\r\n\r\n".to_owned()),
+        Some("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nshort".to_owned()),
+        Some(format!("HTTP/1.1 200 OK\r\n\r\n{}", "x".repeat(2 << 20))),
+    ];
+    let mut answers = answers.into_iter();
+    receiver.answer(move |_| answers.next().unwrap_or(response("204 No Content")));
+    publish_numbers(&site, 0..6)?;
+    ensure!(settles(&site, 6, 0)?["forwarding"]["retried"] == 0 && payloads(&receiver).len() == 6);
+    Ok(())
+}
+
+#[test]
+fn a_refused_message_of_a_batch_becomes_a_dead_letter_and_the_others_arrive_in_order() -> Result<()>
+{
+    let (site, receiver) = hook("/", json!({ "http": { "batch_size": 200 } }))?;
+    let mut reader = listener(port(&site), "up/dead")?;
+    receiver.answer(|request| match request.json().as_array().map(Vec::as_slice) {
+        Some(all) if all.len() > 100 => response("413 Too Large"),
+        Some(all) if all.iter().all(|it| it["payload"] != "123") => response("200 OK"),
+        _ => Some("HTTP/1.1 422 No\r\ncontent-length: 9\r\n\r\nbad value".to_owned()),
+    });
+    on_node(&site.nodes[0], &["link", "pause", HUB], 0)?;
+    publish_numbers(&site, 0..300)?;
+    ensure!(receiver.requests().is_empty());
+    on_node(&site.nodes[0], &["link", "resume", HUB], 0)?;
+    ensure!(settles(&site, 299, 1)?["forwarding"]["failed_reasons"]["message_refused"] == 1);
+    ensure!(
+        payloads(&receiver)
+            == Vec::from_iter((0..300).filter(|it| *it != 123).map(|it| it.to_string()))
+    );
+    ensure!(receiver.requests().len() < 60, "{} requests", receiver.requests().len());
+    let letter = dead_letter(&mut reader)?;
+    ensure!(letter["message"]["payload"] == "123" && letter["response"] == "bad value", "{letter}");
+    ensure!(
+        warns(&site, "message_refused")?["status"] == "running"
+            && site.nodes[0].log().contains("status 422")
+    );
+    Ok(())
+}
+
+#[test]
+fn classes_order_and_expire_the_backlog_of_a_receiver_that_was_down() -> Result<()> {
+    let classes = json!([
+        { "name": "alarms", "topics": ["up/alarm"], "priority": 9 },
+        { "name": "state", "topics": ["up/state"], "priority": 7, "latest": true },
+        { "name": "fresh", "topics": ["up/fresh"], "max_age": "100ms" },
+    ]);
+    let (mut site, receiver) = hook("/", json!({ "classes": classes }))?;
+    receiver.answer(|_| response("503 Down"));
+    for (topic, payload) in
+        [("bulk", "b"), ("fresh", "f"), ("state", "s1"), ("state", "s2"), ("alarm", "a")]
+    {
+        publish(port(&site), &format!("up/{topic}"), payload)?;
+    }
+    fails_with(&site, "http_unavailable")?;
+    site.nodes[0].kill();
+    receiver.answer(|_| response("200 OK"));
+    std::thread::sleep(Duration::from_millis(200));
+    site.nodes[0].start()?;
+    let metrics = settles(&site, 3, 0)?;
+    ensure!(payloads(&receiver) == ["a", "s2", "b"], "{:?}", payloads(&receiver));
+    ensure!(metrics["classes"][0]["line_bytes"].as_u64() > Some(100), "{metrics:#}");
+    Ok(())
+}
+
+#[test]
+fn a_request_may_take_longer_than_its_timeout_while_the_line_moves() -> Result<()> {
+    let receiver = Receiver::start()?;
+    let line = FaultProxy::line(receiver.address)?;
+    line.set(Fault::bandwidth(100_000));
+    let site = sending(
+        "http",
+        &format!("http://{}", line.address()),
+        json!({ "http": { "timeout": "4s" } }),
+    )?;
+    publish(port(&site), "up/large", &"x".repeat(700_000))?;
+    ensure!(settles(&site, 1, 0)?["forwarding"]["retried"] == 0);
+    Ok(())
+}
+
+#[test]
+fn a_link_changes_its_protocol_and_keeps_its_backlog() -> Result<()> {
+    let (receiver, site) = (Receiver::start()?, single("site")?);
+    create_link(&site, &body(cluster_tests::harness::free_port()?.port(), json!({})))?;
+    publish_numbers(&site, 0..3)?;
+    let server = format!("http://{}", receiver.address);
+    change_link(
+        &site,
+        HUB,
+        &json!({ "protocol": "http", "server": server, "topics": [], "mqtt": null }),
+    )?;
+    receiver.accepted(3)?;
+    running(&site, HUB)
+}

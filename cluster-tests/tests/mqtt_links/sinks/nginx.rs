@@ -1,0 +1,56 @@
+//! nginx in front of the receiver, with mutual TLS.
+
+use std::process::Command;
+
+use cluster_tests::harness::free_port;
+use cluster_tests::harness::tools::{Running, missing, program};
+
+use super::*;
+
+/// nginx answers 400 for both mistakes. Taken as refusals, they would empty the buffer.
+#[test]
+fn wrong_tls_settings_hold_the_messages_and_right_ones_deliver_them() -> Result<()> {
+    let Some(nginx) = program("nginx") else {
+        missing("nginx", "apt-get install nginx-light");
+        return Ok(());
+    };
+    let (dir, receiver, front) = (tempfile::tempdir()?, Receiver::start()?, free_port()?);
+    let ssl = certificates(dir.path())?;
+    let config = format!(
+        "daemon off; master_process off; pid pid; error_log error.log; events {{}}
+         http {{
+           access_log off; keepalive_requests 7; client_max_body_size 10k; client_body_buffer_size 16k;
+           client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; scgi_temp_path t;
+           server {{
+             listen {front} ssl; ssl_protocols TLSv1.2 TLSv1.3; ssl_certificate server; ssl_certificate_key server.key;
+             ssl_client_certificate ca; ssl_verify_client on;
+             location /in {{ proxy_pass http://{}; }}
+           }}
+         }}",
+        receiver.address
+    );
+    std::fs::write(dir.path().join("conf"), config)?;
+    let _nginx = Running::start(
+        Command::new(nginx).args(["-e", "stderr", "-c", "conf", "-p"]).arg(dir.path()),
+    )?;
+    let site = sending("http", &format!("http://{front}/in"), json!({}))?;
+    let mut reader = listener(port(&site), "up/dead")?;
+    publish_numbers(&site, 0..30)?;
+    fails_with(&site, "not_http")?;
+    let server = format!("https://{front}/in");
+    change_link(&site, HUB, &json!({ "server": server }))?;
+    fails_with(&site, "tls_untrusted")?;
+    change_link(&site, HUB, &json!({ "ssl": { "cacertfile": ssl["cacertfile"] } }))?;
+    fails_with(&site, "tls_client_certificate")?;
+    let (_, said) = on_node(&site.nodes[0], &["link", "test", HUB], 5)?;
+    ensure!(said.contains("ssl.certfile"), "{said}");
+    change_link(&site, HUB, &json!({ "ssl": ssl }))?;
+    ensure!(
+        settles(&site, 30, 0)?["forwarding"]["dropped"] == 0 && receiver.requests().len() == 30
+    );
+    publish(port(&site), "up/large", &"x".repeat(500_000))?;
+    ensure!(dead_letter(&mut reader)?["detail"] == "status 413");
+    let (steps, _) = on_node(&site.nodes[0], &["link", "test", HUB], 0)?;
+    ensure!(steps.contains("tls") && steps.contains("request"), "{steps}");
+    Ok(())
+}

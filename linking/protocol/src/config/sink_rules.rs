@@ -1,0 +1,47 @@
+//! What the settings that all links have mean for a sink.
+
+use super::fields::Fields;
+use super::{LinkConfig, Receiver, ReplayRate, ServerName, ValidationError};
+
+/// Sets the defaults that differ, and refuses the settings that a sink cannot follow.
+pub(super) fn apply(fields: &mut Fields<'_, '_>, link: &mut LinkConfig) {
+    let Some(sink) = link.sink.clone() else { return };
+    let meaningless = [
+        ("topics", !link.topics.is_empty()),
+        ("local_prefix", !link.prefixes.local.is_empty()),
+        ("remote_prefix", !link.prefixes.remote.is_empty()),
+        ("retained", link.syncs_retained),
+        ("transit", link.transit),
+        ("inbound", !link.inbound.is_empty()),
+        ("compression", link.compression != Default::default()),
+    ];
+    for (name, _) in meaningless.into_iter().filter(|(_, is_set)| *is_set) {
+        let advice = format!(
+            "Remove {name}: it is only for links to MQTT brokers. The filters of this link are in send."
+        );
+        fields.fail(name, ValidationError::advised("requires_other_protocol", &advice));
+    }
+    // The receiver sets the pace by its answers.
+    if link.buffer.replay_rate == ReplayRate::Measured {
+        link.buffer.replay_rate = ReplayRate::Infinity;
+    }
+    let (name, advice) = match &sink.receiver {
+        _ if link.username.is_some() != link.password.is_some() => {
+            ("password", "Give both username and password, or neither.")
+        }
+        Receiver::Http(http) if link.ssl.enable && !http.is_https() => {
+            ("ssl", "Begin the URL with https://, or set ssl.enable = false.")
+        }
+        Receiver::Http(http) => return link.ssl.enable = http.is_https(),
+        Receiver::Kafka(_)
+            if link.ssl.enable && link.ssl.server_name_indication == ServerName::Disable =>
+        {
+            (
+                "ssl",
+                "A Kafka link verifies a name. Remove ssl.server_name_indication, or set it to a name in the brokers' certificates.",
+            )
+        }
+        Receiver::Kafka(_) => return,
+    };
+    fields.fail(name, ValidationError::advised("conflicting_settings", advice));
+}

@@ -1,0 +1,283 @@
+//! The fields of a message or a client event, and the templates that they fill.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use data_encoding::HEXUPPER;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
+
+use super::delivery::Refusal;
+use crate::config::Body;
+use crate::crossing::VIA;
+use crate::message::MessageRecord;
+use crate::reason::ReasonWord;
+use crate::template::{Field, Part, Template};
+use crate::topics::{CLIENT_CONNECTED, CLIENT_DISCONNECTED};
+
+const PUBLISH: &str = "message.publish";
+
+/// A buffered message, as a node sends it.
+#[derive(Debug, Clone, Copy)]
+pub struct Event<'a> {
+    pub record: &'a MessageRecord,
+    pub node: &'a str,
+}
+
+/// The JSON of a message, with EMQX's names.
+#[derive(Serialize)]
+struct Publish<'a> {
+    event: &'static str,
+    id: String,
+    timestamp: i64,
+    node: &'a str,
+    clientid: &'a str,
+    username: &'a str,
+    peerhost: Option<IpAddr>,
+    topic: &'a str,
+    payload: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_encoding: Option<&'static str>,
+    qos: u8,
+    flags: Flags,
+    pub_props: Map<String, Value>,
+    publish_received_at: i64,
+}
+
+#[derive(Serialize)]
+struct Flags {
+    retain: bool,
+    dup: bool,
+}
+
+impl<'a> Event<'a> {
+    pub fn name(self) -> &'static str {
+        match &*self.record.topic {
+            CLIENT_CONNECTED => "client.connected",
+            CLIENT_DISCONNECTED => "client.disconnected",
+            _ => PUBLISH,
+        }
+    }
+
+    /// The same in every attempt, and from every node.
+    pub fn id(self) -> String {
+        HEXUPPER.encode(&self.record.id)
+    }
+
+    fn username(self) -> &'a str {
+        self.record.publisher.username.as_deref().unwrap_or("undefined")
+    }
+
+    fn peerhost(self) -> Option<IpAddr> {
+        self.record.publisher.address.map(|address| address.ip().to_canonical())
+    }
+
+    /// Those of the publisher, without the trail of links.
+    pub(super) fn user_properties(self) -> impl Iterator<Item = &'a (String, String)> {
+        self.record.properties.user_properties.iter().filter(|(name, _)| name != VIA)
+    }
+
+    /// Of a field that [`Template::line`] allows.
+    fn text(self, field: Field) -> Cow<'a, str> {
+        let record = self.record;
+        match field {
+            Field::ClientId => record.from.as_str().into(),
+            Field::Username => self.username().into(),
+            Field::Topic => (*record.topic).into(),
+            Field::Level(level) => record.topic.split('/').nth(level).unwrap_or_default().into(),
+            Field::Qos => record.qos.as_u8().to_string().into(),
+            Field::PeerHost => self.peerhost().map(|ip| ip.to_string()).unwrap_or_default().into(),
+            Field::Timestamp => record.timestamp_ms.to_string().into(),
+            Field::Id => self.id().into(),
+            Field::Event => self.name().into(),
+            Field::Node => self.node.into(),
+            Field::Payload | Field::All => "".into(),
+        }
+    }
+
+    /// Fills a line; `escape` appends a value in the form that its place needs.
+    pub(super) fn line(self, template: &Template, escape: impl FnMut(&str, &mut String)) -> String {
+        let mut out = String::new();
+        self.append_line(template, escape, &mut out);
+        out
+    }
+
+    pub(super) fn append_line(
+        self,
+        template: &Template,
+        mut escape: impl FnMut(&str, &mut String),
+        out: &mut String,
+    ) {
+        for part in template.parts() {
+            match part {
+                Part::Text(text) => out.push_str(text),
+                Part::Field { field, .. } => escape(&self.text(*field), out),
+            }
+        }
+    }
+
+    /// Whether the body is the bytes that were published.
+    pub(super) fn is_raw_in(self, body: &Body) -> bool {
+        body.template.is_raw() && self.name() == PUBLISH
+    }
+
+    /// # Errors
+    /// The payload is binary, and the template puts it into JSON as text.
+    pub(super) fn body(self, body: &Body) -> Result<Bytes, Refusal> {
+        let payload = &self.record.payload;
+        if self.is_raw_in(body) {
+            return Ok(if body.is_base64 {
+                BASE64_STANDARD.encode(payload).into()
+            } else {
+                payload.clone()
+            });
+        }
+        let mut out = Vec::with_capacity(payload.len() + 512);
+        for part in body.template.parts() {
+            match part {
+                Part::Text(text) => out.extend(text.as_bytes()),
+                Part::Field { field, is_quoted: false } => {
+                    self.write_value(*field, body, &mut out)?
+                }
+                Part::Field { field, is_quoted: true } => {
+                    let quoted = json!(self.inner_text(*field, body)?).to_string();
+                    out.extend(
+                        quoted
+                            .strip_prefix('"')
+                            .and_then(|it| it.strip_suffix('"'))
+                            .unwrap_or_default()
+                            .bytes(),
+                    );
+                }
+            }
+        }
+        Ok(out.into())
+    }
+
+    fn inner_text(self, field: Field, body: &Body) -> Result<Cow<'a, str>, Refusal> {
+        let payload = &self.record.payload;
+        match field {
+            Field::Payload if self.name() == PUBLISH && body.is_base64 => {
+                Ok(BASE64_STANDARD.encode(payload).into())
+            }
+            Field::Payload if self.name() == PUBLISH => {
+                str::from_utf8(payload).map(Cow::from).map_err(|_| {
+                    let detail = "the payload is not UTF-8; set payload_encoding = base64";
+                    Refusal::new(ReasonWord::MessageUnsendable, detail)
+                })
+            }
+            Field::Payload | Field::All => {
+                let mut all = Vec::new();
+                self.write_all(body.is_base64, &mut all);
+                Ok(String::from_utf8_lossy(&all).into_owned().into())
+            }
+            field => Ok(self.text(field)),
+        }
+    }
+
+    /// One JSON value. A payload that is JSON stays as it is, and any other becomes a string.
+    fn write_value(self, field: Field, body: &Body, out: &mut Vec<u8>) -> Result<(), Refusal> {
+        if field == Field::All || (field == Field::Payload && self.name() != PUBLISH) {
+            self.write_all(body.is_base64, out);
+            return Ok(());
+        }
+        let text = self.inner_text(field, body)?;
+        let is_json = match field {
+            Field::Payload => {
+                !body.is_base64 && serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok()
+            }
+            field => matches!(field, Field::Qos | Field::Timestamp),
+        };
+        if is_json {
+            out.extend(text.as_bytes())
+        } else {
+            write(out, &text)
+        }
+        Ok(())
+    }
+
+    /// The JSON object with all fields. A payload that is not UTF-8 is in base64, and marked so.
+    fn write_all(self, is_base64: bool, out: &mut Vec<u8>) {
+        let record = self.record;
+        if self.name() != PUBLISH {
+            let mut all = json!({ "event": self.name(), "id": self.id() });
+            crate::config::merge(
+                &mut all,
+                &serde_json::from_slice(&record.payload).unwrap_or(json!({})),
+            );
+            if record.publisher.address.is_none() {
+                // `share_client_address = false`.
+                crate::config::merge(&mut all, &json!({ "peername": null }));
+            }
+            return write(out, &all);
+        }
+        let text = str::from_utf8(&record.payload).ok().filter(|_| !is_base64);
+        let publish = Publish {
+            event: PUBLISH,
+            id: self.id(),
+            timestamp: record.timestamp_ms,
+            node: self.node,
+            clientid: record.from.as_str(),
+            username: self.username(),
+            peerhost: self.peerhost(),
+            topic: &record.topic,
+            payload: text.map_or_else(|| BASE64_STANDARD.encode(&record.payload).into(), Cow::from),
+            payload_encoding: text.is_none().then_some("base64"),
+            qos: record.qos.as_u8(),
+            flags: Flags { retain: record.retain, dup: record.dup },
+            pub_props: self.properties(),
+            publish_received_at: record.timestamp_ms,
+        };
+        write(out, &publish);
+    }
+
+    fn properties(self) -> Map<String, Value> {
+        let properties = &self.record.properties;
+        let by_name: Map<_, _> =
+            self.user_properties().map(|(name, value)| (name.clone(), json!(value))).collect();
+        let pairs =
+            self.user_properties().map(|(name, value)| json!({ "key": name, "value": value }));
+        let pairs = (!by_name.is_empty()).then(|| pairs.collect());
+        let correlation = properties.correlation_data.as_deref();
+        let binary = correlation.filter(|data| str::from_utf8(data).is_err());
+        let all = [
+            ("User-Property", Some(by_name.into())),
+            ("User-Property-Pairs", pairs),
+            ("Content-Type", properties.content_type.as_deref().map(Value::from)),
+            ("Response-Topic", properties.response_topic.as_deref().map(Value::from)),
+            (
+                "Correlation-Data",
+                correlation.and_then(|data| str::from_utf8(data).ok()).map(Value::from),
+            ),
+            ("Correlation-Data-Base64", binary.map(|data| BASE64_STANDARD.encode(data).into())),
+            ("Payload-Format-Indicator", properties.payload_format_indicator.map(Value::from)),
+            ("Message-Expiry-Interval", properties.message_expiry_interval_s.map(Value::from)),
+        ];
+        all.into_iter()
+            .filter_map(|(name, value)| Some((value?, name)))
+            .map(|(value, name)| (name.to_owned(), value))
+            .collect()
+    }
+
+    /// What is published when `link` gives it up.
+    pub fn dead_letter(self, link: &str, Refusal { reason, response }: &Refusal) -> Bytes {
+        let mut all = Vec::new();
+        self.write_all(false, &mut all);
+        let letter = json!({
+            "link": link,
+            "reason": reason.word.as_str(),
+            "detail": reason.detail,
+            "response": response,
+            "message": serde_json::from_slice::<Value>(&all).unwrap_or_default(),
+        });
+        letter.to_string().into()
+    }
+}
+
+fn write(out: &mut Vec<u8>, value: &impl Serialize) {
+    serde_json::to_writer(out, value)
+        .expect("JSON values and structures of them can be written to memory");
+}

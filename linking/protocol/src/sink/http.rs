@@ -1,0 +1,234 @@
+//! The request for a batch of messages, and the meaning of its response.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::delivery::{Refusal, Verdict};
+use super::event::Event;
+use crate::config::{HttpOptions, LinkConfig, Secret};
+use crate::reason::{Reason, ReasonWord, bounded};
+
+const IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const IN_HEADER: &AsciiSet = &CONTROLS.add(b'%');
+/// Of the URL, and of the value of one header. Servers commonly refuse more.
+const LINE_BYTES_MAX: usize = 8_000;
+/// How nginx, Go and Apache begin their 400 when the TLS settings are wrong, and the words that follow.
+const TLS_COMPLAINTS: [(&str, &str, ReasonWord); 5] = [
+    (NGINX, "The plain HTTP request was sent to HTTPS port</title>", ReasonWord::NotHttp),
+    (NGINX, "No required SSL certificate was sent</title>", ReasonWord::TlsClientCertificate),
+    (NGINX, "The SSL certificate error</title>", ReasonWord::TlsClientCertificate),
+    ("Client sent", " an HTTP request to an HTTPS server", ReasonWord::NotHttp),
+    ("<!DOCTYPE HTML", "speaking plain HTTP to an SSL-enabled server port", ReasonWord::NotHttp),
+];
+const NGINX: &str = "<html>\r\n<head><title>400 ";
+
+/// The secrets of a link, read from their files.
+pub struct HttpCredentials {
+    headers: Vec<(String, String)>,
+    signer: Option<Hmac<sha2::Sha256>>,
+}
+
+impl HttpCredentials {
+    /// # Errors
+    /// A file cannot be read, or its content is of no use.
+    pub fn read(
+        link: &LinkConfig,
+        http: &HttpOptions,
+        read: impl Fn(&Secret) -> Result<String, Reason>,
+    ) -> Result<Self, Reason> {
+        let unusable = |detail: &str| Reason::with_detail(ReasonWord::SecretUnreadable, detail);
+        let mut headers = Vec::new();
+        for (name, value) in http.headers.iter().filter(|(_, value)| value.is_fixed()) {
+            let value = read(&Secret::new(value.as_text()))?;
+            if value.contains(char::is_control) {
+                return Err(unusable(&format!(
+                    "the file of the header {name} has more than one line"
+                )));
+            }
+            headers.push((name.clone(), value));
+        }
+        if let (Some(username), Some(password)) = (&link.username, &link.password) {
+            let login = BASE64_STANDARD.encode(format!("{username}:{}", read(password)?));
+            add_missing(&mut headers, "authorization", &format!("Basic {login}"));
+        }
+        let signer = |secret: String| {
+            let key = secret
+                .strip_prefix("whsec_")
+                .map_or(Ok(secret.clone().into()), |key| BASE64_STANDARD.decode(key));
+            let signer = key
+                .ok()
+                .filter(|key| !key.is_empty())
+                .and_then(|key| Hmac::new_from_slice(&key).ok());
+            signer.ok_or_else(|| unusable("hmac_secret is empty, or no base64 after whsec_"))
+        };
+        let signer = http.hmac_secret.as_ref().map(|secret| signer(read(secret)?)).transpose()?;
+        Ok(Self { headers, signer })
+    }
+}
+
+/// A request that is being put together. Not `Debug`: it holds secrets.
+pub struct HttpRequest<'a> {
+    http: &'a HttpOptions,
+    pub url: String,
+    pub headers: Vec<(String, String)>,
+    ids: Option<(String, [u8; 16])>,
+    bodies: Vec<Bytes>,
+}
+
+impl<'a> HttpRequest<'a> {
+    /// Without messages; its URL has `test` for each placeholder.
+    pub fn new(http: &'a HttpOptions, credentials: &HttpCredentials) -> Self {
+        let (url, mut headers) =
+            (http.origin.clone() + &http.target.filled(|_| "test"), credentials.headers.clone());
+        add_missing(&mut headers, "user-agent", "SpanMQ");
+        Self { http, url, headers, ids: None, bodies: Vec::new() }
+    }
+
+    /// Placeholders in the URL and in headers take the values of the first message.
+    ///
+    /// # Errors
+    /// The message does not fit the templates, and is left out.
+    pub fn add(&mut self, event: Event<'_>) -> Result<(), Refusal> {
+        let body = if self.http.has_body() { event.body(&self.http.body)? } else { Bytes::new() };
+        match &mut self.ids {
+            Some((_, last)) => *last = event.record.id,
+            None => self.address(event)?,
+        }
+        self.bodies.push(body);
+        Ok(())
+    }
+
+    fn address(&mut self, event: Event<'_>) -> Result<(), Refusal> {
+        let http = self.http;
+        let mut has_gap = false;
+        let target = event.line(&http.target, |value, out| {
+            has_gap |= value.is_empty() && !out.contains('?');
+            out.extend(utf8_percent_encode(value, IN_URL));
+        });
+        // Proxies resolve `..` even if its slashes are encoded.
+        let path =
+            target.split('?').next().unwrap_or_default().replace("%2F", "/").replace("%5C", "/");
+        let has_dots = path.split('/').any(|level| [".", ".."].contains(&level));
+        if has_gap || (has_dots && !http.target.is_fixed()) {
+            let detail = "a value in the path would be empty, or make a level . or ..";
+            return Err(Refusal::new(ReasonWord::MessageUnsendable, detail));
+        }
+        let escape =
+            |value: &str, out: &mut String| out.extend(utf8_percent_encode(value, IN_HEADER));
+        let filled = http.headers.iter().filter(|(_, value)| !value.is_fixed());
+        let filled: Vec<_> =
+            filled.map(|(name, value)| (name.clone(), event.line(value, escape))).collect();
+        if filled
+            .iter()
+            .map(|(_, value)| value)
+            .chain([&target])
+            .any(|line| line.len() > LINE_BYTES_MAX)
+        {
+            return Err(Refusal::new(
+                ReasonWord::MessageUnsendable,
+                "the URL or a header would exceed 8,000 bytes",
+            ));
+        }
+        // Not the publisher's: a 415 for it would hold up everybody else.
+        let content_type = match event.is_raw_in(&http.body) {
+            false => "application/json",
+            true if http.body.is_base64 => "text/plain",
+            true => "application/octet-stream",
+        };
+        (self.url, self.ids) = (http.origin.clone() + &target, Some((event.id(), event.record.id)));
+        self.headers.extend(filled);
+        if http.has_body() {
+            add_missing(&mut self.headers, "content-type", content_type);
+        }
+        Ok(())
+    }
+
+    /// Adds the headers of Standard Webhooks, and returns the body. None: no message was added.
+    pub fn finish(&mut self, credentials: &HttpCredentials, now_s: u64) -> Option<Bytes> {
+        let (mut id, last) = self.ids.take()?;
+        let body = match &self.bodies[..] {
+            [single] if self.http.batch_size == 1 => single.clone(),
+            all => {
+                id += &format!("-{:032X}-{}", u128::from_be_bytes(last), all.len());
+                [&b"["[..], &all.iter().map(|body| &body[..]).collect::<Vec<_>>().join(&b','), b"]"]
+                    .concat()
+                    .into()
+            }
+        };
+        if let Some(signer) = credentials.signer.clone() {
+            let signature =
+                signer.chain_update(format!("{id}.{now_s}.")).chain_update(&body).finalize();
+            let signature = format!("v1,{}", BASE64_STANDARD.encode(signature.into_bytes()));
+            self.headers.push(("webhook-signature".to_owned(), signature));
+        }
+        self.headers.extend([
+            ("webhook-id".to_owned(), id),
+            ("webhook-timestamp".to_owned(), now_s.to_string()),
+        ]);
+        Some(body)
+    }
+}
+
+fn add_missing(headers: &mut Vec<(String, String)>, name: &str, value: &str) {
+    if !headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name)) {
+        headers.push((name.to_owned(), value.to_owned()));
+    }
+}
+
+/// The parts of a response that matter.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct HttpAnswer<'a> {
+    pub status: u16,
+    pub retry_after: Option<&'a str>,
+    pub location: Option<&'a str>,
+    pub body: &'a [u8],
+    pub closes_connection: bool,
+    pub request_body: &'a [u8],
+}
+
+impl HttpAnswer<'_> {
+    pub fn verdict(&self, now_s: u64) -> Verdict {
+        let mut detail = format!("status {}", self.status);
+        let word = match self.status {
+            200..=299 => return Verdict::Delivered,
+            300..=399 => {
+                // A query may hold a token.
+                let target = self.location.and_then(|location| location.split('?').next());
+                detail.extend(target.into_iter().flat_map(|target| [", to ", target]));
+                ReasonWord::HttpRedirected
+            }
+            401..=403 | 407 => ReasonWord::HttpDenied,
+            404..=406 | 410 | 411 | 415 | 421 | 426 => ReasonWord::HttpWrongTarget,
+            ..=199 | 408 | 423 | 425 | 429 | 500.. => ReasonWord::HttpUnavailable,
+            400 if let Some(word) = self.tls_complaint() => word,
+            _ => {
+                let reason = Reason::with_detail(ReasonWord::MessageRefused, &detail);
+                let response = bounded(&String::from_utf8_lossy(self.body));
+                return Verdict::Refused(Refusal { reason, response });
+            }
+        };
+        Verdict::Failed(Reason::with_detail(word, &detail), self.asked_pause(now_s))
+    }
+
+    /// Words that the receiver merely quotes from the request do not count.
+    fn tls_complaint(&self) -> Option<ReasonWord> {
+        let [page, request] = [self.body, self.request_body].map(String::from_utf8_lossy);
+        let is_said = |start, words| {
+            page.starts_with(start) && page.contains(words) && !request.contains(words)
+        };
+        let found = TLS_COMPLAINTS.iter().find(|(start, words, _)| is_said(*start, *words));
+        found.filter(|_| self.closes_connection).map(|(.., word)| *word)
+    }
+
+    fn asked_pause(&self, now_s: u64) -> Option<Duration> {
+        let text = self.retry_after?.trim();
+        let until = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok();
+        let seconds = text.parse().ok().or_else(|| Some(until()?.as_secs().saturating_sub(now_s)));
+        seconds.map(Duration::from_secs)
+    }
+}

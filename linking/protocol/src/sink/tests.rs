@@ -1,0 +1,270 @@
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::config::{LinkConfig, ParseContext, PathBase, Receiver, Reveal, all_errors_text, merge};
+use crate::config::{parse_create, parse_stored, parse_update, redact};
+use crate::message::{MessageRecord, Qos, Sender};
+use crate::reason::ReasonWord;
+
+const CONTEXT: ParseContext<'static> = ParseContext { local_cluster: "us" };
+
+fn parsed(more: &Value) -> Result<LinkConfig, String> {
+    let mut body =
+        json!({ "name": "out", "protocol": "http", "server": "https://h/in", "send": ["t/#"] });
+    merge(&mut body, more);
+    parse_create(&body, CONTEXT).map_err(|errors| all_errors_text(&errors, PathBase::Create))
+}
+
+fn kafka(section: Value) -> Value {
+    json!({ "protocol": "kafka", "server": "k1,k2:9093", "kafka": section })
+}
+
+fn record(client_id: &str, topic: &str, payload: &[u8]) -> MessageRecord {
+    MessageRecord {
+        id: [0xAB; 16],
+        qos: Qos::AtLeastOnce,
+        from: Sender::Client(client_id.into()),
+        retain: false,
+        dup: false,
+        topic: topic.into(),
+        payload: payload.to_vec().into(),
+        timestamp_ms: 1_000,
+        publisher: Default::default(),
+        properties: Default::default(),
+    }
+}
+
+type Request = (String, Vec<(String, String)>, Vec<u8>);
+
+fn request(settings: Value, record: &MessageRecord) -> Result<Request, Refusal> {
+    let link = parsed(&settings).unwrap();
+    let Receiver::Http(http) = &link.sink.as_ref().unwrap().receiver else { panic!() };
+    let credentials = HttpCredentials::read(&link, http, |it| Ok(it.reveal().to_owned())).unwrap();
+    let mut request = HttpRequest::new(http, &credentials);
+    request.add(Event { record, node: "n1" })?;
+    let body = request.finish(&credentials, 7).unwrap();
+    Ok((request.url, request.headers, body.to_vec()))
+}
+
+fn kafka_record(section: Value, record: &MessageRecord) -> Result<KafkaRecord, Refusal> {
+    let link = parsed(&kafka(section)).unwrap();
+    let Receiver::Kafka(kafka) = &link.sink.as_ref().unwrap().receiver else { panic!() };
+    KafkaRecord::of(kafka, Event { record, node: "n1" })
+}
+
+#[test]
+fn settings_are_stored_whole_and_secrets_are_hidden_and_kept() {
+    let headers = json!({ "Authorization": "Bearer planted", "X-Api-Key": "file:///key", "X-Of": "${clientid}" });
+    let http = json!({ "http": { "headers": headers, "hmac_secret": "planted" }, "dead_letter_topic": "dead" });
+    for settings in
+        [http, kafka(json!({ "topic": "t", "key": "", "acks": 1, "sasl": "scram-sha-512" }))]
+    {
+        let link = parsed(&settings).unwrap();
+        let (stored, shown) = (link.to_json(Reveal::Stored), link.to_json(Reveal::Redacted));
+        assert_eq!(parse_stored(&stored, CONTEXT).unwrap(), link);
+        assert_eq!(parse_update(&shown, &link, CONTEXT).unwrap(), link);
+        assert!(!format!("{link:?} {shown} {}", redact(&stored)).contains("planted"));
+        assert_eq!(link.clientid, "us-out");
+    }
+    let ports = |link: LinkConfig| {
+        Vec::from_iter(link.server.addresses().iter().map(|it| (it.port, link.ssl.enable)))
+    };
+    assert_eq!(ports(parsed(&json!({})).unwrap()), [(443, true)]);
+    assert_eq!(ports(parsed(&json!({ "server": "http://[::1]?a=b,c" })).unwrap()), [(80, false)]);
+    assert_eq!(
+        ports(parsed(&kafka(json!({ "topic": "t" }))).unwrap()),
+        [(9092, false), (9093, false)]
+    );
+}
+
+#[test]
+fn wrong_settings_say_what_to_write() {
+    for (settings, advice) in [
+        (json!({ "server": "h:80" }), "http://"),
+        (json!({ "server": "https://${clientid}.example/" }), "only in the path"),
+        (json!({ "server": "https://h${topic}" }), "only in the path"),
+        (json!({ "server": "https://me:planted@h/" }), "username and password"),
+        (json!({ "server": "https://h/a b" }), "Percent-encode"),
+        (json!({ "server": "https://h/${payload}" }), "only in http.body"),
+        (json!({ "server": "http://h", "ssl": { "enable": true } }), "https://"),
+        (json!({ "protocol": null, "send": null, "topics": [] }), "protocol = http"),
+        (json!({ "send": [] }), "Name the topic filters"),
+        (json!({ "send": ["$events/message_acked"] }), "$events/client_connected"),
+        (json!({ "topics": ["t"] }), "are in send"),
+        (json!({ "username": "me" }), "both username and password"),
+        (json!({ "dead_letter_topic": "dead/#" }), "without wildcards"),
+        (json!({ "kafka": {} }), "protocol = kafka"),
+        (json!({ "http": { "body": "${payload.temp}" } }), "There is no ${payload.temp}"),
+        (json!({ "http": { "body": "t=${topic}" } }), "JSON with placeholders"),
+        (json!({ "http": { "body": r#"{"t":"\${topic}"}"# } }), "JSON with placeholders"),
+        (json!({ "http": { "headers": { "Host": "${username}" } } }), "Remove the placeholders"),
+        (json!({ "http": { "headers": { "X-Token": "${planted}" } } }), "into a file"),
+        (json!({ "http": { "headers": { "A": "b\r\nC: d" } } }), "one line"),
+        (json!({ "server": "https://h/${topic}", "http": { "batch_size": 9 } }), "one URL"),
+        (json!({ "http": { "batch_size": 9, "body": "${payload}" } }), "JSON array"),
+        (json!({ "protocol": "kafka", "server": "k" }), "Name a Kafka topic"),
+        (kafka(json!({ "topic": "a/b" })), "Name a Kafka topic"),
+    ] {
+        let error = parsed(&settings).unwrap_err();
+        assert!(error.contains(advice) && !error.contains("planted"), "{settings}: {error}");
+    }
+}
+
+#[test]
+fn a_binary_payload_is_marked_sent_raw_or_refused_but_never_altered() {
+    let binary = record("c", "t/1", &[0xFF, 0, 1]);
+    let body = |http| request(json!({ "http": http }), &binary).map(|request| request.2);
+    let all: Value = serde_json::from_slice(&body(json!({})).unwrap()).unwrap();
+    assert_eq!((&all["payload"], &all["payload_encoding"]), (&json!("/wAB"), &json!("base64")));
+    assert_eq!(body(json!({ "body": "${payload}" })).unwrap(), [0xFF, 0, 1]);
+    assert_eq!(
+        body(json!({ "body": "[${payload}]", "payload_encoding": "base64" })).unwrap(),
+        br#"["/wAB"]"#
+    );
+    assert_eq!(
+        body(json!({ "body": "[${payload}]" })).unwrap_err().reason.word,
+        ReasonWord::MessageUnsendable
+    );
+}
+
+#[test]
+fn a_value_cannot_leave_its_place_in_the_path() {
+    let settings = json!({ "server": "https://h/in/${topic}?c=${clientid}" });
+    let url =
+        |client_id, topic| request(settings.clone(), &record(client_id, topic, b"")).map(|it| it.0);
+    assert_eq!(url("a&b=#..", "t/ä?").unwrap(), "https://h/in/t%2F%C3%A4%3F?c=a%26b%3D%23..");
+    assert!(
+        request(json!({ "server": "https://h/devices/${topic.2}" }), &record("c", "t", b""))
+            .is_err()
+    );
+    for topic in ["..", "t/../../admin", r"t\..\x", &"x".repeat(9_000)] {
+        assert!(url("c", topic).is_err(), "{topic}");
+    }
+}
+
+#[test]
+fn statuses_are_retried_held_or_refused() {
+    let verdict = |status, body: &str| {
+        let answer = HttpAnswer {
+            status,
+            body: body.as_bytes(),
+            closes_connection: true,
+            ..Default::default()
+        };
+        match answer.verdict(0) {
+            Verdict::Failed(reason, _) | Verdict::Refused(Refusal { reason, .. }) => {
+                reason.word.as_str()
+            }
+            _ => "delivered",
+        }
+    };
+    for (statuses, word) in [
+        (&[200, 204][..], "delivered"),
+        (&[301, 307], "http_redirected"),
+        (&[401, 403], "http_denied"),
+        (&[404, 405, 415], "http_wrong_target"),
+        (&[408, 429, 500, 502, 599], "http_unavailable"),
+        (&[400, 409, 413, 422], "message_refused"),
+    ] {
+        statuses.iter().for_each(|status| assert_eq!(verdict(*status, ""), word, "{status}"));
+    }
+    let complaint = "Client sent an HTTP request to an HTTPS server.";
+    assert_eq!(verdict(400, complaint), "not_http");
+    let (body, request_body) = (complaint.as_bytes(), complaint.as_bytes());
+    let echo = HttpAnswer {
+        status: 400,
+        body,
+        request_body,
+        closes_connection: true,
+        ..Default::default()
+    };
+    assert!(matches!(echo.verdict(0), Verdict::Refused(_)));
+    for (text, seconds) in
+        [("7", Some(7)), ("Thu, 01 Jan 1970 00:01:00 GMT", Some(50)), ("soon", None)]
+    {
+        let verdict =
+            HttpAnswer { status: 429, retry_after: Some(text), ..Default::default() }.verdict(10);
+        assert!(
+            matches!(verdict, Verdict::Failed(_, pause) if pause == seconds.map(Duration::from_secs))
+        );
+    }
+}
+
+#[test]
+fn a_kafka_record_keeps_repeated_properties_and_no_publisher_forges_its_id() {
+    let mut message = record("c", "plant 7/ä/temp", b"");
+    let pairs = [("k", "1"), ("spanmq-id", "forged"), ("k", "2")];
+    message.properties.user_properties = pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+    let made =
+        kafka_record(json!({ "topic": "in.${topic}", "key": "${topic.3}" }), &message).unwrap();
+    assert_eq!((&*made.topic, made.key), ("in.plant_7._.temp", Some("temp".into())));
+    assert_eq!(
+        Vec::from_iter(made.headers.iter().map(|it| &it.0)),
+        ["spanmq-id", "spanmq-topic", "k", "k"]
+    );
+    assert!(kafka_record(json!({ "topic": "in.${topic.4}" }), &message).is_err());
+    for topic in ["__consumer_offsets", ".", &"x".repeat(250)] {
+        assert!(kafka_record(json!({ "topic": "${topic}" }), &record("c", topic, b"")).is_err());
+    }
+}
+
+#[test]
+fn a_client_event_has_no_address_if_its_record_has_none() {
+    let event =
+        record("c", "$events/client_connected", br#"{"peername":"10.0.0.1:5","keepalive":9}"#);
+    let body: Value = serde_json::from_slice(&request(json!({}), &event).unwrap().2).unwrap();
+    assert_eq!(body, json!({ "event": "client.connected", "id": "AB".repeat(16), "keepalive": 9 }));
+}
+
+#[test]
+fn pauses_double_up_to_five_seconds_and_follow_retry_after_within_reason() {
+    let mut delivery = Delivery::new(1);
+    let pauses = [(); 8].map(|()| delivery.failed(None, 0).as_millis());
+    assert_eq!(pauses, [90, 180, 360, 720, 1_440, 2_880, 4_500, 4_500]);
+    assert_eq!(delivery.failed(Some(Duration::MAX), 0), Duration::from_secs(600));
+    delivery.answered(vec![Verdict::Delivered], 0);
+    assert_eq!(delivery.failed(None, 0).as_millis(), 90);
+}
+
+proptest! {
+    #[test]
+    fn any_text_stays_text_in_json_and_in_headers(text in "(?s).{0,40}") {
+        let http = json!({ "headers": { "x-of": "${clientid}" }, "body": r#"{"a\"":"<${clientid}>","b":${clientid},"c":"${payload}","d":${payload}}"# });
+        let (_, headers, body) = request(json!({ "http": http }), &record(&text, "t", text.as_bytes())).unwrap();
+        let body: Value = serde_json::from_slice(&body).unwrap();
+        let embedded = serde_json::from_str(&text).unwrap_or(json!(text));
+        prop_assert_eq!(body, json!({ "a\"": format!("<{text}>"), "b": text, "c": text, "d": embedded }));
+        prop_assert!(headers.iter().all(|(_, value)| value.bytes().all(|byte| matches!(byte, b' '..=b'~'))));
+    }
+
+    /// The receiver refuses each batch that is too large or has a bad message, and is down at times.
+    #[test]
+    fn exactly_the_bad_messages_are_given_up_and_the_others_arrive_in_order(
+        is_bad in prop::collection::vec(prop::bool::weighted(0.05), 0..400),
+        outages in prop::collection::vec(any::<bool>(), 0..50),
+        (batch_max, receiver_max) in (1..200usize, 1..200usize),
+    ) {
+        let (mut delivery, mut waiting) = (Delivery::new(batch_max), VecDeque::from_iter(0..is_bad.len()));
+        let (mut arrived, mut given_up, mut outages) = (Vec::new(), Vec::new(), outages.into_iter());
+        for _ in 0..50 + is_bad.len() * 3 {
+            let batch = Vec::from_iter(waiting.drain(..delivery.batch().min(waiting.len())));
+            let verdict = match outages.next() {
+                Some(true) => Verdict::Failed(ReasonWord::ConnectionLost.into(), None),
+                _ if batch.len() > receiver_max || batch.iter().any(|it| is_bad[*it]) => {
+                    Verdict::Refused(Refusal::new(ReasonWord::MessageRefused, ""))
+                }
+                _ => Verdict::Delivered,
+            };
+            let fates = delivery.answered(vec![verdict; batch.len()], 0).fates;
+            let with = |wanted: fn(&Fate) -> bool| batch.iter().zip(&fates).filter(move |it| wanted(it.1)).map(|it| *it.0);
+            arrived.extend(with(|fate| *fate == Fate::Delivered));
+            given_up.extend(with(|fate| matches!(fate, Fate::GivenUp(_))));
+            with(|fate| *fate == Fate::Again).rev().for_each(|number| waiting.push_front(number));
+        }
+        prop_assert_eq!((given_up, arrived), (0..is_bad.len()).partition::<Vec<_>, _>(|it| is_bad[*it]));
+    }
+}

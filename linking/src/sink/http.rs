@@ -1,0 +1,188 @@
+//! Sends requests over one HTTP/1.1 connection, one at a time.
+
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
+use ntex_bytes::BytesMut;
+use spanmq_http::{Exchange, Response};
+use spanmq_link_protocol::config::HttpOptions;
+use spanmq_link_protocol::reason::{Reason, ReasonWord};
+use spanmq_link_protocol::sink::{Event, HttpAnswer, HttpCredentials, HttpRequest, Verdict};
+
+use crate::client::{self, Login, Stage, Stream, millis};
+use crate::probe::ProbeReport;
+
+/// How often a request without a response is checked for progress.
+const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
+/// Files with secrets are read again after this long, and after each failure.
+const CREDENTIALS_AGE_MAX: Duration = Duration::from_secs(10);
+
+pub(super) struct HttpSender {
+    login: Login,
+    http: HttpOptions,
+    credentials: Option<(HttpCredentials, Instant)>,
+    /// Only one that has had a response: an unused connection would block a server with a single thread.
+    idle: Option<Stream>,
+}
+
+impl HttpSender {
+    pub(super) fn new(login: Login, http: HttpOptions) -> Self {
+        Self { login, http, credentials: None, idle: None }
+    }
+
+    pub(super) fn batch_size(&self) -> usize {
+        self.http.batch_size as usize
+    }
+
+    fn read_credentials(&self) -> Result<HttpCredentials, Reason> {
+        HttpCredentials::read(&self.login.link, &self.http, client::read_secret)
+    }
+
+    /// Also closes the idle connection, which a firewall may have dropped by now.
+    pub(super) async fn check(&mut self) -> Result<(), Reason> {
+        self.idle = None;
+        self.read_credentials()?;
+        client::dial(&self.login).await.map(drop).map_err(|failed| failed.reason)
+    }
+
+    pub(super) async fn send(
+        &mut self,
+        events: &[Event<'_>],
+    ) -> Result<(Vec<Verdict>, usize), Reason> {
+        let (credentials, read_at) = match self.credentials.take() {
+            Some(known) if known.1.elapsed() < CREDENTIALS_AGE_MAX => known,
+            _ => (self.read_credentials()?, Instant::now()),
+        };
+        let mut request = HttpRequest::new(&self.http, &credentials);
+        let added: Vec<_> = events.iter().map(|event| request.add(*event)).collect();
+        let (mut verdict, mut bytes) = (Verdict::Delivered, 0);
+        if let Some(body) = request.finish(&credentials, now_s()) {
+            let (body, idle) = (self.http.has_body().then_some(&body[..]), self.idle.take());
+            let (stream, response, written) = self.ask(idle, &request, body).await?;
+            (verdict, bytes) = (judge(&response, body), written);
+            // A server may refuse a request before it has read all of it.
+            self.idle = (response.is_reusable && verdict == Verdict::Delivered).then_some(stream);
+        }
+        self.credentials =
+            (!matches!(verdict, Verdict::Failed(..))).then_some((credentials, read_at));
+        let verdicts = added
+            .into_iter()
+            .map(|added| added.map_or_else(Verdict::Unsendable, |()| verdict.clone()));
+        Ok((verdicts.collect(), bytes))
+    }
+
+    async fn ask(
+        &self,
+        idle: Option<Stream>,
+        request: &HttpRequest<'_>,
+        body: Option<&[u8]>,
+    ) -> Result<(Stream, Response, usize), Reason> {
+        let (method, timeout) = (self.http.method, self.http.timeout.as_duration());
+        if let Some(stream) = idle.filter(is_quiet) {
+            match exchange(&stream, method, request, body, timeout).await {
+                // The server may close an idle connection just as it is reused.
+                Err(reason) if reason.word == ReasonWord::ConnectionLost => {}
+                result => return result.map(|(response, written)| (stream, response, written)),
+            }
+        }
+        let (stream, _) = client::dial(&self.login).await.map_err(|failed| failed.reason)?;
+        let (response, written) = exchange(&stream, method, request, body, timeout).await?;
+        Ok((stream, response, written))
+    }
+
+    /// Asks with OPTIONS. Many receivers refuse that and take messages, so a status is only a warning.
+    pub(super) async fn probe(&self) -> ProbeReport {
+        let (stream, done) = match client::dial(&self.login).await {
+            Ok(dialled) => dialled,
+            Err(failed) => return failed.into(),
+        };
+        let (mut report, began) = (ProbeReport { done, ..ProbeReport::default() }, Instant::now());
+        let asking = async {
+            let request = HttpRequest::new(&self.http, &self.read_credentials()?);
+            let timeout = self.http.timeout.as_duration().min(self.login.time_left());
+            let (response, _) = exchange(&stream, "OPTIONS", &request, None, timeout).await?;
+            match judge(&response, None) {
+                Verdict::Failed(reason, _) if response.status == 400 => Err(reason),
+                Verdict::Failed(Reason { word, detail }, _)
+                    if ![405, 501].contains(&response.status) =>
+                {
+                    let detail = format!("{}, for an OPTIONS request", detail.unwrap_or_default());
+                    Ok(Some(Reason::of_this_node(word, &detail)))
+                }
+                _ => Ok(None),
+            }
+        };
+        match asking.await {
+            Ok(warning) => {
+                report.done.push((Stage::Request, millis(began)));
+                report.warnings.extend(warning);
+            }
+            Err(reason) => report.failed = Some((Stage::Request, millis(began), reason)),
+        }
+        report
+    }
+}
+
+fn now_s() -> u64 {
+    spanmq_clock::wall_ms() / 1_000
+}
+
+/// Bytes on an idle connection must not pass for the next response.
+fn is_quiet(stream: &Stream) -> bool {
+    let mut input = BytesMut::new();
+    stream.read(&mut input).now_or_never().is_none_or(|read| read.is_ok()) && input.is_empty()
+}
+
+fn judge(response: &Response, request_body: Option<&[u8]>) -> Verdict {
+    let answer = HttpAnswer {
+        status: response.status,
+        retry_after: response.header("retry-after"),
+        location: response.header("location"),
+        body: &response.body,
+        closes_connection: !response.is_reusable,
+        request_body: request_body.unwrap_or_default(),
+    };
+    answer.verdict(now_s())
+}
+
+/// Returns the response and the bytes of the request. A status counts even if its body does not arrive.
+async fn exchange(
+    stream: &Stream,
+    method: &str,
+    request: &HttpRequest<'_>,
+    body: Option<&[u8]>,
+    timeout: Duration,
+) -> Result<(Response, usize), Reason> {
+    let (mut exchange, bytes) = Exchange::start((method, &request.url), &request.headers, body)
+        .ok_or_else(|| {
+            Reason::with_detail(ReasonWord::HttpWrongTarget, "the URL or a header is invalid")
+        })?;
+    let (mut acknowledged, mut moved_at, mut input) = (0, Instant::now(), BytesMut::new());
+    stream.write(&[&bytes]);
+    let failure = loop {
+        let read = tokio::time::timeout(PROGRESS_PERIOD, stream.read(&mut input)).await;
+        let received = match &read {
+            Ok(Ok(())) if input.is_empty() => Ok(None),
+            Ok(_) => exchange.receive(&input),
+            Err(_) => Ok(None),
+        };
+        stream.count_as_uncompressed(input.len());
+        input.clear();
+        match (received, read) {
+            (Ok(Some(response)), _) => return Ok((response, bytes.len())),
+            (_, Ok(Err(reason))) => break reason,
+            (Err(_), _) => break ReasonWord::NotHttp.into(),
+            _ => {}
+        }
+        let now = stream.traffic().acknowledged;
+        if std::mem::replace(&mut acknowledged, now) < now {
+            moved_at = Instant::now();
+        } else if moved_at.elapsed() >= timeout {
+            break Reason::with_detail(
+                ReasonWord::RequestTimeout,
+                &format!("none within {timeout:.1?}"),
+            );
+        }
+    };
+    exchange.so_far().map(|response| (response, bytes.len())).ok_or(failure)
+}

@@ -1,0 +1,65 @@
+//! What the HTTP sender and the Kafka sender both do.
+
+use spanmq_link_protocol::config::{Receiver, Sink};
+use spanmq_link_protocol::reason::Reason;
+use spanmq_link_protocol::sink::{Event, Verdict};
+
+use super::http::HttpSender;
+use super::kafka::KafkaSender;
+use crate::client::Login;
+use crate::probe::ProbeReport;
+
+/// Records that go to Kafka at once. A fetch also ends after 256 KiB.
+const KAFKA_BATCH_MAX: usize = 4_096;
+
+pub(super) enum Sender {
+    Http(Box<HttpSender>),
+    Kafka(Box<KafkaSender>),
+}
+
+impl Sender {
+    pub(super) fn new(login: Login, sink: &Sink) -> Self {
+        match &sink.receiver {
+            Receiver::Http(http) => Self::Http(HttpSender::new(login, http.clone()).into()),
+            Receiver::Kafka(kafka) => Self::Kafka(KafkaSender::new(login, kafka.clone()).into()),
+        }
+    }
+
+    pub(super) fn batch_max(&self) -> usize {
+        match self {
+            Self::Http(http) => http.batch_size(),
+            Self::Kafka(_) => KAFKA_BATCH_MAX,
+        }
+    }
+
+    pub(super) fn bytes_max(&self) -> usize {
+        match self {
+            Self::Http(_) => usize::MAX,
+            Self::Kafka(kafka) => kafka.bytes_max(),
+        }
+    }
+
+    /// Sees whether the receiver can be reached, without a message.
+    pub(super) async fn check(&mut self) -> Result<(), Reason> {
+        match self {
+            Self::Http(http) => http.check().await,
+            Self::Kafka(kafka) => kafka.check().await,
+        }
+    }
+
+    /// Returns a verdict for each of as many as fit into a batch, and the bytes that were sent.
+    pub(super) async fn send(&mut self, events: &[Event<'_>]) -> (Vec<Verdict>, usize) {
+        let sent = match self {
+            Self::Http(http) => http.send(events).await,
+            Self::Kafka(kafka) => kafka.send(events).await,
+        };
+        sent.unwrap_or_else(|reason| (vec![Verdict::Failed(reason, None); events.len()], 0))
+    }
+
+    pub(super) async fn probe(&self) -> ProbeReport {
+        match self {
+            Self::Http(http) => http.probe().await,
+            Self::Kafka(kafka) => kafka.probe().await,
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! One HTTP/1.1 request and its response. `ureq-proto` speaks the protocol, and the caller moves the bytes.
+//! The library's error texts are dropped, because they can quote headers.
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+use std::io::{self, ErrorKind};
+
+use ureq_proto::BodyMode;
+use ureq_proto::client::state::{RecvBody, RecvResponse};
+use ureq_proto::client::{Call, RecvBodyResult, RecvResponseResult, SendRequestResult};
+pub use ureq_proto::http::Uri;
+use ureq_proto::http::{self, HeaderMap};
+
+/// Of head and body together.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Configured headers that would break the framing.
+const FRAMING: [&str; 3] = ["content-length", "transfer-encoding", "expect"];
+
+/// What a server has answered.
+pub struct Response {
+    /// Such as 200.
+    pub status: u16,
+    headers: HeaderMap,
+    /// Without its transfer encoding.
+    pub body: Vec<u8>,
+    /// The connection can take another request.
+    pub is_reusable: bool,
+}
+
+impl Response {
+    /// The first value of a header, if it is text.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+}
+
+/// A request that waits for its response.
+pub struct Exchange {
+    /// None after an error, and at the end.
+    reading: Option<Reading>,
+    /// From the moment that its head is complete.
+    response: Option<Response>,
+    unread: Vec<u8>,
+    received: usize,
+}
+
+enum Reading {
+    Head(Call<RecvResponse>),
+    Body(Call<RecvBody>),
+}
+
+impl Exchange {
+    /// Returns the bytes to write, too. None: the method, the URL or a header is invalid.
+    #[must_use]
+    pub fn start(
+        (method, url): (&str, &str),
+        headers: &[(String, String)],
+        body: Option<&[u8]>,
+    ) -> Option<(Self, Vec<u8>)> {
+        let (mut head, mut size) =
+            (http::Request::builder().method(method).uri(url), url.len() * 2 + 256);
+        if let Some(body) = body {
+            head = head.header("content-length", body.len());
+        }
+        for (name, value) in headers {
+            if !FRAMING.iter().any(|framing| name.eq_ignore_ascii_case(framing)) {
+                head = head.header(name, value.as_bytes());
+                size += name.len() + value.len() + 4;
+            }
+        }
+        let body = body.unwrap_or_default();
+        let mut call = Call::new(head.body(()).ok()?).ok()?.proceed();
+        let mut bytes = vec![0; size];
+        let written = call.write(&mut bytes).ok()?;
+        bytes.truncate(written);
+        bytes.extend(body);
+        let call = match call.proceed().ok()?? {
+            SendRequestResult::RecvResponse(call) => call,
+            SendRequestResult::SendBody(mut call) => {
+                call.consume_direct_write(body.len()).ok()?;
+                call.proceed()?
+            }
+            SendRequestResult::Await100(_) => return None,
+        };
+        let reading = Some(Reading::Head(call));
+        Some((Self { reading, response: None, unread: Vec::new(), received: 0 }, bytes))
+    }
+
+    /// Takes what was read; no bytes mean that the connection has closed. Returns the response once it
+    /// is complete.
+    ///
+    /// # Errors
+    /// The response is no HTTP, too large, or cut short.
+    pub fn receive(&mut self, bytes: &[u8]) -> io::Result<Option<Response>> {
+        self.received += bytes.len();
+        if self.received > RESPONSE_BYTES_MAX {
+            return Err(io::Error::new(
+                ErrorKind::FileTooLarge,
+                "the response is larger than 1 MiB",
+            ));
+        }
+        if bytes.is_empty() {
+            return match &self.reading {
+                Some(Reading::Body(call)) if ends_by_close(call) => Ok(self.so_far()),
+                _ => Err(io::Error::new(
+                    ErrorKind::UnexpectedEof,
+                    "the connection closed before the response was complete",
+                )),
+            };
+        }
+        self.unread.extend(bytes);
+        let stays_open = match self.reading.take().ok_or_else(not_http)? {
+            Reading::Head(call) => self.read_head(call)?,
+            Reading::Body(call) => self.read_body(call)?,
+        };
+        let Some(stays_open) = stays_open else { return Ok(None) };
+        let is_clean = stays_open && self.unread.is_empty();
+        Ok(self
+            .response
+            .take()
+            .map(|it| Response { is_reusable: it.is_reusable && is_clean, ..it }))
+    }
+
+    /// The response as far as it has come, if its head is complete.
+    pub fn so_far(&mut self) -> Option<Response> {
+        self.response.take().map(|it| Response { is_reusable: false, ..it })
+    }
+
+    /// At the end of the response, returns whether the server keeps the connection open.
+    fn read_head(&mut self, mut call: Call<RecvResponse>) -> io::Result<Option<bool>> {
+        let (head, ()) = loop {
+            let (used, head) = call.try_response(&self.unread, false).map_err(|_| not_http())?;
+            self.unread.drain(..used);
+            match head {
+                Some(head) if call.can_proceed() => break head.into_parts(),
+                _ if used > 0 => {}
+                _ => {
+                    self.reading = Some(Reading::Head(call));
+                    return Ok(None);
+                }
+            }
+        };
+        let (status, is_reusable) = (head.status.as_u16(), head.version == http::Version::HTTP_11);
+        self.response =
+            Some(Response { status, headers: head.headers, body: Vec::new(), is_reusable });
+        match call.proceed().ok_or_else(not_http)? {
+            RecvResponseResult::RecvBody(call) => self.read_body(call),
+            RecvResponseResult::Cleanup(call) => Ok(Some(!call.must_close_connection())),
+            RecvResponseResult::Redirect(_) => Ok(Some(false)),
+        }
+    }
+
+    fn read_body(&mut self, mut call: Call<RecvBody>) -> io::Result<Option<bool>> {
+        let mut part = vec![0; self.unread.len().max(1)];
+        while ends_by_close(&call) || !call.can_proceed() {
+            let (used, written) = call.read(&self.unread, &mut part).map_err(|_| not_http())?;
+            self.unread.drain(..used);
+            self.response.iter_mut().for_each(|it| it.body.extend(&part[..written]));
+            if used == 0 {
+                self.reading = Some(Reading::Body(call));
+                return Ok(None);
+            }
+        }
+        let end = call.proceed();
+        Ok(Some(
+            matches!(end, Some(RecvBodyResult::Cleanup(call)) if !call.must_close_connection()),
+        ))
+    }
+}
+
+fn ends_by_close(call: &Call<RecvBody>) -> bool {
+    matches!(call.body_mode(), BodyMode::CloseDelimited)
+}
+
+fn not_http() -> io::Error {
+    io::Error::new(
+        ErrorKind::InvalidData,
+        "the response is not valid HTTP/1.1; check the scheme and port",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn exchange() -> Exchange {
+        Exchange::start(("POST", "http://host/path"), &[], Some(b"{}")).unwrap().0
+    }
+
+    #[test]
+    fn a_response_may_come_byte_by_byte() {
+        for (bytes, is_reusable) in [
+            ("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok", true),
+            (
+                "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n",
+                true,
+            ),
+            ("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok", false),
+            ("HTTP/1.0 200 OK\r\n\r\nok", false),
+        ] {
+            let mut exchange = exchange();
+            let mut pieces = bytes.as_bytes().chunks(1).chain([&[][..]]);
+            let response = pieces.find_map(|piece| exchange.receive(piece).unwrap()).unwrap();
+            assert_eq!(
+                (&*response.body, response.is_reusable),
+                (&b"ok"[..], is_reusable),
+                "{bytes}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_status_is_known_when_the_body_is_cut_short() {
+        let mut exchange = exchange();
+        assert!(
+            exchange
+                .receive(b"HTTP/1.1 202 Accepted\r\ncontent-length: 9\r\n\r\nok")
+                .unwrap()
+                .is_none()
+        );
+        assert!(exchange.receive(b"").is_err());
+        assert_eq!(exchange.so_far().map(|it| (it.status, it.is_reusable)), Some((202, false)));
+    }
+}
