@@ -168,3 +168,51 @@ fn what_would_stop_a_node_is_among_the_actions_of_the_report() -> Result<()> {
     assert!(actions.contains("${cert_pem}") && !report.contains("planted"), "{report}");
     Ok(())
 }
+
+#[test]
+fn http_and_kafka_actions_of_emqx_become_links() -> Result<()> {
+    let receiver = cluster_tests::harness::receiver::Receiver::start()?;
+    let config = r#"
+        connectors.http.hook { url = "http://RECEIVER/api/", headers { Authorization = "Bearer planted" }, ssl.enable = false }
+        actions.http {
+          hook { connector = hook, parameters { path = "/in/${clientid}", method = put, max_retries = 2, body = "{\"data\": ${payload}}" } }
+          field { connector = hook, parameters.body = "${payload.temp}" }
+        }
+        connectors.kafka_producer.lake {
+          bootstrap_hosts = "127.0.0.1:1", enable = false
+          authentication { mechanism = scram_sha_512, username = plant, password = planted }
+        }
+        actions.kafka_producer.hook { connector = lake, parameters { topic = readings, compression = snappy, message.key = "${.topic}" } }
+        connectors.mysql.store.server = "127.0.0.1:1"
+        rule_engine.rules {
+          all { sql = "SELECT\n  *\nFROM\n  \"t/#\"", actions = ["http:hook", "http:field", "kafka_producer:hook"] }
+          online { sql = """SELECT * FROM "t/1", "$events/client_disconnected" """, actions = ["kafka_producer:hook", { function = console }] }
+          hot { sql = """SELECT * FROM "u" WHERE payload.temp > 30""", actions = ["http:hook"] }
+        }"#;
+    let config = config.replace("RECEIVER", &receiver.address.to_string());
+    let etc = Etc::with(&[("emqx.conf", &config), ("acl.conf", "{allow, all}.")])?;
+    fs::create_dir_all(etc.path("data/configs"))?;
+    fs::write(etc.path("data/configs/cluster.hocon"), "")?;
+    let report = etc.import("emqx.conf", None, 0)?;
+    for line in [
+        "`rule_engine.rules.hot`: not converted",
+        "`rule_engine.rules.online`: its actions other than",
+        "`actions.http.field`: not converted: http.body: There is no ${payload.temp}",
+        "keys change partition",
+        "`connectors`",
+    ] {
+        assert!(report.contains(line) && !report.contains("planted"), "{line}\n{report}");
+    }
+    let cluster = etc.start(1)?;
+    let kafka = cluster.nodes[0].rest().get("/cluster/links/hook-kafka")?.expect(200)?;
+    assert_eq!(kafka["send"], json!(["t/#", "$events/client_disconnected"]));
+    let settings =
+        ["topic", "key", "value", "sasl", "compression"].map(|it| kafka["kafka"][it].clone());
+    assert_eq!(settings, ["readings", "${.topic}", "${.}", "scram-sha-512", "snappy"]);
+    cluster_tests::client::Client::simple(cluster.nodes[0].mqtt_port(), "d1")?
+        .publish("t/1", b"21.5", 1)?;
+    let request = &receiver.accepted(1)?[0];
+    assert_eq!((&*request.line, request.json()), ("PUT /api/in/d1", json!({ "data": 21.5 })));
+    assert_eq!(request.headers["authorization"], "Bearer planted");
+    Ok(())
+}

@@ -6,6 +6,7 @@
 mod draft;
 mod emqx;
 mod emqx4;
+mod emqx_sinks;
 mod export;
 mod mnesia;
 mod mosquitto;

@@ -44,6 +44,7 @@ pub(super) fn convert(file: &Path, folder: &Path, export: Option<&Path>) -> anyh
             draft.note(level, key, advice);
         }
     }
+    super::emqx_sinks::convert(&mut draft);
     listeners(&mut draft);
     same_behaviour(&mut draft);
     authentication(&mut draft, export.as_ref())?;

@@ -192,6 +192,9 @@ fn named_files(value: &Value, at: &KeyPath, found: &mut Vec<(KeyPath, String)>) 
     let last = at.segments().last().map_or("", String::as_str);
     match value {
         _ if ["body", "verify_claims"].contains(&last) => {}
+        // A link reads its secrets by their own paths, not from the folder of the configuration.
+        Value::String(text)
+            if text.starts_with("file://") && at.starts_with(&KeyPath::of("cluster.links")) => {}
         Value::Object(fields) => {
             fields.iter().for_each(|(key, value)| named_files(value, &at.child(key), found))
         }
