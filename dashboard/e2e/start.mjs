@@ -11,6 +11,7 @@ import { limits } from "./limits.mjs";
 import { linkPages, nodeDown, setUpLink } from "./links.mjs";
 import { configure, folder, node, password, run, tellLogs } from "./nodes.mjs";
 import { budget } from "./budget.mjs";
+import { sinks } from "./sinks.mjs";
 import { sites } from "./sites.mjs";
 import { provider, singleSignOn } from "./sso.mjs";
 import { manyLinks, numbers, refusedPassword } from "./states.mjs";
@@ -21,7 +22,7 @@ import { tour } from "./tour.mjs";
 const { values } = parseArgs({ options: { screenshots: { type: "string", default: "" }, only: { type: "string" } } });
 
 /** Each of these needs only the first login and the link. */
-const SCENES = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sites, tour, nodeDown };
+const SCENES = { numbers, refusedPassword, linkPages, clients, limits, messages, access, singleSignOn, viewer, manyLinks, budget, sinks, sites, tour, nodeDown };
 const RULES = `{allow, {clientid, {re, "^(clink-|west:)"}}, all, ["$LINK/#"]}.
 {deny, all, all, ["secret/#"]}.
 {allow, all, all, ["#"]}.

@@ -1,12 +1,14 @@
 /** English texts. `{name}` is filled in. */
 import { enAdmin } from "./en-admin";
 import { enBudget } from "./en-budget";
+import { enSink } from "./en-sink";
 import { enLimits } from "./en-limits";
 import { enSites } from "./en-sites";
 
 export const en = {
   ...enAdmin,
   ...enBudget,
+  ...enSink,
   ...enLimits,
   ...enSites,
   "menu": "Menu",

@@ -6,17 +6,19 @@
 import type { Alarm, Link, Reason } from "../api/types";
 import { pasteOf } from "../model/counterpart";
 import { fill, lang, type Lang } from "./index";
+import { SINK_REASONS } from "./reasons-sink";
 
 type Entry = { en: readonly [string, string?]; zh: readonly [string, string?] };
 
 export const REASONS: Record<string, Entry> = {
+  ...SINK_REASONS,
   name_not_found: {
     en: ["The host name of the remote cluster cannot be resolved.", "Check the host in the server address and the name service of this node."],
     zh: ["无法解析远程集群的主机名。", "请检查服务器地址 {server} 中的主机名，以及本节点的域名解析。"],
   },
   connection_refused: {
-    en: ["The remote host refuses TCP connections on this port.", "Check that an MQTT listener runs at {server}."],
-    zh: ["远程主机拒绝该端口的 TCP 连接。", "请确认 {remote} 在 {server} 上运行了 MQTT 监听器，且端口正确。"],
+    en: ["The remote host refuses TCP connections on this port.", "Check that the remote listens at {server}."],
+    zh: ["远程主机拒绝该端口的 TCP 连接。", "请确认 {remote} 正在 {server} 上监听，且端口正确。"],
   },
   connect_timeout: {
     en: ["The remote did not answer the connection attempt in time.", "Check routes and firewalls between this node and {server}."],

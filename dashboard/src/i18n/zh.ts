@@ -2,12 +2,14 @@
 import type { en } from "./en";
 import { zhAdmin } from "./zh-admin";
 import { zhBudget } from "./zh-budget";
+import { zhSink } from "./zh-sink";
 import { zhLimits } from "./zh-limits";
 import { zhSites } from "./zh-sites";
 
 export const zh: Record<keyof typeof en, string> = {
   ...zhAdmin,
   ...zhBudget,
+  ...zhSink,
   ...zhLimits,
   ...zhSites,
   "menu": "菜单",

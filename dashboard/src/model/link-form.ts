@@ -5,6 +5,7 @@
 import type { Link } from "../api/types";
 import type { Key } from "../i18n";
 import { budgetJson, budgetOf, type BudgetForm } from "./link-budget";
+import { isSink, sinkJson, sinkOf } from "./link-sink";
 import type { Complaint } from "./refusal";
 import {
   joinQuantity,
@@ -37,6 +38,7 @@ export interface LinkForm extends BudgetForm {
   syncRetained: boolean;
   transit: boolean;
   compression: string;
+  sink: Record<string, string>;
   mqtt: { version: string; bridge: boolean; retain: boolean; keepalive: Duration; sessionExpiry: Duration; maxSubscriptions: string; websocketPath: string };
   ssl: {
     enable: boolean;
@@ -105,7 +107,7 @@ const choice = (value: unknown): Choice =>
 
 const texts = (value: unknown): string[] => (Array.isArray(value) ? value.map(String) : []);
 
-function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "compression" | "mqtt"> {
+function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "localPrefix" | "remotePrefix" | "syncRetained" | "transit" | "compression" | "sink" | "mqtt"> {
   const mqtt = link.mqtt ?? {};
   return {
     protocol: text(link.protocol, "link"),
@@ -115,6 +117,7 @@ function crossingOf(link: Partial<Link>): Pick<LinkForm, "protocol" | "send" | "
     syncRetained: link.retained === "sync",
     transit: link.transit === true,
     compression: text(link.compression, "auto"),
+    sink: sinkOf(link),
     mqtt: {
       version: text(mqtt["version"], "auto"),
       bridge: mqtt["bridge"] !== false,
@@ -261,6 +264,7 @@ export function toJson(form: LinkForm, stored?: Link): Json {
   put(inbound, "username", form.inbound.username.trim());
   put(inbound, "cert_cn", form.inbound.certCn.trim());
   dropIfEmpty(body, "inbound");
+  putSink(body, form);
   return body;
 }
 
@@ -285,6 +289,15 @@ function putCrossing(body: Json, form: LinkForm): void {
   put(mqtt, "session_expiry", quantity(form.mqtt.sessionExpiry));
   put(mqtt, "max_subscriptions", number(form.mqtt.maxSubscriptions));
   put(mqtt, "websocket_path", form.mqtt.websocketPath.trim());
+}
+
+/** Removes what only a link to a broker has, which the form hides. */
+function putSink(body: Json, form: LinkForm): void {
+  for (const name of ["http", "kafka", "dead_letter_topic"]) delete body[name];
+  if (!isSink(form.protocol)) return;
+  for (const name of ["local_prefix", "remote_prefix", "retained", "transit", "compression", "inbound"]) delete body[name];
+  const send = form.send.map((topic) => topic.trim());
+  Object.assign(body, { protocol: form.protocol, topics: [], send }, sinkJson(form.protocol, form.sink));
 }
 
 function putSsl(body: Json, form: LinkForm, stored?: Link): void {
@@ -334,7 +347,7 @@ export function validate(form: LinkForm): Complaint[] {
   for (const [field, prefix] of Object.entries({ local_prefix: form.localPrefix, remote_prefix: form.remotePrefix })) {
     if (!isPrefix(prefix.trim())) found.push({ field, key: "form.prefix.bad", params: {} });
   }
-  return [...found, ...validateRows("topics", form.topics), ...validateRows("send", form.protocol === "mqtt" ? form.send : [])];
+  return [...found, ...validateRows("topics", isSink(form.protocol) ? [] : form.topics), ...validateRows("send", form.protocol === "link" ? [] : form.send)];
 }
 
 export const isPrefix = (prefix: string): boolean => /^([^+#]*\/)?$/.test(prefix);

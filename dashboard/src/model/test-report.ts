@@ -12,18 +12,20 @@ export interface Stage {
 
 /** An MQTT link has no handshake, and subscribes to its own topics. */
 export function stages(report: TestReport | undefined, protocol?: unknown): Stage[] {
+  if (protocol === "http") return allStages(report, ["tcp", "request"]);
+  if (protocol === "kafka") return allStages(report, ["tcp", "login", "topic"]);
   if (protocol !== "mqtt") return allStages(report);
   return allStages(report).flatMap((one) => (one.step === "handshake" ? [] : [one.step === "suback" ? { ...one, step: "subscription" } : one]));
 }
 
-function allStages(report: TestReport | undefined): Stage[] {
-  if (!report) return STAGES.map((step) => ({ step, state: "waiting" }));
+function allStages(report: TestReport | undefined, steps: readonly string[] = STAGES): Stage[] {
+  if (!report) return steps.map((step) => ({ step, state: "waiting" }));
   const told: Stage[] = report.steps.map((one) => ({
     step: one.step,
     state: one.ok ? "done" : "failed",
     ...(one.took_ms === undefined ? {} : { ms: one.took_ms }),
   }));
-  const rest = report.ok ? [] : STAGES.filter((step) => !told.some((one) => one.step === step));
+  const rest = report.ok ? [] : steps.filter((step) => !told.some((one) => one.step === step));
   return [...told, ...rest.map((step): Stage => ({ step, state: "skipped" }))];
 }
 

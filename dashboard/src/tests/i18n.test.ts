@@ -30,11 +30,11 @@ test("every text has a place where it is used", () => {
   const files = (folder: string): string[] =>
     readdirSync(folder, { withFileTypes: true }).flatMap((entry) => {
       if (entry.isDirectory()) return entry.name === "tests" ? [] : files(join(folder, entry.name));
-      return /^(en|zh)(-admin|-limits|-sites)?\.ts$/.test(entry.name) ? [] : [readFileSync(join(folder, entry.name), "utf8")];
+      return /^(en|zh)(-[a-z]+)?\.ts$/.test(entry.name) ? [] : [readFileSync(join(folder, entry.name), "utf8")];
     });
   const source = files("src").join("\n");
   // Machine words of the server, and keys that are put together.
-  const made = /^(state|role|part|stage|stage\.state|theme|unit|dispatch|buffer|overflow|choice|tab|range|sort|usage|home|congestion|action|cause|verdict|bind|yes|ban|top|measure)\./;
+  const made = /^(state|role|part|stage|stage\.state|theme|unit|dispatch|buffer|overflow|choice|tab|range|sort|usage|home|congestion|action|cause|verdict|bind|yes|ban|top|measure)\.|^budget\.(latest|live_first|exempt)$/;
   const unused = Object.keys(en).filter((key) => !made.test(key) && ![`"${key}"`, `"@${key}"`].some((text) => source.includes(text)));
   expect(unused).toEqual([]);
 });

@@ -77,7 +77,7 @@ export function Advanced({ form, set, complaints, locked }: PartProps) {
       {flag("tcp_opts.keepalive", "form.tcp.keepalive", form.tcp.keepalive, (keepalive) => tcp({ keepalive }))}
       {size("tcp_opts.sndbuf", "form.tcp.sndbuf", form.tcp.sndbuf, (sndbuf) => tcp({ sndbuf }))}
       {size("tcp_opts.recbuf", "form.tcp.recbuf", form.tcp.recbuf, (recbuf) => tcp({ recbuf }))}
-      {form.protocol === "mqtt" ? null : (
+      {form.protocol !== "link" ? null : (
         <>
           <h2 class="wide">{t("form.inbound")}</h2>
           <p class="hint wide">{t("form.inbound.hint")}</p>

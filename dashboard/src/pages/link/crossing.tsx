@@ -2,6 +2,7 @@
 import type { Link, LinkSession } from "../../api/types";
 import { t, word, type Key } from "../../i18n";
 import type { LinkForm } from "../../model/link-form";
+import { isSink, sinkFields, sinkOf } from "../../model/link-sink";
 import { DURATION_UNITS, showBytes, showDuration } from "../../model/units";
 import { Card, Facts } from "../../ui/blocks";
 import { Field, Input, QuantityInput, Select } from "../../ui/fields";
@@ -22,8 +23,8 @@ function controls({ complaints, locked }: PartProps) {
 
 export function Protocol(props: PartProps) {
   const { protocol } = props.form;
-  const hint = protocol === "mqtt" ? "form.protocol.mqtt" : "form.protocol.link";
-  return controls(props).choose("protocol", "form.protocol", hint, protocol, optionsOf("choice.protocol", ["link", "mqtt"]), (chosen) => props.set({ protocol: chosen }));
+  const hint = isSink(protocol) ? "form.protocol.sink" : protocol === "mqtt" ? "form.protocol.mqtt" : "form.protocol.link";
+  return controls(props).choose("protocol", "form.protocol", hint, protocol, optionsOf("choice.protocol", ["link", "mqtt", "http", "kafka"]), (chosen) => props.set({ protocol: chosen }));
 }
 
 export function CrossingFields(props: PartProps) {
@@ -70,6 +71,7 @@ export function CrossingFacts({ link }: { link: Link }) {
     ["sync.title", link.retained_sync && t("sync.progress", { ...link.retained_sync, state: word("choice.sync", link.retained_sync.state) })],
     ["form.transit", link.transit && t("choice.true")],
     ["form.compression", link.compression && word("choice.compression", link.compression)],
+    ...sinkFields(link.protocol).flatMap(({ path, label, kind }): [Key, string | undefined][] => (kind ? [] : [[label, sinkOf(link)[path]]])),
     ...(link.session ? sessionFacts(link.session) : []),
   ];
   const items = all.flatMap(([key, value]) => (value ? [[t(key), value] as const] : []));

@@ -2,6 +2,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { t, type Key } from "../../i18n";
 import { isAdvanced, type Edit, type LinkForm } from "../../model/link-form";
+import { isSink, sinkFields } from "../../model/link-sink";
 import type { Complaint } from "../../model/refusal";
 import { cluster } from "../../state/cluster";
 import { mayWrite } from "../../state/session";
@@ -12,6 +13,7 @@ import { say } from "../../ui/say";
 import { Advanced } from "./advanced";
 import { BudgetFields } from "./budget";
 import { CrossingFields, MqttFields, Protocol } from "./crossing";
+import { SinkFields } from "./sink";
 
 export interface FormProps {
   form: LinkForm;
@@ -58,7 +60,9 @@ const SHOWN = new Set([
 function homeless(complaints: Complaint[], form: LinkForm): Complaint[] {
   return complaints.filter(({ field }) => {
     if (field.startsWith("ssl.") && !form.ssl.enable) return true;
-    if (/^(send|mqtt\.)/.test(field)) return form.protocol !== "mqtt";
+    if (field.startsWith("send")) return form.protocol === "link";
+    if (field.startsWith("mqtt.")) return form.protocol !== "mqtt";
+    if (sinkFields(form.protocol).some(({ path }) => path === field)) return false;
     return !(SHOWN.has(field) || field === "topics" || /^topics\.\d+$/.test(field) || isAdvanced(field));
   });
 }
@@ -71,7 +75,7 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
   useEffect(() => {
     if (advancedWrong) setOpen(true);
   }, [complaints, advancedWrong]);
-  const isMqtt = form.protocol === "mqtt";
+  const [isMqtt, isLink, isHttp, sends] = [form.protocol === "mqtt", form.protocol === "link", form.protocol === "http", isSink(form.protocol)];
   const part = { form, set, complaints, locked };
   const lost = homeless(complaints, form);
   const text = (field: string, label: Key, value: string, write: (value: string) => void, more: { hint?: Key; required?: boolean; locked?: boolean; placeholder?: string } = {}) => (
@@ -100,17 +104,17 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
       ) : null}
       <section class="card fields">
         <Protocol {...part} />
-        {text("name", isMqtt ? "form.name.mqtt" : "form.name", form.name, (name) => set({ name }), {
-          hint: editing ? "form.name.locked" : isMqtt ? "form.name.mqtt.hint" : "form.name.hint",
+        {text("name", isLink ? "form.name" : "form.name.mqtt", form.name, (name) => set({ name }), {
+          hint: editing ? "form.name.locked" : isLink ? "form.name.hint" : "form.name.mqtt.hint",
           required: true,
           locked: editing,
         })}
-        {text("server", "form.server", form.server, (server) => set({ server }), {
-          hint: "form.server.hint",
+        {text("server", isHttp ? "sink.url" : "form.server", form.server, (server) => set((now) => ({ server, ssl: { ...now.ssl, enable: isHttp ? server.trim().startsWith("https") : now.ssl.enable } })), {
+          hint: isHttp ? "sink.url.hint" : sends ? "sink.servers.hint" : "form.server.hint",
           required: true,
-          placeholder: "mqtt.eu.example:1883",
+          placeholder: isHttp ? "https://example.com/mqtt" : sends ? "kafka.example:9092" : "mqtt.eu.example:1883",
         })}
-        {text("clientid", isMqtt ? "form.clientid.mqtt" : "form.clientid", form.clientid, (clientid) => set({ clientid }), {
+        {sends ? null : text("clientid", isMqtt ? "form.clientid.mqtt" : "form.clientid", form.clientid, (clientid) => set({ clientid }), {
           hint: isMqtt ? "form.clientid.mqtt.hint" : "form.clientid.hint",
           placeholder: cluster.value?.name ?? "",
         })}
@@ -118,10 +122,10 @@ export function FormFields({ form, set, complaints, editing }: FormProps) {
         <Field field="password" label="form.password" complaints={complaints} locked={locked} {...(editing ? { hint: "form.password.keep" as const } : {})}>
           {(wiring) => <Secret wiring={wiring} value={form.password} onInput={(password) => set({ password })} />}
         </Field>
-        <Topics {...part} list="topics" />
-        {isMqtt ? <Topics {...part} list="send" /> : null}
+        {sends ? null : <Topics {...part} list="topics" />}
+        {isLink ? null : <Topics {...part} list="send" />}
       </section>
-      <CrossingFields {...part} />
+      {sends ? <SinkFields {...part} /> : <CrossingFields {...part} />}
       {isMqtt ? <MqttFields {...part} /> : null}
       <section class="card fields">
         <div class="field wide inline">
@@ -186,7 +190,7 @@ function Topics({ form, set, complaints, locked, list }: PartProps & { list: key
   return (
     <fieldset class="field wide topics">
       <legend>{t(words.title)}</legend>
-      <p class="hint">{t(words.hint)}</p>
+      <p class="hint">{t(isSink(form.protocol) ? "sink.send.hint" : words.hint)}</p>
       {whole.length > 0 ? (
         <p class="complaint" role="alert">
           {whole.map(say).join(" ")}

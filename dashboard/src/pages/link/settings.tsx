@@ -81,7 +81,7 @@ export function Settings({ link, onSaved }: { link: Link; onSaved: () => void })
         {changed ? <Button onClick={() => start(older ? link : base)}>{t("settings.undo")}</Button> : null}
         {link.revision === undefined ? null : <span class="soft">{t("settings.revision", { revision: link.revision })}</span>}
       </div>
-      {link.protocol === "mqtt" ? null : (
+      {link.protocol ? null : (
         <Card title={t("counterpart.title")}>
           <OtherHalf link={link} />
         </Card>
