@@ -14,7 +14,7 @@ use crate::wire::Version;
 use crate::workload::{own_cpu, shape};
 use crate::{
     boot, classes, cluster, cut, line_bytes, listing, logins, logins_http, noisy, overseas,
-    retained, slow_line,
+    retained, sinks, slow_line,
 };
 
 /// Names and meanings, as shown by `bench list` and in the report.
@@ -42,6 +42,9 @@ const WORKLOADS: &[(&str, &str)] = &[
     ("lbacklog", "the same for 10,000 readings that have waited during a cut"),
     ("lrandom", "the same for 64 random bytes, 1,000 a second"),
     ("llatest", "a class with `latest`: a million updates of 1,000 topics during a cut"),
+    ("lhttp", "5,000 messages a second to nginx, one in each request; then a backlog"),
+    ("lhttpbatch", "the same with 20,000 a second, in batches"),
+    ("lkafka", "the same with 100,000 a second, to librdkafka's mock cluster"),
     ("lboot", "all routes told over a new link; --routes says how many"),
     ("lcut", "1,000 msg/s QoS 1, the link cut meanwhile; --cut and --cut-seconds say how"),
     ("lwan0", "l0 over 150 ms of round trip that lose one packet in a thousand; needs root"),
@@ -100,6 +103,7 @@ pub(crate) fn setups(
         "ret" => return recipes.iter().cloned().map(Setup::Single).collect(),
         // The last one is what the others are compared with.
         "login" | "loginhttp" => return vec![Setup::Single(Recipe::spanmq(&binary))],
+        _ if sinks::rate(workload).is_some() => return vec![Setup::Sink { binary }],
         "noisy" => {
             let floods =
                 noisy::Flood::ALL.into_iter().filter(|flood| options.has_row(flood.name()));
@@ -168,10 +172,10 @@ pub(crate) fn run(
             None => classes::run(workload, carrier, version, length).map(one),
         };
     }
-    if let Setup::Noisy { binary, flood } = setup {
-        return noisy::run(binary, *flood, length).map(one);
-    }
     match workload {
+        _ if let Setup::Noisy { binary, flood } = setup => {
+            noisy::run(binary, *flood, length).map(one)
+        }
         "ret" => {
             let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };
             retained::run(&Broker::start(recipe)?, version, retained::DEVICES).map(one)
@@ -180,6 +184,9 @@ pub(crate) fn run(
             let Setup::Single(recipe) = setup else { return Ok(Vec::new()) };
             let run = if workload == "login" { logins::run } else { logins_http::run };
             run(recipe).map(one)
+        }
+        _ if let Setup::Sink { binary } = setup => {
+            sinks::run(workload, binary, version, length).map(one)
         }
         "llat" => latency(setup, version, length).map(one),
         "lbytes" => bytes(setup, version, length).map(one),
@@ -199,15 +206,7 @@ pub(crate) fn run(
             };
             options.routes.iter().map(step).collect()
         }
-        "lcut" | "lwancut" => {
-            let length = Duration::from_secs(options.cut_seconds);
-            let numbers = cut::run(setup, version, options.cut, length)?;
-            let name = match workload {
-                "lcut" => format!("lcut {} s, {:?}", options.cut_seconds, options.cut),
-                _ => format!("lwancut {} s", options.cut_seconds),
-            };
-            Ok(vec![named(name, numbers)])
-        }
+        "lcut" | "lwancut" => outage(workload, setup, version, options),
         _ if cluster::WORKLOADS.iter().any(|(name, _)| *name == workload) => {
             let Setup::Cluster { binary, .. } = setup else { return Ok(Vec::new()) };
             let runs = cluster::run(workload, binary, version, length, &options.routes)?;
@@ -216,6 +215,20 @@ pub(crate) fn run(
         _ => throughput(workload, setup, version, length).map(one),
     }
     .with_context(|| format!("{workload} with {}", setup.name()))
+}
+
+fn outage(
+    workload: &str,
+    setup: &Setup,
+    version: Version,
+    options: &Options,
+) -> anyhow::Result<Vec<Run>> {
+    let numbers = cut::run(setup, version, options.cut, Duration::from_secs(options.cut_seconds))?;
+    let workload = match workload {
+        "lcut" => format!("lcut {} s, {:?}", options.cut_seconds, options.cut),
+        _ => format!("lwancut {} s", options.cut_seconds),
+    };
+    Ok(vec![Run { workload, setup: setup.name(), numbers }])
 }
 
 fn throughput(

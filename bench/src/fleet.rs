@@ -290,13 +290,24 @@ impl Fleet {
     ) -> anyhow::Result<()> {
         let servers: Vec<String> = servers.iter().map(SocketAddr::to_string).collect();
         body["name"] = remote.into();
-        body["server"] = servers.join(",").into();
+        if !servers.is_empty() {
+            body["server"] = servers.join(",").into();
+        }
         body["clientid"] = format!("clink-{}-", self.name).into();
         let url = self.url("/cluster/links");
         let request = agent().post(url).header("authorization", authorization());
         let mut response = ocean::beside(self.host, || request.send_json(body))??;
         let text = response.body_mut().read_to_string()?;
         anyhow::ensure!(response.status() == 201, "the link to {remote} was refused: {text}");
+        Ok(())
+    }
+
+    /// `pause` or `resume`.
+    pub(crate) fn act_on_link(&self, name: &str, action: &str) -> anyhow::Result<()> {
+        let request = agent().post(self.url(&format!("/cluster/links/link/{name}/{action}")));
+        let status =
+            request.header("authorization", authorization()).send_json(json!({}))?.status();
+        anyhow::ensure!(status == 200, "{action} of link {name}: {status}");
         Ok(())
     }
 

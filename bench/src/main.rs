@@ -30,6 +30,7 @@ mod report;
 mod retained;
 mod scale;
 mod scenario;
+mod sinks;
 mod slow_line;
 mod steal;
 mod tls;

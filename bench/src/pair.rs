@@ -17,6 +17,8 @@ use crate::proxy::Proxy;
 pub(crate) enum Setup {
     /// One broker, which is both places.
     Single(Recipe),
+    /// One node with a link to HTTP or Kafka.
+    Sink { binary: String },
     /// Two linked clusters of so many nodes, perhaps of an older version.
     Linked { binary: String, nodes: usize, is_older: bool },
     /// Two linked nodes with `compression = off`.
@@ -39,6 +41,7 @@ impl Setup {
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Single(recipe) => recipe.name.clone(),
+            Self::Sink { .. } => "SpanMQ".to_owned(),
             Self::Noisy { flood, .. } => flood.name().to_owned(),
             Self::Linked { nodes, is_older, .. } => {
                 format!("{}SpanMQ link {nodes}+{nodes}", if *is_older { "older " } else { "" })
@@ -131,7 +134,9 @@ impl Pair {
                 (Parts::Bridge(local, remote), from, to)
             }
             Setup::SlowLine(carrier) => anyhow::bail!("{} is no pair", carrier.name()),
-            Setup::Noisy { flood, .. } => anyhow::bail!("{} is no pair", flood.name()),
+            Setup::Noisy { .. } | Setup::Sink { .. } => {
+                anyhow::bail!("{} is no pair", setup.name())
+            }
         };
         Ok(Self { parts, from, to, proxies, _ocean: ocean })
     }
