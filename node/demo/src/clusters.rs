@@ -125,10 +125,11 @@ impl Clusters {
         // PUT, as it may be repeated.
         let (status, answer) = self.waiter.retry("the link is not made", || {
             let (status, answer) = rest.put("/cluster/links", &body)?;
-            anyhow::ensure!(status != 503, answer);
+            // 408: the node stood still between accepting the connection and reading the request.
+            anyhow::ensure!(!matches!(status, 408 | 503), "{status} {answer}");
             Ok((status, answer))
         })?;
-        anyhow::ensure!(matches!(status, 200 | 201), "the link was refused: {answer}");
+        anyhow::ensure!(matches!(status, 200 | 201), "the link was refused: {status} {answer}");
         Ok(())
     }
 
