@@ -1,7 +1,7 @@
 //! Traffic classes under faults. Cluster `a` of three nodes sends to `b` over a line of 20 kB/s.
 //!
 //! In each round the line is cut, a backlog of every class builds up on one node, and a fault hits. Then
-//! the line returns, new messages follow, and a second fault hits while the backlog drains. [`check`]
+//! the line returns, new messages follow, and a second fault hits while the backlog drains. `check`
 //! allows exactly the loss and the reordering that each option of a class allows.
 
 mod check;
