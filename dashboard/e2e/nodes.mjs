@@ -63,7 +63,7 @@ export async function node(cluster, number, entry) {
 /** What the nodes said last, for whoever reads a failed run. */
 export function tellLogs() {
   for (const log of readdirSync(folder).filter((name) => name.endsWith(".log"))) {
-    console.error(`${log}:\n${readFileSync(join(folder, log), "utf8").split("\n").slice(-40).join("\n")}`);
+    console.error(`${log}:\n${readFileSync(join(folder, log), "utf8").split("\n").slice(-15).join("\n")}`);
   }
 }
 
@@ -84,5 +84,7 @@ export async function run(main) {
     process.exitCode = await main();
   } finally {
     await end();
+    // A server or socket that a failed scene left open must not keep the process alive.
+    setTimeout(() => process.exit(), 5000).unref();
   }
 }

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 import { checkAxe, shot } from "./browser.mjs";
-import { client, controls, eventually, step } from "./tools.mjs";
+import { client, controls, eventually, serve, step } from "./tools.mjs";
 
 export async function sinks({ page, A, A_MQTT, restA, shots }) {
   step("a link to HTTP is made in the form, and says why its receiver refuses");
@@ -14,14 +14,15 @@ export async function sinks({ page, A, A_MQTT, restA, shots }) {
     requests.push({ token: request.headers.authorization, body: await text(request) });
     response.writeHead(status).end();
   });
-  await new Promise((listening) => receiver.listen(0, "127.0.0.1", listening));
+  const address = await serve(receiver);
   await page.goto(`${A}/cluster-linking/create`);
   await field("protocol").selectOption("kafka");
   await see('[data-field="kafka.topic"]');
   await checkAxe(page, "kafka-form");
   await field("protocol").selectOption("http");
   await button("Add topic to send").click();
-  await fill({ name: "hook", server: `http://127.0.0.1:${receiver.address().port}/in`, "send.0": "hook/#", "http.headers": "Authorization: Bearer t", "http.body": "${payload.x}" });
+  assert.equal(await page.evaluate(() => document.activeElement.dataset.field), "send.0", "the new row has the focus at once");
+  await fill({ name: "hook", server: `http://${address}/in`, "send.0": "hook/#", "http.headers": "Authorization: Bearer t", "http.body": "${payload.x}" });
   page.expectRefusal("/cluster/links", 400);
   await button("Create").click();
   await see('[data-field="http.body"][aria-invalid]');
@@ -47,6 +48,4 @@ export async function sinks({ page, A, A_MQTT, restA, shots }) {
   await eventually(() => assert.deepEqual(requests.at(-1), { token: "Bearer t", body: '[{"data": 21.5}]' }));
   await page.goto(`${A}/`);
   await restA("DELETE", "/cluster/links/hook");
-  receiver.close();
-  receiver.closeAllConnections();
 }

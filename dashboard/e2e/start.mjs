@@ -49,6 +49,8 @@ async function report(error, browser) {
     await shot(page, process.env.E2E_FAILURE_SHOTS, `failure-${index}`).catch(() => undefined);
   }
   tellLogs();
+  // Repeated at the end, which is the part of a long log that CI keeps.
+  console.error(error);
 }
 
 await run(async () => {

@@ -1,5 +1,5 @@
 /** The fields of U-3, in its order; the advanced ones are in their own file. */
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { t, type Key } from "../../i18n";
 import { isAdvanced, type Edit, type LinkForm } from "../../model/link-form";
 import { isSink, sinkFields } from "../../model/link-sink";
@@ -180,11 +180,15 @@ const LISTS = {
 /** Rows with delete and plus; each row has its own complaint. */
 function Topics({ form, set, complaints, locked, list }: PartProps & { list: keyof typeof LISTS }) {
   const [topics, words] = [form[list], LISTS[list]];
-  const focusRow = (row: number) =>
-    requestAnimationFrame(() => setTimeout(() => document.querySelector<HTMLElement>(`[data-field="${list}.${row}"]`)?.focus(), 20));
+  // A new row gets the focus as it is drawn. Any later, it could take the focus from the field that the user has moved to.
+  const added = useRef<number | null>(null);
+  useLayoutEffect(() => {
+    if (added.current !== null) document.querySelector<HTMLElement>(`[data-field="${list}.${added.current}"]`)?.focus();
+    added.current = null;
+  }, [topics.length]);
   const add = () => {
+    added.current = topics.length;
     set((now) => ({ [list]: [...now[list], ""] }));
-    focusRow(topics.length);
   };
   const whole = complaints.filter((complaint) => complaint.field === list);
   return (
