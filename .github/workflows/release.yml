@@ -1,4 +1,4 @@
-# Publishes packages, checksums, image and chart for a tag (docs/packaging.md).
+# Publishes packages, checksums, image and chart for a tag (docs/dev/packaging.md).
 name: Release
 
 on:

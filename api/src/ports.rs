@@ -237,7 +237,7 @@ pub trait Node: Send + Sync + 'static {
     fn check_access(&self, client: &ClientInfo, action: Action, topic: &str) -> Decision;
     /// The rules in force on this node.
     fn access_rules(&self) -> RulesView;
-    /// Raft as this node sees it, for the chaos suite (docs/chaos.md).
+    /// Raft as this node sees it, for the chaos suite (docs/dev/chaos.md).
     #[cfg(feature = "testing")]
     fn debug_state(&self) -> serde_json::Value {
         serde_json::Value::Null

@@ -1,5 +1,5 @@
 //! One forwarding connection of a link's pool: performs what its machine decides
-//! (docs/link-protocol.md#forwarding).
+//! (docs/dev/link-protocol.md#forwarding).
 
 use std::num::NonZeroU16;
 use std::sync::Arc;

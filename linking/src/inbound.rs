@@ -1,4 +1,4 @@
-//! Messages that remotes forward (docs/link-protocol.md#forwarding), decided on the thread that read
+//! Messages that remotes forward (docs/dev/link-protocol.md#forwarding), decided on the thread that read
 //! them: a batch costs no wake-up of another thread, one delivery and one answer.
 
 use std::collections::HashMap;

@@ -1,5 +1,5 @@
 //! The replication actor of one link on this node: performs what its machine decides
-//! (docs/link-protocol.md). It tells the remote what clients of this node want, and what the persistent
+//! (docs/dev/link-protocol.md). It tells the remote what clients of this node want, and what the persistent
 //! sessions of the whole cluster do.
 
 use std::collections::HashMap;

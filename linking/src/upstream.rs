@@ -1,6 +1,6 @@
 //! What remotes send us, in order per connection. Messages are served where they were read
 //! (`inbound`); route publishes wait for the replicated log, so a connection that sends one gets a
-//! task (docs/link-protocol.md).
+//! task (docs/dev/link-protocol.md).
 
 use std::collections::HashMap;
 use std::sync::Arc;

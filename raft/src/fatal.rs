@@ -27,7 +27,7 @@ impl FatalHook {
     /// Says why, and calls the hook.
     pub(crate) fn stop(&self, cause: &FatalCause) {
         tracing::error!(%cause, "the node stops");
-        // The log may go elsewhere; the chaos suite and the operator look at stderr (docs/chaos.md).
+        // The log may go elsewhere; the chaos suite and the operator look at stderr (docs/dev/chaos.md).
         let _ = writeln!(std::io::stderr(), "{cause}");
         (self.0)(cause);
     }

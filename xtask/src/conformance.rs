@@ -1,4 +1,4 @@
-//! `docs/conformance.md`: each normative server statement of MQTT 3.1.1 and 5.0 with its proof.
+//! `docs/dev/conformance.md`: each normative server statement of MQTT 3.1.1 and 5.0 with its proof.
 //!
 //! Statements stand in `xtask/statements.tsv` (version, id, what it demands, and why it cannot be
 //! tested, if so). Tests claim a statement by naming its id in a comment above them: `[MQTT-…]`
@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, bail};
 
 const STATEMENTS: &str = "xtask/statements.tsv";
-const REPORT: &str = "docs/conformance.md";
+const REPORT: &str = "docs/dev/conformance.md";
 
 /// A row of `statements.tsv`.
 struct Statement {

@@ -1,4 +1,4 @@
-//! The arrows between our crates: `node → api, cli → mqtt, raft, linking → pure crates → mqtt/topic`.
+//! The arrows between our crates: `node → api, cli → mqtt, raft, linking → pure crates → common/topic`.
 //!
 //! A crate may use what stands in a lower layer; the three shells of the middle never use each
 //! other, and pure crates know neither runtimes nor sockets.

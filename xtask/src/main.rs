@@ -62,7 +62,7 @@ enum Task {
         #[arg(long)]
         check: bool,
     },
-    /// Writes docs/conformance.md from the statement ids that stand beside tests.
+    /// Writes docs/dev/conformance.md from the statement ids that stand beside tests.
     Conformance {
         /// Fails when the file on disk differs from what would be written.
         #[arg(long)]

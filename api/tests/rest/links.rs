@@ -1,4 +1,4 @@
-//! Links in both dialects (docs/link-protocol.md#rest).
+//! Links in both dialects (docs/dev/link-protocol.md#rest).
 
 use std::thread;
 

@@ -1,5 +1,5 @@
 //! Bugs that are planted into the node on purpose, each with the plan that must find it and the
-//! promises of which one must be told as broken (docs/chaos.md). A checker that never caught anything
+//! promises of which one must be told as broken (docs/dev/chaos.md). A checker that never caught anything
 //! proves nothing.
 //!
 //! The code of a mutant stands behind the feature `mutants` and acts only when its fail point

@@ -1,4 +1,4 @@
-//! The MQTT standard, statement by statement (docs/conformance.md), and clients that we did not write.
+//! The MQTT standard, statement by statement (docs/dev/conformance.md), and clients that we did not write.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod connect;

@@ -1,4 +1,4 @@
-//! Forming, changing and saving a cluster of real nodes: the scenarios J and R of docs/chaos.md that are
+//! Forming, changing and saving a cluster of real nodes: the scenarios J and R of docs/dev/chaos.md that are
 //! about members. J6 is in `cluster/basics.rs`.
 
 use std::path::Path;

@@ -257,7 +257,7 @@ fn filters_are_limited_per_packet_and_per_session() -> anyhow::Result<()> {
 }
 
 // L6: the number of filters must not show in the time of a PUBLISH; how long one match takes is
-// measured by mqtt/topic, here nothing may hang.
+// measured by common/topic, here nothing may hang.
 #[test]
 fn hostile_filters_do_not_stop_publishing() -> anyhow::Result<()> {
     let node = node();

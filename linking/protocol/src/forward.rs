@@ -1,4 +1,4 @@
-//! One forwarding connection: what is sent when, what an answer means (docs/link-protocol.md#forwarding).
+//! One forwarding connection: what is sent when, what an answer means (docs/dev/link-protocol.md#forwarding).
 //!
 //! Decides the in-flight window, the order of first sends and of re-sends, the meaning of reason
 //! codes (W-33), the watchdog (C-13) and reconnects. The buffer is the source of truth; the shell

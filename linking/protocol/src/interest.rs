@@ -1,4 +1,4 @@
-//! From local subscriptions to the routes a remote must know (T-4, docs/link-protocol.md#routes).
+//! From local subscriptions to the routes a remote must know (T-4, docs/dev/link-protocol.md#routes).
 //!
 //! Decides which (filter, route id) pairs exist. Who feeds it tells what is wanted now, not how often:
 //! between two looks a subscription may have gone and come again. Leaves sending to
@@ -8,7 +8,7 @@ use crate::config::{Prefixes, TopicList};
 use crate::message::{RouteKey, RouteOp};
 use std::collections::BTreeMap;
 
-/// Where a subscription comes from; part of the route id (docs/link-protocol.md#routes).
+/// Where a subscription comes from; part of the route id (docs/dev/link-protocol.md#routes).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
     Plain,

@@ -1,8 +1,8 @@
 //! Cluster linking without I/O: term codec, messages, link config, link machines, reasons. Pure.
 //!
 //! What the modules decide:
-//! - [`term`]: the Erlang term format, strict and bounded (docs/link-protocol.md#encoding).
-//! - [`message`]: control operations and forwarded message records (docs/link-protocol.md, W-54…W-56).
+//! - [`term`]: the Erlang term format, strict and bounded (docs/dev/link-protocol.md#encoding).
+//! - [`message`]: control operations and forwarded message records (docs/dev/link-protocol.md, W-54…W-56).
 //! - [`topics`], [`ids`]: control topics, client ids, request ids (W-1, W-4, W-20).
 //! - [`config`]: link configuration, its rules and texts (section 1, R-1, R-4, R-6).
 //! - [`replication`], [`interest`]: the downstream half, our routes told to the remote.

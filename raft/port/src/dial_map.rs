@@ -1,4 +1,4 @@
-//! `--dial-map FILE`: where to really connect when a peer is dialled (docs/chaos.md: one proxy per
+//! `--dial-map FILE`: where to really connect when a peer is dialled (docs/dev/chaos.md: one proxy per
 //! directed pair). Lines are `node-id = address`, `node-name = address` or
 //! `host:port = address`; `#` begins a comment.
 #![cfg_attr(

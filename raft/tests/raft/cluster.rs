@@ -1,4 +1,4 @@
-//! Three nodes: they form, agree, lose leaders, catch up, shrink (docs/chaos.md, J and R scenarios at
+//! Three nodes: they form, agree, lose leaders, catch up, shrink (docs/dev/chaos.md, J and R scenarios at
 //! the level of this crate).
 
 use std::time::Duration;

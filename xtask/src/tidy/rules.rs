@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use super::Sources;
 
 const PAGES: [&str; 4] =
-    ["docs/link-protocol.md", "docs/limits.md", "docs/security.md", "docs/chaos.md"];
+    ["docs/dev/link-protocol.md", "docs/limits.md", "docs/security.md", "docs/dev/chaos.md"];
 
 /// An id is one of these, followed by one or two digits.
 const PREFIXES: [&str; 16] =

@@ -1,5 +1,5 @@
 //! `/cluster/links`: the EMQX dialect, and the document dialect of the user guide
-//! (docs/link-protocol.md#rest). Both do the same; they differ in status words and in metrics.
+//! (docs/dev/link-protocol.md#rest). Both do the same; they differ in status words and in metrics.
 
 mod accept;
 mod events;

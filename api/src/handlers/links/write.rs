@@ -41,7 +41,7 @@ pub(super) async fn create(
     Ok(HttpResponse::Created().json(shown))
 }
 
-/// An object: upsert by name. An array: the whole list (docs/link-protocol.md#rest).
+/// An object: upsert by name. An array: the whole list (docs/dev/link-protocol.md#rest).
 pub(super) async fn upsert_or_replace(
     shared: web::Data<Shared>,
     caller: web::ReqData<Caller>,

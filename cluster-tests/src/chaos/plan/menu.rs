@@ -1,4 +1,4 @@
-//! The nemesis menu (docs/chaos.md) as data.
+//! The nemesis menu (docs/dev/chaos.md) as data.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Fixed scenarios of docs/chaos.md that need no luck: each is a story with one end, run in order on
-//! clusters that they share. docs/chaos.md tells which others are ordinary tests.
+//! Fixed scenarios of docs/dev/chaos.md that need no luck: each is a story with one end, run in order on
+//! clusters that they share. docs/dev/chaos.md tells which others are ordinary tests.
 
 mod homes;
 mod members;

@@ -88,7 +88,7 @@ impl World {
         is_decided
     }
 
-    /// Damage stays on a minority (docs/chaos.md).
+    /// Damage stays on a minority (docs/dev/chaos.md).
     pub(super) fn lose_disk(&mut self, place: usize) {
         let node = &self.nodes[place];
         let is_needed = node.disk.cluster.as_ref().is_some_and(|known| {

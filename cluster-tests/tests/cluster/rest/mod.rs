@@ -31,7 +31,7 @@ fn leader_and_others(cluster: &Cluster) -> anyhow::Result<(&Node, Vec<&Node>)> {
     Ok((found.context("the leader is no node of ours")?, others))
 }
 
-/// The paths of EMQX's link API, as its scripts call them (docs/link-protocol.md#rest).
+/// The paths of EMQX's link API, as its scripts call them (docs/dev/link-protocol.md#rest).
 fn emqx_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     let path = format!("/cluster/links/link/{name}");
     let made = write.post("/cluster/links", &link(name))?.expect(201)?;
@@ -50,7 +50,7 @@ fn emqx_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The paths of the user guide (docs/link-protocol.md#rest).
+/// The paths of the user guide (docs/dev/link-protocol.md#rest).
 fn guide_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     let path = format!("/cluster/links/{name}");
     write.put("/cluster/links", &link(name))?.expect(201)?;

@@ -260,7 +260,7 @@ fn the_acl_rule() -> anyhow::Result<()> {
     })
 }
 
-// 基本 REST API 操作, 检索集群连接状态, 检索集群连接指标 (docs/link-protocol.md#rest, R-10, R-11)
+// 基本 REST API 操作, 检索集群连接状态, 检索集群连接指标 (docs/dev/link-protocol.md#rest, R-10, R-11)
 #[test]
 fn the_rest_operations_state_and_metrics() -> anyhow::Result<()> {
     paragraph(|pair| {

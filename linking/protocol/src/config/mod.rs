@@ -1,4 +1,4 @@
-//! Link configuration: from JSON to checked values and back (docs/link-protocol.md#configuration, R-1,
+//! Link configuration: from JSON to checked values and back (docs/dev/link-protocol.md#configuration, R-1,
 //!
 //!
 //! Decides what a valid link is, what its defaults are, how errors read, and what a change means

@@ -1,4 +1,4 @@
-//! Control operations (docs/link-protocol.md): handshake, its answer, route batches, heartbeats.
+//! Control operations (docs/dev/link-protocol.md): handshake, its answer, route batches, heartbeats.
 
 use super::{
     ACTOR_BYTES_MAX, BATCH_ENTRIES_ACCEPTED_MAX, MessageError, PROTOCOL_VERSION, Received,

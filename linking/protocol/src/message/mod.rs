@@ -1,4 +1,4 @@
-//! What travels on a link: control operations and message records (docs/link-protocol.md#forwarding).
+//! What travels on a link: control operations and message records (docs/dev/link-protocol.md#forwarding).
 //!
 //! Decides which terms are valid messages and how ours are written. Leaves to the machines what
 //! an operation means for their state.
@@ -47,7 +47,7 @@ pub struct Received<T> {
 }
 
 /// One entry of the replicated routes: the filter wanted, and the id that says why
-/// (docs/link-protocol.md#routes).
+/// (docs/dev/link-protocol.md#routes).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RouteKey {
     /// Intersection of the subscription with the link's topics.

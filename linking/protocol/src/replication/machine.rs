@@ -1,4 +1,4 @@
-//! The state machine of one replication actor (docs/link-protocol.md).
+//! The state machine of one replication actor (docs/dev/link-protocol.md).
 
 mod changes;
 

@@ -1,4 +1,4 @@
-//! Where a replication actor stands, and until when (docs/link-protocol.md).
+//! Where a replication actor stands, and until when (docs/dev/link-protocol.md).
 
 use super::bootstrap::Bootstrap;
 use super::{BATCH_ACK_LIMIT, PacketToken};

@@ -1,4 +1,4 @@
-//! Erlang external term format, the part that cluster links use (docs/link-protocol.md#encoding).
+//! Erlang external term format, the part that cluster links use (docs/dev/link-protocol.md#encoding).
 //!
 //! Decides what bytes of a stranger become a [`Term`], within [`DecodeLimits`], and how our own
 //! payloads are written. Leaves the meaning of terms to [`crate::message`].

@@ -22,7 +22,7 @@ pub enum RemoteOp {
     Add {
         /// What the remote wants.
         filter: Arc<str>,
-        /// Where it comes from; opaque (docs/link-protocol.md#routes).
+        /// Where it comes from; opaque (docs/dev/link-protocol.md#routes).
         id: Arc<str>,
     },
     /// The actor holds the entry no more; no-op if it does not.

@@ -1,5 +1,5 @@
 //! The route ids of one learnt filter, with the slots that hold each. Most filters have one id, and
-//! that is the filter itself (docs/link-protocol.md#routes).
+//! that is the filter itself (docs/dev/link-protocol.md#routes).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

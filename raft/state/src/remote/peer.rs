@@ -53,7 +53,7 @@ pub struct Peer {
 pub struct LearntRoute {
     /// What the remote wants.
     pub filter: Arc<str>,
-    /// Where it comes from (docs/link-protocol.md#routes).
+    /// Where it comes from (docs/dev/link-protocol.md#routes).
     pub id: Arc<str>,
     /// Who holds it.
     pub actors: Vec<Arc<str>>,

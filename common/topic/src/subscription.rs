@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::filter::{BadFilter, TopicFilter};
 use crate::limits::TEXT_BYTES_MAX;
 
-/// The group that `$queue/F` stands for (docs/link-protocol.md#routes). No `$share/G/F` can be told
+/// The group that `$queue/F` stands for (docs/dev/link-protocol.md#routes). No `$share/G/F` can be told
 /// apart from it when G is literally `$queue`; both are the same group, as in the peer.
 pub const QUEUE_GROUP: &str = "$queue";
 
