@@ -1,5 +1,5 @@
-//! The MQTT shell alone on one port, over a state without Raft: for measurements and for trying
-//! things out. Nothing survives. Prints its counters every five seconds.
+//! Runs the MQTT broker alone on one port, with in-memory cluster state instead of Raft, for
+//! measurements and experiments. Nothing is persisted. Prints its counters every five seconds.
 //!
 //! `cargo run -p spanmq-mqtt --example solo -- 1883 [workers]`
 #![allow(clippy::print_stdout, clippy::unwrap_used, clippy::panic, unreachable_pub)]

@@ -1,4 +1,4 @@
-//! Settings of listeners and connections. Plain values; parsing is `node/config`'s.
+//! Settings of listeners and connections, as plain values. `node/config` parses them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,35 +11,36 @@ use spanmq_state::SecretText;
 use crate::rate::Rates;
 use crate::rules::ClientRules;
 
-/// Everything the broker is started with.
+/// The complete configuration of a broker.
 #[derive(Debug, Clone)]
 pub struct BrokerConfig {
-    /// Where clients connect.
+    /// The listeners that accept client connections.
     pub listeners: Vec<ListenerConfig>,
     /// Worker threads. Default: the number of cores.
     pub workers: usize,
     /// Limits of topics, sessions and queues.
     pub limits: Limits,
-    /// What clients may use of MQTT.
+    /// The MQTT features that clients may use.
     pub rules: ClientRules,
     /// Limits of connections, for all listeners together.
     pub connections: ConnectionLimits,
-    /// Where and how sessions are kept.
+    /// Location and durability of the session store.
     pub store: StoreConfig,
-    /// Pause between two rounds of `$SYS` messages; zero turns them off. Default: 60 s.
+    /// Interval at which `$SYS` messages are published; zero disables them. Default: 60 s.
     pub sys_interval: Duration,
     /// Which client events are published. Default: none.
     pub client_events: ClientEvents,
-    /// When a SUBACK may leave. Default: [`Visibility::Cluster`].
+    /// Which nodes must see a route before its SUBACK is sent. Default: [`Visibility::Cluster`].
     pub subscribe_visibility: Visibility,
-    /// What becomes of QoS 1/2 publishes without a lease. Default: [`Minority::Available`].
+    /// How a node without a lease handles QoS 1/2 publishes. Default: [`Minority::Available`].
     pub minority: Minority,
-    /// What becomes of a persistent session whose node cannot be reached. Default:
+    /// How a CONNECT is handled if the node with its persistent session is unreachable. Default:
     /// [`Orphans::Resume`].
     pub orphans: Orphans,
-    /// What a refused publish means to the client. Default: [`DenyAction::Ignore`].
+    /// How the broker responds to an unauthorized publish. Default: [`DenyAction::Ignore`].
     pub deny_action: DenyAction,
-    /// Whether a client whose will is denied connects without it. Default: it is refused.
+    /// Whether a client with an unauthorized will connects without the will. Default: the client is
+    /// refused.
     pub drops_denied_wills: bool,
     /// How a member of a shared group is picked. Default: [`SharedStrategy::RoundRobin`].
     pub shared_strategy: SharedStrategy,
@@ -66,55 +67,56 @@ impl Default for BrokerConfig {
     }
 }
 
-/// `cluster.subscribe_visibility` (docs/guarantees.md).
+/// When a SUBACK is sent: `cluster.subscribe_visibility` (docs/guarantees.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Visibility {
-    /// SUBACK when every member with a lease sees the route.
+    /// Send SUBACK when every member with a lease sees the route.
     Cluster,
-    /// SUBACK when this node does.
+    /// Send SUBACK when this node sees the route.
     Local,
 }
 
-/// `cluster.minority` (docs/guarantees.md, without quorum).
+/// How a node without a quorum handles QoS 1/2 publishes: `cluster.minority` (docs/guarantees.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Minority {
-    /// After a second they go to all targets of the last known view.
+    /// After one second, publishes are delivered according to the last known routes.
     Available,
-    /// After a second they are refused (0x83; 3.1.1: closed when the lease is back).
+    /// After one second, publishes are refused with 0x83. A 3.1.1 client is disconnected instead,
+    /// once the node has its lease again.
     Strict,
 }
 
-/// `session.orphan`.
+/// How a CONNECT is handled if the node with its session is unreachable: `session.orphan`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Orphans {
-    /// The client goes on here; what waits at the other node follows when it returns.
+    /// The session resumes on this node. Messages queued on the other node follow when it returns.
     Resume,
-    /// The client is refused (0x88) until that node is back, or no member any more.
+    /// The client is refused (0x88) until the other node returns or is removed from the cluster.
     Refuse,
 }
 
-/// `authorization.deny_action`.
+/// The response to an unauthorized publish: `authorization.deny_action`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DenyAction {
-    /// QoS 1/2: acknowledged with 0x87; QoS 0: silence.
+    /// QoS 1/2 is acknowledged with 0x87; QoS 0 is dropped silently.
     Ignore,
-    /// DISCONNECT 0x87.
+    /// The client is disconnected with 0x87.
     Disconnect,
 }
 
 /// Limits of connections (L4).
 #[derive(Debug, Clone)]
 pub struct ConnectionLimits {
-    /// Connections in all; keep it below the descriptor limit. Default: 1,048,576.
+    /// Maximum total connections; keep it below the file descriptor limit. Default: 1,048,576.
     pub total_max: usize,
-    /// Connections that have not been authenticated yet. Default: 4,096.
+    /// Maximum connections that are not authenticated yet. Default: 4,096.
     pub pending_max: usize,
-    /// Connections per address; 0 = off, as fleets sit behind one NAT. Default: 0.
+    /// Maximum connections per IP address. Default: 0 (no limit), as many devices may share a NAT.
     pub per_address_max: usize,
-    /// Connections accepted per second, of all listeners together; further ones wait in the
-    /// backlog. 0 = off. Default: 0.
+    /// Maximum connections accepted per second on all listeners together; the rest wait in the
+    /// listen backlog. Default: 0 (no limit).
     pub accept_per_second: u32,
-    /// Refuse new connections while this returns true: the memory high-water mark (L10).
+    /// Set while memory is above the high-water mark; new connections are then refused (L10).
     pub memory_is_high: MemoryGauge,
 }
 
@@ -130,31 +132,31 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// A switch that whoever watches memory turns on above the high-water mark.
+/// A shared flag that the memory monitor sets while usage is above the high-water mark.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryGauge(Arc<(std::sync::atomic::AtomicBool, std::sync::atomic::AtomicU64)>);
 
 impl MemoryGauge {
-    /// Says whether memory is above its mark; each look at it counts.
+    /// Records one memory check, and counts it if usage is above the high-water mark.
     pub fn set(&self, high: bool) {
         self.0.0.store(high, std::sync::atomic::Ordering::Relaxed);
         self.0.1.fetch_add(u64::from(high), std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// How many looks found it above.
+    /// Number of checks that found memory above the high-water mark.
     #[must_use]
     pub fn looks_above(&self) -> u64 {
         self.0.1.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Whether memory is above its mark.
+    /// Whether memory was above the high-water mark at the last check.
     #[must_use]
     pub fn is_high(&self) -> bool {
         self.0.0.load(std::sync::atomic::Ordering::Relaxed)
     }
 }
 
-/// How a listener carries MQTT.
+/// The transport protocol of a listener.
 #[derive(Debug, Clone, Default)]
 pub enum Transport {
     /// Plain TCP.
@@ -181,42 +183,41 @@ impl Transport {
     }
 }
 
-/// One listener.
+/// The settings of one listener.
 #[derive(Debug, Clone)]
 pub struct ListenerConfig {
-    /// Its name, for logs, metrics and ACL rules `{listener, …}`.
+    /// The listener's name, for logs, metrics and ACL rules `{listener, …}`.
     pub name: Arc<str>,
-    /// Where it binds; port 0 takes a free one.
+    /// The address to bind; port 0 picks a free port.
     pub bind: SocketAddr,
     /// TCP, TLS, WebSocket.
     pub transport: Transport,
     /// Largest packet accepted, in bytes, 256–268,435,455. Default: 1 MiB (L1).
     pub packet_bytes_max: u32,
-    /// Time for TLS, WebSocket and CONNECT together. Default: 5 s (L2).
+    /// Timeout for the TLS and WebSocket handshakes and CONNECT together. Default: 5 s (L2).
     pub connect_timeout: Duration,
     /// Longest keep-alive granted, in seconds; 0 = no cap (L5). Default: 0.
     pub keep_alive_max_s: u16,
-    /// Without keep-alive, a silent connection ends after this. Default: 24 h (L5).
+    /// A connection without keep-alive is closed after this much silence. Default: 24 h (L5).
     pub idle_timeout: Duration,
-    /// Connections on this listener; 0 = only the limit of all. Default: 0.
+    /// Maximum connections on this listener; 0 = only the total limit applies. Default: 0.
     pub connections_max: usize,
     /// Where the user name comes from. Default: [`UsernameSource::Connect`].
     pub username_from: UsernameSource,
-    /// The `{zone, X}` of ACL rules. Default: `default`.
+    /// The zone name that `{zone, X}` in ACL rules matches. Default: `default`.
     pub zone: Arc<str>,
-    /// Connections that the system completes before they are accepted; it may have a lower limit.
-    /// Default: 4,096.
+    /// Size of the TCP listen backlog; the operating system may cap it. Default: 4,096.
     pub backlog: u32,
-    /// Whether small packets are sent at once. Default: yes.
+    /// Whether `TCP_NODELAY` is set, so that small packets are sent immediately. Default: yes.
     pub nodelay: bool,
-    /// A proxy in front tells the client's address (PROXY protocol 1 or 2) within this time.
-    /// Default: none does.
+    /// If set, connections must start with a PROXY protocol header (version 1 or 2) within this
+    /// time. Default: no PROXY protocol.
     pub proxy_timeout: Option<Duration>,
     /// Rate limits. Default: none.
     pub rates: Rates,
-    /// The template of the prefix of its clients' topics. Default: empty.
+    /// Template for the prefix added to all topics of this listener's clients. Default: empty.
     pub mountpoint: Arc<str>,
-    /// How the subject of a client's certificate is written.
+    /// How the subject of a client's certificate is formatted.
     pub subject_format: SubjectFormat,
 }
 
@@ -248,24 +249,24 @@ impl ListenerConfig {
 /// Where a listener takes the user name from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UsernameSource {
-    /// CONNECT.
+    /// The user name in the CONNECT packet.
     Connect,
-    /// Common name of the client certificate; CONNECT's is ignored.
+    /// Common name of the client certificate; the user name in CONNECT is ignored.
     CertificateCn,
-    /// Distinguished name of the client certificate; CONNECT's is ignored.
+    /// Distinguished name of the client certificate; the user name in CONNECT is ignored.
     CertificateDn,
 }
 
-/// Certificates of a TLS listener.
+/// The TLS settings of a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsConfig {
-    /// What the listener shows, and whom it trusts.
+    /// The listener's certificate and key, and the trusted certificate authorities.
     pub files: CertificateFiles,
-    /// What clients show.
+    /// Whether client certificates are ignored, optional or required.
     pub clients: ClientCertificates,
-    /// Versions that are accepted; at least one.
+    /// The accepted TLS versions; at least one.
     pub versions: Vec<TlsVersion>,
-    /// Longest time for the handshake.
+    /// Timeout for the TLS handshake.
     pub handshake_timeout: Duration,
     /// How client certificates are checked for revocation.
     pub revocation: RevocationConfig,
@@ -274,35 +275,35 @@ pub struct TlsConfig {
 /// Where the revocation lists of a listener come from. The default checks nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RevocationConfig {
-    /// A file with lists.
+    /// A file with certificate revocation lists.
     pub file: Option<PathBuf>,
-    /// Whether the list that a certificate names is fetched.
+    /// Whether to fetch the revocation list from the URL in a client's certificate.
     pub fetches: bool,
 }
 
-/// `mqtt.cert_subject_format`.
+/// The format of a client certificate's subject: `mqtt.cert_subject_format`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubjectFormat {
     /// In the order of the certificate: `C=DE, O=Works, CN=dev1`.
     Spanmq,
     /// RFC 2253 as OpenSSL writes it: `CN=dev1,O=Works,C=DE`.
     Mosquitto,
-    /// The same, with other names for some attributes.
+    /// RFC 2253 with EMQX's names for some attributes.
     Emqx,
 }
 
-/// Whether clients show certificates.
+/// Whether clients must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientCertificates {
-    /// They are not asked for any.
+    /// No client certificate is requested.
     Ignored,
-    /// One that is shown must come from an authority that is trusted.
+    /// A certificate is optional, but if presented it must come from a trusted authority.
     Welcome,
-    /// Without one nobody gets in.
+    /// Clients without a trusted certificate are refused.
     Required,
 }
 
-/// A version of TLS. Older ones are not offered at all.
+/// A supported TLS version. Versions before 1.2 are never offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TlsVersion {
     /// 1.2 (RFC 5246).
@@ -316,12 +317,12 @@ pub enum TlsVersion {
 pub struct WsConfig {
     /// Path of the endpoint. Default: `/mqtt`.
     pub path: String,
-    /// Origins, `https://example.org`, whose pages may connect; empty = all. Clients that are no
-    /// browsers name none and may connect. Default: all.
+    /// Origins such as `https://example.org` whose pages may connect; empty = all. Clients other
+    /// than browsers send no origin and are always allowed. Default: all.
     pub allowed_origins: Vec<String>,
     /// Whether a client must ask for the subprotocol `mqtt` [MQTT-6.0.0-3]. Default: yes.
     pub needs_subprotocol: bool,
-    /// Bytes of one frame. Default: no limit but that of packets.
+    /// Maximum frame size in bytes. Default: only the MQTT packet limit applies.
     pub frame_bytes_max: Option<u64>,
 }
 
@@ -336,48 +337,49 @@ impl Default for WsConfig {
     }
 }
 
-/// When an acknowledged message of a persistent session is safe (docs/guarantees.md).
+/// How a message for a persistent session is stored before it is acknowledged (docs/guarantees.md).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Durability {
     /// In memory only.
     Memory,
-    /// Written to a file of ours before the answer: survives kill -9 of the node.
+    /// Written to the journal before the acknowledgement: survives kill -9 of the node.
     #[default]
     Local,
-    /// And synced: survives power loss.
+    /// Written to the journal and synced before the acknowledgement: survives power loss.
     LocalFsync,
 }
 
-/// The session store.
+/// The settings of the session store.
 #[derive(Debug, Clone, Default)]
 pub struct StoreConfig {
-    /// When a message counts as held.
+    /// How a message must be stored before it is acknowledged.
     pub durability: Durability,
     /// Folder of the journal; needed unless `durability` is `memory`.
     pub dir: Option<PathBuf>,
-    /// Bytes of messages that may be taken out of the journal of an earlier run when `durability` is
-    /// `memory` now; with more the broker does not start. Default: any number.
+    /// With `durability = memory`, the maximum message bytes to load from a journal left by an
+    /// earlier run. If the journal holds more, the broker does not start. Default: no limit.
     pub taken_out_max: Option<u64>,
 }
 
-/// Where the certificate of a server is.
+/// The files with a server's certificate, key and trusted authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateFiles {
-    /// The certificate, with those of its issuers or without.
+    /// The certificate file, optionally with the issuer chain.
     pub certificate: PathBuf,
-    /// Its key.
+    /// The private key file.
     pub key: PathBuf,
-    /// Of the key, if it is encrypted.
+    /// The password of the private key, if it is encrypted.
     pub password: Option<SecretText>,
-    /// Authorities that are trusted. The issuers that `certificate` lacks are taken from here.
+    /// Trusted certificate authorities. Issuers missing from `certificate` are also taken from
+    /// here.
     pub authorities: Option<PathBuf>,
 }
 
 /// Which client events are published.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClientEvents {
-    /// `…/connected`.
+    /// Publish an event to `…/connected` when a client connects.
     pub connected: bool,
-    /// `…/disconnected`.
+    /// Publish an event to `…/disconnected` when a client disconnects.
     pub disconnected: bool,
 }

@@ -1,8 +1,8 @@
-//! Message ids.
+//! Generates unique message IDs.
 
 use spanmq_session::MessageId;
 
-/// Makes message ids for one thread: a random half, and a counter.
+/// Generates message IDs for one thread: 8 random bytes followed by a counter.
 #[derive(Debug)]
 pub(crate) struct MessageIds {
     prefix: [u8; 8],

@@ -1,7 +1,8 @@
 //! Listeners, client connections, workers: the I/O shell of the broker.
 //!
 //! Each folder imports only from those before it: `ports`, `codec`, `net`, `routing`,
-//! `session_store`, `worker`, `connection`, `broker`. The single files are below them, except `tap`.
+//! `session_store`, `worker`, `connection`, `broker`. The top-level files form the lowest layer,
+//! except `tap`.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod broker;

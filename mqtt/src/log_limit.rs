@@ -1,6 +1,6 @@
-//! Log lines about what clients do wrong: one for each, but not as many as they like.
+//! Rate limit for log lines about client errors, so that clients cannot flood the log.
 //!
-//! One budget for all clients, without a lock. Links have a limit of their own, per event and link (O-4).
+//! All clients share one lock-free budget. Links have a separate limit, per event and link (O-4).
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,10 +10,10 @@ use governor::middleware::NoOpMiddleware;
 use governor::state::{InMemoryState, NotKeyed};
 use governor::{Quota, RateLimiter};
 
-/// Lines per second, and at once after a pause.
+/// Log lines allowed per second, which is also the burst size.
 const LINES: NonZeroU32 = NonZeroU32::new(10).expect("not zero");
 
-/// Shared by all workers.
+/// The log rate limiter, shared by all workers.
 #[derive(Debug)]
 pub(crate) struct LogLimit<C: Clock = DefaultClock> {
     rate: RateLimiter<NotKeyed, InMemoryState, C, NoOpMiddleware<C::Instant>>,
@@ -32,7 +32,7 @@ impl<C: Clock> LogLimit<C> {
         Self { rate, suppressed: AtomicU64::new(0) }
     }
 
-    /// `Some`: write the line, with how many were left out before it.
+    /// If a line may be logged, returns how many lines were suppressed since the last one.
     pub(crate) fn allow(&self) -> Option<u64> {
         if self.rate.check().is_ok() {
             Some(self.suppressed.swap(0, Ordering::Relaxed))
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_is_counted_for_the_next_line() {
+    fn next_log_line_reports_the_suppressed_count() {
         let clock = FakeRelativeClock::default();
         let log_limit = LogLimit::by(clock.clone());
         let at_once = |count: u64| (0..count).filter_map(|_| log_limit.allow()).collect::<Vec<_>>();

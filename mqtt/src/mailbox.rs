@@ -1,4 +1,5 @@
-//! The one way into a worker from other threads: a bounded list of batches and one wake-up.
+//! A worker's mailbox, the only way for other threads to reach it: a bounded queue of batches with
+//! a single wake-up.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,12 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Messages that may wait for one worker; more are refused by the sender's policy.
+/// Maximum messages queued for one worker; beyond that, the sender drops or refuses them.
 pub(crate) const MAIL_MESSAGES_MAX: usize = 262_144;
-/// Payload bytes that may wait for one worker.
+/// Maximum payload bytes queued for one worker.
 pub(crate) const MAIL_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Batches for one worker. Cheap to clone.
+/// A queue of batches for one worker. Cheap to clone.
 #[derive(Debug)]
 pub(crate) struct Mailbox<M>(Arc<Inner<M>>);
 
@@ -36,7 +37,7 @@ struct Queue<M> {
     closed: bool,
 }
 
-/// Closes a mailbox when the worker ends: whoever waits for an answer learns that none comes.
+/// Closes the mailbox when the worker ends, so that callers waiting for a reply get an error.
 #[derive(Debug)]
 pub(crate) struct Reader<M>(Mailbox<M>);
 
@@ -47,7 +48,7 @@ impl<M> Drop for Reader<M> {
             waiting.closed = true;
             std::mem::take(&mut waiting.mail)
         };
-        // Without the lock: what an unanswered question calls may send mail, too.
+        // Drop outside the lock: the destructor of an unanswered request may itself send mail.
         drop(unread);
     }
 }
@@ -62,13 +63,13 @@ impl<M> Mailbox<M> {
         }))
     }
 
-    /// For the worker, to be held as long as it takes mail.
+    /// Returns the guard that the worker holds for as long as it reads the mailbox.
     pub(crate) fn reader(&self) -> Reader<M> {
         Reader(self.clone())
     }
 
-    /// Puts one batch in; wakes the worker only if it has nothing to do yet. What comes after its end
-    /// is dropped.
+    /// Enqueues one batch, and wakes the worker if the mailbox was empty. The batch is dropped if
+    /// the worker has ended.
     pub(crate) fn send(&self, mail: M) {
         let was_empty = {
             let mut waiting = self.0.waiting.lock();
@@ -84,8 +85,8 @@ impl<M> Mailbox<M> {
         }
     }
 
-    /// Reserves room for messages; without it they must not be sent (policy: QoS 0 dropped,
-    /// QoS 1/2 refused with 0x97, both counted).
+    /// Reserves capacity for messages. If this returns false, they must not be sent: QoS 0 is
+    /// dropped, QoS 1/2 is refused with 0x97, and both are counted.
     pub(crate) fn reserve(&self, messages: usize, bytes: usize) -> bool {
         let waiting = self.0.messages.fetch_add(messages, Ordering::Relaxed);
         let waiting_bytes = self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -96,7 +97,7 @@ impl<M> Mailbox<M> {
         fits
     }
 
-    /// Gives room back after the messages were taken.
+    /// Releases reserved capacity after the messages were taken from the mailbox.
     pub(crate) fn release(&self, messages: usize, bytes: usize) {
         self.0.messages.fetch_sub(messages, Ordering::Relaxed);
         self.0.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -107,13 +108,13 @@ impl<M> Mailbox<M> {
         self.0.arrived.notified().await;
     }
 
-    /// Takes all that waits; `into` must be empty and keeps its memory.
+    /// Takes all queued mail. `into` must be empty; its allocation is reused.
     pub(crate) fn take(&self, into: &mut Vec<M>) {
         std::mem::swap(&mut self.0.waiting.lock().mail, into);
     }
 }
 
-/// Sends one kind of mail, for the layers that do not know the others.
+/// Sends one kind of mail to a worker, for lower layers that cannot see the full mail type.
 pub(crate) type Recipient<T> = Arc<dyn Fn(T) + Send + Sync>;
 
 impl<M: Send + 'static> Mailbox<M> {
@@ -128,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mail_is_taken_in_order_and_all_at_once() {
+    fn take_returns_all_queued_mail_in_order() {
         let mailbox = Mailbox::new();
         mailbox.send(1);
         mailbox.send(2);
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_will_read_is_dropped() {
+    fn closed_mailbox_drops_queued_and_new_mail() {
         let mailbox = Mailbox::new();
         let reader = mailbox.reader();
         let question = Arc::new(());
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_limited_and_comes_back() {
+    fn reserve_fails_at_the_limit_and_succeeds_after_release() {
         let mailbox = Mailbox::<()>::new();
         assert!(mailbox.reserve(MAIL_MESSAGES_MAX, 0));
         assert!(!mailbox.reserve(1, 0));

@@ -1,40 +1,41 @@
-//! Counters of the MQTT side, by reason. Relaxed atomics: summed on read, never a decision.
+//! Counters and gauges of the MQTT broker. They are relaxed atomics, used for reporting only and
+//! never for decisions.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-/// A number that only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// One more.
+    /// Increments the counter by one.
     pub fn inc(&self) {
         self.add(1);
     }
 
-    /// Several more.
+    /// Increments the counter by `count`.
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The present value.
+    /// The current value.
     #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// A number that goes up and down.
+/// A metric whose value can rise and fall.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicI64);
 
 impl Gauge {
-    /// Changes the value.
+    /// Adds `change`, which may be negative.
     pub fn add(&self, change: i64) {
         self.0.fetch_add(change, Ordering::Relaxed);
     }
 
-    /// The present value.
+    /// The current value.
     #[must_use]
     pub fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
@@ -43,7 +44,7 @@ impl Gauge {
 
 macro_rules! metrics {
     ($($(#[doc = $doc:literal])* $name:ident: $kind:ident,)*) => {
-        /// All counters of the MQTT side of one node.
+        /// All MQTT metrics of one node.
         #[derive(Debug, Default)]
         pub struct Metrics {
             $($(#[doc = $doc])* pub $name: $kind,)*
@@ -52,8 +53,8 @@ macro_rules! metrics {
         }
 
         impl Metrics {
-            /// Visits every number with its name, for Prometheus and REST. Dropped messages are
-            /// named `messages_dropped_<reason>`.
+            /// Calls `visit` with the name and value of every metric, for Prometheus and REST.
+            /// Counters of dropped messages are named `messages_dropped_<reason>`.
             pub fn visit(&self, mut visit: impl FnMut(&str, i64)) {
                 $(visit(stringify!($name), i64::try_from(self.$name.get()).unwrap_or(i64::MAX));)*
                 for (reason, counter) in spanmq_session::DropReason::ALL.iter().zip(&self.dropped) {
@@ -62,7 +63,7 @@ macro_rules! metrics {
                 }
             }
 
-            /// What a number of [`Metrics::visit`] counts, in one sentence.
+            /// The one-sentence help text for a metric name from [`Metrics::visit`].
             #[must_use]
             pub fn help(name: &str) -> Option<&'static str> {
                 match name {
@@ -81,71 +82,72 @@ metrics! {
     connections_pending: Gauge,
     /// Clients that are connected.
     clients: Gauge,
-    /// Clients that are connected here and have their session on another node, which counts them.
+    /// Clients relayed from this node to the node with their session, which counts them as
+    /// connected.
     clients_carried: Gauge,
     /// Sessions, connected or not.
     sessions: Gauge,
     /// Subscriptions of all sessions.
     subscriptions: Gauge,
-    /// Replicated homes that this node serves.
+    /// Replicated homes for which this node is the primary.
     homes_served: Gauge,
-    /// Copies that these homes should have and that are not in sync.
+    /// Copies of this node's replicated homes that are missing or out of sync.
     home_copies_missing: Gauge,
-    /// Times that this node took over a home whose server had failed or restarted.
+    /// Failovers in which this node became a home's primary after the old one failed or restarted.
     home_takeovers: Counter,
-    /// Times that this node began to serve a home whose sessions it had built in advance.
+    /// Times that this node became a home's primary with its sessions already loaded in a standby.
     home_standbys_used: Counter,
     /// Bytes of session journals sent to copies on other nodes.
     home_bytes_copied: Counter,
-    /// Writes of link buffers whose publishers were refused, as too much waited for its copies.
+    /// Link buffer writes refused because too much data was waiting to be replicated.
     link_copies_refused: Counter,
     /// Connections accepted by the operating system.
     accepted: Counter,
-    /// Refused: total, listener or address limit, memory.
+    /// Connections refused by the total or per-listener connection limit.
     refused_total: Counter,
-    /// Refused: too many not authenticated yet.
+    /// Connections refused because too many were not authenticated yet.
     refused_pending: Counter,
-    /// Refused by limits per address.
+    /// Connections refused by the limit per IP address.
     refused_address: Counter,
     /// Times that a connection rate or the limit of pending connections made a listener wait.
     accepts_delayed: Counter,
-    /// Refused: memory high-water mark.
+    /// Connections refused because memory was above the high-water mark.
     refused_memory: Counter,
-    /// Refused: the client's certificate is revoked.
+    /// Connections refused because the client's certificate is revoked.
     refused_revoked: Counter,
-    /// Refused: there is no revocation list for the client's certificate.
+    /// Connections refused because there is no revocation list for the client's certificate.
     refused_without_crl: Counter,
-    /// Closed: no TLS, upgrade or CONNECT in time.
+    /// Connections closed because the TLS handshake, WebSocket upgrade or CONNECT timed out.
     closed_connect_timeout: Counter,
-    /// Closed: malformed packets and protocol errors.
+    /// Connections closed for a malformed packet or a protocol error.
     closed_protocol: Counter,
-    /// Closed: packet above the limit.
+    /// Connections closed for a packet above the size limit.
     closed_too_large: Counter,
-    /// Closed: silent for 1.5 × keep-alive, or idle.
+    /// Connections closed by the keep-alive timeout (1.5 × keep-alive) or the idle timeout.
     closed_keep_alive: Counter,
-    /// Closed: output buffer full, and no progress.
+    /// Connections closed because their output buffer was full and made no progress.
     closed_slow: Counter,
-    /// Closed without waiting for the peer to read our last words: too many were waited for.
+    /// Connections closed before the client could read the last packets, as too many were closing.
     closed_unread: Counter,
-    /// Closed: taken over by a new connection.
+    /// Connections closed because a new connection took over their session.
     closed_taken_over: Counter,
-    /// Closed by an operator.
+    /// Connections closed by an operator.
     closed_kicked: Counter,
-    /// Closed by a new ban.
+    /// Connections closed by a new ban.
     closed_banned: Counter,
-    /// Closed because their certificate was revoked.
+    /// Connections closed because their certificate was revoked.
     closed_revoked: Counter,
-    /// Closed because their token or HTTP login expired.
+    /// Connections closed because their token or HTTP login expired.
     closed_expired: Counter,
     /// HTTP authorization decisions evicted from the full cache of a connection.
     authorization_cache_evictions: Counter,
-    /// Closed: a message was refused, which MQTT 3.1.1 cannot tell its client.
+    /// Connections closed because a message was refused, which MQTT 3.1.1 cannot report otherwise.
     closed_untold: Counter,
-    /// Closed by a panic in its handling.
+    /// Connections closed because the code that handled them panicked.
     closed_panic: Counter,
     /// CONNECTs that were accepted.
     connects_accepted: Counter,
-    /// CONNECTs refused for bad credentials or rights.
+    /// CONNECTs refused for bad credentials or missing permissions.
     connects_denied: Counter,
     /// CONNECTs refused by a ban.
     connects_banned: Counter,
@@ -153,69 +155,71 @@ metrics! {
     bans: Gauge,
     /// Clients that this node has banned for connecting too often.
     flapping_detected: Counter,
-    /// CONNECTs refused because the cluster could not answer, or too many waited.
+    /// CONNECTs refused because the cluster was unavailable or too many were queued.
     connects_unavailable: Counter,
-    /// CONNECTs whose client left before the answer.
+    /// CONNECTs whose client disconnected before the CONNACK.
     connects_left: Counter,
-    /// Publishes of clients.
+    /// Publishes received from clients.
     publishes_received: Counter,
     /// Publishes refused by the ACL.
     publishes_denied: Counter,
     /// Publishes refused by a limit.
     publishes_refused: Counter,
-    /// Times that a PUBLISH stayed in its socket because of a rate limit.
+    /// Times that reading a PUBLISH was delayed by a rate limit.
     publishes_rate_limited: Counter,
-    /// Times that a retained PUBLISH or a change of subscriptions stayed in its socket, as too many were uncommitted.
+    /// Times that a retained PUBLISH or subscription change was delayed because too many were
+    /// uncommitted.
     writes_delayed: Counter,
     /// Publishes that found no subscriber.
     publishes_unmatched: Counter,
-    /// Control publishes handed to linking.
+    /// Link control messages passed to cluster linking.
     publishes_control: Counter,
     /// Messages sent to clients.
     messages_sent: Counter,
-    /// Messages handed to other nodes.
+    /// Messages forwarded to other nodes.
     messages_forwarded: Counter,
-    /// Messages handed to links.
+    /// Messages passed to links.
     messages_linked: Counter,
     /// Messages received from other nodes.
     messages_from_peers: Counter,
-    /// Messages that came for sessions that had left this node, and were given on.
+    /// Messages forwarded because their session had moved to another node.
     messages_followed: Counter,
-    /// Messages dropped because an inbox between threads was full.
+    /// Messages dropped because a worker's queue was full.
     worker_inbox_full: Counter,
-    /// Wires of other nodes closed because they did not take our answers.
+    /// Connections from other nodes closed because the node did not read its acknowledgements.
     peer_answers_full: Counter,
-    /// QoS 0 messages given up because their node was unreachable; those under way may have arrived.
+    /// QoS 0 messages dropped because their node was unreachable; those already sent may have
+    /// arrived.
     peer_unreachable_dropped: Counter,
     /// Subscriptions refused by the ACL.
     subscribes_denied: Counter,
     /// Subscriptions refused by a limit or as invalid.
     subscribes_refused: Counter,
-    /// Times that a SUBSCRIBE stayed in its socket because too many before it were unanswered.
+    /// Times that reading a SUBSCRIBE was delayed because too many earlier ones were unanswered.
     subscribes_delayed: Counter,
-    /// SUBACKs sent after their longest wait, before every link had announced the filters.
+    /// SUBACKs sent on timeout, before every link had announced the filters.
     subscribes_unannounced: Counter,
     /// Wills published.
     wills_published: Counter,
-    /// Wills not published because the right was gone.
+    /// Wills not published because the client had lost the permission.
     wills_denied: Counter,
-    /// Retained messages refused by a cap.
+    /// Retained messages refused by a limit.
     retained_refused: Counter,
     /// Bytes received from clients.
     bytes_received: Counter,
-    /// Bytes written for clients.
+    /// Bytes sent to clients.
     bytes_sent: Counter,
 }
 
 impl Metrics {
-    /// One message was dropped before any session had it.
+    /// Counts a message that was dropped before it reached any session.
     pub(crate) fn count_drop(&self, reason: spanmq_session::DropReason) {
         if let Some(counter) = self.dropped.get(reason as usize) {
             counter.inc();
         }
     }
 
-    /// Adds what a session dropped.
+    /// Counts the messages that a session dropped.
     pub(crate) fn count_drops(&self, drops: &spanmq_session::Drops) {
         for (reason, count) in drops.iter() {
             if let Some(counter) = self.dropped.get(reason as usize) {

@@ -1,21 +1,23 @@
 //! Mountpoints: a prefix for all topics of a listener's clients (decision 31). Pure.
 //!
-//! A client's mountpoint is part of its principal. So it is stored with the session and the will, travels with a
-//! relayed connection, and keeps the session from a client of another tenant.
+//! A client's mountpoint is part of its principal. It is therefore stored with the session and the
+//! will, is passed on with a relayed connection, and prevents a client of another tenant from
+//! taking over the session.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// MQTT allows it in no name or topic.
+/// Separates login and mountpoint in a principal. MQTT forbids NUL in names and topics.
 const SEPARATOR: char = '\0';
 
-/// Who has logged in, and the mountpoint, which is empty if there is none.
+/// Splits a principal into the login identity and the mountpoint, which is empty if there is none.
 #[must_use]
 pub fn split(principal: &str) -> (&str, &str) {
     principal.split_once(SEPARATOR).unwrap_or((principal, ""))
 }
 
-/// The topic as the client knows it. `a/#` also matches `a` and `a/`, which stay as they are.
+/// Strips the mountpoint from a topic. For the mountpoint `a/`, the filter `a/#` also matches the
+/// topics `a` and `a/`; these are returned unchanged.
 #[must_use]
 pub fn unmounted<'a>(mountpoint: &str, topic: &'a str) -> &'a str {
     topic.strip_prefix(mountpoint).filter(|rest| !rest.is_empty()).unwrap_or(topic)
@@ -25,10 +27,11 @@ pub(crate) fn mounted<'a>(mountpoint: &str, topic: &'a str) -> Cow<'a, str> {
     if mountpoint.is_empty() { topic.into() } else { [mountpoint, topic].concat().into() }
 }
 
-/// The principal of a client of a listener with this template, in which each placeholder ends a level.
+/// Builds a client's principal from its login and the listener's mountpoint template. Each
+/// placeholder in the template must be at the end of a topic level.
 ///
 /// # Errors
-/// Why its names cannot be used.
+/// The reason why the login, client ID or user name cannot be used.
 pub(crate) fn principal(
     login: Arc<str>,
     template: &str,
@@ -72,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_fills_one_level_and_is_not_read_as_a_placeholder() {
+    fn placeholders_are_expanded_once_per_topic_level() {
         assert_eq!(
             mountpoint("t-${username}/${clientid}/", "c", Some("a${clientid}")).unwrap(),
             "t-a${clientid}/c/"
@@ -81,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_could_reach_other_topics_is_refused() {
+    fn name_that_could_escape_the_mountpoint_is_refused() {
         for name in
             [None, Some(""), Some("a/b"), Some("+"), Some("a#"), Some("$SYS"), Some("$share")]
         {

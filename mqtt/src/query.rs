@@ -1,5 +1,5 @@
-//! Questions about clients and their answers, as plain values for REST. Answers are in order: by
-//! client id, subscriptions of one client by filter.
+//! Queries about clients and subscriptions, and their results, as plain values for the REST API.
+//! Results are sorted by client ID, and the subscriptions of one client by filter.
 
 use std::cmp::Ordering;
 use std::net::SocketAddr;
@@ -7,63 +7,63 @@ use std::sync::Arc;
 
 use spanmq_session::ProtocolVersion;
 
-/// Which clients.
+/// Filter, order and paging for a list of clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientQuery {
     /// Only this client id.
     pub client_id: Option<Arc<str>>,
-    /// Only ids with this text in them.
+    /// Only client IDs that contain this text.
     pub like_client_id: Option<String>,
     /// Only this user name.
     pub username: Option<Arc<str>>,
-    /// Only user names with this text in them.
+    /// Only user names that contain this text.
     pub like_username: Option<String>,
-    /// Only those connected (true) or not (false).
+    /// Only connected clients (true), or only offline sessions (false).
     pub connected: Option<bool>,
     /// Only connections of cluster links (true), or only other clients (false).
     pub links: Option<bool>,
     /// Only sessions that are slow or full (true), or only the others (false).
     pub congested: Option<bool>,
-    /// The highest by this measure come first, in place of the order by client id.
+    /// Sort by this measure, highest first, instead of by client ID.
     pub ranking: Option<Ranking>,
-    /// Only those after this client id.
+    /// Only client IDs that sort after this one, for paging.
     pub after: Option<Arc<str>>,
-    /// At most so many, 0 = all.
+    /// Maximum number of results; 0 = all.
     pub limit: usize,
 }
 
-/// What a client has done on its present connection.
+/// Traffic counters of a client's current connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Activity {
-    /// PUBLISH packets from it.
+    /// PUBLISH packets received from the client.
     pub messages_received: u64,
-    /// PUBLISH packets to it.
+    /// PUBLISH packets sent to the client.
     pub messages_sent: u64,
-    /// Of all packets from it.
+    /// Bytes of all packets received from the client.
     pub bytes_received: u64,
-    /// Of the PUBLISH packets to it.
+    /// Bytes of the PUBLISH packets sent to the client.
     pub bytes_sent: u64,
-    /// Messages for it that were dropped.
+    /// Messages for the client that were dropped.
     pub dropped: u64,
-    /// Connects after the first one, in the last five to ten minutes.
+    /// Number of reconnects in the last five to ten minutes.
     pub reconnects: u64,
 }
 
-/// What clients are ranked by.
+/// The measure by which clients are ranked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ranking {
-    /// Received and sent.
+    /// Messages received plus messages sent.
     Messages,
-    /// Received and sent.
+    /// Bytes received plus bytes sent.
     Bytes,
-    /// [`Activity::dropped`].
+    /// Dropped messages: [`Activity::dropped`].
     Drops,
-    /// [`Activity::reconnects`].
+    /// Recent reconnects: [`Activity::reconnects`].
     Reconnects,
 }
 
 impl Ranking {
-    /// The higher, the earlier in the list.
+    /// The client's value for this measure; higher scores are listed first.
     #[must_use]
     pub fn score(self, activity: &Activity) -> u64 {
         match self {
@@ -75,86 +75,86 @@ impl Ranking {
     }
 }
 
-/// One client or its waiting session.
+/// A connected client or an offline session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientInfo {
     /// Client id.
     pub client_id: Arc<str>,
     /// User name.
     pub username: Option<Arc<str>>,
-    /// Address, while connected.
+    /// The client's address, while connected.
     pub peer: Option<SocketAddr>,
-    /// The node that it is connected to, if that is another one.
+    /// The node that relays the client's connection, if it is relayed.
     pub via: Option<Arc<str>>,
-    /// Listener, while connected.
+    /// The listener's name, while connected.
     pub listener: Option<Arc<str>>,
-    /// Version, while connected.
+    /// The MQTT version, while connected.
     pub version: Option<ProtocolVersion>,
-    /// Whether it is connected.
+    /// Whether the client is connected.
     pub connected: bool,
-    /// Wall clock of the present connection's CONNECT, in milliseconds since 1970.
+    /// Wall-clock time of the current connection's CONNECT, in milliseconds since 1970.
     pub connected_at_ms: Option<u64>,
-    /// Whether its CONNECT asked for a clean start, while connected.
+    /// Whether the client's CONNECT asked for a clean start, while connected.
     pub clean_start: Option<bool>,
     /// Granted keep-alive in seconds.
     pub keep_alive_s: u16,
     /// Session expiry in seconds; `u32::MAX` = never.
     pub session_expiry_s: u32,
-    /// Subscriptions.
+    /// Number of subscriptions.
     pub subscriptions: usize,
     /// Messages waiting in memory.
     pub inbox_messages: usize,
     /// Messages waiting in the store.
     pub spilled_messages: usize,
-    /// QoS 1/2 messages on their way to it.
+    /// QoS 1/2 messages sent to the client and not yet acknowledged.
     pub in_flight: usize,
     /// Epoch of the session (docs/guarantees.md).
     pub epoch: u64,
-    /// Set when it does not keep up with its messages.
+    /// Set when the client does not keep up with its messages.
     pub congestion: Option<Congestion>,
-    /// What it was refused since it last connected, newest first.
+    /// Publishes and subscriptions refused since the client last connected, newest first.
     pub denied: Vec<DeniedAction>,
-    /// Its traffic.
+    /// The client's traffic counters.
     pub activity: Activity,
 }
 
 /// How a session fails to keep up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Congestion {
-    /// It is connected, and messages pile up for it.
+    /// The client is connected, but its queue is growing.
     Slow,
-    /// Its queue is full and loses messages.
+    /// The session's queue is full and drops messages.
     Full,
 }
 
 /// A publish or subscription that was refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeniedAction {
-    /// False for a subscription.
+    /// True for a publish, false for a subscription.
     pub is_publish: bool,
-    /// Topic or filter, cut if it is long.
+    /// The topic or filter, truncated if it is long.
     pub topic: String,
-    /// The rule or limit that refused it.
+    /// The rule or limit that caused the refusal.
     pub reason: String,
-    /// How often.
+    /// Number of times that the action was refused.
     pub count: u64,
-    /// The last time, in milliseconds since 1970.
+    /// Time of the last refusal, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// The share of a node's gauges that belongs to the links of other clusters.
+/// The part of a node's gauges that is due to link connections from other clusters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkShare {
-    /// Of `clients`.
+    /// Link connections counted in the `clients` gauge.
     pub connections: usize,
-    /// Of `sessions`.
+    /// Link sessions counted in the `sessions` gauge.
     pub sessions: usize,
-    /// Of `subscriptions`.
+    /// Link subscriptions counted in the `subscriptions` gauge.
     pub subscriptions: usize,
 }
 
-/// Whether a client id has the form that links use (W-4). For lists and counts only: an idle
-/// forwarding connection shows nothing but its name, and the name grants no rights.
+/// Whether a client ID has the form that links use (W-4). For lists and counts only, as the ID is
+/// the only way to recognise an idle forwarding connection. The ID grants no permissions.
 #[must_use]
 pub fn is_link_id(client_id: &str) -> bool {
     let is_hex = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -168,31 +168,32 @@ pub fn is_link_id(client_id: &str) -> bool {
     ends_like_one(client_id) || client_id.rsplit_once(':').is_some_and(numbered)
 }
 
-/// Which subscriptions.
+/// Filter and paging for a list of subscriptions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SubscriptionQuery {
-    /// Only of this client.
+    /// Only subscriptions of this client.
     pub client_id: Option<Arc<str>>,
-    /// Only with this filter, with its `$share/…`.
+    /// Only subscriptions with exactly this filter, including any `$share/…` prefix.
     pub filter: Option<Arc<str>>,
-    /// Only those that match this topic name; shared ones are looked at without their group.
+    /// Only subscriptions that match this topic name; the group of a shared subscription is
+    /// ignored.
     pub matches: Option<Arc<str>>,
     /// Only connections of cluster links (true), or only other clients (false).
     pub links: Option<bool>,
-    /// Only those after this client id and filter.
+    /// Only subscriptions that sort after this client ID and filter, for paging.
     pub after: Option<(Arc<str>, Arc<str>)>,
-    /// At most so many, 0 = all.
+    /// Maximum number of results; 0 = all.
     pub limit: usize,
 }
 
 /// One subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubscriptionInfo {
-    /// Whose.
+    /// The subscriber's client ID.
     pub client_id: Arc<str>,
-    /// The filter with its `$share/…`.
+    /// The filter, including any `$share/…` prefix.
     pub filter: String,
-    /// Highest QoS.
+    /// The maximum QoS of the subscription.
     pub qos: u8,
     /// Option "no local".
     pub no_local: bool,
@@ -202,7 +203,7 @@ pub struct SubscriptionInfo {
     pub id: Option<u32>,
 }
 
-/// Keeps the first `limit` rows, in order. Only these are sorted.
+/// Keeps the `limit` smallest rows by `order`, sorted. The discarded rows are never sorted.
 pub fn first<T>(rows: &mut Vec<T>, limit: usize, order: impl Fn(&T, &T) -> Ordering) {
     if limit < rows.len() {
         rows.select_nth_unstable_by(limit, &order);
@@ -216,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_told_from_devices_by_the_whole_ending_of_their_id() {
+    fn link_client_ids_are_recognised_by_their_full_suffix() {
         for id in ["eu:routesync:e6dfd187", "a:b:msg:e6dfd187:12", "eu:probe:e6dfd187:0a"] {
             assert!(is_link_id(id), "{id}");
         }
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rows_are_those_of_the_sorted_list() {
+    fn partial_sort_matches_the_prefix_of_a_full_sort() {
         let all: Vec<u32> = (0..1_000).map(|n| n * 7_919 % 1_000).collect();
         for limit in [0, 1, 200, 999, 1_000, usize::MAX] {
             let mut rows = all.clone();

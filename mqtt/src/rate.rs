@@ -5,32 +5,32 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 
-/// So many in each period. All of them may come at once after a pause.
+/// A rate of `count` tokens per `period`. After a pause, all `count` tokens may be used at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
-    /// Above zero.
+    /// Tokens per period; must be above zero.
     pub count: u64,
-    /// Above zero.
+    /// Length of the period; must be above zero.
     pub period: Duration,
 }
 
-/// A rate with its reserve.
+/// A rate limit with an optional burst allowance.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateLimit {
-    /// `None`: no limit.
+    /// The sustained rate; `None` means no limit.
     pub rate: Option<Rate>,
-    /// Used when the rate is spent.
+    /// An extra token bucket, used when the bucket of `rate` is empty.
     pub burst: Option<Rate>,
 }
 
 /// The rate limits of one listener.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rates {
-    /// New connections of the listener.
+    /// Limit on the listener's new connections.
     pub connections: RateLimit,
-    /// PUBLISH packets of each connection.
+    /// Limit on the PUBLISH packets of each connection.
     pub messages: RateLimit,
-    /// Their bytes.
+    /// Limit on the PUBLISH bytes of each connection.
     pub bytes: RateLimit,
     /// Whether cluster links and sites are limited too.
     pub limit_links: bool,
@@ -43,7 +43,7 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// When it holds one token again, if it does not now.
+    /// The time at which the bucket has a token again; `None` if it has one now.
     fn ready_at(&self, now: Instant) -> Option<Instant> {
         let refill = self.full_at.saturating_duration_since(now) + self.time_for(1);
         refill.checked_sub(self.rate.period).filter(|wait| !wait.is_zero()).map(|wait| now + wait)
@@ -55,7 +55,8 @@ impl Bucket {
     }
 }
 
-/// One [`RateLimit`] in use. A bucket may go into debt, so that a packet larger than it can pass.
+/// The token buckets for one [`RateLimit`]. A bucket may go negative, so that a packet larger than
+/// the bucket can pass.
 #[derive(Debug)]
 pub(crate) struct Limiter(Vec<Bucket>);
 
@@ -65,7 +66,7 @@ impl Limiter {
         Self(rates.map(|rate| Bucket { rate, full_at: now }).collect())
     }
 
-    /// When there is a token again, if there is none now.
+    /// The time at which any bucket has a token again; `None` if one has a token now.
     pub(crate) fn ready_at(&self, now: Instant) -> Option<Instant> {
         self.0.iter().map(|bucket| bucket.ready_at(now)).min().flatten()
     }
@@ -85,7 +86,7 @@ pub(crate) struct PublishLimiter {
 }
 
 impl PublishLimiter {
-    /// `None` without limits.
+    /// Returns `None` if neither messages nor bytes are limited.
     pub(crate) fn new(Rates { messages, bytes, .. }: &Rates, now: Instant) -> Option<Box<Self>> {
         messages.rate.or(bytes.rate)?;
         Some(Box::new(Self {
@@ -112,7 +113,8 @@ mod tests {
         Some(Rate { count, period: Duration::from_secs(seconds) })
     }
 
-    /// Packets of `size` that an eager client gets through in each of its first seconds.
+    /// Counts, second by second, the packets of `size` that pass when a client sends as fast as
+    /// allowed.
     fn passed<const SECONDS: usize>(limit: RateLimit, size: u64) -> [u64; SECONDS] {
         let start = Instant::now();
         let (mut limiter, mut now, mut counts) = (Limiter::new(limit, start), start, [0; SECONDS]);
@@ -125,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn a_full_bucket_passes_at_once_and_then_the_rate_holds() {
+    fn full_bucket_allows_a_burst_then_enforces_the_rate() {
         assert_eq!(passed(RateLimit { rate: per(100, 1), burst: None }, 1), [199, 100, 100]);
         assert_eq!(passed(RateLimit { rate: per(500, 10), burst: None }, 1), [549, 50, 50]);
         assert_eq!(passed(RateLimit { rate: per(1, 2), burst: None }, 1), [1, 0, 1]);
     }
 
     #[test]
-    fn the_burst_is_used_when_the_rate_is_spent_and_refills_at_its_own_pace() {
+    fn burst_bucket_adds_tokens_and_refills_at_its_own_rate() {
         assert_eq!(
             passed(RateLimit { rate: per(10, 1), burst: per(1_000, 3_600) }, 1),
             [1_019, 10, 10]
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_larger_than_the_bucket_passes_and_is_paid_for_afterwards() {
+    fn packet_larger_than_the_bucket_passes_and_delays_the_next() {
         assert_eq!(
             passed(RateLimit { rate: per(1_000, 1), burst: None }, 3_000),
             [1, 0, 1, 0, 0, 1]

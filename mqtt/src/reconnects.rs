@@ -1,4 +1,4 @@
-//! How often each client ID has connected of late, to find clients in a reconnect loop. Pure.
+//! Counts the recent connects of each client ID, to find clients in a reconnect loop. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,16 +6,16 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use spanmq_clock::Instant;
 
-/// Counts cover one to two of these.
+/// Length of a counting window. Counts cover the current window and the previous one.
 const WINDOW: Duration = Duration::from_secs(300);
-/// Client IDs in one window. More end it early.
+/// Maximum client IDs in one window; reaching it starts the next window early.
 const IDS_MAX: usize = 50_000;
 /// Longer client IDs are not counted.
 const ID_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reconnects {
-    /// The present window, and the one before.
+    /// Connect counts of the current window and the previous one.
     windows: [HashMap<Arc<str>, u64>; 2],
     began: Option<Instant>,
 }
@@ -37,7 +37,7 @@ impl Reconnects {
         }
     }
 
-    /// Its connects after the first one.
+    /// The client's number of reconnects: its recent connects minus the first.
     pub(crate) fn of(&self, client_id: &str) -> u64 {
         self.windows
             .iter()
@@ -46,7 +46,7 @@ impl Reconnects {
             .saturating_sub(1)
     }
 
-    /// The client IDs that have reconnected, with how often.
+    /// The client IDs that have reconnected, each with its reconnect count.
     pub(crate) fn all(&self) -> Vec<(Arc<str>, u64)> {
         let [present, before] = &self.windows;
         let ids = present.keys().chain(before.keys().filter(|id| !present.contains_key(*id)));
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connects_count_for_one_to_two_windows() {
+    fn reconnect_counts_expire_after_two_windows() {
         let (mut reconnects, start, id) = (Reconnects::default(), Instant::now(), Arc::from("a"));
         (0..3).for_each(|_| reconnects.connected(start, &id));
         reconnects.connected(start + WINDOW, &id);

@@ -1,5 +1,4 @@
-//! What clients may use of MQTT on this broker, and what they are told of it (`mqtt.*`,
-//! `retainer.*`).
+//! The MQTT features that clients may use on this broker (`mqtt.*`, `retainer.*`).
 
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ const QOS_NOT_SUPPORTED: u8 = 0x9B;
 const SHARED_NOT_SUPPORTED: u8 = 0x9E;
 const WILDCARDS_NOT_SUPPORTED: u8 = 0xA2;
 
-/// Rules for all clients of a node. A 5.0 client hears of them in its CONNACK.
+/// Rules for all clients of a node. They are advertised to 5.0 clients in CONNACK.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClientRules {
     /// Highest QoS of a PUBLISH or will; subscriptions are granted at most this (MQTT 5.0
@@ -24,29 +23,30 @@ pub struct ClientRules {
     pub wildcards: bool,
     /// Whether shared subscriptions are accepted (§3.2.2.3.13). Default: yes.
     pub shared: bool,
-    /// Bytes of a client id. Default: 65,535.
+    /// Maximum length of a client ID in bytes. Default: 65,535.
     pub client_id_bytes_max: usize,
-    /// Silence, in keep-alives, after which a client is gone [MQTT-3.1.2-22]. Default: 1.5.
+    /// A client is disconnected after this many keep-alive periods of silence [MQTT-3.1.2-22].
+    /// Default: 1.5.
     pub keep_alive_factor: f64,
-    /// Seconds that the session of a 3.1.1 client without clean session stays. Default: 2 h.
+    /// Session expiry in seconds for 3.1.1 clients without clean session. Default: 2 h.
     pub session_expiry_v3_s: u32,
-    /// Whether a 3.1.1 client gets what it published itself. Default: yes [MQTT-3.3.1-9 leaves the
-    /// other choice to 5.0 and its No Local].
+    /// Whether a 3.1.1 client receives its own messages. Default: yes, as only 5.0 has an option
+    /// against it, No Local [MQTT-3.3.1-9].
     pub echo_v3: bool,
-    /// Seconds until a message expires whose publisher named no time. `None`: never.
+    /// Expiry in seconds for messages whose publisher set none. `None`: they never expire.
     pub message_expiry_s: Option<u32>,
-    /// Response Information for those who ask for it (§3.2.2.3.15). Default: none.
+    /// The Response Information for clients that request it (§3.2.2.3.15). Default: none.
     pub response_information: Option<Arc<str>>,
-    /// Rules of retained messages.
+    /// Rules for retained messages.
     pub retainer: RetainerRules,
 }
 
-/// What becomes of retained messages.
+/// How retained messages are stored and delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetainerRules {
-    /// Whether they are kept, and sent to new subscribers. Default: yes.
+    /// Whether retained messages are stored and sent to new subscribers. Default: yes.
     pub keeps: bool,
-    /// Seconds until one expires whose publisher named no time. `None`: never.
+    /// Expiry in seconds for retained messages whose publisher set none. `None`: they never expire.
     pub expiry_s: Option<u32>,
     /// Whether the empty message that deletes a retained one is hidden from subscribers.
     /// Default: no.
@@ -76,7 +76,7 @@ impl ClientRules {
         if id.len() > self.client_id_bytes_max { Err(CLIENT_ID_INVALID) } else { Ok(()) }
     }
 
-    /// A PUBLISH, or the will of a CONNECT [MQTT-3.2.2-12].
+    /// Checks QoS and retain flag of a PUBLISH, or of the will of a CONNECT [MQTT-3.2.2-12].
     pub(crate) fn check_message(&self, qos: QoS, retain: bool) -> Result<(), u8> {
         if qos > self.qos_max {
             Err(QOS_NOT_SUPPORTED)
@@ -87,8 +87,8 @@ impl ClientRules {
         }
     }
 
-    /// A refusal is the answer to this filter, not the end of the connection: the filters beside it
-    /// may be fine.
+    /// Checks one filter of a SUBSCRIBE. An error is the SUBACK code for this filter and does not
+    /// close the connection, because the other filters may be valid.
     pub(crate) fn check_filter(&self, subscription: &Subscription) -> Result<(), u8> {
         if !self.shared && matches!(subscription, Subscription::Shared(_)) {
             Err(SHARED_NOT_SUPPORTED)
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_off_is_refused_with_its_own_code() {
+    fn disabled_features_are_refused_with_their_specific_reason_code() {
         let rules = ClientRules {
             qos_max: QoS::AtLeastOnce,
             retain: false,
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_messages_without_an_expiry_get_one() {
+    fn default_expiry_applies_only_to_messages_without_one() {
         let rules = ClientRules { message_expiry_s: Some(60), ..ClientRules::default() };
         let life = |own| {
             let mut properties = Properties { message_expiry: own, ..Properties::default() };

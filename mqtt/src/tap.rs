@@ -1,6 +1,7 @@
-//! A subscriber inside this process, for the web UI. It is an ordinary clean session at QoS 0 whose
-//! socket is a callback, so routes, links and retained messages treat it like any client and the
-//! publish path knows nothing of it. The caller decides who may have one.
+//! A *tap* is an in-process subscriber, used by the web UI. It is an ordinary clean session at QoS
+//! 0 whose socket is a callback. Routes, links and retained messages therefore treat it like any
+//! client, and the publish path has no special case for it. The caller is responsible for
+//! authorization.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,26 +23,27 @@ use crate::ports::{Client, Pipe};
 use crate::worker::mail::Mail;
 use crate::worker::shared::Shared;
 
-/// Stands in the list of clients where others have their listener.
+/// The listener name that the client list shows for a tap.
 const LISTENER: &str = "web-ui";
 
-/// What a tap receives.
+/// An event received by a tap, an in-process subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tapped<'a> {
-    /// The broker's answer; true once the whole cluster routes to the tap.
+    /// The result of the SUBSCRIBE; true once the whole cluster routes messages to the tap.
     Subscribed(bool),
-    /// A message.
+    /// A message that matches the tap's filter.
     Message {
-        /// Its topic.
+        /// The message's topic.
         topic: &'a str,
-        /// Its payload.
+        /// The message's payload.
         payload: &'a [u8],
-        /// It comes from the retained store.
+        /// Whether the message comes from the retained store.
         retained: bool,
     },
 }
 
-/// Runs on a worker's thread and must not block. Dropped when the session has ended.
+/// The callback of a tap. It runs on a worker thread and must not block. Dropped when the session
+/// ends.
 pub type Sink = Box<dyn FnMut(Tapped<'_>) + Send>;
 
 /// The subscription ends when this is dropped.
@@ -68,7 +70,7 @@ impl BrokerHandle {
     }
 }
 
-/// SUBSCRIBE of MQTT 3.1.1 with packet id 1 and QoS 0.
+/// Encodes an MQTT 3.1.1 SUBSCRIBE with packet ID 1 and QoS 0.
 fn subscribe(filter: &str) -> Vec<u8> {
     let mut packet = vec![kind::SUBSCRIBE << 4 | 2];
     codec::push_varint(&mut packet, filter.len() + 5);
@@ -78,7 +80,7 @@ fn subscribe(filter: &str) -> Vec<u8> {
     packet
 }
 
-/// A tap on its way to a worker.
+/// The parameters of a tap, sent to the worker that opens its connection.
 pub(crate) struct Opening {
     username: Arc<str>,
     peer: SocketAddr,
@@ -141,12 +143,12 @@ impl Opening {
     }
 }
 
-/// The client's end of the connection.
+/// An in-memory pipe that acts as the client side of a tap's connection.
 struct TapPipe {
-    /// What the broker has not read of the SUBSCRIBE yet.
+    /// The bytes of the SUBSCRIBE that the broker has not read yet.
     request: Vec<u8>,
     closed: Option<oneshot::Receiver<()>>,
-    /// The beginning of one packet at most.
+    /// The start of an incomplete packet from the broker, if any.
     partial: Vec<u8>,
     sink: Sink,
 }

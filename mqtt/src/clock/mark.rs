@@ -1,15 +1,15 @@
-//! Where the clock stood at a moment that the next run of the node can place: so many milliseconds
-//! after a boot of the machine, which has a name.
+//! A checkpoint of the expiry clock. It pairs the clock value with the machine's boot ID and
+//! uptime, so that the next run of the node can compute how much time has passed.
 
 use std::fs;
 use std::path::Path;
 
 use spanmq_segment::SegmentError;
 
-/// Another one for each boot, on Linux.
+/// On Linux, this file holds an ID that changes with each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// A moment by a clock that nobody can set.
+/// A point in time as boot ID and uptime, independent of the wall clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Moment {
     boot: String,
@@ -17,7 +17,7 @@ pub(super) struct Moment {
 }
 
 impl Moment {
-    /// `None` where the machine does not tell its boots apart.
+    /// The current moment, or `None` if the system provides no boot ID.
     pub(super) fn now() -> Option<Self> {
         let boot = fs::read_to_string(BOOT_ID).ok()?.trim().to_owned();
         let since_boot_ms = spanmq_clock::Instant::now().since_boot_ms();
@@ -25,7 +25,7 @@ impl Moment {
     }
 }
 
-/// What the clock showed at a moment.
+/// A checkpoint: the value of the expiry clock at a given moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Mark {
     at: Moment,
@@ -37,7 +37,7 @@ impl Mark {
         Self { at, shown_ms }
     }
 
-    /// What it would show at `now`, had it gone on. `None` after another boot.
+    /// Extrapolates the clock value to `now`. Returns `None` if the machine has rebooted since.
     pub(super) fn shown_at(&self, now: &Moment) -> Option<u64> {
         let passed = now.since_boot_ms.checked_sub(self.at.since_boot_ms)?;
         (now.boot == self.at.boot).then(|| self.shown_ms.saturating_add(passed))
@@ -61,12 +61,12 @@ impl Mark {
     }
 }
 
-/// The mark of an earlier run; without one the wall clock counts.
+/// Reads the checkpoint of an earlier run. Without one, the caller uses the wall clock.
 pub(super) fn read(file: &Path) -> Option<Mark> {
     let text = fs::read_to_string(file).ok()?;
     let mark = Mark::parse(&text);
     if mark.is_none() {
-        tracing::warn!(file = %file.display(), "the mark of the clock cannot be read and is passed over");
+        tracing::warn!(file = %file.display(), "ignoring an unreadable clock checkpoint");
     }
     mark
 }
@@ -82,20 +82,20 @@ mod tests {
     }
 
     #[test]
-    fn after_a_restart_of_the_node_the_clock_goes_on_whatever_the_wall_clock_says() {
+    fn clock_continues_from_the_checkpoint_after_a_node_restart() {
         let mark = Mark::new(moment("a", HOUR), 50 * HOUR);
         assert_eq!(mark.shown_at(&moment("a", HOUR + 7)), Some(50 * HOUR + 7));
     }
 
     #[test]
-    fn after_a_restart_of_the_machine_a_mark_says_nothing() {
+    fn checkpoint_is_ignored_after_a_reboot() {
         let mark = Mark::new(moment("a", HOUR), 50 * HOUR);
         assert_eq!(mark.shown_at(&moment("b", 2 * HOUR)), None);
-        assert_eq!(mark.shown_at(&moment("a", 1)), None, "no clock goes back");
+        assert_eq!(mark.shown_at(&moment("a", 1)), None, "uptime cannot decrease");
     }
 
     #[test]
-    fn a_mark_reads_back_and_a_torn_one_is_none() {
+    fn checkpoint_round_trips_and_a_truncated_one_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("clock");
         assert_eq!(read(&file), None);

@@ -1,12 +1,13 @@
-//! Why a packet was refused, and which code the client is told.
+//! Reasons for rejecting a packet, and the reason codes sent to the client.
 
-/// A packet that breaks MQTT or a limit of ours. The connection ends with [`BadPacket::code`].
+/// A packet that violates MQTT or a broker limit. The connection is closed with
+/// [`BadPacket::code`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadPacket {
     /// The bytes cannot be read as the packet they claim to be (MQTT 5.0 §4.13, 0x81).
     #[error("malformed packet: {0}")]
     Malformed(&'static str),
-    /// Readable, but forbidden here (0x82).
+    /// The packet is well formed, but violates the protocol (0x82).
     #[error("protocol error: {0}")]
     Protocol(&'static str),
     /// The fixed header announces more than the limit allows (L1, 0x95).
@@ -15,10 +16,10 @@ pub(crate) enum BadPacket {
     /// The topic of a PUBLISH or will has wildcards, is empty or too long (0x90).
     #[error("topic name: {0}")]
     TopicName(&'static str),
-    /// A topic alias outside of 1…maximum, or one never set (0x94).
+    /// A topic alias is outside of 1…maximum, or was never set (0x94).
     #[error("topic alias {0} is out of range or unknown")]
     TopicAlias(u16),
-    /// The first packet speaks another protocol level (CONNACK 0x84, 3.1.1: 1).
+    /// CONNECT has an unsupported protocol level (CONNACK 0x84, 3.1.1: 1).
     #[error("protocol level {0} is not supported")]
     Version(u8),
     /// A client id that is not allowed (0x85, 3.1.1: 2).

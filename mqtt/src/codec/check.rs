@@ -1,8 +1,9 @@
-//! Strict checks of everything but PUBLISH, on the raw body, before the library decodes it.
+//! Strict validation of the raw body of every packet but PUBLISH, before ntex-mqtt decodes it.
 //!
-//! ntex-mqtt 8 is lax (trailing bytes, U+0000, reserved bits, will flags, 3.1.1 option bits) and
-//! its decode errors do not tell which reason code is due. What passes here is well formed; the
-//! library then only turns it into values. PUBLISH, being the hot path, is parsed in `publish`.
+//! ntex-mqtt 8 is lax (trailing bytes, U+0000, reserved bits, will flags, 3.1.1 option bits), and
+//! its decode errors do not identify the reason code to send. A packet that passes these checks is
+//! well formed, so the library only converts it to values. PUBLISH is the hot path and is parsed in
+//! `publish`.
 
 use super::bad::BadPacket;
 use super::property::{Place, RESPONSE_TOPIC, Value, properties};
@@ -43,7 +44,8 @@ pub(super) fn first_byte(kind: u8) -> u8 {
     kind << 4 | flags
 }
 
-/// In 3.1 a client may say by DUP that it sends one of these again, and the other flags mean nothing.
+/// Checks the flags of the fixed header. In MQTT 3.1 they are ignored: a client may set DUP on a
+/// retransmitted packet, and the other flags have no meaning.
 fn flags(version: Version, first: u8) -> Result<(), BadPacket> {
     if first == first_byte(first >> 4) || version == Version::V31 {
         Ok(())
@@ -52,23 +54,23 @@ fn flags(version: Version, first: u8) -> Result<(), BadPacket> {
     }
 }
 
-/// Added to the protocol level by the bridges of other brokers.
+/// Bit that the bridges of other brokers set in the protocol level.
 pub(super) const BRIDGE: u8 = 0x80;
 
-/// Who opens a connection, by what all versions say in the same place.
+/// The protocol name and level of a CONNECT, which have the same position in all MQTT versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Greeting {
+pub(crate) struct ProtocolHeader {
     pub(crate) version: Version,
-    /// A broker that passes on what others publish. It must not hear its own messages again, and
-    /// wants to know which ones are retained.
+    /// The client is another broker's bridge. It must not receive its own messages back, and it
+    /// needs the retain flag as published.
     pub(crate) is_bridge: bool,
 }
 
-/// Reads name and level of the protocol.
+/// Reads the protocol name and level from the body of a CONNECT.
 ///
 /// # Errors
-/// [`BadPacket::Version`] for levels that we do not know.
-pub(crate) fn greeting(body: &[u8]) -> Result<Greeting, BadPacket> {
+/// [`BadPacket::Version`] for an unsupported protocol level.
+pub(crate) fn protocol_header(body: &[u8]) -> Result<ProtocolHeader, BadPacket> {
     let mut reader = Reader::new(body);
     let name = reader.binary()?;
     let level = reader.u8()?;
@@ -79,7 +81,7 @@ pub(crate) fn greeting(body: &[u8]) -> Result<Greeting, BadPacket> {
         (b"MQTT" | b"MQIsdp", _) => return Err(BadPacket::Version(level)),
         _ => return Err(BadPacket::Malformed("unknown protocol name")),
     };
-    Ok(Greeting { version, is_bridge: level & BRIDGE != 0 })
+    Ok(ProtocolHeader { version, is_bridge: level & BRIDGE != 0 })
 }
 
 fn connect(version: Version, mut reader: Reader<'_>) -> Result<(), BadPacket> {
@@ -88,7 +90,8 @@ fn connect(version: Version, mut reader: Reader<'_>) -> Result<(), BadPacket> {
     let flags = reader.u8()?;
     let (will, will_qos, will_retain) = (flags & 0x04 != 0, flags >> 3 & 3, flags & 0x20 != 0);
     let (password, username) = (flags & 0x40 != 0, flags & 0x80 != 0);
-    // 3.1 reserves the first bit without a rule for it, and those of a will mean nothing without one.
+    // MQTT 3.1 does not require the reserved bit to be 0, and ignores the will QoS and retain flags
+    // if there is no will.
     let is_strict = version != Version::V31;
     if is_strict && flags & 1 != 0 {
         return Err(BadPacket::Malformed("reserved CONNECT flag"));
@@ -120,7 +123,7 @@ fn connect(version: Version, mut reader: Reader<'_>) -> Result<(), BadPacket> {
         topic_name(reader.string()?)?;
         reader.binary()?;
     }
-    // In 3.1 the flags may announce what is not there; the length of the packet decides.
+    // In MQTT 3.1 the user name and password may be missing although their flags are set.
     if username && (is_strict || !reader.is_empty()) {
         reader.string()?;
     }
@@ -130,7 +133,7 @@ fn connect(version: Version, mut reader: Reader<'_>) -> Result<(), BadPacket> {
     reader.finish()
 }
 
-/// Whoever wants an answer names a topic that somebody can publish to [MQTT-3.3.2-14].
+/// The response topic of a will must be a valid topic name [MQTT-3.3.2-14].
 fn will_property(id: u8, value: Value<'_>) -> Result<(), BadPacket> {
     match (id, value) {
         (RESPONSE_TOPIC, Value::Text(topic)) => topic_name(topic),
@@ -138,7 +141,8 @@ fn will_property(id: u8, value: Value<'_>) -> Result<(), BadPacket> {
     }
 }
 
-/// Where in the body of a checked 5.0 CONNECT the message expiry of its will stands, if it is 0.
+/// Returns the offset of the will's message expiry in the body of a validated 5.0 CONNECT, if that
+/// expiry is 0.
 pub(super) fn zero_will_expiry(body: &[u8]) -> Option<usize> {
     let mut reader = Reader::new(body);
     reader.binary().ok()?;
@@ -175,7 +179,8 @@ fn connect_properties(reader: &mut Reader<'_>) -> Result<(), BadPacket> {
     }
 }
 
-/// The name in a PUBLISH or will: not empty, no wildcard [MQTT-3.3.2-2] [MQTT-4.7.3-1].
+/// Checks the topic name of a PUBLISH or will: not empty, no wildcard [MQTT-3.3.2-2]
+/// [MQTT-4.7.3-1].
 pub(crate) fn topic_name(topic: &str) -> Result<(), BadPacket> {
     if topic.is_empty() {
         return Err(BadPacket::TopicName("empty"));
@@ -271,21 +276,21 @@ mod tests {
     }
 
     #[test]
-    fn name_and_level_tell_the_version_and_bridges_add_a_bit() {
-        let known = |version, is_bridge| Ok(Greeting { version, is_bridge });
-        assert_eq!(greeting(b"\x00\x06MQIsdp\x03"), known(Version::V31, false));
-        assert_eq!(greeting(b"\x00\x04MQTT\x04"), known(Version::V311, false));
-        assert_eq!(greeting(b"\x00\x06MQIsdp\x83"), known(Version::V31, true));
-        assert_eq!(greeting(b"\x00\x04MQTT\x84"), known(Version::V311, true));
-        assert_eq!(greeting(b"\x00\x04MQTT\x85"), known(Version::V5, true));
-        assert_eq!(greeting(b"\x00\x04MQTT\x06"), Err(BadPacket::Version(6)));
-        assert_eq!(greeting(b"\x00\x04MQTT\x03"), Err(BadPacket::Version(3)));
-        assert_eq!(greeting(b"\x00\x06MQIsdp\x04"), Err(BadPacket::Version(4)));
-        assert!(matches!(greeting(b"\x00\x04HTTP\x04"), Err(BadPacket::Malformed(_))));
+    fn protocol_name_and_level_determine_version_and_bridge_flag() {
+        let known = |version, is_bridge| Ok(ProtocolHeader { version, is_bridge });
+        assert_eq!(protocol_header(b"\x00\x06MQIsdp\x03"), known(Version::V31, false));
+        assert_eq!(protocol_header(b"\x00\x04MQTT\x04"), known(Version::V311, false));
+        assert_eq!(protocol_header(b"\x00\x06MQIsdp\x83"), known(Version::V31, true));
+        assert_eq!(protocol_header(b"\x00\x04MQTT\x84"), known(Version::V311, true));
+        assert_eq!(protocol_header(b"\x00\x04MQTT\x85"), known(Version::V5, true));
+        assert_eq!(protocol_header(b"\x00\x04MQTT\x06"), Err(BadPacket::Version(6)));
+        assert_eq!(protocol_header(b"\x00\x04MQTT\x03"), Err(BadPacket::Version(3)));
+        assert_eq!(protocol_header(b"\x00\x06MQIsdp\x04"), Err(BadPacket::Version(4)));
+        assert!(matches!(protocol_header(b"\x00\x04HTTP\x04"), Err(BadPacket::Malformed(_))));
     }
 
     #[test]
-    fn mqtt_3_1_is_read_as_its_clients_write_it() {
+    fn mqtt_3_1_flags_are_checked_leniently() {
         let connect = |flags: u8, tail: &[u8]| {
             let mut body = b"\x00\x06MQIsdp\x03".to_vec();
             body.extend([flags, 0, 60]);
@@ -293,20 +298,20 @@ mod tests {
             check(Version::V31, 0x10, &body)
         };
         assert_eq!(connect(0x02, b"\x00\x01c"), Ok(()));
-        assert_eq!(connect(0x2b, b"\x00\x01c"), Ok(()), "bits that mean nothing");
-        assert_eq!(connect(0xc2, b"\x00\x01c"), Ok(()), "announced, but not there");
+        assert_eq!(connect(0x2b, b"\x00\x01c"), Ok(()), "unused flags are ignored");
+        assert_eq!(connect(0xc2, b"\x00\x01c"), Ok(()), "flags set, credentials missing");
         assert_eq!(connect(0xc2, b"\x00\x01c\x00\x01u"), Ok(()), "a user name alone");
         assert!(connect(0xc2, b"\x00\x01c\x00\x05u").is_err(), "cut off");
         assert!(connect(0x42, b"\x00\x01c\x00\x01p").is_err(), "password without user name");
         assert!(matches!(connect(0x02, b"\x00\x00"), Err(BadPacket::ClientId(_))));
-        // Sent again, as 3.1 allows.
+        // MQTT 3.1 allows DUP on a retransmitted SUBSCRIBE or PUBREL.
         assert_eq!(check(Version::V31, 0x8a, b"\x00\x01\x00\x01a\x00"), Ok(()));
         assert_eq!(check(Version::V31, 0x6a, b"\x00\x01"), Ok(()));
         assert!(check(Version::V311, 0x8a, b"\x00\x01\x00\x01a\x00").is_err());
     }
 
     #[test]
-    fn a_will_asks_for_answers_at_a_topic_name_only() {
+    fn will_response_topic_must_be_a_valid_topic_name() {
         let connect = |response: &[u8]| {
             let mut body = b"\x00\x04MQTT\x05\x06\x00\x3c\x00\x00\x01c".to_vec();
             body.push(u8::try_from(response.len() + 3).unwrap());
@@ -339,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn option_bits_are_checked_by_version() {
+    fn subscription_options_are_validated_per_protocol_version() {
         assert_eq!(v5(0x82, b"\x00\x01\x00\x00\x01a\x2c"), Ok(()));
         assert!(check(Version::V311, 0x82, b"\x00\x01\x00\x01a\x04").is_err());
         assert!(v5(0x82, b"\x00\x01\x00\x00\x01a\x03").is_err(), "QoS 3");
@@ -351,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_of_a_server_are_refused_from_a_client() {
+    fn server_only_packet_types_are_refused_from_a_client() {
         for first in [0x20, 0x90, 0xb0, 0xd0] {
             assert!(matches!(v5(first, b"\x00\x01\x00\x00"), Err(BadPacket::Protocol(_))));
         }

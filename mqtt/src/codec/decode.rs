@@ -1,4 +1,4 @@
-//! Cuts frames and turns checked packets into values with the library's codecs.
+//! Splits the byte stream into packets, and decodes validated packets with the ntex-mqtt codecs.
 
 use std::num::NonZeroU16;
 
@@ -12,13 +12,13 @@ use super::packet::{Ack, Connect, Packet, Password, Subscribe, Will};
 use super::reader::{Reader, varint};
 use super::{BadPacket, Version, check, kind};
 
-/// Where the next packet lies in the read buffer.
+/// Type and extent of the next packet in the read buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) first: u8,
-    /// Bytes of the fixed header.
+    /// Length of the fixed header in bytes.
     pub(crate) header: usize,
-    /// Bytes of the whole packet.
+    /// Length of the whole packet in bytes.
     pub(crate) total: usize,
 }
 
@@ -27,7 +27,7 @@ impl Frame {
         self.first >> 4
     }
 
-    /// Whether all of it has arrived.
+    /// Whether the whole packet is in the read buffer.
     pub(crate) fn is_complete(self, buffered: usize) -> bool {
         buffered >= self.total
     }
@@ -36,7 +36,7 @@ impl Frame {
 /// Reads the fixed header; `None` while it is incomplete.
 ///
 /// # Errors
-/// [`BadPacket::TooLarge`] before a byte of the body is waited for (L1).
+/// [`BadPacket::TooLarge`] as soon as the header is read, without waiting for the body (L1).
 pub(crate) fn cut(bytes: &[u8], limit: u32) -> Result<Option<Frame>, BadPacket> {
     let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
     let Some((remaining, len)) = varint(rest)? else { return Ok(None) };
@@ -51,7 +51,7 @@ pub(crate) fn cut(bytes: &[u8], limit: u32) -> Result<Option<Frame>, BadPacket> 
 /// Checks and decodes one whole packet that is not a PUBLISH.
 ///
 /// # Errors
-/// [`BadPacket`] with the code the client is told.
+/// [`BadPacket`] with the reason code for the client.
 pub(crate) fn decode(version: Version, frame: Frame, bytes: &[u8]) -> Result<Packet, BadPacket> {
     let body = bytes.get(frame.header..).unwrap_or_default();
     check::check(version, frame.first, body)?;
@@ -63,7 +63,7 @@ pub(crate) fn decode(version: Version, frame: Frame, bytes: &[u8]) -> Result<Pac
         kind::PINGREQ => Ok(Packet::PingReq),
         kind::AUTH => Ok(Packet::Auth),
         kind::CONNECT => {
-            let is_bridge = check::greeting(body)?.is_bridge;
+            let is_bridge = check::protocol_header(body)?.is_bridge;
             let connect = match version {
                 Version::V5 => decode_connect_v5(frame, bytes)?,
                 Version::V31 | Version::V311 => connect_v3(version, body)?,
@@ -85,7 +85,7 @@ fn ack(body: &[u8]) -> Result<Ack, BadPacket> {
 
 fn decode_v3(frame: Frame, bytes: &[u8]) -> Result<Packet, BadPacket> {
     let mut bytes = BytesMut::copy_from_slice(bytes);
-    // The library knows no flags of 3.1.
+    // ntex-mqtt rejects the header flags that MQTT 3.1 allows, so normalise them first.
     if let Some(first) = bytes.first_mut() {
         *first = check::first_byte(frame.kind());
     }
@@ -110,8 +110,9 @@ fn decode_v3(frame: Frame, bytes: &[u8]) -> Result<Packet, BadPacket> {
     }
 }
 
-/// The library knows no bridges, and refuses a will with message expiry 0, which the specification
-/// allows (MQTT 5.0 §3.1.3.2.4 names no exception). It reads level 5 and 1 instead.
+/// Decodes a 5.0 CONNECT. ntex-mqtt rejects the bridge bit, and a will with message expiry 0, which
+/// the specification allows (MQTT 5.0 §3.1.3.2.4 names no exception). So the library gets a copy
+/// with protocol level 5 and expiry 1, and the expiry is restored afterwards.
 fn decode_connect_v5(frame: Frame, bytes: &[u8]) -> Result<Connect, BadPacket> {
     let mut bytes = BytesMut::copy_from_slice(bytes);
     let body = bytes.get_mut(frame.header..).unwrap_or_default();
@@ -177,7 +178,7 @@ fn subscribe_v5(packet: v5::Subscribe) -> Subscribe {
     Subscribe { id: packet.packet_id, filters: filters.collect() }
 }
 
-/// The library reads 3.1.1 only.
+/// Decodes a 3.1 or 3.1.1 CONNECT by hand, because ntex-mqtt does not support 3.1.
 fn connect_v3(version: Version, body: &[u8]) -> Result<Connect, BadPacket> {
     let mut reader = Reader::new(body);
     let (_name, _level) = (reader.binary()?, reader.u8()?);
@@ -186,7 +187,7 @@ fn connect_v3(version: Version, body: &[u8]) -> Result<Connect, BadPacket> {
     let keep_alive = reader.u16()?;
     let client_id = reader.string()?.to_owned();
     let will = has(0x04).then(|| will_v3(&mut reader, flags)).transpose()?;
-    // A flag of 3.1 may announce what is not there.
+    // In MQTT 3.1 the user name and password may be missing although their flags are set.
     let username = has(0x80) && !reader.is_empty();
     let username = username.then(|| reader.string().map(str::to_owned)).transpose()?;
     let password = has(0x40) && !reader.is_empty();
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_above_the_limit_is_refused_by_its_header_alone() {
+    fn oversized_packet_is_refused_before_its_body_arrives() {
         let header = [0x30, 0x80, 0x80, 0x80, 0x01];
         assert!(matches!(cut(&header, 1 << 20), Err(BadPacket::TooLarge { .. })));
         assert_eq!(cut(&[0x30], 1 << 20), Ok(None));
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connect_before_5_0_is_read_whole() {
+    fn mqtt_3_1_connect_is_decoded_with_will_and_credentials() {
         let body = b"\x00\x06MQIsdp\x83\xee\x00\x3c\x00\x01c\x00\x01t\x00\x02hi\x00\x01u\x00\x01p";
         let mut bytes = vec![0x10, u8::try_from(body.len()).unwrap()];
         bytes.extend(body);
@@ -321,13 +322,13 @@ mod tests {
     }
 
     #[test]
-    fn a_subscribe_of_3_1_may_be_sent_again() {
+    fn mqtt_3_1_subscribe_with_dup_flag_is_accepted() {
         let again = [0x8a, 6, 0, 1, 0, 1, b'a', 1];
         assert!(matches!(packet(Version::V31, &again), Ok(Packet::Subscribe(_))));
     }
 
     #[test]
-    fn a_will_may_expire_at_once() {
+    fn will_with_message_expiry_0_is_accepted() {
         let will = |properties: &[u8]| {
             let mut body = b"\x00\x04MQTT\x05\x06\x00\x3c".to_vec();
             body.extend(b"\x05\x11\x00\x00\x00\x0a\x00\x01c");
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgements_carry_their_code() {
+    fn acknowledgements_are_decoded_with_their_reason_code() {
         let ack = Ack { id: NonZeroU16::new(1).unwrap(), code: 0x80 };
         assert_eq!(packet(Version::V5, &[0x50, 3, 0, 1, 0x80]), Ok(Packet::PubRec(ack)));
         let ack = Ack { id: NonZeroU16::new(1).unwrap(), code: 0 };

@@ -1,4 +1,4 @@
-//! Packets to clients. Acknowledgements are written by hand, the rest by the library's codecs.
+//! Encodes packets for clients. Acknowledgements are written by hand, the rest by ntex-mqtt.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use super::packet::Connect;
 use crate::ports::{LinkOffer, UserProperty};
 use crate::rules::ClientRules;
 
-/// What a CONNACK tells a 5.0 client about this server.
+/// The contents of a CONNACK, including the server's limits and features for 5.0 clients.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ConnAck {
-    /// 5.0 reason code; mapped for 3.1.1.
+    /// MQTT 5.0 reason code; mapped to a return code for 3.1.1.
     pub(crate) code: u8,
     pub(crate) session_present: bool,
     pub(crate) assigned_client_id: Option<String>,
@@ -28,13 +28,13 @@ pub(crate) struct ConnAck {
     pub(crate) response_info: Option<Arc<str>>,
     pub(crate) offers: Offers,
     pub(crate) reason: Option<&'static str>,
-    /// Where to connect instead.
+    /// Server Reference: the server that the client should connect to instead.
     pub(crate) reference: Option<Arc<str>>,
-    /// For a cluster link.
+    /// Extra user properties for a connection that belongs to a cluster link.
     pub(crate) offer: Option<LinkOffer>,
 }
 
-/// What the server does not take from anybody is said in CONNACK.
+/// The optional MQTT features that the server advertises in CONNACK.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Offers {
     qos_max: QoS,
@@ -62,7 +62,7 @@ pub(crate) struct Encoder {
     pub(crate) version: Version,
     /// The client asked for reason strings (MQTT 5.0 §3.1.2.11.7).
     pub(crate) problem_info: bool,
-    /// The client takes no larger packets (MQTT 5.0 §3.1.2.11.4).
+    /// The client's Maximum Packet Size (MQTT 5.0 §3.1.2.11.4).
     pub(crate) packet_max: Option<u32>,
 }
 
@@ -79,14 +79,14 @@ impl Encoder {
         if self.version.is_v5() {
             self.put_v5(v5::Packet::ConnectAck(Box::new(connack_v5(ack))), out);
         } else {
-            // 3.1 reserves the place of the flag.
+            // MQTT 3.1 has no Session Present flag; the byte is reserved.
             let session_present =
                 ack.session_present && ack.code == 0 && self.version != Version::V31;
             out.extend_from_slice(&[0x20, 2, u8::from(session_present), connack_code_v3(ack.code)]);
         }
     }
 
-    /// PUBACK, PUBREC, PUBREL or PUBCOMP; before 5.0 they have no codes.
+    /// Encodes PUBACK, PUBREC, PUBREL or PUBCOMP. Versions before 5.0 have no reason code.
     pub(crate) fn ack(self, packet: u8, id: NonZeroU16, code: u8, out: &mut Vec<u8>) {
         let flags = if packet == kind::PUBREL { 2 } else { 0 };
         let [high, low] = id.get().to_be_bytes();
@@ -98,7 +98,7 @@ impl Encoder {
         }
     }
 
-    /// PUBACK 0 with a user property, for a 5.0 client that understands it.
+    /// Encodes a successful PUBACK with a user property, for a 5.0 client that understands it.
     pub(crate) fn puback_with(self, id: NonZeroU16, property: &UserProperty, out: &mut Vec<u8>) {
         let (name, value) = property;
         self.put_v5(
@@ -156,18 +156,18 @@ impl Encoder {
         out.extend_from_slice(&[0xd0, 0]);
     }
 
-    /// DISCONNECT. What the packet has no room for in the size that the client takes is left out,
-    /// the text first [MQTT-3.14.2-3]; a 3.1.1 client is just closed.
+    /// Encodes a DISCONNECT. Properties that exceed the client's Maximum Packet Size are omitted,
+    /// the reason string first [MQTT-3.14.2-3]. Writes nothing for a 3.1.1 client.
     pub(crate) fn disconnect(self, disconnect: Disconnect<'_>, out: &mut Vec<u8>) {
         if !self.version.is_v5() {
             return;
         }
         let code = disconnect.code;
         let code = code.try_into().unwrap_or(v5::DisconnectReasonCode::ImplementationSpecificError);
-        let mut room = self.packet_max.unwrap_or(u32::MAX).saturating_sub(GOODBYE_BYTES);
+        let mut space = self.packet_max.unwrap_or(u32::MAX).saturating_sub(DISCONNECT_BASE_BYTES);
         let mut fits = |text: &str| {
-            let left = room.checked_sub(u32::try_from(text.len()).unwrap_or(u32::MAX));
-            left.and_then(|left| left.checked_sub(3)).inspect(|left| room = *left).is_some()
+            let left = space.checked_sub(u32::try_from(text.len()).unwrap_or(u32::MAX));
+            left.and_then(|left| left.checked_sub(3)).inspect(|left| space = *left).is_some()
         };
         let reference = disconnect.reference.filter(|text| fits(text));
         let reason = disconnect.reason.filter(|text| self.problem_info && fits(text));
@@ -190,20 +190,20 @@ fn put<C: ntex_codec::Encoder>(codec: &C, packet: C::Item, out: &mut Vec<u8>) {
     let mut pages = BytePages::default();
     match codec.encodev(packet, &mut pages) {
         Ok(()) => pages.iter().for_each(|page| out.extend_from_slice(page)),
-        // Nothing that we build is longer than a packet can be, so the library does not refuse.
-        Err(error) => tracing::error!(?error, "a packet of ours could not be encoded"),
+        // Not expected: the broker never builds a packet above the maximum MQTT packet size.
+        Err(error) => tracing::error!(?error, "an outgoing packet could not be encoded"),
     }
 }
 
-/// Most bytes of a DISCONNECT without its texts: header 1 + 4, code 1, length of the properties 4.
-const GOODBYE_BYTES: u32 = 10;
+/// Maximum size of a DISCONNECT without properties: header 1 + 4, code 1, property length 4.
+const DISCONNECT_BASE_BYTES: u32 = 10;
 
-/// What a client is told when it is disconnected.
+/// The contents of a DISCONNECT sent to a client.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Disconnect<'a> {
     pub(crate) code: u8,
     pub(crate) reason: Option<&'static str>,
-    /// Where to connect instead.
+    /// Server Reference: the server that the client should connect to instead.
     pub(crate) reference: Option<&'a str>,
 }
 
@@ -239,7 +239,8 @@ fn connack_v5(ack: &ConnAck) -> v5::ConnectAck {
     }
 }
 
-/// Before 5.0 there are five refusals (3.1.1 §3.2.2.3); the rest is "server unavailable".
+/// Maps a 5.0 reason code to one of the five older CONNACK return codes (3.1.1 §3.2.2.3). Codes
+/// without an equivalent become "server unavailable".
 fn connack_code_v3(code: u8) -> u8 {
     match code {
         0 => 0,
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_mapped_for_3_1_1() {
+    fn connack_reason_codes_map_to_3_1_1_return_codes() {
         let ack = ConnAck { code: 0x86, session_present: true, ..Default::default() };
         assert_eq!(written(Version::V311, |e, out| e.connack(&ack, out)), [0x20, 2, 0, 4]);
         let ack = ConnAck { session_present: true, ..Default::default() };
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledgements_leave_out_a_zero_code() {
+    fn acknowledgements_omit_reason_code_0() {
         let id = NonZeroU16::new(0x102).unwrap();
         assert_eq!(written(Version::V5, |e, out| e.ack(4, id, 0, out)), [0x40, 2, 1, 2]);
         assert_eq!(written(Version::V5, |e, out| e.ack(4, id, 0x10, out)), [0x40, 3, 1, 2, 0x10]);
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_filter_is_0x80_in_3_1_1() {
+    fn suback_reports_a_refused_filter_as_0x80_in_3_1_1() {
         let id = NonZeroU16::new(1).unwrap();
         let bytes = written(Version::V311, |e, out| e.suback(id, &[1, 0x87], out));
         assert_eq!(bytes, [0x90, 4, 0, 1, 1, 0x80]);
@@ -295,7 +296,7 @@ mod tests {
 
     // [MQTT-3.14.2-3]
     #[test]
-    fn a_text_that_makes_a_disconnect_too_large_is_left_out() {
+    fn disconnect_omits_a_reason_string_above_the_packet_limit() {
         let disconnect = |packet_max| {
             let sized = |e: Encoder, out: &mut Vec<u8>| {
                 Encoder { packet_max, ..e }

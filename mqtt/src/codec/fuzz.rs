@@ -1,5 +1,5 @@
-//! Bodies of the fuzz targets `mqtt_v3_packet` and `mqtt_v5_packet`: decode → encode → decode
-//! gives the same, and no bytes make the codec panic.
+//! The fuzz targets `mqtt_v3_packet` and `mqtt_v5_packet`. They check that decode → encode → decode
+//! returns the same packet, and that no input makes the codec panic.
 
 use bytes::Bytes;
 use ntex_bytes::{BufMut, BytePages, BytesMut};
@@ -7,23 +7,23 @@ use ntex_codec::{Decoder as _, Encoder as _};
 use ntex_mqtt::{v3::codec as v3, v5::codec as v5};
 
 use super::{
-    Encoder, Frame, Packet, PublishIn, PublishOut, Version, check, cut, decode, greeting, kind,
+    Encoder, Frame, Packet, PublishIn, PublishOut, Version, check, cut, decode, protocol_header, kind,
     parse_publish,
 };
 
-/// The packet limit of the target; the input is smaller anyway.
+/// Maximum packet size in the fuzz targets; fuzz inputs are smaller anyway.
 const LIMIT: u32 = 1 << 20;
 
-/// A client's bytes on a connection of 3.1 and of 3.1.1.
+/// Treats `data` as client input on an MQTT 3.1 connection, then on a 3.1.1 connection.
 ///
 /// # Panics
-/// When a packet that was accepted does not survive being written and read.
+/// If an accepted packet changes when it is encoded and decoded again.
 pub fn mqtt_v3_packet(data: &[u8]) {
     packets(Version::V31, data);
     packets(Version::V311, data);
 }
 
-/// A client's bytes on a 5.0 connection.
+/// Treats `data` as client input on an MQTT 5.0 connection.
 ///
 /// # Panics
 /// As [`mqtt_v3_packet`].
@@ -41,7 +41,7 @@ fn packets(version: Version, mut data: &[u8]) {
     }
 }
 
-/// `None` when the packet was refused, which would end the connection.
+/// Round-trips one packet. Returns `None` if it is refused, which would close the connection.
 fn one(version: Version, frame: Frame, bytes: &[u8]) -> Option<()> {
     let body = bytes.get(frame.header..).unwrap_or_default();
     if frame.kind() == kind::PUBLISH {
@@ -49,7 +49,7 @@ fn one(version: Version, frame: Frame, bytes: &[u8]) -> Option<()> {
         publish_again(version, &read);
         return Some(());
     }
-    let speaks = greeting(body).map(|greeting| greeting.version);
+    let speaks = protocol_header(body).map(|protocol_header| protocol_header.version);
     if frame.kind() == kind::CONNECT && speaks != Ok(version) {
         return None;
     }
@@ -61,9 +61,9 @@ fn one(version: Version, frame: Frame, bytes: &[u8]) -> Option<()> {
             encoder.ack(frame.kind(), ack.id, ack.code, &mut out);
             out.into()
         }
-        // Without content, so that there is nothing to write again.
+        // These packets decode to no fields, so there is nothing to round-trip.
         Packet::PingReq | Packet::Auth => return Some(()),
-        // The library knows neither 3.1 nor bridges.
+        // ntex-mqtt supports neither MQTT 3.1 nor the bridge bit.
         Packet::Connect(connect) if version == Version::V31 || connect.is_bridge => {
             return Some(());
         }
@@ -81,7 +81,7 @@ fn pages(write: impl FnOnce(&mut BytePages)) -> Bytes {
     Bytes::copy_from_slice(&pages.freeze())
 }
 
-/// What a client sends is written by nobody in the broker, so the library writes it.
+/// Re-encodes a client packet with ntex-mqtt, because the broker has no encoder for it.
 fn by_the_library(version: Version, bytes: &[u8]) -> Bytes {
     let mut input = BytesMut::copy_from_slice(bytes);
     input[0] = check::first_byte(bytes[0] >> 4);
@@ -129,7 +129,7 @@ fn publish_again(version: Version, read: &PublishIn<'_>) {
     assert_eq!(twice.properties.topic_alias, read.properties.topic_alias);
 }
 
-/// The properties as a list in the order of their numbers, user properties last.
+/// Encodes the properties in the order of their IDs, with user properties last.
 fn property_list(publish: &PublishIn<'_>) -> Vec<u8> {
     let properties = &publish.properties;
     let mut out = Vec::new();
@@ -173,13 +173,14 @@ mod tests {
 
     use super::*;
 
-    /// First bytes that clients send.
+    /// Generates the first byte of a packet, mostly one that is valid from a client.
     fn first() -> impl Strategy<Value = u8> {
         let good = [0x10, 0x30, 0x32, 0x3d, 0x40, 0x50, 0x62, 0x70, 0x82, 0xa2, 0xc0, 0xe0, 0xf0];
         prop_oneof![9 => proptest::sample::select(good.to_vec()), 1 => any::<u8>()]
     }
 
-    /// Small numbers are lengths and property ids, so these reach deeper than noise does.
+    /// Generates a packet body of mostly small bytes. These are plausible lengths and property IDs,
+    /// so they get further into the parser than uniformly random bytes.
     fn body() -> impl Strategy<Value = Vec<u8>> {
         vec(prop_oneof![6 => 0_u8..5, 2 => 0_u8..0x30, 1 => Just(b'a'), 1 => any::<u8>()], 0..60)
     }
@@ -192,7 +193,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packets_are_refused_or_survive_being_written(parts in vec((first(), body()), 1..4)) {
+        fn random_packets_are_refused_or_round_trip(parts in vec((first(), body()), 1..4)) {
             let stream: Vec<u8> =
                 parts.iter().flat_map(|(first, body)| framed(*first, body)).collect();
             mqtt_v3_packet(&stream);
@@ -200,7 +201,7 @@ mod tests {
         }
 
         #[test]
-        fn a_connect_with_any_flags_is_refused_or_survives(
+        fn connect_with_any_flags_is_refused_or_round_trips(
             flags in any::<u8>(), level in 4_u8..6, rest in body(),
         ) {
             let mut start = vec![0, 4, b'M', b'Q', b'T', b'T', level, flags, 0, 60];
@@ -210,14 +211,14 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(data in vec(any::<u8>(), 0..300)) {
+        fn random_bytes_do_not_panic(data in vec(any::<u8>(), 0..300)) {
             mqtt_v3_packet(&data);
             mqtt_v5_packet(&data);
         }
     }
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn fuzz_corpus_passes() {
         type Target = (&'static str, fn(&[u8]));
         let targets: [Target; 2] =
             [("mqtt_v3_packet", mqtt_v3_packet), ("mqtt_v5_packet", mqtt_v5_packet)];

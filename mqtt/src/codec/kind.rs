@@ -1,4 +1,4 @@
-//! Packet types, the upper half of the first byte.
+//! MQTT packet types, stored in the upper four bits of the first byte.
 
 pub(crate) const CONNECT: u8 = 1;
 pub(crate) const PUBLISH: u8 = 3;

@@ -1,8 +1,8 @@
-//! Bytes to packets and back. Every type of ntex-mqtt stays inside this module.
+//! Decodes and encodes MQTT packets. No ntex-mqtt type is visible outside this module.
 //!
-//! Decides what a well-formed packet is; what a packet *means* is decided elsewhere. A frame is
-//! cut by its fixed header (limit checked first, L1), checked byte by byte,
-//! and only then given to the library.
+//! This module decides whether a packet is well formed; other modules act on it. A packet is
+//! delimited by its fixed header (size limit checked first, L1), validated byte by byte, and only
+//! then passed to the library.
 
 mod bad;
 mod check;
@@ -17,11 +17,11 @@ mod publish;
 mod reader;
 
 pub(crate) use bad::BadPacket;
-pub(crate) use check::greeting;
+pub(crate) use check::protocol_header;
 pub(crate) use decode::{Frame, cut, decode};
 pub(crate) use encode::{ConnAck, Disconnect, Encoder};
 pub(crate) use packet::*;
 pub(crate) use publish::{PublishHead, PublishIn, PublishOut, parse as parse_publish, push_varint};
 
-/// The protocol of one connection.
+/// The MQTT version of one connection.
 pub(crate) use spanmq_session::ProtocolVersion as Version;

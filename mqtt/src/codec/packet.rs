@@ -9,7 +9,7 @@ use spanmq_session::{Properties, QoS, SubscriptionOptions};
 
 use super::Version;
 
-/// Everything but PUBLISH, which stays borrowed (see `publish`).
+/// A decoded client packet other than PUBLISH, which borrows from the read buffer (see `publish`).
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Packet {
     Connect(Box<Connect>),
@@ -34,12 +34,12 @@ pub(crate) struct Ack {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Subscribe {
     pub(crate) id: NonZeroU16,
-    /// Filters as sent; whether they are valid is the topic crate's business. Each carries the
-    /// subscription identifier of the packet.
+    /// The filters as sent; the topic crate validates them later. The options of each filter
+    /// include the packet's subscription identifier.
     pub(crate) filters: Vec<(String, SubscriptionOptions)>,
 }
 
-/// A password: never printed (A9).
+/// A password, masked in `Debug` output (A9).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Password(pub(crate) Bytes);
 
@@ -52,24 +52,24 @@ impl fmt::Debug for Password {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Connect {
     pub(crate) version: Version,
-    /// Another broker that passes on what its clients publish.
+    /// Whether the client is another broker's bridge, which forwards its own clients' messages.
     pub(crate) is_bridge: bool,
     pub(crate) clean_start: bool,
-    /// Seconds; 0 turns it off.
+    /// Keep-alive in seconds; 0 disables it.
     pub(crate) keep_alive: u16,
-    /// Empty: the server assigns one.
+    /// If empty, the server assigns a client ID.
     pub(crate) client_id: String,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<Password>,
     pub(crate) will: Option<Will>,
-    /// `None`: absent. Before 5.0 the caller derives it from `clean_start`.
+    /// Session Expiry Interval; 0 if absent. Before 5.0 it is derived from `clean_start`.
     pub(crate) session_expiry_secs: u32,
     pub(crate) receive_max: Option<u16>,
     pub(crate) max_packet_size: Option<u32>,
     pub(crate) topic_alias_max: u16,
     pub(crate) request_problem_info: bool,
     pub(crate) request_response_info: bool,
-    /// Enhanced authentication is not offered; a method is answered 0x8C.
+    /// Enhanced authentication is not supported, so a CONNECT with a method is refused with 0x8C.
     pub(crate) has_auth_method: bool,
 }
 

@@ -1,9 +1,11 @@
-//! The property table of MQTT 5.0 §2.2.2.2: which property has which type and may stand where.
+//! The property table of MQTT 5.0 §2.2.2.2: the type of each property and the packets that allow
+//! it.
 
 use super::bad::BadPacket;
 use super::reader::Reader;
 
-/// Where a property list stands. One bit each, so that a property names all its places.
+/// The packet type (or will) that a property list belongs to. Each has one bit, so that a bit mask
+/// can list all places where a property is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place(u16);
 
@@ -31,7 +33,7 @@ pub(crate) enum Value<'a> {
 }
 
 impl Value<'_> {
-    /// Bytes on the wire, but for those of a variable byte integer, whose form is not known here.
+    /// Encoded size in bytes. A variable byte integer counts as 1, as its length is not known here.
     pub(crate) fn size(self) -> usize {
         match self {
             Self::Byte(_) | Self::Var(_) => 1,
@@ -59,7 +61,7 @@ enum Kind {
 pub(crate) const RESPONSE_TOPIC: u8 = 0x08;
 pub(crate) const USER: u8 = 0x26;
 
-/// Kind and places of each property that a *client* may send.
+/// Returns the type of a property that a *client* may send, and the mask of its allowed places.
 fn lookup(id: u8) -> Option<(Kind, u16)> {
     const MSG: u16 = Place::PUBLISH.0 | Place::WILL.0;
     let everywhere = u16::MAX;
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_property_is_a_protocol_error_but_user_properties_repeat() {
+    fn only_user_properties_may_be_repeated() {
         assert!(matches!(
             check(&[4, 0x01, 0, 0x01, 0], Place::PUBLISH),
             Err(BadPacket::Protocol(_))

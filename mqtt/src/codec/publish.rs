@@ -1,7 +1,8 @@
 //! PUBLISH, the hot path: parsed from raw bytes and written by hand.
 //!
-//! The library's PUBLISH decoder trusts the topic length before the remaining length and takes
-//! ownership of several small buffers per message; this one borrows and checks everything.
+//! The PUBLISH decoder of ntex-mqtt uses the topic length without checking it against the remaining
+//! length, and takes ownership of several small buffers per message. This parser borrows from the
+//! input and checks everything.
 
 use std::num::NonZeroU16;
 
@@ -11,14 +12,14 @@ use super::check::topic_name;
 use super::property::{Place, Value, properties};
 use super::reader::Reader;
 
-/// A PUBLISH as it lies in the read buffer.
+/// An incoming PUBLISH, borrowed from the read buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PublishIn<'a> {
     pub(crate) dup: bool,
     pub(crate) retain: bool,
-    /// 0…2.
+    /// QoS level, 0 to 2.
     pub(crate) qos: u8,
-    /// Empty only when a topic alias stands for it.
+    /// Empty only if the packet uses a topic alias.
     pub(crate) topic: &'a str,
     /// Present when `qos` > 0.
     pub(crate) packet_id: Option<NonZeroU16>,
@@ -26,7 +27,7 @@ pub(crate) struct PublishIn<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// The properties of a PUBLISH. User properties stay encoded: most subscribers get them unread.
+/// The properties of a PUBLISH. User properties stay encoded, as they are mostly forwarded unread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct PublishProperties<'a> {
     pub(crate) payload_is_utf8: Option<bool>,
@@ -35,7 +36,7 @@ pub(crate) struct PublishProperties<'a> {
     pub(crate) content_type: Option<&'a str>,
     pub(crate) response_topic: Option<&'a str>,
     pub(crate) correlation_data: Option<&'a [u8]>,
-    /// The whole property list when it has user properties, to be walked by [`user_properties`].
+    /// The raw property list if it contains user properties, for [`user_properties`] to parse.
     list_with_user: Option<&'a [u8]>,
 }
 
@@ -111,8 +112,8 @@ fn read_properties<'a>(
     Ok(())
 }
 
-/// The bytes of a checked PUBLISH, without its packet ID and payload. Topic and properties begin with
-/// their lengths, so another packet with the same bytes means the same.
+/// The raw bytes of a validated PUBLISH, without its packet ID and payload. Topic and properties
+/// are length-prefixed, so a packet with the same bytes has the same flags, topic and properties.
 #[derive(Debug)]
 pub(crate) struct PublishHead<'a> {
     first: u8,
@@ -122,7 +123,7 @@ pub(crate) struct PublishHead<'a> {
 }
 
 impl<'a> PublishHead<'a> {
-    /// `packet` is what [`parse`] made of `first` and `body`.
+    /// `packet` must be the result of [`parse`] for `first` and `body`.
     pub(crate) fn of(first: u8, body: &'a [u8], packet: &PublishIn<'_>) -> Self {
         let head = &body[..body.len() - packet.payload.len()];
         let (topic, rest) = head.split_at(2 + packet.topic.len());
@@ -130,7 +131,8 @@ impl<'a> PublishHead<'a> {
         Self { first, topic, has_id, properties: &rest[if has_id { 2 } else { 0 }..] }
     }
 
-    /// The packet ID and payload of another packet, if it is a valid PUBLISH with this head.
+    /// Returns the packet ID and payload of another packet, if it is a valid PUBLISH with the same
+    /// flags, topic and properties.
     #[inline]
     pub(crate) fn strip<'b>(
         &self,
@@ -146,7 +148,7 @@ impl<'a> PublishHead<'a> {
     }
 }
 
-/// What one subscriber is sent.
+/// An outgoing PUBLISH for one subscriber.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PublishOut<'a> {
     pub(crate) dup: bool,
@@ -160,7 +162,7 @@ pub(crate) struct PublishOut<'a> {
 }
 
 impl PublishOut<'_> {
-    /// Bytes after the fixed header.
+    /// The Remaining Length: the number of bytes after the fixed header.
     fn remaining(&self, version: Version) -> usize {
         let id = if self.packet_id.is_some() { 2 } else { 0 };
         let list = if version.is_v5() {
@@ -171,7 +173,7 @@ impl PublishOut<'_> {
         2 + self.topic.len() + id + list + self.payload.len()
     }
 
-    /// Appends all of the packet but its payload.
+    /// Appends the packet to `out`, except for its payload.
     pub(crate) fn write_head(&self, version: Version, out: &mut Vec<u8>) {
         out.push(0x30 | u8::from(self.dup) << 3 | self.qos << 1 | u8::from(self.retain));
         push_varint(out, self.remaining(version));
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publish_that_was_written_parses_to_the_same() {
+    fn publish_round_trips() {
         let out = PublishOut {
             dup: true,
             retain: true,
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_is_stripped_only_from_packets_that_mean_the_same() {
+    fn publish_head_matches_only_same_flags_topic_and_properties() {
         let original = *b"\x32\x00\x01a\x00\x01\x05\x02\x00\x00\x00\x09xy";
         for version in [Version::V311, Version::V5] {
             let first = parse(version, original[0], &original[1..]).unwrap();
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_publishes_are_refused() {
+    fn malformed_publishes_are_refused() {
         let bad = |first: u8, body: &[u8]| parse(Version::V5, first, body).is_err();
         assert!(bad(0x36, b"\x00\x01a\x00\x01\x00"), "QoS 3");
         assert!(bad(0x38, b"\x00\x01a\x00"), "DUP with QoS 0");

@@ -17,7 +17,7 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// Everything that was not read yet: the payload of a PUBLISH.
+    /// Returns all unread bytes, such as the payload of a PUBLISH.
     pub(crate) fn rest(self) -> &'a [u8] {
         self.rest
     }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_of_four_bytes_is_read_and_a_fifth_is_refused() {
+    fn varint_accepts_four_bytes_and_refuses_five() {
         assert_eq!(varint(&[0xff, 0xff, 0xff, 0x7f]), Ok(Some((268_435_455, 4))));
         assert_eq!(varint(&[0xff, 0xff, 0xff]), Ok(None));
         assert!(varint(&[0xff, 0xff, 0xff, 0xff]).is_err());

@@ -17,15 +17,15 @@ use crate::worker::WorkerCell;
 use crate::worker::mail::Mail;
 use crate::worker::shared::Shared;
 
-/// Pause after accept failed, which mostly means that descriptors have run out.
+/// Pause after a failed `accept`, which usually means that file descriptors have run out.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// A worker's run ends early when no connection comes for so long.
-const LULL: Duration = Duration::from_millis(5);
+/// A worker stops accepting its batch of connections if none arrives for this long.
+const RUN_IDLE_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// A listener that this thread's runtime watches: each connection wakes the thread.
+/// A listening socket registered with this thread's runtime: each new connection wakes the thread.
 type Watched = AsyncFd<Arc<TcpListener>>;
 
-/// What it takes to accept for one listener, on any thread.
+/// The state needed to accept connections for one listener, on any thread.
 #[derive(Clone)]
 struct Acceptor {
     shared: Arc<Shared>,
@@ -34,26 +34,27 @@ struct Acceptor {
     socket: Arc<TcpListener>,
 }
 
-/// Accepts until the instance stops. Connections go round the workers; in a storm they take turns at
-/// accepting.
+/// Accepts connections until the broker stops, and distributes them round-robin to the workers.
+/// During a connection storm, the workers take turns at accepting batches themselves.
 ///
-/// Not tokio's listener, which would register each socket with this thread before its worker gets it.
+/// Avoids tokio's listener, which would register each socket with this thread before its worker
+/// gets it.
 pub(crate) async fn accept(
     shared: Arc<Shared>,
     gate: Arc<Gate>,
     state: Arc<ListenerState>,
     socket: TcpListener,
 ) {
-    // TLS handshakes take long enough to need all workers at once.
+    // Only plain TCP is accepted in batches: TLS handshakes are slow and need all workers at once.
     let has_runs = matches!(state.config.transport, Transport::Tcp);
     let mut storm = Storm::new(shared.workers.len(), Instant::now());
     let acceptor = Acceptor { shared: shared.clone(), gate, state, socket: Arc::new(socket) };
-    let (mut listener, mut is_lull) = (acceptor.watch().await, false);
+    let (mut listener, mut went_idle) = (acceptor.watch().await, false);
     for worker in shared.workers.iter().cycle() {
-        let count = if let Some(run) = storm.run().filter(|_| has_runs && !is_lull) {
+        let count = if let Some(run) = storm.run().filter(|_| has_runs && !went_idle) {
             drop(listener);
             let count = acceptor.clone().run_on(worker, run).await;
-            (listener, is_lull) = (acceptor.watch().await, count < run);
+            (listener, went_idle) = (acceptor.watch().await, count < run);
             count
         } else {
             let accepted = loop {
@@ -62,7 +63,7 @@ pub(crate) async fn accept(
                 }
             };
             worker.send(Mail::Spawn(Box::new(|cell| super::spawn(cell, accepted))));
-            is_lull = false;
+            went_idle = false;
             1
         };
         storm.accepted(count, Instant::now());
@@ -70,14 +71,14 @@ pub(crate) async fn accept(
 }
 
 impl Acceptor {
-    /// Has a worker accept up to `run` connections for itself. Yields how many came.
+    /// Lets a worker accept up to `run` connections itself. Returns how many it accepted.
     async fn run_on(self, worker: &Mailbox<Mail>, run: usize) -> usize {
-        let (tell, told) = oneshot::channel();
+        let (count_tx, count_rx) = oneshot::channel();
         worker.send(Mail::Spawn(Box::new(move |cell| {
-            let accepting = async move { tell.send(self.accept_run(cell, run).await) };
+            let accepting = async move { count_tx.send(self.accept_run(cell, run).await) };
             tokio::task::spawn_local(accepting);
         })));
-        told.await.unwrap_or(0)
+        count_rx.await.unwrap_or(0)
     }
 
     async fn accept_run(self, worker: WorkerCell, run: usize) -> usize {
@@ -85,9 +86,9 @@ impl Acceptor {
         let mut count = 0;
         while count < run && !self.shared.is_stopping() {
             self.wait_for_rates().await;
-            let Ok(Ok((stream, peer))) = tokio::time::timeout(LULL, connection(&listener)).await
+            let Ok(Ok((stream, peer))) = tokio::time::timeout(RUN_IDLE_TIMEOUT, connection(&listener)).await
             else {
-                // The accept thread meets an error again, and reports it.
+                // After an error, the accept thread hits the same error and logs it.
                 break;
             };
             count += 1;
@@ -98,7 +99,7 @@ impl Acceptor {
         count
     }
 
-    /// The next connection. `None`: it was refused, or accepting has failed.
+    /// Accepts the next connection. Returns `None` if a limit refuses it or `accept` fails.
     async fn next(&self, listener: &Watched) -> Option<Accepted> {
         self.wait_for_rates().await;
         match connection(listener).await {
@@ -121,9 +122,10 @@ impl Acceptor {
         let limits = &shared.config.connections;
         shared.metrics.accepted.inc();
         state.count_accepted();
-        // With a service, a connection is pending only until its CONNECT is read, so room comes soon.
+        // With an external auth service, a connection is pending only until its CONNECT is read, so
+        // capacity frees up quickly and is worth waiting for.
         if shared.ports.authenticate.uses_services() {
-            gate.wait_for_room(limits, &shared.metrics).await;
+            gate.wait_for_capacity(limits, &shared.metrics).await;
         }
         if shared.is_stopping() {
             return None;
@@ -142,7 +144,7 @@ impl Acceptor {
                 Ok(listener) => return listener,
                 Err(refused) => {
                     let (_, error) = refused.into_parts();
-                    tracing::error!(listener = %self.state.config.name, %error, "not listening for now");
+                    tracing::error!(listener = %self.state.config.name, %error, "cannot poll the listener; retrying");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
             }
@@ -151,7 +153,7 @@ impl Acceptor {
 }
 
 async fn connection(listener: &Watched) -> std::io::Result<(TcpStream, SocketAddr)> {
-    // A backlog that never empties must not hold up the other tasks of this thread.
+    // Yield regularly, so that a listen backlog that never empties cannot starve other tasks.
     tokio::task::coop::consume_budget().await;
     listener.async_io(Interest::READABLE, |socket| socket.accept()).await
 }

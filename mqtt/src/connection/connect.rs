@@ -1,4 +1,5 @@
-//! CONNECT: who is it, may it, and which session does it get (MQTT 5.0 §3.1.4).
+//! Handles CONNECT: authenticates the client, authorizes it and obtains its session (MQTT 5.0
+//! §3.1.4).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,25 +31,25 @@ use crate::worker::shared::Shared;
 use crate::worker::slot::ConnStart;
 use crate::worker::{Attach, WorkerCell, ask, lane_of};
 
-/// How long authentication, the directory and a former owner may take.
+/// Timeout for authentication, the directory claim and fetching the session from its old owner.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Grace of the keep-alive has this floor (L5).
+/// Lower bound of the keep-alive timeout (L5).
 const SILENCE_FLOOR: Duration = Duration::from_secs(2);
 
 const SERVER_BUSY: u8 = 0x89;
 const BAD_AUTH_METHOD: u8 = 0x8C;
 
-/// Where a client that may connect is served.
+/// The node that serves an accepted client: this one or a peer.
 pub(crate) enum Destination {
     Here(Box<Admitted>),
-    /// By the node that has its session.
+    /// The connection is relayed to the node that has the client's session.
     Elsewhere(Box<dyn Pipe>),
 }
 
-/// A client that gets a session; all awaiting is done.
+/// An accepted client whose session can be attached without any further `await`.
 pub(crate) struct Admitted {
     attach: AttachParts,
-    /// Nobody else connects with this id until the session is in its place.
+    /// Blocks other connections with this client ID until the session is attached.
     _claim: Claim,
 }
 
@@ -68,7 +69,7 @@ struct AttachParts {
 }
 
 impl Admitted {
-    /// Puts session and connection together; yields their key and number.
+    /// Attaches the connection to its session. Returns the stream, slot key and connection number.
     pub(crate) fn attach(
         self,
         cell: &WorkerCell,
@@ -96,14 +97,16 @@ impl Admitted {
         };
         let mut worker = cell.borrow_mut();
         worker.begin();
-        // Still to be passed over: it came from another node a moment ago.
+        // If the session has just arrived from another node, keep the message IDs that it must skip
+        // as duplicates.
         let seen = worker.take_seen(&parts.client.client_id);
         let (session, moved) = match parts.fetched {
             Fetched::Nothing => (None, None),
             Fetched::Moved(mut arrival) => {
                 (arrival.export.take(), arrival.take().map(|key| (key, arrival.take_seen())))
             }
-            // On this very worker: no await between leaving the old place and taking the new.
+            // The session is on this worker: there must be no `await` between detaching and
+            // reattaching it.
             Fetched::Here => {
                 (worker.give_up(&client.client_id, parts.connack.session_present), None)
             }
@@ -126,8 +129,9 @@ impl Admitted {
         }
         drop(worker);
         if shared.forced_close(is_relayed).is_some() || is_banned(shared, &client) {
-            // Whoever closes the connections here may have looked before this one had its session.
-            close_behind_connack(cell.clone(), shared.clone(), client, key, number);
+            // A shutdown, drain or ban may have closed the other connections before this one was
+            // attached.
+            close_after_connack(cell.clone(), shared.clone(), client, key, number);
         }
         if came_from_elsewhere {
             Barrier::settle(cell, shared, key);
@@ -140,8 +144,8 @@ fn is_banned(shared: &Shared, client: &Client) -> bool {
     shared.ports.authenticate.is_banned(client)
 }
 
-/// Ends a connection when the store lets its CONNACK go.
-fn close_behind_connack(
+/// Closes a connection right after its CONNACK, which waits for the pending journal write.
+fn close_after_connack(
     cell: WorkerCell,
     shared: Arc<Shared>,
     client: Arc<Client>,
@@ -150,7 +154,7 @@ fn close_behind_connack(
 ) {
     let stored = cell.borrow_mut().when_stored();
     tokio::task::spawn_local(async move {
-        // Also when the store has ended: nothing leaves then.
+        // Continue even if the store has stopped; no CONNACK is sent in that case.
         let _ = stored.await;
         if let Some(close) =
             is_banned(&shared, &client).then(Close::banned).or(shared.forced_close(false))
@@ -162,10 +166,11 @@ fn close_behind_connack(
     });
 }
 
-/// Decides a CONNECT; `known` is who it is, if another node has found that and relays it here.
+/// Accepts or refuses a CONNECT. `known` is the client's identity if it is already authenticated,
+/// for example by the node that relays the connection here.
 ///
 /// # Errors
-/// What the client is told in CONNACK, and why.
+/// The CONNACK reason code, and an explanation for the log.
 pub(crate) async fn admit(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
@@ -173,7 +178,7 @@ pub(crate) async fn admit(
     connect: Connect,
     known: Option<Arc<Client>>,
 ) -> Result<Destination, Refusal> {
-    takes_clients(shared, opened)?;
+    check_accepting_clients(shared, opened)?;
     if connect.has_auth_method {
         return Err(BAD_AUTH_METHOD.into());
     }
@@ -181,12 +186,13 @@ pub(crate) async fn admit(
     tokio::select! {
         biased;
         admitted = timeout(ADMIT_TIMEOUT, admitting) => admitted.unwrap_or(Err(SERVER_BUSY.into())),
-        // A session on its way here would hold up the stop, and its client, which can go elsewhere.
+        // Waiting for a session transfer would delay the shutdown, and the client, which can
+        // connect to another node.
         () = shared.stopped() => Err(SERVER_UNAVAILABLE.into()),
     }
 }
 
-fn takes_clients(shared: &Shared, opened: &Opened) -> Result<(), u8> {
+fn check_accepting_clients(shared: &Shared, opened: &Opened) -> Result<(), u8> {
     match shared.forced_close(opened.via.is_some()) {
         None => Ok(()),
         Some(_) if shared.is_stopping() => Err(SERVER_UNAVAILABLE),
@@ -217,14 +223,14 @@ async fn admit_inner(
     let will = admit_will(shared, &client, connect.will.as_ref()).await?;
     let terms = terms(&connect, shared);
     let claim = shared.clients.claim(client_id.clone()).await;
-    // Whoever it waited for may have taken long; from here on its session comes to this node.
-    takes_clients(shared, opened)?;
+    // Check again: the claim may have taken long, and the next step moves the session to this node.
+    check_accepting_clients(shared, opened)?;
     if is_abandoned(&opened.io) && is_connected(shared, &client_id).await {
         return Err(SERVER_UNAVAILABLE.into());
     }
     let claimed =
         match claim_session(worker, shared, &client, &connect, &terms, will.as_ref()).await {
-            // The directory keeps the session in a home that this node had not heard of yet.
+            // The directory may place the session in a home that this node did not know about yet.
             Err(SERVER_UNAVAILABLE) if opened.via.is_none() => {
                 let pipe = relay::elsewhere(shared, opened, &client, &connect).await?;
                 return Ok(Destination::Elsewhere(pipe.ok_or(SERVER_UNAVAILABLE)?));
@@ -257,8 +263,9 @@ async fn admit_inner(
     Ok(Destination::Here(Box::new(Admitted { attach, _claim: claim })))
 }
 
-/// Nothing that a client says comes before the wills of its former connections. What this very worker
-/// has still to publish of them goes the same ways as what the new connection says, ahead of it.
+/// Ensures that the wills of a client's earlier connections are published before its new messages.
+/// A will that this worker still holds is not waited for: it takes the same path as the new
+/// connection's messages, ahead of them.
 async fn former_wills(worker: &WorkerCell, shared: &Shared, client: &Client, epoch: Epoch) {
     if epoch != UNCLAIMED {
         let before = worker.borrow().holds_will(&client.client_id).unwrap_or(epoch);
@@ -274,14 +281,14 @@ impl ConnAck {
     }
 }
 
-/// Whether the client has a connection here. The caller holds its claim.
+/// Whether the client is connected to this node. The caller must hold the claim on the client ID.
 async fn is_connected(shared: &Shared, client_id: &Arc<str>) -> bool {
     let Some(place) = shared.clients.place(client_id) else { return false };
     let mailbox = &shared.workers[usize::from(place.worker)];
     ask(mailbox, move |worker| worker.has_connection(place.key)).await.unwrap_or(false)
 }
 
-/// A client id that nobody can guess, unless the node that relays the client here has made one.
+/// Generates an unguessable client ID, or reuses the one that the relaying node assigned.
 fn assign_client_id(known: Option<&Client>) -> String {
     if let Some(known) = known {
         return known.client_id.to_string();
@@ -311,7 +318,8 @@ fn link_offer(connect: &Connect, shared: &Shared) -> Option<LinkOffer> {
     shared.ports.link_in.offer(&connect.client_id, is_bridge)
 }
 
-/// The keep-alive in force: the client's, cut by the listener's cap; with a cap, "none" is cut too.
+/// The effective keep-alive: the client's value, limited by the listener's cap. If there is a cap,
+/// it also replaces a keep-alive of 0.
 pub(super) fn granted_keep_alive(connect: &Connect, opened: &Opened) -> u16 {
     match (connect.keep_alive, opened.listener.config.keep_alive_max_s) {
         (asked, 0) => asked,
@@ -320,7 +328,8 @@ pub(super) fn granted_keep_alive(connect: &Connect, opened: &Opened) -> u16 {
     }
 }
 
-/// One and a half times the keep-alive [MQTT-3.1.2-22], at least 2 s; without one, the idle limit.
+/// The keep-alive timeout: `factor` (normally 1.5) times the keep-alive [MQTT-3.1.2-22], at least 2
+/// s. Without a keep-alive it is the idle timeout.
 fn silence_max(keep_alive_s: u16, factor: f64, idle: Duration) -> Duration {
     match keep_alive_s {
         0 => idle,
@@ -361,7 +370,7 @@ mod tests {
 
     // [MQTT-3.1.2-22]
     #[test]
-    fn silence_is_one_and_a_half_keep_alives_with_a_floor() {
+    fn keep_alive_timeout_is_factor_times_keep_alive_and_at_least_2_s() {
         let idle = Duration::from_secs(1_000);
         assert_eq!(silence_max(60, 1.5, idle), Duration::from_secs(90));
         assert_eq!(silence_max(60, 2.0, idle), Duration::from_secs(120));

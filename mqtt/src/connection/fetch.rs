@@ -1,4 +1,4 @@
-//! Fetching the session that a CONNECT goes on with, from wherever it is.
+//! Fetches the session that a CONNECT resumes, from this worker, another worker or another node.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,16 +19,16 @@ use crate::worker::{WorkerCell, ask};
 
 /// Where the session comes from.
 pub(crate) enum Fetched {
-    /// Nobody has it, or it is not to go on.
+    /// There is no existing session, or it is discarded.
     Nothing,
-    /// It is on this worker and is taken at the last moment.
+    /// The session is on this worker, and is taken over only when the connection is attached.
     Here,
-    /// From another worker of this node.
+    /// The session was moved here from another worker of this node.
     Moved(Arrival),
 }
 
-/// A session that has come from another worker, and the place of its buffer. When the connection
-/// ends before it is used, both wait here without one.
+/// A session moved from another worker, and the slot that buffers its messages during the move. If
+/// the connection ends before it is attached, both stay on this worker as an offline session.
 pub(crate) struct Arrival {
     worker: WorkerCell,
     client: Arc<Client>,
@@ -39,12 +39,12 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// The place of the buffer; whoever takes it empties it.
+    /// Takes the key of the buffer slot. The caller must then drain the buffer.
     pub(crate) fn take(&mut self) -> Option<SlotKey> {
         self.buffer.take()
     }
 
-    /// What the session got while it was moving.
+    /// Takes the IDs of the messages that the session received while it was moving.
     pub(crate) fn take_seen(&mut self) -> HashSet<MessageId> {
         std::mem::take(&mut self.seen)
     }
@@ -67,16 +67,16 @@ impl Drop for Arrival {
     }
 }
 
-/// Whether nobody has anything of the session, so that there is nothing to fetch or to end.
+/// Whether no earlier session exists for this client ID, so there is nothing to fetch or discard.
 fn is_new(shared: &Shared, client_id: &str, claimed: &Claimed) -> bool {
     !claimed.session_present && shared.clients.place(client_id).is_none()
 }
 
-/// Fetches the session from wherever it is, but for this worker, which gives it up when the new
-/// connection takes its place.
+/// Fetches the session from another worker or node. A session on this worker stays in place until
+/// the new connection is attached.
 ///
 /// # Errors
-/// The code for CONNACK.
+/// The reason code for CONNACK.
 async fn fetch(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
@@ -102,7 +102,7 @@ async fn fetch(
     let (reply, session) = oneshot::channel();
     let mailbox = &shared.workers[usize::from(place.worker)];
     mailbox.send(Mail::GiveUp { client_id: client_id.clone(), keep, reply });
-    // Only its end is waited for.
+    // The old session is discarded, so only wait until it has ended.
     let _ = session.await;
     Ok(Fetched::Nothing)
 }
@@ -118,11 +118,12 @@ async fn move_here(
     let mailbox = &shared.workers[usize::from(old)];
     let client_id = client.client_id.clone();
     let subscriptions = ask(mailbox, move |worker| worker.freeze(&client_id)).await.flatten()?;
-    // What was sent to both before the old worker began to note has come to this one after this.
+    // After this barrier, this worker has received every message that was sent to both workers
+    // before the old one began to record message IDs.
     let here = worker.borrow().id;
     Barrier::raise(&shared.workers, here).await.ok()?;
     let (buffer, _) = worker.borrow_mut().expect_session(client, subscriptions);
-    // Only the node's own view changes, so the cluster is not waited for.
+    // Only this node's worker view changes, so there is no need to wait for the cluster.
     worker.borrow_mut().send_routes();
     let mut arrival = Arrival {
         worker: worker.clone(),
@@ -132,7 +133,7 @@ async fn move_here(
         export: None,
         seen: HashSet::new(),
     };
-    // Ends only with the worker.
+    // The barrier fails only if a worker has stopped.
     Barrier::raise(&shared.workers, old).await.ok()?;
     let client_id = client.client_id.clone();
     let left = ask(mailbox, move |worker| worker.leave(&client_id)).await.flatten()?;
@@ -141,7 +142,7 @@ async fn move_here(
     Some(arrival)
 }
 
-/// [`fetch`], if there is anything to fetch; `claim` is held until that has ended.
+/// Runs [`fetch`] if an earlier session exists, and holds `claim` until it has finished.
 pub(crate) async fn obtain(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
@@ -153,7 +154,7 @@ pub(crate) async fn obtain(
     Ok(if is_new(shared, &client.client_id, &claimed) {
         (Fetched::Nothing, claimed, claim)
     } else {
-        // A task of its own: a hand-over is never left half done, even if this connection ends.
+        // Use a separate task, so that a hand-over completes even if this connection is closed.
         let fetching = tokio::task::spawn_local({
             let (worker, shared) = (worker.clone(), shared.clone());
             let (client, terms) = (client.clone(), terms.clone());

@@ -1,25 +1,27 @@
-//! Clients that close their connection while their CONNECT waits.
+//! Detects clients that close their connection while their CONNECT is being processed.
 
 use ntex_io::{Io, Sealed};
 
-/// Ends when the peer has closed the connection.
+/// Completes when the client has closed the connection.
 pub(super) async fn gone(io: &Io<Sealed>) {
     let mut closed = io.on_disconnect();
     std::future::poll_fn(|cx| {
-        // Only who reads learns of the end. What a client sends behind its CONNECT waits in the buffer.
+        // A close is detected only by reading. Data sent after the CONNECT stays in the read
+        // buffer.
         let _ = io.poll_read_ready(cx);
         std::pin::Pin::new(&mut closed).poll(cx)
     })
     .await;
 }
 
-/// Whether the peer has closed the connection and sent nothing after CONNECT. Such a client has given
-/// up this attempt and may be connected by its next one, which this CONNECT must not take over.
+/// Whether the client has closed the connection and sent nothing after CONNECT. Such a client has
+/// given up this attempt and may have reconnected, and this CONNECT must not take over the newer
+/// connection.
 pub(super) fn is_abandoned(io: &Io<Sealed>) -> bool {
     io.is_closed() && io.with_read_buf(|unread| unread.is_empty())
 }
 
-/// Ends when [`is_abandoned`] holds.
+/// Completes when [`is_abandoned`] becomes true.
 pub(super) async fn abandoned(io: &Io<Sealed>) {
     gone(io).await;
     if !is_abandoned(io) {

@@ -1,4 +1,4 @@
-//! Who a CONNECT is from.
+//! Authenticates the client that sent a CONNECT.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::net::transport::Opened;
 use crate::ports::{Authenticated, Client, Credentials};
 use crate::worker::shared::Shared;
 
-/// Finds who connects.
+/// Authenticates the client and returns its identity.
 pub(super) async fn identify(
     shared: &Shared,
     opened: &Opened,
@@ -22,12 +22,13 @@ pub(super) async fn identify(
     tokio::select! {
         biased;
         client = authenticate(shared, opened, connect, client_id) => client.map(Arc::new),
-        // It may have waited behind thousands, and nothing is done for who is not there.
+        // Skip the login if the client has disconnected: it may be queued behind thousands of
+        // others.
         () = gone(&opened.io) => Err(SERVER_UNAVAILABLE.into()),
     }
 }
 
-/// The principal with the mountpoint that `template` gives this client.
+/// Returns the client's principal, including the mountpoint expanded from `template`.
 fn mount(
     shared: &Shared,
     template: &str,
@@ -36,13 +37,13 @@ fn mount(
     username: Option<&str>,
 ) -> Result<Arc<str>, Refusal> {
     if !template.is_empty() && !shared.ports.authenticate.knows_mountpoints() {
-        let why = "its listener has a mountpoint, which needs all members upgraded";
+        let why = "the listener has a mountpoint, which requires all members to be upgraded";
         return Err(Refusal::new(SERVER_UNAVAILABLE, why.to_owned()));
     }
     crate::mountpoint::principal(login, template, client_id, username).map_err(|why| Refusal {
         code: NOT_AUTHORIZED,
         why: why.into(),
-        told: Some(why),
+        reason_string: Some(why),
     })
 }
 
@@ -78,7 +79,7 @@ async fn authenticate(
         Authenticated::Denied(_) => return Err(NOT_AUTHORIZED.into()),
         Authenticated::DeniedBecause(code, why) => return Err(Refusal::new(code.max(0x80), why)),
         Authenticated::DeniedOpenly(why) => {
-            return Err(Refusal { code: NOT_AUTHORIZED, why: why.into(), told: Some(why) });
+            return Err(Refusal { code: NOT_AUTHORIZED, why: why.into(), reason_string: Some(why) });
         }
         Authenticated::Allowed { principal, is_superuser } => {
             (principal, is_superuser, username, None)

@@ -37,22 +37,22 @@ use crate::worker::shared::Shared;
 use crate::worker::throttle::pause;
 use crate::worker::{Close, CloseReason, Step, WorkerCell};
 
-/// How long the last bytes may take to leave after the connection has ended.
+/// How long the remaining output may take to flush after the connection has ended.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// A client that may connect.
+/// A client whose CONNECT was accepted.
 enum Served {
-    /// It has its session.
+    /// The connection is attached to its session on this worker.
     Here { io: Io<Sealed>, plain: Option<PlainSocket>, key: SlotKey, number: u64 },
-    /// Another node has it.
+    /// The session is on another node, to which the connection is relayed.
     Elsewhere(Box<Relay>),
 }
 
 /// Serves one accepted socket on this thread.
 pub(crate) fn spawn(worker: WorkerCell, accepted: Accepted) {
     let shared = worker.borrow().shared.clone();
-    // Boxed apart from the task, which lives as long as the connection: most connections are idle, and
-    // a CONNECT needs many times the memory that waiting for bytes does.
+    // Box the handshake separately from the task, which lives as long as the connection. Most
+    // connections are idle, and handling CONNECT needs many times the memory of waiting for input.
     let beginning = Box::pin(begin(worker.clone(), shared.clone(), accepted));
     tokio::task::spawn_local(async move {
         let _open = shared.open.clone();
@@ -101,7 +101,8 @@ async fn serve(worker: &WorkerCell, shared: &Shared, served: Option<Served>) {
     }
 }
 
-/// Everything up to CONNACK. `None`: it was no connection, and whoever made it has been told.
+/// Runs the handshakes up to CONNACK. Returns `None` if they fail or the client is refused; any
+/// error response has then been sent.
 async fn begin(worker: WorkerCell, shared: Arc<Shared>, accepted: Accepted) -> Option<Served> {
     let limit = accepted.listener.config.connect_timeout;
     let (listener, peer) = (accepted.listener.clone(), accepted.peer);
@@ -121,7 +122,8 @@ async fn begin(worker: WorkerCell, shared: Arc<Shared>, accepted: Accepted) -> O
     None
 }
 
-/// TLS, the WebSocket upgrade or the PROXY header went wrong. Who just leaves broke no rule.
+/// Logs a failed TLS handshake, WebSocket upgrade or PROXY header. A client that simply disconnects
+/// is logged at debug level only.
 fn not_opened(shared: &Shared, listener: &str, peer: SocketAddr, error: &io::Error) {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
     let left = matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof);
@@ -133,10 +135,10 @@ fn not_opened(shared: &Shared, listener: &str, peer: SocketAddr, error: &io::Err
     }
 }
 
-/// A first packet that is not answered with a session.
+/// Why the first packet of a connection could not be read as a valid CONNECT.
 #[derive(Debug)]
 struct Refused {
-    /// The version to answer in, if it is worth an answer.
+    /// The MQTT version for the CONNACK; `None` if no CONNACK is sent.
     version: Option<Version>,
     bad: Option<BadPacket>,
 }
@@ -175,8 +177,9 @@ fn take_connect(
     }
     let bytes = buf.get(..frame.total).unwrap_or_default();
     let body = bytes.get(frame.header..).unwrap_or_default();
-    let greeting = codec::greeting(body).map_err(|bad| Refused {
-        // Newer levels than ours understand the format of 5.0, older ones that of 3.1.1.
+    let protocol_header = codec::protocol_header(body).map_err(|bad| Refused {
+        // For an unsupported protocol level, reply in the 5.0 format if it is above 5, otherwise in
+        // the 3.1.1 format.
         version: match bad {
             BadPacket::Version(level) if level & 0x7f > 5 => Some(Version::V5),
             BadPacket::Version(_) => Some(Version::V311),
@@ -184,7 +187,7 @@ fn take_connect(
         },
         bad: Some(bad),
     })?;
-    let version = greeting.version;
+    let version = protocol_header.version;
     let refused = |bad| Refused { version: Some(version), bad: Some(bad) };
     let packet = codec::decode(version, frame, bytes).map_err(refused)?;
     buf.advance_to(frame.total);
@@ -194,7 +197,7 @@ fn take_connect(
     }
 }
 
-/// Answers a CONNECT that leads nowhere: CONNACK with the code, where the version has one.
+/// Rejects an invalid CONNECT, with a CONNACK if the protocol version has a code for the error.
 async fn refuse(shared: &Shared, opened: Opened, refused: Refused) {
     let Some(bad) = refused.bad else { return };
     if let Some(suppressed) = shared.log_limit.allow() {
@@ -205,7 +208,7 @@ async fn refuse(shared: &Shared, opened: Opened, refused: Refused) {
         BadPacket::TooLarge { .. } => shared.metrics.closed_too_large.inc(),
         _ => shared.metrics.closed_protocol.inc(),
     }
-    // 3.1.1 has codes for the version and the client id only; anything else is just closed.
+    // MQTT 3.1.1 has codes only for a bad version or client ID; other errors just close the socket.
     let has_code = matches!(bad, BadPacket::Version(_) | BadPacket::ClientId(_));
     if let Some(version) = refused.version.filter(|version| version.is_v5() || has_code) {
         send_connack(&opened, version, ConnAck { code: bad.code(), ..Default::default() }).await;
@@ -224,7 +227,7 @@ async fn send_connack(opened: &Opened, version: Version, ack: ConnAck) {
     }
 }
 
-/// Lets the last bytes leave; a client that does not read is not waited for long.
+/// Flushes the remaining output and closes, with a timeout in case the client does not read.
 async fn linger(io: &Io<Sealed>) {
     let _ = timeout(LINGER, async {
         let _ = io.flush(true).await;
@@ -258,14 +261,15 @@ async fn admit(
             shared.metrics.connects_left.inc();
             None
         }
-        // The home is moving. A client that is hung up on tries again, where some give up when refused.
+        // The home is moving. Close without a CONNACK: clients retry after a close, but some give
+        // up after a refusal.
         Err(Refusal { code: 0x88, .. })
             if shared.is_stopping() && (shared.gateway_to.is_some() || shared.is_replicated()) =>
         {
             opened.io.close();
             None
         }
-        Err(Refusal { code, why, told }) => {
+        Err(Refusal { code, why, reason_string }) => {
             if let Some(suppressed) = shared.log_limit.allow() {
                 let (listener, peer) = (&opened.listener.config.name, opened.peer);
                 let code = format_args!("{code:#04x}");
@@ -279,18 +283,19 @@ async fn admit(
                 _ => shared.metrics.connects_denied.inc(),
             }
             let reference = shared.drain.reference_for(code);
-            let ack = ConnAck { code, reference, reason: told, ..Default::default() };
+            let ack = ConnAck { code, reference, reason: reason_string, ..Default::default() };
             send_connack(&opened, version, ack).await;
             None
         }
     }
 }
 
-/// Handles packets on the socket's own task, as long as nothing has to be waited for.
+/// Returns a callback that handles packets directly in the socket's task, until a packet has to
+/// wait.
 fn packet_reader(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> PacketReader {
     let (worker, io) = (worker.clone(), io.get_ref());
-    Box::new(move |came| {
-        let (bytes, step) = worker.borrow_mut().on_bytes(key, number, came);
+    Box::new(move |input| {
+        let (bytes, step) = worker.borrow_mut().on_bytes(key, number, input);
         worker.borrow_mut().end_long_tick();
         if step != Step::Read {
             io.notify_dispatcher();
@@ -299,7 +304,7 @@ fn packet_reader(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64
     })
 }
 
-/// Reads until the connection ends, from either side.
+/// Reads packets until either side closes the connection.
 async fn read_packets(
     worker: &WorkerCell,
     io: &Io<Sealed>,
@@ -318,12 +323,12 @@ async fn read_packets(
                 Step::Read | Step::Drain | Step::Full => Poll::Pending,
             }
         });
-        let goes_on = match step.await {
+        let resumed = match step.await {
             Step::LookUp => Box::pin(look_up(worker, io, key, number)).await,
             Step::Pause => Box::pin(pause(worker, key, number)).await,
             _ => None,
         };
-        if goes_on.is_none() {
+        if resumed.is_none() {
             return;
         }
     }
@@ -376,7 +381,7 @@ fn gone_or(worker: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64, step
     if io.is_closed() { gone(worker, key, number) } else { step }
 }
 
-/// The socket is gone; unless the worker has ended the connection before.
+/// Handles a closed socket. Does nothing if the worker has already ended this connection.
 fn gone(worker: &WorkerCell, key: SlotKey, number: u64) -> Step {
     let mut worker = worker.borrow_mut();
     worker.begin();

@@ -1,9 +1,9 @@
-//! A client whose session another node has: this node lets it in, and relays its bytes there. The
-//! session stays where it is (decision 11).
+//! Relays a client whose session is on another node. This node authenticates the client and
+//! forwards its bytes; the session does not move (decision 11).
 //!
-//! The other node first says whether it takes the connection. It does not when its session is on its way
-//! elsewhere or the node is about to stop; then a session without copies comes here (`handover`), and
-//! the client of one with copies waits for the next server of its home.
+//! The other node first replies whether it accepts the connection. It declines if the session is
+//! moving or the node is about to stop. A session without copies then moves to this node
+//! (`handover`), while the client of a replicated session waits for the home's next primary.
 
 mod boundary;
 mod reporter;
@@ -35,21 +35,22 @@ use crate::ports::{Client, Pipe};
 use crate::worker::shared::Shared;
 use crate::worker::{Close, WorkerCell};
 
-/// What the other node says first when it takes the connection.
-const TAKEN: u8 = 1;
-/// How long it may take for that; a node that is slower gives its session up.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// How long a client waits for the next server of a replicated home.
-const FAILOVER_LIMIT: Duration = Duration::from_secs(9);
-/// Pause before such a home is asked again.
+/// The first byte that the other node sends if it accepts the relayed connection.
+const ACCEPTED: u8 = 1;
+/// How long the other node may take to accept a relay. After that, the session is handed over.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client waits for the next primary of a replicated home.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(9);
+/// Pause between two relay attempts to a replicated home.
 const OFFER_PAUSE: Duration = Duration::from_millis(20);
-/// Bytes passed on at once.
-const PORTION: usize = 16 * 1024;
+/// Maximum bytes forwarded to the client in one step.
+const CHUNK_BYTES: usize = 16 * 1024;
 
-/// The way to the home that has the session, if that is another one and takes the connection.
+/// Opens a relay pipe to the home that has the client's session. Returns `None` if no other home
+/// has it, or if that home declines the connection.
 ///
 /// # Errors
-/// The code for CONNACK: the home is replicated, and nobody serves it.
+/// The reason code for CONNACK, mainly when the home is replicated and has no primary.
 pub(crate) async fn elsewhere(
     shared: &Shared,
     opened: &Opened,
@@ -71,7 +72,7 @@ pub(crate) async fn elsewhere(
                 }
             }
         };
-        let limit = if is_replicated { FAILOVER_LIMIT } else { ANSWER_LIMIT };
+        let limit = if is_replicated { FAILOVER_TIMEOUT } else { REPLY_TIMEOUT };
         let taken = tokio::select! {
             biased;
             () = abandoned(&opened.io) => return Err(SERVER_UNAVAILABLE),
@@ -82,7 +83,7 @@ pub(crate) async fn elsewhere(
             _ if is_replicated => return Err(SERVER_UNAVAILABLE),
             _ => {}
         }
-        tracing::debug!(client_id = %client.client_id, home, "its node does not take the connection");
+        tracing::debug!(client_id = %client.client_id, home, "the session's node declined the relay");
     }
     Ok(None)
 }
@@ -92,16 +93,16 @@ async fn offer(shared: &Shared, home: NodeId, greeting: Bytes) -> Option<Box<dyn
     let mut answer = [0];
     let mut into = ReadBuf::new(&mut answer);
     poll_fn(|cx| pipe.poll_read(cx, &mut into)).await;
-    (into.filled() == [TAKEN]).then_some(pipe)
+    (into.filled() == [ACCEPTED]).then_some(pipe)
 }
 
-/// A connection on its way through this node.
+/// A client connection that this node relays to another node.
 pub(crate) struct Relay {
     io: Io<Sealed>,
     pipe: Box<dyn Pipe>,
     permit: Option<Permit>,
     encoder: Encoder,
-    behind: Boundary,
+    output_boundary: Boundary,
     reporter: Reporter,
 }
 
@@ -114,16 +115,17 @@ impl Relay {
     ) -> Self {
         let Opened { io, socket, permit, .. } = opened;
         let reporter = Reporter::new(socket, keep_alive_s);
-        Self { io, pipe, permit, encoder, behind: Boundary::default(), reporter }
+        Self { io, pipe, permit, encoder, output_boundary: Boundary::default(), reporter }
     }
 
-    /// Passes bytes on until one side closes, or this node sends its clients away.
+    /// Forwards bytes until one side closes, or this node disconnects its clients.
     pub(crate) async fn run(mut self, worker: &WorkerCell, shared: &Shared) -> Io<Sealed> {
         self.permit.iter_mut().for_each(Permit::authenticated);
         shared.metrics.clients_carried.add(1);
         let mut leave = worker.borrow_mut().add_relayed();
         if let Some(close) = shared.forced_close(false) {
-            // Whoever sends the others away may have looked before this one, the last, was there.
+            // A shutdown or drain may have closed the other relays before this one was registered.
+            // Close the newest relay, which is this one.
             worker.borrow_mut().close_relayed(1, close);
         }
         let close = poll_fn(|cx| self.poll(cx, &mut leave)).await;
@@ -139,7 +141,8 @@ impl Relay {
         self.io
     }
 
-    /// Ready with what the client is told, if this node ends the connection.
+    /// Ready when the relay ends, with the reason for the client if this node closes the
+    /// connection.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -151,8 +154,9 @@ impl Relay {
         if self.reporter.poll(cx, self.io.is_wr_backpressure()) {
             self.pipe.report_progress();
         }
-        // Between two packets behind CONNACK, so that the client can read why.
-        if self.behind.is_whole()
+        // Close only after CONNACK and at a packet boundary, so that the client can parse
+        // DISCONNECT.
+        if self.output_boundary.is_whole()
             && let Poll::Ready(Ok(close)) = std::pin::Pin::new(leave).poll(cx)
         {
             return Poll::Ready(Some(close));
@@ -160,13 +164,13 @@ impl Relay {
         Poll::Pending
     }
 
-    /// Ready when the connection is over.
+    /// Forwards the client's input. Ready when the client has closed the connection.
     fn poll_from_client(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             match self.pipe.poll_room(cx) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => return Poll::Pending,
-                // What comes meanwhile waits in the socket.
+                // The pipe is full: pause reading, so that further input stays in the socket.
                 Poll::Pending => {
                     return match self.io.poll_read_pause(cx) {
                         Poll::Ready(IoStatusUpdate::PeerGone(_)) => Poll::Ready(()),
@@ -175,9 +179,9 @@ impl Relay {
                 }
             }
             let pipe = &mut self.pipe;
-            let written = self.io.with_read_buf(|came| {
-                let written = pipe.try_write(came).unwrap_or_default();
-                came.advance_to(written);
+            let written = self.io.with_read_buf(|received| {
+                let written = pipe.try_write(received).unwrap_or_default();
+                received.advance_to(written);
                 written
             });
             if written > 0 {
@@ -192,9 +196,10 @@ impl Relay {
         }
     }
 
-    /// Ready when the other node has ended the connection, and all it said is on its way to the client.
+    /// Forwards output to the client. Ready when the other node has closed the connection and all
+    /// its output is in the client's write buffer.
     fn poll_to_client(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut room = [MaybeUninit::uninit(); PORTION];
+        let mut buffer = [MaybeUninit::uninit(); CHUNK_BYTES];
         loop {
             if self.io.is_wr_backpressure() {
                 match self.io.poll_flush(cx, false) {
@@ -203,38 +208,39 @@ impl Relay {
                     Poll::Ready(Err(_)) => return Poll::Ready(()),
                 }
             }
-            let mut into = ReadBuf::uninit(&mut room);
+            let mut into = ReadBuf::uninit(&mut buffer);
             if self.pipe.poll_read(cx, &mut into).is_pending() {
                 return Poll::Pending;
             }
-            let came = into.filled();
-            if came.is_empty() || self.io.with_write_buf(|out| out.put_slice(came)).is_err() {
+            let received = into.filled();
+            if received.is_empty() || self.io.with_write_buf(|out| out.put_slice(received)).is_err() {
                 return Poll::Ready(());
             }
-            self.behind.pass(came);
+            self.output_boundary.pass(received);
         }
     }
 }
 
 /// A connection that another node relays here.
 pub(crate) struct RelayedConnection {
-    /// Name of the other node.
+    /// Name of the relaying node.
     pub(crate) via: Arc<str>,
     pub(crate) greeting: Greeting,
     pub(crate) pipe: Box<dyn Pipe>,
 }
 
 impl RelayedConnection {
-    /// Takes it, if the session is still on this worker: then the client is served as if it had connected
-    /// here. Otherwise its node hears that the pipe has ended.
+    /// Accepts the relayed connection if the session is still on this worker; the client is then
+    /// served like a local one. Otherwise the pipe is dropped, which the relaying node sees as a
+    /// refusal.
     pub(crate) fn open(
         self,
         worker: &WorkerCell,
         shared: &Shared,
     ) -> Option<(Opened, Box<Connect>, Arc<Client>)> {
         let Self { via, greeting, mut pipe } = self;
-        let is_here = takes_all(shared) || worker.borrow().keeps(&greeting.client.client_id);
-        if !is_here || shared.forced_close(true).is_some() || pipe.try_write(&[TAKEN]).ok()? == 0 {
+        let is_here = accepts_any_client(shared) || worker.borrow().keeps(&greeting.client.client_id);
+        if !is_here || shared.forced_close(true).is_some() || pipe.try_write(&[ACCEPTED]).ok()? == 0 {
             return None;
         }
         let listener = shared.remote_listeners.find(&greeting, &shared.limits);
@@ -255,8 +261,9 @@ impl RelayedConnection {
     }
 }
 
-/// A replicated home also takes clients that it has no session for: those of its own node while that is a
-/// gateway, and those whose CONNECT its last server did not finish.
-fn takes_all(shared: &Shared) -> bool {
+/// Whether this home accepts clients that it has no session for. A replicated home does: clients of
+/// its original node while that node is only a gateway, and clients whose CONNECT the previous
+/// primary did not finish.
+fn accepts_any_client(shared: &Shared) -> bool {
     shared.ports.peers.is_replicated(shared.ports.identity.node)
 }

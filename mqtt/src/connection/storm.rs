@@ -1,25 +1,27 @@
-//! When a worker accepts connections itself, and how many in a row. Pure: time comes in as an argument.
+//! Detects connection storms, and decides how many connections in a row (a *run*) a worker accepts
+//! itself. Pure: time is passed as an argument.
 //!
-//! Handed over one by one, each connection wakes the accept thread once and a worker twice. In a storm
-//! that costs more than serving it.
+//! Passing connections to workers one by one wakes the accept thread once and a worker twice for
+//! each. In a storm that costs more than serving the connection.
 
 use std::time::{Duration, Instant};
 
-/// A storm has at least so many connections in each [`WINDOW`]: 1,000 a second.
+/// Minimum connections per [`WINDOW`] that count as a storm: 1,000 per second.
 const STORM_FROM: usize = 10;
 const WINDOW: Duration = Duration::from_millis(10);
-/// A run is at most this part of what each worker has got of the storm, so that all get about the same.
+/// A worker accepts at most `1 / SHARE` of its share of the storm so far in one batch, which keeps
+/// the workers balanced.
 const SHARE: usize = 8;
-/// Shorter runs are not worth waking another worker.
+/// Minimum batch of connections that is worth waking a worker to accept.
 const RUN_MIN: usize = 8;
 const RUN_MAX: usize = 256;
 
-/// How fast connections have come of late.
+/// Tracks the recent connection rate to detect a connection storm.
 pub(super) struct Storm {
     workers: usize,
     since: Instant,
     in_window: usize,
-    /// Connections of the storm before this window; 0 without a storm.
+    /// Connections of the current storm before this time window; 0 without a storm.
     before: usize,
 }
 
@@ -39,7 +41,8 @@ impl Storm {
         }
     }
 
-    /// How many connections the next worker is to accept itself. `None`: they go round one by one.
+    /// How many connections the next worker should accept itself. `None`: distribute them one by
+    /// one.
     pub(super) fn run(&self) -> Option<usize> {
         let run = self.before / (SHARE * self.workers);
         (run >= RUN_MIN).then_some(run.min(RUN_MAX))
@@ -50,7 +53,8 @@ impl Storm {
 mod tests {
     use super::*;
 
-    /// What each of four workers gets of `count` connections, one each `period`, and the longest run.
+    /// Simulates `count` connections, one per `period`. Returns how many each of four workers gets,
+    /// and the largest batch.
     fn spread(
         storm: &mut Storm,
         now: &mut Instant,
@@ -79,24 +83,24 @@ mod tests {
     const FAST: Duration = Duration::from_micros(40);
 
     #[test]
-    fn connections_at_a_usual_rate_and_small_bursts_go_round_one_by_one() {
+    fn normal_rates_and_small_bursts_are_distributed_one_by_one() {
         assert_eq!(fresh(10_000, Duration::from_micros(1_250)), ([2_500; 4], 1));
         assert_eq!(fresh(200, FAST), ([50; 4], 1));
     }
 
     #[test]
-    fn a_storm_is_taken_in_runs_and_spread_within_a_sixth() {
+    fn connection_storm_is_batched_and_balanced_across_workers() {
         for count in (500..30_000).step_by(131) {
             let (got, _) = fresh(count, FAST);
             let (least, most) = (got.iter().min().unwrap(), got.iter().max().unwrap());
             assert!(most - least <= count / 4 / 6, "{count}: {got:?}");
         }
         assert_eq!(fresh(30_000, FAST).1, RUN_MAX);
-        assert_eq!(fresh(30_000, Duration::from_micros(600)).1, RUN_MAX, "a node's share of one");
+        assert_eq!(fresh(30_000, Duration::from_micros(600)).1, RUN_MAX, "a storm spread over several nodes");
     }
 
     #[test]
-    fn the_first_connection_after_a_pause_ends_the_storm() {
+    fn first_connection_after_a_pause_ends_storm_batching() {
         let mut now = Instant::now();
         let mut storm = Storm::new(4, now);
         spread(&mut storm, &mut now, 10_000, FAST);

@@ -1,4 +1,4 @@
-//! The will of a CONNECT.
+//! Validates and authorizes the will of a CONNECT.
 
 use spanmq_session::Will;
 use spanmq_session::reason::{NOT_AUTHORIZED, QUOTA_EXCEEDED, SERVER_UNAVAILABLE};
@@ -13,8 +13,8 @@ use crate::worker::shared::Shared;
 
 const TOPIC_INVALID: u8 = 0x90;
 
-/// The will as it is kept. A connection goes without a denied one if that is only a notice of a bridge, or
-/// if `authorization.denied_will` says so.
+/// Checks the will and converts it to its stored form. The client connects without a denied will if
+/// that will is only a bridge's status notice, or if `authorization.denied_will` allows it.
 pub(super) async fn admit_will(
     shared: &Shared,
     client: &Client,
@@ -29,7 +29,7 @@ pub(super) async fn admit_will(
             if let Some(suppressed) = shared.log_limit.allow() {
                 let (client_id, username) = (&client.client_id, &client.username);
                 let who = if is_notice(&will.topic) { "bridge" } else { "client" };
-                tracing::warn!(?client_id, ?username, %why, suppressed, "a {who} has no will");
+                tracing::warn!(?client_id, ?username, %why, suppressed, "a {who}'s will is dropped");
             }
             Ok(None)
         }
@@ -45,7 +45,7 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
     shared.config.rules.check_message(will.qos, will.retain)?;
     let action = Action::Publish { qos: will.qos, retain: will.retain };
     let authorize = &shared.ports.authorize;
-    // Links speak with PUBLISH only: a will under `$LINK/` or `$SYS/` is never right (A4).
+    // Links use only PUBLISH, so a will under `$LINK/` or `$SYS/` is never legitimate (A4).
     let is_own = topic.starts_with('$') && !is_notice(&topic);
     let refusal = match is_own {
         true => Some(Refused { why: "a will may not begin with $".into(), is_failure: false }),
@@ -53,7 +53,7 @@ async fn check_will(shared: &Shared, client: &Client, will: &codec::Will) -> Res
         false => authorize.ask(client, action, &topic).await.refusal,
     };
     if let Some(Refused { why, is_failure }) = refusal {
-        let why = format!("it may not publish its will to {:?}: {why}", topic.as_str());
+        let why = format!("the client may not publish its will to {:?}: {why}", topic.as_str());
         return Err(Refusal::new(
             if is_failure { SERVER_UNAVAILABLE } else { NOT_AUTHORIZED },
             why,

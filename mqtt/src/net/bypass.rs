@@ -1,19 +1,20 @@
-//! Lets a worker parse packets where they were read, while the connection's read buffer is empty.
+//! Lets a worker parse packets directly from the socket's input, without a copy, while the
+//! connection's read buffer is empty.
 
 use std::cell::Cell;
 
-/// Handles the whole packets at the start of some bytes.
+/// A callback that handles the complete packets at the start of a byte slice.
 pub(crate) type PacketReader = Box<dyn Fn(&[u8]) -> Handled>;
 
-/// What a [`PacketReader`] did.
+/// The result of one [`PacketReader`] call.
 pub(crate) struct Handled {
-    /// The bytes behind these go to the read buffer.
+    /// Number of bytes consumed; the rest is appended to the read buffer.
     pub(crate) bytes: usize,
-    /// False: the connection's task has to go on.
+    /// If false, the bypass is switched off and the connection's task continues the work.
     pub(crate) wants_more: bool,
 }
 
-/// The way around the read buffer of one socket.
+/// Passes a socket's input straight to a packet handler, skipping the read buffer.
 #[derive(Default)]
 pub(super) struct Bypass {
     pub(super) reader: Cell<Option<PacketReader>>,
@@ -21,15 +22,15 @@ pub(super) struct Bypass {
 }
 
 impl Bypass {
-    /// Gives what came to the reader, if the bypass is on. Yields the rest.
-    pub(super) fn offer<'a>(&self, came: &'a [u8]) -> &'a [u8] {
-        if !self.is_on.get() || came.is_empty() {
-            return came;
+    /// Passes the input to the reader if the bypass is on. Returns the unconsumed bytes.
+    pub(super) fn offer<'a>(&self, input: &'a [u8]) -> &'a [u8] {
+        if !self.is_on.get() || input.is_empty() {
+            return input;
         }
-        let Some(reader) = self.reader.take() else { return came };
-        let Handled { bytes, wants_more } = reader(came);
+        let Some(reader) = self.reader.take() else { return input };
+        let Handled { bytes, wants_more } = reader(input);
         self.reader.set(Some(reader));
-        self.is_on.set(wants_more && bytes == came.len());
-        came.get(bytes..).unwrap_or_default()
+        self.is_on.set(wants_more && bytes == input.len());
+        input.get(bytes..).unwrap_or_default()
     }
 }

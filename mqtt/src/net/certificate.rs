@@ -12,7 +12,7 @@ use spanmq_tls::{BadFile, Identity, Source};
 
 use crate::config::CertificateFiles;
 
-/// A certificate chain with its key, from files that are read again when asked.
+/// A certificate chain and its key, which can be reloaded from their files.
 #[derive(Debug)]
 pub struct ServerCertificate {
     files: CertificateFiles,
@@ -20,19 +20,20 @@ pub struct ServerCertificate {
 }
 
 impl ServerCertificate {
-    /// Reads the files.
+    /// Loads the certificate chain and key from their files.
     ///
     /// # Errors
-    /// The file that cannot be used, and why.
+    /// Names the file that cannot be used, and the reason.
     pub fn load(files: CertificateFiles) -> Result<Arc<Self>, BadFile> {
         let current = RwLock::new(Arc::new(read(&files)?));
         Ok(Arc::new(Self { files, current }))
     }
 
-    /// Reads them again: connections from now on get what they hold. Whether it is another one.
+    /// Reloads the files for use by new connections. Returns whether the certificate chain has
+    /// changed.
     ///
     /// # Errors
-    /// As [`ServerCertificate::load`]; the former one stays.
+    /// As [`ServerCertificate::load`]; the previous certificate stays in use.
     pub fn renew(&self) -> Result<bool, BadFile> {
         let new = read(&self.files)?;
         let mut current = self.current.write();
@@ -41,13 +42,14 @@ impl ServerCertificate {
         Ok(changed)
     }
 
-    /// The chain that new connections are shown.
+    /// The certificate chain presented to new connections.
     #[must_use]
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         self.current.read().cert.clone()
     }
 
-    /// The root by which a client that dials one of `hosts` accepts it. Reads a file.
+    /// The root certificate that a client must trust to connect to one of `hosts`. Reads the CA
+    /// file.
     ///
     /// # Errors
     /// As [`spanmq_tls::trust_anchor`].
@@ -57,7 +59,7 @@ impl ServerCertificate {
         spanmq_tls::trust_anchor(&self.chain(), &authorities.unwrap_or_default(), hosts)
     }
 
-    /// The file of the certificate.
+    /// The path of the certificate file.
     #[must_use]
     pub fn file(&self) -> &Path {
         &self.files.certificate
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_renewed_certificate_counts_and_a_broken_one_does_not() {
+    fn renew_loads_a_valid_certificate_and_keeps_the_old_one_on_error() {
         let dir = tempfile::tempdir().unwrap();
         let (chain, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
         let write = || {

@@ -1,5 +1,5 @@
-//! Bodies of the fuzz targets `ws_frames` and `proxy_header`: how the bytes were cut on their way
-//! decides nothing, and no bytes make them panic.
+//! The fuzz targets `ws_frames` and `proxy_header`. They check that the result does not depend on
+//! how the input is split into reads, and that no input causes a panic.
 
 use std::net::SocketAddr;
 
@@ -8,27 +8,27 @@ use ntex_bytes::BytesMut;
 use super::{proxy, ws};
 use crate::config::WsConfig;
 
-/// Bytes that are looked at; the cost is quadratic.
+/// Maximum input length that is examined, because the cost is quadratic.
 const LEN_MAX: usize = 600;
 
-/// A WebSocket upgrade request, and the frames of a connection.
+/// Parses `data` as a WebSocket upgrade request, and as a stream of WebSocket frames.
 ///
 /// # Panics
-/// When frames mean something else if they come in pieces.
+/// If the frames decode differently when they arrive byte by byte.
 pub fn ws_frames(data: &[u8]) {
     let data = data.get(..LEN_MAX).unwrap_or(data);
     let request = String::from_utf8_lossy(data);
-    // Whether it is accepted does not matter here.
+    // Only check that this does not panic; the result is irrelevant.
     let _ = ws::answer(&request, &WsConfig::default());
     let whole = ws::read_pieces([data]);
     let bytes = ws::read_pieces(data.chunks(1));
     assert_eq!(whole, bytes, "one piece and single bytes");
 }
 
-/// The line or header that a proxy sends first.
+/// Parses `data` as a PROXY protocol header of version 1 or 2.
 ///
 /// # Panics
-/// When what follows a header changes it, or is lost.
+/// If the bytes after a header change the parsed address, or are consumed with it.
 pub fn proxy_header(data: &[u8]) {
     let data = data.get(..LEN_MAX).unwrap_or(data);
     let found = (0..=data.len()).find_map(|len| {
@@ -37,13 +37,13 @@ pub fn proxy_header(data: &[u8]) {
     });
     let Some((len, address, left)) = found else { return };
     if let Ok(address) = address {
-        assert_eq!(left, 0, "a header ends where it is whole");
+        assert_eq!(left, 0, "the shortest complete header leaves no bytes");
         let (whole, rest) = take(data).expect("more bytes do not make it incomplete");
         assert_eq!((whole.ok(), rest), (Some(address), data.len() - len));
     }
 }
 
-/// `None`: it has not arrived whole.
+/// Returns the parse result and the number of bytes left, or `None` if the header is incomplete.
 fn take(bytes: &[u8]) -> Option<(Result<Option<SocketAddr>, ()>, usize)> {
     let mut buf = BytesMut::copy_from_slice(bytes);
     let taken = proxy::take_header(&mut buf);
@@ -65,13 +65,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(data in vec(any::<u8>(), 0..300)) {
+        fn random_bytes_do_not_panic(data in vec(any::<u8>(), 0..300)) {
             ws_frames(&data);
             proxy_header(&data);
         }
 
         #[test]
-        fn frames_with_a_mask_are_read_alike(
+        fn masked_frames_decode_the_same_whole_or_byte_by_byte(
             frames in vec((any::<u8>(), 0..4_u8, vec(any::<u8>(), 0..126)), 1..6),
         ) {
             let mut data = Vec::new();
@@ -84,7 +84,7 @@ mod tests {
         }
 
         #[test]
-        fn headers_of_both_versions_are_read_alike(
+        fn proxy_v1_and_v2_headers_are_unaffected_by_trailing_bytes(
             start in any::<bool>(), rest in vec(any::<u8>(), 0..60), text in "[ 0-9.:TCPUNKOW46]{0,60}",
         ) {
             let v1 = [b"PROXY TCP", text.as_bytes(), b"\r\n", &rest].concat();
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn fuzz_corpus_passes() {
         type Target = (&'static str, fn(&[u8]));
         let targets: [Target; 2] = [("ws_frames", ws_frames), ("proxy_header", proxy_header)];
         for (name, target) in targets {

@@ -1,4 +1,4 @@
-//! What a node tells another one of a client that it relays there.
+//! The relay handshake: describes a relayed client to the node that has its session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use crate::config::{ListenerConfig, Transport};
 use crate::ports::Client;
 use crate::rate::Rates;
 
-/// First byte, and version of the form.
+/// The format version, sent as the first byte.
 const VERSION: u8 = 2;
-/// Most of it is the will.
+/// Maximum size of an encoded handshake; the will accounts for most of it.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Who it is, as its listener and this cluster's rules found, and its CONNECT without the password.
+/// The first message of a relayed connection: the client's authenticated identity, its CONNECT
+/// without the password, and the limits of its listener.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(crate) client: Client,
@@ -31,7 +32,8 @@ pub(crate) struct Greeting {
     additions: Additions,
 }
 
-/// Follows the greeting unless it is the default. Releases up to 0.2.0 ignore it.
+/// Optional fields, appended to the handshake unless they have their default values. Releases up to
+/// 0.2.0 ignore them.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Additions {
     rates: Rates,
@@ -55,7 +57,7 @@ impl Greeting {
         }
     }
 
-    /// `None`: a will that no frame holds.
+    /// Encodes the handshake. Returns `None` if the will is too large to fit into a frame.
     pub(crate) fn encode(&self) -> Option<Bytes> {
         let mut out = vec![VERSION];
         let config = bincode::config::standard();
@@ -80,20 +82,20 @@ impl Greeting {
         match read {
             Some(Ok(greeting)) => Some(greeting),
             Some(Err(error)) => {
-                tracing::error!(%error, "a peer carries a client here that we cannot read");
+                tracing::error!(%error, "cannot decode a peer's handshake for a relayed client");
                 None
             }
             None => {
                 tracing::error!(
                     version,
-                    "a peer carries a client here in a form that we do not know"
+                    "a peer's handshake for a relayed client has an unknown version"
                 );
                 None
             }
         }
     }
 
-    /// Its listener, as far as it matters from here on.
+    /// Rebuilds the settings of the client's listener that matter on the receiving node.
     pub(crate) fn listener(&self) -> ListenerConfig {
         let nowhere = ([0, 0, 0, 0], 0).into();
         ListenerConfig {
@@ -106,7 +108,7 @@ impl Greeting {
         }
     }
 
-    pub(crate) fn came_by(&self, listener: &ListenerConfig) -> bool {
+    pub(crate) fn matches_listener(&self, listener: &ListenerConfig) -> bool {
         listener.name == self.client.listener
             && listener.zone == self.client.zone
             && listener.packet_bytes_max == self.packet_bytes_max
@@ -116,17 +118,17 @@ impl Greeting {
     }
 }
 
-/// Kinds of listeners of other nodes that are remembered.
+/// Maximum number of cached listener configurations of other nodes.
 const LISTENERS_MAX: usize = 64;
 
-/// Listeners of other nodes, as the connections see them that are relayed here.
+/// Cache of the settings of other nodes' listeners, for connections that are relayed here.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteListeners(Mutex<Vec<Arc<ListenerState>>>);
 
 impl RemoteListeners {
     pub(crate) fn find(&self, greeting: &Greeting, limits: &Limits) -> Arc<ListenerState> {
         let mut known = self.0.lock();
-        if let Some(listener) = known.iter().find(|known| greeting.came_by(&known.config)) {
+        if let Some(listener) = known.iter().find(|known| greeting.matches_listener(&known.config)) {
             return listener.clone();
         }
         if known.len() >= LISTENERS_MAX {
@@ -145,7 +147,7 @@ mod tests {
     use spanmq_session::{Properties, ProtocolVersion, QoS};
 
     #[test]
-    fn a_client_is_told_whole_but_for_its_password() {
+    fn relay_handshake_round_trips_without_the_password() {
         let client = Arc::new(Client {
             client_id: "c".into(),
             username: Some("u".into()),
@@ -189,7 +191,7 @@ mod tests {
         let listener = ListenerConfig::new("tcp:default", bind, Transport::Tcp);
         let bytes = Greeting::new(&client, &connect, &listener).encode().unwrap();
         assert!(!bytes.windows(6).any(|part| part == b"secret"));
-        // Other releases read it.
+        // The encoding must not change, because other releases decode it.
         let golden =
             b"\x02\x01c\x01\x01u\x00\x01\x00\n\x00\x00\x01\x05\x0btcp:default\x07default\x02\x03u:\
               u\x00\x00\x00\x00\
@@ -200,7 +202,7 @@ mod tests {
         let greeting = Greeting::decode(&bytes).unwrap();
         assert_eq!(greeting.client, *client);
         assert_eq!(greeting.connect, Connect { password: None, ..connect });
-        assert!(greeting.came_by(&greeting.listener()) && greeting.came_by(&listener));
+        assert!(greeting.matches_listener(&greeting.listener()) && greeting.matches_listener(&listener));
         assert!(Greeting::decode(&bytes[..bytes.len() - 1]).is_none());
         assert!(Greeting::decode(&[&[1], &bytes[1..]].concat()).is_none());
     }

@@ -17,12 +17,12 @@ use crate::config::{ConnectionLimits, ListenerConfig};
 use crate::metrics::Metrics;
 use crate::rate::Limiter;
 
-/// How long `pending_max` holds new connections in the backlog before it refuses them. A burst of
-/// clients drains within this time; sockets that stay silent do not.
-const ROOM_WAIT: Duration = Duration::from_secs(5);
-const ROOM_POLL: Duration = Duration::from_millis(2);
+/// How long new connections wait in the listen backlog at the `pending_max` limit before they are
+/// refused. A burst of real clients clears within this time; silent sockets do not.
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
+const CAPACITY_POLL: Duration = Duration::from_millis(2);
 
-/// One listener, as its connections see it.
+/// The settings and state that all connections of one listener share.
 #[derive(Debug)]
 pub(crate) struct ListenerState {
     pub(crate) config: ListenerConfig,
@@ -41,7 +41,7 @@ impl ListenerState {
         Self { config, tls, io_config, connections: AtomicUsize::new(0), limiter }
     }
 
-    /// Until `max_conn_rate` allows the next connection.
+    /// Waits until `max_conn_rate` allows the next connection.
     pub(crate) async fn wait_for_rate(&self, metrics: &Metrics) {
         let Some(limiter) = &self.limiter else { return };
         let now = spanmq_clock::Instant::now();
@@ -57,20 +57,20 @@ impl ListenerState {
     }
 }
 
-/// Counts of all listeners together.
+/// Enforces the connection limits that apply to all listeners together.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
-    /// `None`: as fast as they come.
+    /// Limits the accept rate; `None` if unlimited.
     rate: Option<DefaultDirectRateLimiter>,
     total: AtomicUsize,
     pending: AtomicUsize,
-    /// Since when every new connection has found `pending` at its limit.
+    /// Since when every new connection has found `pending` at its limit; `None` if it is below.
     full_since: Mutex<Option<Instant>>,
     lingering: Arc<Lingering>,
     by_address: Mutex<HashMap<IpAddr, usize>>,
 }
 
-/// One connection's share of the limits; given back when dropped.
+/// Counts one connection against the limits, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     gate: Arc<Gate>,
@@ -82,14 +82,14 @@ pub(crate) struct Permit {
 }
 
 impl Gate {
-    /// `accept_per_second` 0 is no limit; as many may come at once after a pause.
+    /// `accept_per_second` is also the burst size; 0 means no limit.
     pub(crate) fn new(accept_per_second: u32) -> Self {
         let rate = std::num::NonZeroU32::new(accept_per_second)
             .map(|rate| RateLimiter::direct(Quota::per_second(rate)));
         Self { rate, ..Self::default() }
     }
 
-    /// Until the next connection may be accepted.
+    /// Waits until the accept rate limit allows the next connection.
     pub(crate) async fn wait_for_rate(&self, metrics: &Metrics) {
         let Some(rate) = &self.rate else { return };
         let mut delayed = false;
@@ -101,8 +101,9 @@ impl Gate {
         }
     }
 
-    /// Until there is room for another pending connection, or there has been none for [`ROOM_WAIT`].
-    pub(crate) async fn wait_for_room(&self, limits: &ConnectionLimits, metrics: &Metrics) {
+    /// Waits until pending connections are below their limit, or have been at it for
+    /// [`CAPACITY_TIMEOUT`].
+    pub(crate) async fn wait_for_capacity(&self, limits: &ConnectionLimits, metrics: &Metrics) {
         let is_full = || self.pending.load(Ordering::Relaxed) >= limits.pending_max;
         if !is_full() {
             *self.full_since.lock() = None;
@@ -112,12 +113,12 @@ impl Gate {
             metrics.accepts_delayed.inc();
             Instant::now()
         });
-        while is_full() && since.elapsed() < ROOM_WAIT {
-            tokio::time::sleep(ROOM_POLL).await;
+        while is_full() && since.elapsed() < CAPACITY_TIMEOUT {
+            tokio::time::sleep(CAPACITY_POLL).await;
         }
     }
 
-    /// Admits a connection, or says nothing and counts why not.
+    /// Admits a connection, or returns `None` and counts the reason for the refusal.
     pub(crate) fn admit(
         self: &Arc<Self>,
         limits: &ConnectionLimits,
@@ -141,7 +142,7 @@ impl Gate {
             metrics.refused_total.inc();
             return None;
         }
-        // Behind a proxy its header says where the client is.
+        // Behind a proxy, the address is counted later, once the PROXY header has been read.
         let counted = limits.per_address_max > 0 && listener.config.proxy_timeout.is_none();
         if counted && !self.count_address(address, limits.per_address_max) {
             metrics.refused_address.inc();
@@ -172,15 +173,16 @@ impl Gate {
 }
 
 impl Permit {
-    /// Where the connection counts when it is closed but for the peer's end.
+    /// Returns the shared count of closing connections that wait for the client's FIN, and the
+    /// metrics.
     pub(crate) fn lingering(&self) -> (Arc<Lingering>, Arc<Metrics>) {
         (self.gate.lingering.clone(), self.metrics.clone())
     }
 
-    /// The proxy in front says that the client is there.
+    /// Counts the connection against the client address from the PROXY header.
     ///
     /// # Errors
-    /// There are too many from this address.
+    /// There are too many connections from this address.
     pub(crate) fn comes_from(&mut self, address: IpAddr) -> std::io::Result<()> {
         if self.per_address_max == 0 {
             return Ok(());
@@ -193,7 +195,7 @@ impl Permit {
         Ok(())
     }
 
-    /// The connection is authenticated now.
+    /// Marks the connection as authenticated, so that it stops counting as pending.
     pub(crate) fn authenticated(&mut self) {
         if std::mem::take(&mut self.pending) {
             self.gate.pending.fetch_sub(1, Ordering::Relaxed);
@@ -241,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pending_limit_counts_only_those_not_authenticated() {
+    fn pending_limit_counts_only_unauthenticated_connections() {
         let (gate, metrics) = (Arc::new(Gate::default()), Arc::new(Metrics::default()));
         let limits = ConnectionLimits { pending_max: 1, ..Default::default() };
         let address = IpAddr::from([127, 0, 0, 1]);
@@ -254,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_connection_gives_its_address_free() {
+    fn closing_a_connection_frees_its_per_address_slot() {
         let (gate, metrics) = (Arc::new(Gate::default()), Arc::new(Metrics::default()));
         let limits = ConnectionLimits { per_address_max: 1, ..Default::default() };
         let address = IpAddr::from([127, 0, 0, 1]);

@@ -1,7 +1,7 @@
-//! The short way to and from a TCP socket without TLS or WebSocket.
+//! The fast path for reading and writing a TCP socket without TLS or WebSocket.
 //!
-//! ntex-io buffers both directions, and wakes a task for each. While its buffers are empty, a worker
-//! parses packets where they were read, and writes straight to the socket (docs/decisions/0003).
+//! ntex-io buffers both directions and wakes a task for each. While its buffers are empty, a worker
+//! parses packets without copying them and writes straight to the socket (docs/decisions/0003).
 
 use std::io::IoSlice;
 use std::rc::Rc;
@@ -9,30 +9,31 @@ use std::rc::Rc;
 use super::bypass::PacketReader;
 use super::socket::SocketState;
 
-/// A socket whose bytes are MQTT as they are.
+/// A TCP socket that carries MQTT directly, without TLS or WebSocket.
 #[derive(Clone)]
 pub(crate) struct PlainSocket(pub(super) Rc<SocketState>);
 
 impl PlainSocket {
-    /// Sets who gets the bytes while the read buffer is bypassed.
+    /// Installs the callback that receives input while the read buffer is bypassed.
     pub(crate) fn reading(&self, reader: PacketReader) -> Reading {
         self.0.bypass.reader.set(Some(reader));
         Reading(self.clone())
     }
 
-    /// Writes what the socket takes at once, and yields how much that is. Whoever puts the rest into
-    /// the write buffer meets any error again.
+    /// Writes as much as possible without blocking, and returns the byte count. Errors count as 0
+    /// bytes: they recur when the caller sends the rest through the write buffer.
     pub(crate) fn try_write(&self, pieces: &[IoSlice<'_>]) -> usize {
         self.0.try_write(pieces).unwrap_or(0)
     }
 }
 
-/// Removes the reader when dropped: it holds the worker, which holds the socket.
+/// Removes the packet reader when dropped. This breaks the reference cycle from the socket through
+/// the reader to the worker and back.
 pub(crate) struct Reading(PlainSocket);
 
 impl Reading {
-    /// May be switched on only while the read buffer is empty. The socket switches it off when
-    /// something is left over.
+    /// Switches the read buffer bypass on or off. It may be switched on only while the read buffer
+    /// is empty. The socket switches it off when input is left unconsumed.
     pub(crate) fn bypass_buffer(&self, is_bypassed: bool) {
         self.0.0.bypass.is_on.set(is_bypassed);
     }

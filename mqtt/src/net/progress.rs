@@ -1,39 +1,40 @@
-//! Whether a client is slow or stuck, from samples of its connection's byte counters. Pure.
+//! Distinguishes a slow client from a stuck one by sampling its connection's byte counters. Pure.
 //!
-//! Complete packets are the usual sign of life, and cost nothing to notice. Samples are taken about once a
+//! Complete packets are the usual sign of life and need no sampling. Samples are taken about once a
 //! second, and only of connections that are close to a timeout or have a backlog (L5, L9).
 
 use std::time::Duration;
 
-/// Acknowledgements count only while so many bytes have waited since the last sample: the kernel of a frozen
-/// client still acknowledges small writes at once.
+/// TCP acknowledgements count as progress only if at least this many bytes have been unacknowledged
+/// since the last sample. The kernel of a frozen client still acknowledges small writes at once.
 const BACKLOG_BYTES_MIN: u64 = 1_024;
-/// Less input between two samples is no upload. It may be a WebSocket ping, which MQTT does not count.
+/// Minimum input between two samples that counts as an upload. Less may be a WebSocket ping, which
+/// does not reset the MQTT keep-alive.
 const UPLOAD_BYTES_MIN: u64 = 256;
-/// Sampling starts a quarter of the allowed silence before its end, within these bounds.
+/// Sampling starts a quarter of the keep-alive timeout before it expires, clamped to this range.
 const LEAD: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(30));
-/// How long a full output may make no progress (L9).
+/// How long a connection with a full output buffer may make no progress (L9).
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// A stall is given at least the time for a few samples.
+/// Lower bound of the stall timeout, so that a few samples fit into it.
 const STALL_MIN: Duration = Duration::from_secs(5);
 
-/// Counters of one connection since it was opened, below TLS and WebSocket.
+/// Byte counters of one connection since it was opened, measured below TLS and WebSocket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Traffic {
     pub(crate) written: u64,
     pub(crate) acknowledged: u64,
-    /// Whether or not the bytes have been read.
+    /// Bytes received by the kernel, whether or not the broker has read them.
     pub(crate) received: u64,
     /// How often the node that relays the connection has reported progress.
     pub(crate) reports: u64,
 }
 
-/// What has happened between two samples.
+/// The progress of a client between two samples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Progress {
-    /// The client has taken part of a backlog.
+    /// The client has read part of its output backlog.
     pub(crate) is_reading: bool,
-    /// It has sent part of a large packet, or anything while its input is not read.
+    /// The client has sent part of a large packet, or any data while the broker is not reading.
     pub(crate) is_sending: bool,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Sampler {
     has_backlog: bool,
     /// The last sample showed progress.
     is_moving: bool,
-    /// Any sample showed that the client reads.
+    /// At least one sample has shown that the client reads its output.
     has_read: bool,
 }
 
@@ -73,8 +74,9 @@ impl Sampler {
         self.has_backlog || self.is_moving || is_unacknowledged
     }
 
-    /// How long a full output may make no progress. Pings earn a client no more time than its keep-alive
-    /// allows until it has shown that it reads; a slow application then frees its buffer in large steps.
+    /// How long a full output buffer may make no progress. Until the client has been seen reading,
+    /// its pings cannot extend this beyond the keep-alive timeout. Afterwards the maximum applies,
+    /// because a slow application frees its receive buffer in large steps.
     pub(crate) fn stall_max(&self, silence_max: Duration) -> Duration {
         if self.has_read { STALL_MAX } else { silence_max.clamp(STALL_MIN, STALL_MAX) }
     }
@@ -91,7 +93,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Ten samples, with `step` before each.
+    /// Takes ten samples, and applies `step` to the counters before each.
     fn samples(written: u64, is_stalled: bool, step: impl Fn(&mut Traffic)) -> Vec<Progress> {
         let mut traffic = Traffic { written, ..Traffic::default() };
         let mut sampler = Sampler::new(traffic, is_stalled);
@@ -107,13 +109,13 @@ mod tests {
     const NONE: Progress = Progress { is_reading: false, is_sending: false };
 
     #[test]
-    fn a_backlog_in_the_kernel_that_shrinks_is_progress() {
+    fn shrinking_kernel_send_backlog_counts_as_progress() {
         assert_eq!(samples(800_000, false, |it| it.acknowledged += 2_500), [READING; 10]);
         assert_eq!(samples(800_000, false, |_| {}), [NONE; 10]);
     }
 
     #[test]
-    fn prompt_acknowledgements_are_progress_only_behind_a_full_output() {
+    fn prompt_tcp_acks_count_as_progress_only_if_output_is_full() {
         let prompt = |it: &mut Traffic| {
             it.acknowledged = it.written;
             it.written += 5_000;
@@ -123,19 +125,19 @@ mod tests {
     }
 
     #[test]
-    fn small_input_counts_only_while_it_is_not_read() {
+    fn small_input_counts_as_progress_only_while_reading_is_paused() {
         assert_eq!(samples(0, false, |it| it.received += 6), [NONE; 10]);
         assert_eq!(samples(0, true, |it| it.received += 2), [SENDING; 10]);
         assert_eq!(samples(0, false, |it| it.received += 1_400), [SENDING; 10]);
     }
 
     #[test]
-    fn a_report_of_the_relaying_node_is_progress() {
+    fn report_from_the_relaying_node_counts_as_progress() {
         assert_eq!(samples(0, false, |it| it.reports += 1), [READING; 10]);
     }
 
     #[test]
-    fn a_stall_may_outlast_the_keep_alive_once_the_client_has_read() {
+    fn stall_timeout_rises_to_30_s_once_the_client_has_read() {
         let mut sampler = Sampler::new(Traffic::default(), true);
         let limits =
             |sampler: &Sampler| [2, 8, 90].map(|s| sampler.stall_max(s * SECOND).as_secs());

@@ -1,6 +1,7 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer in front tells where the client is.
+//! The PROXY protocol, versions 1 and 2, by which a load balancer passes on the client's address.
 //!
-//! Crate `ppp` parses it: maintained, without dependencies of weight, both versions.
+//! The `ppp` crate parses it: it is maintained, has no heavy dependencies and supports both
+//! versions.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,16 +12,16 @@ use ntex_io::Io;
 use ppp::{HeaderResult, PartialResult, v1, v2};
 use tokio::time::timeout;
 
-/// Bytes of a header with what a proxy may add to it.
+/// Maximum header size, including any extensions that a proxy adds.
 const HEADER_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of a line of version 1, by the protocol.
+/// Maximum length of a version 1 header, as defined by the protocol.
 const LINE_BYTES_MAX: usize = 107;
 
-/// Reads the header, before anything else on a connection. `None`: the proxy speaks for itself, as
-/// for its health checks.
+/// Reads the PROXY header at the start of a connection and returns the client's address. Returns
+/// `None` if the proxy itself is the client, as in a health check.
 ///
 /// # Errors
-/// No header, or none in time: whoever comes past the proxy is not let in.
+/// The header is missing or late. Clients that bypass the proxy are therefore refused.
 pub(crate) async fn client_address(io: &Io, limit: Duration) -> io::Result<Option<SocketAddr>> {
     let header = async {
         loop {
@@ -35,13 +36,13 @@ pub(crate) async fn client_address(io: &Io, limit: Duration) -> io::Result<Optio
     timeout(limit, header).await.unwrap_or_else(|_| {
         Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "no whole PROXY header came in time; does the proxy send one?",
+            "timed out waiting for the PROXY header; does the proxy send one?",
         ))
     })
 }
 
-/// Whether `bytes` may become a line of version 1; the crate takes some of its beginnings for
-/// errors.
+/// Whether `bytes` could be the start of a version 1 header. `ppp` reports some such prefixes as
+/// errors instead of as incomplete.
 fn is_part_of_v1(bytes: &[u8]) -> bool {
     let prefix = v1::PROTOCOL_PREFIX.as_bytes();
     bytes.iter().zip(prefix).all(|(byte, wanted)| byte == wanted)
@@ -49,7 +50,8 @@ fn is_part_of_v1(bytes: &[u8]) -> bool {
         && !bytes.contains(&b'\n')
 }
 
-/// Outer `None`: it has not arrived whole.
+/// Consumes the PROXY header from `buf`. The outer `None` means that it is incomplete, the inner
+/// `None` that it has no client address.
 pub(crate) fn take_header(buf: &mut BytesMut) -> io::Result<Option<Option<SocketAddr>>> {
     if is_part_of_v1(buf) {
         return Ok(None);
@@ -61,7 +63,7 @@ pub(crate) fn take_header(buf: &mut BytesMut) -> io::Result<Option<Option<Socket
         _ => {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it does not begin with a PROXY header; does it come past the proxy, or does that send none?",
+                "no PROXY header received; either the client bypasses the proxy, or the proxy does not send one",
             ));
         }
     };
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_tell_the_source_and_leave_what_follows() {
+    fn v1_and_v2_headers_yield_the_source_and_keep_later_bytes() {
         let client: SocketAddr = "203.0.113.7:40000".parse().unwrap();
         for header in [V1.to_vec(), v2(1)] {
             let wire = [header.as_slice(), b"\x10rest"].concat();
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_may_come_in_pieces() {
+    fn incomplete_proxy_header_waits_for_more_bytes() {
         for header in [V1.to_vec(), v2(1)] {
             for len in 0..header.len() {
                 assert_eq!(take(&header[..len]).unwrap(), (None, len), "{len} bytes");
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_comes_past_the_proxy_is_refused() {
+    fn missing_or_oversized_proxy_header_is_refused() {
         assert!(take(b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0").is_err());
         assert!(take(&[b'P'; HEADER_BYTES_MAX]).is_err());
         let mut long = v2(1);

@@ -1,5 +1,5 @@
-//! Certificate revocation on one listener: the lists in force, and the connections that depend on them.
-//! The node reads and fetches the lists.
+//! Certificate revocation on one listener: checks new and open connections against the current
+//! revocation lists. The `node` crate loads and fetches the lists.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,12 +17,13 @@ use crate::metrics::Metrics;
 /// The revocation state of one listener.
 #[derive(Debug)]
 pub struct Revocation {
-    /// Where its lists come from.
+    /// Where the listener's revocation lists come from.
     pub config: RevocationConfig,
-    /// The lists. Each change is compared with the open connections.
+    /// The current revocation lists. Open connections are checked again after each change.
     pub lists: watch::Sender<Revocations>,
     authorities: Vec<CertificateDer<'static>>,
-    /// Lists that clients wait for, by URL, each with the certificate that must have signed it.
+    /// URLs of the lists that clients are waiting for, each with the issuer that must have signed
+    /// it.
     wanted: Mutex<HashMap<String, CertificateDer<'static>>>,
     is_wanted: Notify,
 }
@@ -37,33 +38,34 @@ impl Revocation {
         Self { config, lists: watch::Sender::new(lists), authorities, wanted, is_wanted }
     }
 
-    /// Waits until a client needs lists that have not been asked for yet.
+    /// Waits until clients need revocation lists to be fetched, and returns their URLs and issuers.
     pub async fn wanted(&self) -> HashMap<String, CertificateDer<'static>> {
         self.is_wanted.notified().await;
         std::mem::take(&mut self.wanted.lock())
     }
 
-    /// Whether the lists at hand revoke a chain that leads to a trusted authority.
-    pub(crate) fn is_revoked(&self, shown: &[CertificateDer<'_>]) -> bool {
-        let chain = self.chain(shown);
+    /// Whether the loaded lists revoke a certificate chain, which must lead to a trusted authority.
+    pub(crate) fn is_revoked(&self, presented: &[CertificateDer<'_>]) -> bool {
+        let chain = self.chain(presented);
         self.lists.borrow().is_revoked(&chain)
     }
 
-    fn chain(&self, shown: &[CertificateDer<'_>]) -> ClientChain {
-        ClientChain::new(shown, &self.authorities, self.config.fetches)
+    fn chain(&self, presented: &[CertificateDer<'_>]) -> ClientChain {
+        ClientChain::new(presented, &self.authorities, self.config.fetches)
     }
 
-    /// Waits for the list of a client's certificate, and ends the connection if that is ever revoked.
+    /// Checks a client's certificate, and waits for its revocation list if that must be fetched.
+    /// Closes the connection if the certificate is revoked later.
     ///
     /// # Errors
-    /// It is revoked, or its list is missing.
+    /// The certificate is revoked, or its revocation list is missing.
     pub(crate) async fn admit(
         &self,
-        shown: &[CertificateDer<'_>],
+        presented: &[CertificateDer<'_>],
         io: IoRef,
         metrics: Arc<Metrics>,
     ) -> io::Result<()> {
-        let (chain, mut lists) = (self.chain(shown), self.lists.subscribe());
+        let (chain, mut lists) = (self.chain(presented), self.lists.subscribe());
         loop {
             let standing = lists.borrow_and_update().standing(&chain);
             let (why, refused) = match standing {

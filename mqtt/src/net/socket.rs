@@ -1,12 +1,12 @@
-//! TCP under ntex-io, with a close that the peer can read; and connections that another node relays here.
+//! The ntex-io stream for TCP sockets and relayed connections, with a lingering close.
 //!
-//! A socket that is closed while input waits in it makes the system answer with RST, and RST throws
-//! away what the peer has not read yet: the DISCONNECT or CONNACK that says why. So the write half
-//! is shut first, then what still comes is read and thrown away, for a bounded time and a bounded
-//! number of bytes, until the peer closes too. TLS and WebSocket sit above, their farewells are
-//! part of the output.
+//! Closing a socket with unread input makes the kernel send RST, which discards data that the
+//! client has not read yet, such as the DISCONNECT or CONNACK with the reason. So the write half is
+//! shut down first. Further input is then read and discarded, for a bounded time and number of
+//! bytes, until the client closes too. The close messages of TLS and WebSocket are ordinary output
+//! here.
 //!
-//! Our own stream type, as that of ntex-net keeps its socket to itself.
+//! This is a separate stream type because the one in ntex-net does not expose its socket.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -33,39 +33,38 @@ use crate::config::{ListenerConfig, Transport};
 use crate::metrics::Metrics;
 use crate::ports::Pipe;
 
-/// Silence after which TCP itself asks whether the peer is still there (L5): for clients without
-/// keep-alive.
+/// Idle time before TCP keep-alive probes start (L5), for clients without an MQTT keep-alive.
 const TCP_KEEP_ALIVE: Duration = Duration::from_secs(60);
-/// How long a closed connection may take to read what we said last.
+/// How long the client of a closed connection has to read the last output.
 const LINGER_TIME: Duration = Duration::from_secs(2);
-/// How much of its input is thrown away meanwhile.
+/// Maximum input that is discarded while a closed connection lingers.
 const LINGER_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Closed connections that are waited for; they hold descriptors that no limit of connections
-/// counts, of which 256 are spared (L4). Further ones are closed at once, and counted.
+/// Maximum lingering connections. No connection limit counts their file descriptors, for which 256
+/// are reserved (L4). Further connections are closed at once, and counted in a metric.
 const LINGERING_MAX: usize = 128;
-/// Pieces of output handed over in one call.
+/// Maximum number of buffers in one vectored write.
 const WRITE_PIECES: usize = 64;
-/// A read this short gets a buffer of its own size. Those of the library have
-/// [`READ_BYTES`]: thousands of clients that each say a little would take them all, and cold ones.
+/// Reads up to this size get an exact-size buffer. Pooled buffers have [`READ_BYTES`], so thousands
+/// of clients with small packets would exhaust the pool and touch cold memory.
 const SHORT_READ_BYTES: usize = 1_000;
-/// So much of one packet in the buffer shows that a client sends large ones.
+/// With this much of one packet buffered, the rest is read directly into the read buffer.
 const LARGE_PACKET_BYTES: usize = 4 * 1024;
-/// Bytes read at once from such a client.
+/// Bytes per read while a large packet is arriving.
 const LARGE_READ_BYTES: usize = 128 * 1024;
 
 thread_local! {
-    /// Where all sockets of a thread read into; what came is copied to its connection.
+    /// Read buffer shared by all sockets of a thread; input is copied from here to its connection.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Connections that are closed but for the peer's end. Shared by all listeners.
+/// Number of closed connections that still wait for the client's FIN, across all listeners.
 #[derive(Debug, Default)]
 pub(crate) struct Lingering(AtomicUsize);
 
-/// Where the bytes of a client come from.
+/// A client's byte stream: a TCP socket, or a pipe from the relaying node.
 enum Stream {
     Tcp(TcpStream),
-    /// None once we have ended it.
+    /// `None` once this node has closed the pipe.
     Relayed(Option<Box<dyn Pipe>>),
 }
 
@@ -105,22 +104,23 @@ impl Stream {
     }
 }
 
-/// A socket on its way into ntex-io.
+/// The `IoStream` implementation that is passed to ntex-io.
 struct Socket {
     state: Rc<SocketState>,
     lingering: Arc<Lingering>,
     metrics: Arc<Metrics>,
 }
 
-/// What the task of a socket and its handle share.
+/// State shared by a socket's task and its handle.
 pub(crate) struct SocketState {
-    /// Borrowed for single calls only: reading wants it whole.
+    /// Borrowed only for the duration of one call, because reading needs exclusive access.
     stream: RefCell<Stream>,
-    /// The peer has closed or an error came: nobody reads what we say.
+    /// The client has closed the connection or an I/O error occurred, so output cannot be
+    /// delivered.
     gone: Cell<bool>,
-    /// The last read was long, so a large packet may be under way.
+    /// The last read filled the buffer, so a large packet may be arriving.
     read_much: Cell<bool>,
-    /// Bytes that the stream has taken.
+    /// Total bytes written to the stream.
     written: Cell<u64>,
     pub(super) bypass: Bypass,
 }
@@ -128,7 +128,7 @@ pub(crate) struct SocketState {
 /// Binds a listener. Accepted sockets inherit its options, which saves three system calls for each.
 ///
 /// # Errors
-/// The system's.
+/// The operating system's error if the socket cannot be set up or bound.
 pub(crate) fn listen(config: &ListenerConfig) -> io::Result<net::TcpListener> {
     let domain = socket2::Domain::for_address(config.bind);
     let socket = socket2::Socket::new(domain, socket2::Type::STREAM, Some(socket2::Protocol::TCP))?;
@@ -136,16 +136,16 @@ pub(crate) fn listen(config: &ListenerConfig) -> io::Result<net::TcpListener> {
     socket.set_tcp_nodelay(config.nodelay)?;
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(TCP_KEEP_ALIVE))?;
     socket.bind(&config.bind.into())?;
-    // The standard library takes 128, and a fleet that reconnects at once would wait to repeat its SYNs.
+    // The standard library uses 128, so in a mass reconnect clients would have to retransmit SYNs.
     socket.listen(i32::try_from(config.backlog).unwrap_or(i32::MAX))?;
     socket.set_nonblocking(true)?;
     Ok(socket.into())
 }
 
-/// Puts an accepted, non-blocking socket under ntex-io.
+/// Wraps an accepted, non-blocking socket in an ntex-io stream.
 ///
 /// # Errors
-/// The system's, when the socket is dead already.
+/// The operating system's error if the socket is already broken.
 pub(super) fn open(
     stream: net::TcpStream,
     config: SharedCfg,
@@ -156,7 +156,7 @@ pub(super) fn open(
     Ok((Io::new(Socket { state: state.clone(), lingering, metrics }, config), state))
 }
 
-/// The same for a connection that another node relays here; that one lets the client read to the end.
+/// Wraps a relayed connection in an ntex-io stream. The relaying node does the lingering close.
 pub(crate) fn open_relayed(
     pipe: Box<dyn Pipe>,
     config: SharedCfg,
@@ -170,7 +170,7 @@ impl IoStream for Socket {
     fn start(self, context: IoContext) -> Box<dyn Handle> {
         let shared = self.state;
         let direct = Direct(shared.clone());
-        // One task for both directions: a second one would be a twentieth of an idle connection.
+        // One task for both directions: a second one would add 5 % to an idle connection's memory.
         tokio::task::spawn_local(async move {
             let mut is_reading = true;
             poll_fn(|cx| {
@@ -179,7 +179,7 @@ impl IoStream for Socket {
                 written
             })
             .await;
-            // The connection's buffers go now; only the socket stays.
+            // Free the connection's buffers; only the socket is kept while it lingers.
             drop(context);
             Box::pin(linger(&shared, &self.lingering, &self.metrics)).await;
         });
@@ -187,7 +187,7 @@ impl IoStream for Socket {
     }
 }
 
-/// Writes at once when the output is handed over, without waking the socket's task.
+/// A handle that writes output immediately, without waking the socket's task.
 struct Direct(Rc<SocketState>);
 
 impl Handle for Direct {
@@ -210,7 +210,7 @@ impl SocketState {
         Ok(count)
     }
 
-    /// Costs a system call. Where the system has no counters, bytes that it took count as acknowledged.
+    /// Reads the TCP counters (one system call). Without them, written bytes count as acknowledged.
     pub(crate) fn traffic(&self) -> Traffic {
         let written = self.written.get();
         let taken = Traffic { written, acknowledged: written, ..Traffic::default() };
@@ -236,16 +236,16 @@ impl SocketState {
             }
             match ready!(self.receive(context, cx)) {
                 IoTaskStatus::Io => {}
-                // Woken when the buffer has been read, also while the connection closes, when
-                // `context` would let us read on and on.
+                // Return `Pending` until the buffer has been consumed. This also applies while the
+                // connection closes, when `context` would otherwise allow endless reading.
                 IoTaskStatus::Pause => return Poll::Pending,
                 IoTaskStatus::Stop => return Poll::Ready(()),
             }
         }
     }
 
-    /// One read from the socket. After a read that did not fill the buffer, the runtime knows that
-    /// there is nothing more, and the next one waits without asking the system.
+    /// Performs one read. After a read that did not fill the buffer, the runtime knows that the
+    /// socket is drained, and the next call waits without a system call.
     fn receive(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<IoTaskStatus> {
         if self.read_much.get()
             && !self.bypass.is_on.get()
@@ -260,30 +260,32 @@ impl SocketState {
             SCRATCH.set(scratch);
             return Poll::Pending;
         };
-        let (count, came) = (into.filled().len(), self.bypass.offer(into.filled()));
-        if came.is_empty() && count > 0 {
+        let (count, input) = (into.filled().len(), self.bypass.offer(into.filled()));
+        if input.is_empty() && count > 0 {
             SCRATCH.set(scratch);
             if count < READ_BYTES {
                 return Poll::Ready(IoTaskStatus::Io);
             }
-            // There may be more, but the tick ends first, and other clients have their turn.
+            // More input may be ready, but yield so that the tick ends and other clients are
+            // served.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
         self.read_much.set(count >= READ_BYTES);
-        let result = read.map(|()| came.len());
-        let buf = if came.len() <= SHORT_READ_BYTES {
-            BytesMut::copy_from_slice(came)
+        let result = read.map(|()| input.len());
+        let buf = if input.len() <= SHORT_READ_BYTES {
+            BytesMut::copy_from_slice(input)
         } else {
             let mut buf = context.get_read_buf();
-            buf.extend_from_slice(came);
+            buf.extend_from_slice(input);
             buf
         };
         SCRATCH.set(scratch);
         Poll::Ready(self.received(context, buf, result))
     }
 
-    /// Reads on in a large packet, straight into its buffer. None: no such packet is under way.
+    /// Reads more of a large packet directly into the read buffer. `None` if there is no such
+    /// packet.
     fn receive_large(
         &self,
         context: &IoContext,
@@ -307,7 +309,7 @@ impl SocketState {
             self.read_much.set(result.as_ref().is_ok_and(|count| *count >= READ_BYTES));
             return Some(Poll::Ready(self.received(context, buf, result)));
         }
-        // This only puts the buffer back.
+        // Nothing was read; this call only returns the buffer to ntex-io.
         context.update_read_status(buf, Ok(0));
         read.map(|_| Poll::Pending)
     }
@@ -329,7 +331,7 @@ impl SocketState {
         context.update_read_status(buf, result)
     }
 
-    /// Writes until the connection has ended and its last output is written, or it was cut off.
+    /// Writes until the connection is closed and its output is flushed, or until it is aborted.
     fn poll_writing(&self, context: &IoContext, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             match ready!(context.poll_write_ready(cx)) {
@@ -378,8 +380,8 @@ impl SocketState {
     }
 }
 
-/// An output that has left keeps no page: the next connection that writes gets it while it is warm,
-/// and one that is silent holds no memory for what it may say.
+/// Returns the page of an empty output buffer to the pool. The next writer gets it while it is
+/// still in the CPU cache, and idle connections hold no output memory.
 fn give_page_back(output: &mut BytePages) {
     if output.is_empty() {
         BytePages::new(output.page_size()).try_get_current_from(output);
@@ -393,7 +395,7 @@ fn take_scratch() -> Vec<u8> {
     scratch
 }
 
-/// Ends our half and waits for the peer's end, unless there is nobody any more.
+/// Shuts down the write half and waits for the client to close, unless it is already gone.
 async fn linger(shared: &SocketState, lingering: &Lingering, metrics: &Metrics) {
     let shut = match &mut *shared.stream.borrow_mut() {
         _ if shared.gone.get() => return,
@@ -402,8 +404,8 @@ async fn linger(shared: &SocketState, lingering: &Lingering, metrics: &Metrics) 
     };
     if lingering.0.fetch_add(1, Ordering::Relaxed) < LINGERING_MAX {
         if shut {
-            // Whoever is not done by then has had its time.
-            let _ = timeout(LINGER_TIME, throw_away(&shared.stream)).await;
+            // After the timeout, the socket is closed anyway.
+            let _ = timeout(LINGER_TIME, discard_input(&shared.stream)).await;
         }
     } else {
         metrics.closed_unread.inc();
@@ -411,8 +413,8 @@ async fn linger(shared: &SocketState, lingering: &Lingering, metrics: &Metrics) 
     lingering.0.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// Reads what comes until the peer closes, or sends too much.
-async fn throw_away(stream: &RefCell<Stream>) {
+/// Reads and discards input until the client closes or the byte limit is reached.
+async fn discard_input(stream: &RefCell<Stream>) {
     let mut left = LINGER_BYTES_MAX;
     while left > 0 {
         let read = poll_fn(|cx| {
@@ -430,19 +432,19 @@ async fn throw_away(stream: &RefCell<Stream>) {
     }
 }
 
-/// Bytes read at once.
+/// Bytes per ordinary read.
 pub(crate) const READ_BYTES: usize = 16 * 1024;
 
-/// The least output at which a connection pauses, however low its limit is.
+/// Lower bound of the output high-water mark, however low the configured output limit is.
 const WRITE_HIGH_BYTES_MIN: usize = 4 * 1024;
 
-/// Output pages that a worker keeps for the next to write: as many connections as one tick may answer.
+/// Size of a worker's output page pool: one page for each connection that a tick may write to.
 const PAGES_KEPT: usize = 1_024;
 
-/// Settings of the library's buffers. Its own time-outs stay off: the connection's task has them.
+/// Buffer settings for ntex-io. Its timeouts stay off, because the connection's task has its own.
 pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedCfg {
-    // Above this mark a connection is neither pumped nor read (L9). The rest of the limit is room for the
-    // last pump and for output that waits for the store.
+    // Above this mark, a connection gets no more messages and is not read (L9). The rest of the
+    // limit is headroom for the last batch of messages and for output that waits for the store.
     let write_high = usize::try_from(output_bytes_max / 4).unwrap_or(usize::MAX);
     let io = IoConfig::new()
         .set_read_buf(READ_BYTES, 1_024, 64)
@@ -452,7 +454,7 @@ pub(crate) fn io_config(transport: &Transport, output_bytes_max: u64) -> SharedC
     SharedCfg::new("mqtt").add(io).into()
 }
 
-/// Most writes are short. But what TLS is given at once is one record, and each of them costs.
+/// Small pages suit most writes. TLS gets large ones, as each page becomes a record with overhead.
 fn page_size(transport: &Transport) -> BytePageSize {
     match transport {
         Transport::Tcp | Transport::Ws(_) => BytePageSize::Size4,
@@ -460,7 +462,7 @@ fn page_size(transport: &Transport) -> BytePageSize {
     }
 }
 
-/// Prepares a worker's thread.
+/// Sets the size of the output page pool for the calling worker thread.
 pub(crate) fn keep_pages() {
     for size in [BytePageSize::Size4, BytePageSize::Size16] {
         ntex_bytes::set_page_cache_size(size, PAGES_KEPT);
@@ -472,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_accepted_socket_has_the_options_of_its_listener() {
+    fn accepted_socket_inherits_the_listener_options() {
         for nodelay in [true, false] {
             let any_port = ([127, 0, 0, 1], 0).into();
             let config = ListenerConfig::new("test", any_port, Transport::Tcp);

@@ -1,4 +1,5 @@
-//! The names in a client's certificate, spelled as `mqtt.cert_subject_format` says.
+//! Extracts the subject of a client's certificate, formatted as `mqtt.cert_subject_format`
+//! specifies.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use x509_parser::prelude::{
 
 use crate::config::SubjectFormat;
 
-/// An attribute's OID, its name in OpenSSL, and in EMQX if it has one there.
+/// Subject attributes as (OID, OpenSSL name, EMQX name if there is one).
 const NAMES: &[(&str, &str, Option<&str>)] = &[
     ("2.5.4.3", "CN", Some("CN")),
     ("2.5.4.4", "SN", Some("SN")),
@@ -41,16 +42,16 @@ const NAMES: &[(&str, &str, Option<&str>)] = &[
     ("1.2.840.113549.1.9.2", "unstructuredName", None),
 ];
 
-/// Who a verified client certificate is about.
+/// The subject of a verified client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Subject {
     /// The last common name, which is the most specific one.
     pub(crate) common_name: Option<Arc<str>>,
-    /// The whole subject.
+    /// The full distinguished name.
     pub(crate) distinguished_name: Arc<str>,
 }
 
-/// The subject of the client's certificate, if it showed one.
+/// The subject of the client's certificate, if the client presented one.
 pub(crate) fn subject<F: Filter>(
     io: &Io<Layer<TlsFilter<ServerConnection>, F>>,
     format: SubjectFormat,
@@ -58,7 +59,7 @@ pub(crate) fn subject<F: Filter>(
     subject_of(io.filter().peer_certificates().first()?, format)
 }
 
-/// The certificate was verified before; still, anything unexpected just means "no name".
+/// Parses the subject of an already verified certificate. Returns `None` if parsing fails.
 fn subject_of(der: &[u8], format: SubjectFormat) -> Option<Subject> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let name = certificate.subject();
@@ -102,7 +103,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>, format: SubjectFormat) -> St
     }
 }
 
-/// As UTF-8.
+/// Converts an ASN.1 string value to UTF-8.
 fn text(value: &Any<'_>) -> Vec<u8> {
     match value.tag() {
         Tag::BmpString => {
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_subject_is_found_in_a_certificate() {
+    fn subject_is_extracted_from_a_certificate() {
         let mut params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(rcgen::DnType::OrganizationName, "SpanMQ");
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn mosquitto_and_emqx_begin_with_the_last_part_and_escape_values() {
+    fn mosquitto_and_emqx_subject_formats_reverse_and_escape_attributes() {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(rcgen::DnType::OrganizationName, "Müller, Inc. ");
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_cut_has_no_name() {
+    fn truncated_certificate_has_no_subject() {
         let key = rcgen::KeyPair::generate().unwrap();
         let params = rcgen::CertificateParams::new(vec!["localhost".into()]).unwrap();
         let certificate = params.self_signed(&key).unwrap();

@@ -1,5 +1,5 @@
-//! TLS for listeners: who may connect, the subject of a client's certificate, and why a handshake
-//! failed.
+//! TLS for listeners: server configuration, client certificate checks, and explanations of failed
+//! handshakes.
 
 use std::io;
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use crate::config::{ClientCertificates, RevocationConfig, TlsConfig, TlsVersion}
 /// Why a listener's certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file, with what is wrong with it.
+    /// A certificate, key or revocation list file cannot be used.
     #[error(transparent)]
     File(#[from] BadFile),
     /// The authorities for client certificates cannot be used.
     #[error("{file} holds no usable certificate authority")]
     ClientCa {
-        /// Which file; empty if none is named.
+        /// The path of the CA file; empty if none is configured.
         file: std::path::PathBuf,
     },
-    /// The settings do not go together.
+    /// rustls rejected the combination of settings.
     #[error("these TLS settings cannot be used")]
     Settings(#[source] Error),
 }
 
-/// The TLS side of one listener.
+/// The TLS configuration, certificate and revocation state of one listener.
 #[derive(Debug, Clone)]
 pub(crate) struct Acceptor {
     config: Arc<ServerConfig>,
@@ -37,7 +37,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Reads the files.
+    /// Loads the certificate files and builds the TLS configuration.
     ///
     /// # Errors
     /// [`TlsError`] naming the file.
@@ -70,8 +70,9 @@ impl Acceptor {
             }
         };
         let mut server = builder.with_cert_resolver(certificate.clone());
-        // Tickets let any number of clients resume; rustls' own cache holds 256 sessions. Clients with
-        // certificates get no tickets, as resuming skips the check that a certificate is still valid.
+        // Session tickets let any number of clients resume, whereas the rustls cache holds 256
+        // sessions. Listeners with client certificates issue none, as resumption skips the validity
+        // check.
         if config.clients == ClientCertificates::Ignored {
             server.ticketer = rustls::crypto::ring::Ticketer::new().map_err(TlsError::Settings)?;
         }
@@ -108,13 +109,13 @@ fn versions(config: &TlsConfig) -> Vec<&'static SupportedProtocolVersion> {
     config.versions.iter().map(version).collect()
 }
 
-/// Whether a handshake has failed for a revoked certificate.
+/// Whether a handshake failed because the client's certificate is revoked.
 pub(crate) fn is_revoked(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     matches!(error, Some(Error::InvalidCertificate(CertificateError::Revoked)))
 }
 
-/// Why a client did not get through the handshake, for whoever reads the log.
+/// Explains a failed TLS handshake for the log.
 pub(crate) fn why(error: &io::Error) -> Option<String> {
     use CertificateError as Bad;
     let error = error.get_ref()?.downcast_ref::<Error>()?;

@@ -23,14 +23,14 @@ use crate::metrics::Metrics;
 pub(crate) struct Opened {
     pub(crate) io: Io<Sealed>,
     pub(crate) socket: Rc<SocketState>,
-    /// The same socket, if nothing lies between it and `io`.
+    /// Direct access to the socket, if there is no TLS or WebSocket layer.
     pub(crate) plain: Option<PlainSocket>,
     pub(crate) listener: Arc<ListenerState>,
-    /// None: another node relays it here, and counts it.
+    /// `None` for a relayed connection, which counts against the limits of the relaying node.
     pub(crate) permit: Option<Permit>,
     pub(crate) peer: SocketAddr,
     pub(crate) subject: Option<Subject>,
-    /// The node that the client is connected to, if that is another one.
+    /// The name of the relaying node, if the connection is relayed.
     pub(crate) via: Option<Arc<str>>,
 }
 
@@ -76,13 +76,13 @@ async fn tls_handshake<F: Filter>(
         return Err(io::Error::other("the listener has no TLS configuration"));
     };
     let handshake = spanmq_tls::accept(io, config.config());
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake takes too long");
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
     let io = timeout(tls.handshake_timeout, handshake).await.map_err(late)?;
     let io = io.inspect_err(|error| metrics.refused_revoked.add(tls::is_revoked(error).into()))?;
     if let Some(revocation) = &config.revocation
-        && let shown @ [_, ..] = &io.filter().peer_certificates()[..]
+        && let presented @ [_, ..] = &io.filter().peer_certificates()[..]
     {
-        revocation.admit(shown, io.get_ref(), metrics).await?;
+        revocation.admit(presented, io.get_ref(), metrics).await?;
     }
     Ok(io)
 }

@@ -1,7 +1,8 @@
 //! MQTT over WebSocket (MQTT 5.0 §6): the HTTP upgrade, and a filter between frames and bytes.
 //!
-//! `tungstenite` reads and writes frame headers. Payloads are streamed here, as its reader buffers whole
-//! frames: they may be cut anywhere, and one MQTT packet may span frames [MQTT-6.0.0-2].
+//! `tungstenite` reads and writes the frame headers. Payloads are streamed here, because its reader
+//! buffers whole frames. A read may end anywhere in a frame, and an MQTT packet may span frames
+//! [MQTT-6.0.0-2].
 
 mod mask;
 
@@ -20,13 +21,13 @@ use self::mask::Mask;
 use super::wrong_protocol;
 use crate::config::WsConfig;
 
-/// Bytes of an upgrade request.
+/// Maximum size of the HTTP upgrade request.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
-/// RFC 6455 §1.3.
+/// The constant from which `Sec-WebSocket-Accept` is computed (RFC 6455 §1.3).
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
-/// What clients call MQTT [MQTT-6.0.0-3]; the others are from before it had its name there. The first
-/// that is offered is taken.
+/// Accepted subprotocol names, in order of preference: the standard one [MQTT-6.0.0-3], then legacy
+/// names.
 const SUBPROTOCOLS: [&str; 3] = ["mqtt", "mqttv3.1", "mqtt-v3.1.1"];
 
 const CONTINUATION: u8 = 0;
@@ -35,10 +36,10 @@ const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 
-/// Answers the upgrade request and puts the filter in place.
+/// Responds to the HTTP upgrade request and installs the WebSocket filter.
 ///
 /// # Errors
-/// A request that is no MQTT upgrade; it is answered before.
+/// The request is not a valid upgrade to MQTT; any error response has already been sent.
 pub(crate) async fn accept<F: Filter>(
     io: Io<F>,
     config: &WsConfig,
@@ -85,8 +86,8 @@ fn take_request(buf: &mut BytesMut) -> io::Result<Option<String>> {
     Ok(Some(request))
 }
 
-/// The response to an upgrade request, or the status that refuses it.
-/// Not `httparse`: it would save no code here, and it refuses sloppy header lines that we accept.
+/// Returns the response to an upgrade request, or the HTTP status that refuses it. `httparse` is
+/// not used: it would save no code here, and it rejects sloppy header lines that we accept.
 pub(crate) fn answer(request: &str, config: &WsConfig) -> Result<String, &'static str> {
     let mut lines = request.split("\r\n");
     let mut words = lines.next().unwrap_or_default().split(' ');
@@ -94,7 +95,7 @@ pub(crate) fn answer(request: &str, config: &WsConfig) -> Result<String, &'stati
     if method != Some("GET") {
         return Err("405 Method Not Allowed");
     }
-    // A slash at the end is often added by whoever stands in front.
+    // Reverse proxies often add a trailing slash, so ignore it.
     let path = target.split('?').next().unwrap_or_default();
     if path.trim_end_matches('/') != config.path.trim_end_matches('/') {
         return Err("404 Not Found");
@@ -151,14 +152,14 @@ pub(crate) struct WsFilter {
     state: RefCell<Reading>,
 }
 
-/// Where the reader stands in the stream of frames.
+/// The state of the WebSocket frame parser.
 #[derive(Debug)]
 struct Reading {
     /// The data frame whose payload is being read.
     data: Option<Payload>,
-    /// A message has begun and not ended: only continuations may follow.
+    /// A fragmented message is in progress, so the next data frame must be a continuation.
     in_message: bool,
-    /// The peer has said goodbye.
+    /// A Close frame has been received or sent.
     closed: bool,
     frame_bytes_max: u64,
 }
@@ -175,7 +176,7 @@ struct Payload {
     mask: Mask,
 }
 
-/// The head of a frame.
+/// A parsed WebSocket frame header.
 struct Head {
     fin: bool,
     opcode: u8,
@@ -248,7 +249,7 @@ impl Reading {
                         return Ok(());
                     }
                 }
-                // Text is refused [MQTT-6.0.0-1].
+                // Text frames are refused [MQTT-6.0.0-1].
                 _ => return Err(protocol_error("only binary frames carry MQTT")),
             }
         }
@@ -267,7 +268,7 @@ impl Reading {
         Ok(())
     }
 
-    /// False: the frame has not arrived whole.
+    /// Handles a control frame. Returns false if the frame is still incomplete.
     fn control(
         &mut self,
         head: &Head,
@@ -298,8 +299,8 @@ impl Reading {
     }
 }
 
-/// What a connection is given, what it answers, and how it stands after the last byte or the first
-/// fault.
+/// Feeds `pieces` to a new frame parser. Returns the decoded payload, the control replies, and
+/// either whether the connection is closed or the first error.
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn read_pieces<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
@@ -333,7 +334,7 @@ fn protocol_error(text: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// Reads the head of a frame; `None` while it is incomplete (RFC 6455 §5.2).
+/// Parses a frame header; `None` while it is incomplete (RFC 6455 §5.2).
 fn head(source: &[u8]) -> io::Result<Option<Head>> {
     let &[first, second, ..] = source else { return Ok(None) };
     if first & 0x70 != 0 {
@@ -343,7 +344,7 @@ fn head(source: &[u8]) -> io::Result<Option<Head>> {
         return Err(protocol_error("a client must mask its frames"));
     }
     let mut cursor = io::Cursor::new(source);
-    // Reading from a slice, only a reserved opcode fails.
+    // Parsing from a slice can fail only on a reserved opcode.
     let parsed = FrameHeader::parse(&mut cursor)
         .map_err(|_| protocol_error("only binary frames carry MQTT"))?;
     let Some((header, len)) = parsed else { return Ok(None) };
@@ -351,7 +352,7 @@ fn head(source: &[u8]) -> io::Result<Option<Head>> {
     Ok(Some(Head { fin: header.is_final, opcode: header.opcode.into(), len, mask, bytes }))
 }
 
-/// Writes the head of an unmasked, whole frame.
+/// Writes the header of an unmasked, unfragmented frame.
 fn put_head(opcode: u8, len: usize, to: &mut BytePages) {
     let header = FrameHeader { opcode: opcode.into(), ..FrameHeader::default() };
     let mut bytes = [0; 10];
@@ -373,9 +374,9 @@ mod tests {
         bytes
     }
 
-    // RFC 6455 §1.3 gives this pair.
+    // The example key and response from RFC 6455 §1.3.
     #[test]
-    fn the_accept_key_is_that_of_the_rfc() {
+    fn accept_key_matches_the_rfc_6455_example() {
         assert_eq!(accept_key("dGhlIHNhbXBsZSBub25jZQ=="), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
@@ -406,11 +407,11 @@ mod tests {
         };
         assert!(from("Origin: https://ops.example.org").is_ok());
         assert_eq!(from("Origin: https://evil.example.org"), Err("403 Forbidden"));
-        assert!(from("").is_ok(), "no browser");
+        assert!(from("").is_ok(), "a client without Origin is allowed");
     }
 
     #[test]
-    fn older_names_of_the_subprotocol_and_a_slash_at_the_end_are_taken() {
+    fn legacy_subprotocol_names_and_trailing_slash_are_accepted() {
         let request = |path: &str, protocol: &str| {
             format!(
                 "GET {path} HTTP/1.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
@@ -427,15 +428,15 @@ mod tests {
         assert!(answer(&request("/mqtt", "wamp"), &config).is_err());
     }
 
-    // RFC 9110 §15.5.22 wants the name of the protocol.
+    // RFC 9110 §15.5.22 requires an `Upgrade` header in a 426 response.
     #[test]
-    fn who_asks_for_the_page_is_told_to_upgrade() {
+    fn plain_http_request_gets_426_upgrade_required() {
         let refused = answer("GET /mqtt HTTP/1.1\r\nHost: x", &WsConfig::default()).unwrap_err();
         assert!(refused.ends_with("\r\nUpgrade: websocket"), "{refused}");
     }
 
     #[test]
-    fn a_frame_above_its_limit_is_refused_by_its_head() {
+    fn frame_above_the_size_limit_is_refused() {
         let mut state = Reading { frame_bytes_max: 4, ..Reading::default() };
         let mut read = |bytes: &[u8]| {
             let mut source = BytesMut::copy_from_slice(bytes);
@@ -447,7 +448,7 @@ mod tests {
 
     // [MQTT-6.0.0-2]
     #[test]
-    fn frames_may_be_cut_anywhere() {
+    fn frames_are_decoded_when_fed_byte_by_byte() {
         let mut wire = frame(0x02, b"hel");
         wire.extend(frame(0x89, b"ping"));
         wire.extend(frame(0x80, b"lo"));
@@ -471,7 +472,7 @@ mod tests {
         };
         assert!(read(&frame(0x81, b"x")).is_err());
         assert!(read(&[0x82, 1, b'x', 0, 0, 0, 0]).is_err());
-        assert!(read(&frame(0x80, b"x")).is_err(), "a continuation of nothing");
+        assert!(read(&frame(0x80, b"x")).is_err(), "continuation without a first frame");
         assert!(read(&frame(0xc2, b"x")).is_err(), "reserved bits");
     }
 }

@@ -1,4 +1,5 @@
-//! Proposes this node's route changes to Raft in batches, and its full set after a start or a failure.
+//! Proposes this node's route changes to Raft in batches. After a start or a failure it proposes
+//! the full route set, which is called an *announcement*.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +12,25 @@ use spanmq_supervisor::Critical;
 use tokio::sync::{mpsc, oneshot};
 
 use super::gather::Gatherer;
-use super::node_routes::{Applied, NodeRoutes, Telling};
-use super::visibility::{Answering, InFlight, Replies, RouteOutcome, is_done};
+use super::node_routes::{Applied, NodeRoutes, RouteSharing};
+use super::visibility::{OutcomeNotifier, InFlight, Replies, RouteOutcome, is_done};
 use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Identity, Ports, Propose, ProposeError, Waiter};
 
-/// An announcement of more routes than this is a long one.
+/// The first announcement is delayed if more routes than this were recovered.
 const LONG_ANNOUNCEMENT: usize = 8_192;
 
-/// A long announcement waits so long for the clients that reconnect. The routes of the last run count meanwhile.
-const CLIENTS_FIRST: Duration = Duration::from_millis(200);
+/// Delay of a large first announcement, so that reconnecting clients are served first. The routes
+/// of the previous run stay in effect meanwhile.
+const LONG_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(200);
 
-/// Pause before the full set is announced again after a failure.
+/// Pause before the full route set is announced again after a failure.
 const ANNOUNCE_RETRY: Duration = Duration::from_secs(1);
 
-/// What the announcement of this run has come to.
+/// The state of the announcement of this node's full route set.
 enum Announcing {
-    /// The full set is under way, or the pause after a failure.
+    /// The full route set is being proposed, or a delay before the next attempt is running.
     InProgress(BoxFuture<Announced>),
     Done,
 }
@@ -39,16 +41,16 @@ enum Announced {
     TryAgain,
 }
 
-/// What an announcement that is under way will answer.
+/// Work that waits for the outcome of the current announcement.
 struct Deferred {
     late: Vec<Applied>,
-    /// Of batches that were refused because the cluster had forgotten this node.
-    asking: Vec<oneshot::Sender<()>>,
-    /// Who needs the routes that were withheld.
+    /// Waiters for batches that were rejected because the cluster had dropped this node's routes.
+    rejected: Vec<oneshot::Sender<()>>,
+    /// Guard of the caller that needs the withheld routes; dropped once they are announced.
     waiter: Option<Waiter>,
 }
 
-/// Tells the cluster what the node wants, and the workers when it knows.
+/// Proposes this node's routes to the cluster, and notifies the workers when they are visible.
 pub(crate) struct Announcer {
     routes: Arc<NodeRoutes>,
     gatherer: Gatherer,
@@ -56,11 +58,11 @@ pub(crate) struct Announcer {
     propose: Arc<dyn Propose>,
     visibility: Visibility,
     workers: Vec<Recipient<(u64, RouteOutcome)>>,
-    /// Batches that the first announcement answers.
+    /// Route batches of recovered sessions, which the first announcement acknowledges.
     recovered: Vec<(u16, u64)>,
-    /// How many changes they have.
+    /// Number of route changes in the recovered batches.
     recovered_changes: usize,
-    /// Announcements that have succeeded.
+    /// Number of successful announcements of the full route set.
     announced: u64,
 }
 
@@ -84,8 +86,9 @@ impl Announcer {
         }
     }
 
-    /// The workers have reported what they recovered from the store, so it is in the node's view.
-    /// The announcement carries these changes; who subscribes to one of these filters waits for it.
+    /// Collects the routes of recovered sessions, which the workers have already reported to the
+    /// node's view. The first announcement includes them, and a SUBSCRIBE to one of these filters
+    /// waits for it.
     pub(crate) fn recover(&mut self) {
         let mut recovered = Vec::new();
         self.routes.applied.take(&mut recovered);
@@ -96,14 +99,14 @@ impl Announcer {
 
     /// Runs until the runtime stops.
     ///
-    /// The first thing that the cluster hears of this run is all its routes, those of recovered
-    /// sessions among them. Without a quorum that takes time; meanwhile the node's own view goes
-    /// on, and subscriptions are answered when an attempt has succeeded or failed.
+    /// The first proposal after a start is the full route set, including the routes of recovered
+    /// sessions. Without a quorum that takes time. Meanwhile the node's own view is still updated,
+    /// and SUBACKs are sent when an attempt has succeeded or failed.
     pub(crate) async fn run(mut self) {
         let (answer, answers) = mpsc::unbounded_channel();
         let (failed, mut failures) = mpsc::channel(1);
-        let (forgotten, mut askers) = mpsc::unbounded_channel();
-        let answering = Answering {
+        let (forgotten, mut rejections) = mpsc::unbounded_channel();
+        let notifier = OutcomeNotifier {
             proposed: self.routes.proposed.clone(),
             propose: self.propose.clone(),
             visibility: self.visibility,
@@ -111,14 +114,14 @@ impl Announcer {
             failed,
             forgotten,
         };
-        let answering = answering.run(answers);
-        tokio::task::spawn_local(Critical::of("the task that answers subscribers", answering));
+        let notifier = notifier.run(answers);
+        tokio::task::spawn_local(Critical::of("the task that answers subscribers", notifier));
         let mut needed = self.withhold();
         let is_long = self.recovered_changes > LONG_ANNOUNCEMENT;
-        let mut announcing = if is_long { announce_after(CLIENTS_FIRST) } else { self.announce() };
+        let mut announcing = if is_long { announce_after(LONG_ANNOUNCEMENT_DELAY) } else { self.announce() };
         let recovered =
             Applied { waiting: std::mem::take(&mut self.recovered), ..Applied::default() };
-        let mut waiting = Deferred { late: vec![recovered], asking: Vec::new(), waiter: None };
+        let mut waiting = Deferred { late: vec![recovered], rejected: Vec::new(), waiter: None };
         loop {
             tokio::select! {
                 applied = self.gatherer.next() => match announcing {
@@ -126,19 +129,20 @@ impl Announcer {
                     Announcing::Done => self.propose_applied(applied, &answer),
                 },
                 waiter = &mut needed => {
-                    self.routes.set_telling(Telling::Announcing);
+                    self.routes.set_sharing(RouteSharing::Announcing);
                     (waiting.waiter, announcing) = (Some(waiter), self.announce());
                 }
-                // One that is under way may have been made before the routes were forgotten.
+                // Always restart: a running announcement may predate the loss of the routes.
                 () = self.routes.forgotten.notified() => announcing = self.announce(),
                 Some(()) = failures.recv() => {
                     if matches!(announcing, Announcing::Done) {
                         announcing = self.announce();
                     }
                 }
-                // What was proposed came after the announcement before, so one that is under way is newer.
-                Some(asker) = askers.recv() => {
-                    waiting.asking.push(asker);
+                // The rejected batch was proposed after the previous announcement, so any running
+                // announcement is newer and includes it.
+                Some(reply_tx) = rejections.recv() => {
+                    waiting.rejected.push(reply_tx);
                     if matches!(announcing, Announcing::Done) {
                         announcing = self.announce();
                     }
@@ -150,28 +154,28 @@ impl Announcer {
         }
     }
 
-    /// Withholds routes if nobody needs them. Ready once, when somebody does.
+    /// Withholds transient routes if no other node needs them. The future completes once one does.
     fn withhold(&self) -> Fuse<BoxFuture<Waiter>> {
         let Some(needed) = self.propose.routes_needed() else { return Fuse::terminated() };
-        self.routes.set_telling(Telling::Withheld);
+        self.routes.set_sharing(RouteSharing::Withheld);
         needed.fuse()
     }
 
-    /// Tells those who wait what came of an announcement; yields what is next.
+    /// Notifies all waiters of an announcement's outcome, and returns the next state.
     fn settle(
         &mut self,
         announced: Announced,
-        Deferred { late, asking, waiter }: &mut Deferred,
+        Deferred { late, rejected, waiter }: &mut Deferred,
         answer: &mpsc::UnboundedSender<InFlight>,
     ) -> Announcing {
         match announced {
             Announced::Yes => {
                 self.announced += 1;
                 if waiter.take().is_some() {
-                    self.routes.set_telling(Telling::Told);
+                    self.routes.set_sharing(RouteSharing::Complete);
                 }
-                for asker in asking.drain(..) {
-                    let _ = asker.send(());
+                for reply_tx in rejected.drain(..) {
+                    let _ = reply_tx.send(());
                 }
                 for applied in late.drain(..) {
                     self.propose_applied(applied, answer);
@@ -179,7 +183,7 @@ impl Announcer {
                 Announcing::Done
             }
             Announced::No => {
-                asking.clear();
+                rejected.clear();
                 for Applied { waiting, .. } in late.drain(..) {
                     let refused: Replies = Box::pin(async { Err(ProposeError::NoQuorum) });
                     let (replies, announced) = (Some(refused), self.announced);
@@ -191,7 +195,8 @@ impl Announcer {
         }
     }
 
-    /// Subscribers wait for the last portion, which fails if an earlier one does.
+    /// Proposes route changes in portions that fit into a log entry. Subscribers wait for the last
+    /// portion, which fails if an earlier one does.
     fn propose_applied(
         &mut self,
         Applied { changes, keeps_order, waiting }: Applied,
@@ -215,8 +220,8 @@ impl Announcer {
         self.propose.propose(vec![Command::Route(batch)])
     }
 
-    /// Announces this run of the node with all its routes of now. The parts go one at a time, so that claims
-    /// and heartbeats need not wait for all of them.
+    /// Announces this incarnation of the node with all its current routes. The parts are proposed
+    /// one at a time, so that session claims and heartbeats need not wait for all of them.
     fn announce(&self) -> Announcing {
         let (propose, parts) = (self.propose.clone(), self.replacement());
         Announcing::InProgress(Box::pin(async move {
@@ -225,7 +230,7 @@ impl Announcer {
                     Ok(replies) if replies.iter().all(is_done) => continue,
                     Ok(replies) => tracing::warn!(?replies, "the routes of this node were refused"),
                     Err(error) => {
-                        tracing::debug!(%error, "the routes of this node wait for a quorum")
+                        tracing::debug!(%error, "this node's routes are waiting for a quorum")
                     }
                 }
                 return Announced::No;

@@ -7,10 +7,11 @@ use parking_lot::Mutex;
 use spanmq_session::{SharedBalancer, SharedStrategy};
 use spanmq_topic::SharedFilter;
 
-/// Groups whose balancer is kept; beyond, those that no worker holds begin anew.
+/// Maximum number of groups with a balancer. At the limit, balancers that no worker holds are
+/// dropped.
 const GROUPS_MAX: usize = 65_536;
 
-/// The lock is held for one choice.
+/// The balancer of one shared group. The lock is held only while one member is picked.
 pub(crate) type GroupBalancer = Arc<Mutex<SharedBalancer>>;
 
 /// All balancers of the node.
@@ -22,12 +23,12 @@ pub(crate) struct GroupBalancers {
 }
 
 impl GroupBalancers {
-    /// `seed`: nodes with different ones begin with different members.
+    /// `seed` makes different nodes start with different group members.
     pub(crate) fn new(strategy: SharedStrategy, seed: u64) -> Self {
         Self { strategy, seed, balancers: Mutex::default() }
     }
 
-    /// The balancer of a group. Workers keep what they ask for.
+    /// Returns the balancer of a group, creating it if needed. Workers cache the result.
     pub(crate) fn of(&self, filter: &Arc<SharedFilter>) -> GroupBalancer {
         let mut balancers = self.balancers.lock();
         if balancers.len() >= GROUPS_MAX && !balancers.contains_key(filter) {

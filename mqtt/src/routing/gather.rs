@@ -1,5 +1,5 @@
-//! Route changes gather while the last proposal is on its way to all nodes, so that more of them share
-//! a log entry and the question whether it is visible (decision 24).
+//! Collects route changes while the previous proposal is still propagating to all nodes, so that
+//! more changes share one log entry and one visibility check (decision 24).
 
 use std::time::Duration;
 
@@ -10,38 +10,39 @@ use super::node_routes::Applied;
 use super::visibility::Turn;
 use crate::mailbox::Mailbox;
 
-/// The longest wait for the last proposal. That one can take seconds when a node has died.
+/// Maximum wait for the previous proposal, which can take seconds when a node has died.
 const GATHER_MAX: Duration = Duration::from_millis(30);
 
-/// Reads what the workers have changed.
+/// Reads the workers' route changes and merges them into batches.
 pub(super) struct Gatherer {
     changes: Mailbox<Applied>,
-    news: Vec<Applied>,
-    /// When the present turn ends at the latest, and who ends it sooner.
+    pending: Vec<Applied>,
+    /// While a proposal is outstanding: the deadline for waiting, and the signal that it has
+    /// finished.
     turn: Option<(Instant, oneshot::Receiver<()>)>,
 }
 
 impl Gatherer {
     pub(super) fn new(changes: Mailbox<Applied>) -> Self {
-        Self { changes, news: Vec::new(), turn: None }
+        Self { changes, pending: Vec::new(), turn: None }
     }
 
-    /// Holds further changes back while the result lives, for [`GATHER_MAX`] at most.
+    /// Holds back further changes until the returned guard is dropped, for [`GATHER_MAX`] at most.
     pub(super) fn begin_turn(&mut self) -> Turn {
         let (turn, ended) = oneshot::channel();
         self.turn = Some((Instant::now() + GATHER_MAX, ended));
         turn
     }
 
-    /// All changes since the last call, once it is their turn. Safe to cancel.
+    /// Waits for the previous proposal, then returns all changes since the last call. Cancel-safe.
     pub(super) async fn next(&mut self) -> Applied {
         if let Some((deadline, ended)) = &mut self.turn {
             let _ = timeout_at(*deadline, ended).await;
             self.turn = None;
         }
         self.changes.arrived().await;
-        self.changes.take(&mut self.news);
-        Applied::sum(&mut self.news)
+        self.changes.take(&mut self.pending);
+        Applied::sum(&mut self.pending)
     }
 }
 
@@ -59,9 +60,9 @@ mod tests {
         gatherer.next().now_or_never().map(|applied| applied.waiting)
     }
 
-    // It never yields, so no timer fires however slow the machine is.
+    // The test never yields, so no timer can fire however slow the machine is.
     #[tokio::test]
-    async fn a_lone_change_goes_at_once_and_those_behind_it_go_together() {
+    async fn first_route_change_is_immediate_and_later_ones_are_batched() {
         let mut gatherer = Gatherer::new(Mailbox::new());
         report(&gatherer, 1);
         assert_eq!(ready(&mut gatherer), Some(vec![(0, 1)]));
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_proposal_that_is_never_answered_loses_its_turn() {
+    async fn unanswered_proposal_stops_blocking_changes_after_a_timeout() {
         let mut gatherer = Gatherer::new(Mailbox::new());
         let _turn = gatherer.begin_turn();
         report(&gatherer, 1);

@@ -1,8 +1,9 @@
-//! What this node's clients want, for cluster linking: a snapshot, then changes.
+//! Streams the filters that this node's clients subscribe to, for cluster linking: a snapshot, then
+//! changes.
 //!
-//! It has the filters of sessions that end with their connection, summed over the homes that the node
-//! serves, and only once somebody follows. Those of persistent sessions are known to all nodes from the
-//! session directory, which has events of its own.
+//! This covers only sessions that end with their connection, summed over all homes that the node
+//! serves. Counting starts with the first follower. All nodes learn the filters of persistent
+//! sessions from the session directory, which has its own events.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,31 +14,31 @@ use parking_lot::Mutex;
 use spanmq_topic::Subscription;
 use tokio::sync::Notify;
 
-/// Filters that are counted at a time; workers wait for no more.
+/// Filters counted per lock acquisition in the initial count, which bounds the workers' wait.
 const COUNTED_AT_ONCE: usize = 1_024;
 
-/// A home has begun (true) or ceased to want a filter.
+/// A filter, and whether a home gained its first subscriber (true) or lost its last (false).
 pub(crate) type Subscribed = (Subscription, bool);
 
-/// A change of the node's interest: the first subscriber of a filter came, or the last went.
+/// A filter gained its first subscriber on this node, or lost its last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterestChange {
     /// The filter, plain or shared.
     pub filter: Subscription,
-    /// Whether it is wanted now.
+    /// Whether the filter has subscribers after this change.
     pub wanted: bool,
 }
 
-/// What [`InterestStream::next`] yields.
+/// An event returned by [`InterestStream::next`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InterestEvent {
-    /// Everything that is wanted now; always the first event.
+    /// All filters that currently have subscribers; always the first event.
     Snapshot(Vec<Subscription>),
-    /// What changed since; the newest change of each filter only.
+    /// The changes since the previous event; only the newest change of each filter.
     Changes(Vec<InterestChange>),
 }
 
-/// All filters of the node and those who follow them.
+/// The subscribed filters of this node, and the streams that follow their changes.
 #[derive(Debug, Default)]
 pub(crate) struct InterestHub {
     state: Mutex<State>,
@@ -47,7 +48,8 @@ pub(crate) struct InterestHub {
 
 #[derive(Debug, Default)]
 struct State {
-    /// With the number of homes. Below zero where a filter went before the first count has reached it.
+    /// Number of homes that subscribe to each filter. Negative if a filter was removed before the
+    /// initial count reached it.
     wanted: HashMap<Subscription, i32>,
     streams: Vec<std::sync::Weak<Stream>>,
 }
@@ -58,7 +60,8 @@ struct Stream {
     changed: Notify,
 }
 
-/// Bounded by the number of distinct filters: a newer change replaces an older one.
+/// Events that a stream has not read yet. Bounded by the number of distinct filters, because a
+/// newer change replaces an older one.
 #[derive(Debug, Default)]
 struct Pending {
     snapshot: Option<Vec<Subscription>>,
@@ -66,24 +69,24 @@ struct Pending {
 }
 
 impl State {
-    /// Whether it was the first or the last of its filter.
-    fn count(&mut self, filter: &Subscription, came: bool) -> bool {
-        let step = if came { 1 } else { -1 };
+    /// Updates the count of a filter. Returns whether it gained its first home or lost its last.
+    fn count(&mut self, filter: &Subscription, added: bool) -> bool {
+        let step = if added { 1 } else { -1 };
         let count = match self.wanted.entry(filter.clone()) {
             Entry::Occupied(last) if *last.get() == -step => last.remove() + step,
             entry => *entry.and_modify(|count| *count += step).or_insert(step),
         };
-        if came { count == 1 } else { count == 0 }
+        if added { count == 1 } else { count == 0 }
     }
 }
 
 impl InterestHub {
-    /// Whether changes are to be applied.
+    /// Whether counting has started, so that homes must report their filter changes.
     pub(crate) fn is_counting(&self) -> bool {
         self.is_counting.load(Ordering::SeqCst)
     }
 
-    /// Counts what was wanted before anybody followed.
+    /// Counts the filters that were subscribed before the first follower arrived.
     pub(crate) fn count_earlier(&self, filters: Vec<Subscription>) {
         let mut filters = filters.into_iter().map(|filter| (filter, true)).peekable();
         while filters.peek().is_some() {
@@ -93,9 +96,9 @@ impl InterestHub {
 
     pub(crate) fn apply(&self, subscribed: Vec<Subscribed>) {
         let mut state = self.state.lock();
-        let changes = subscribed.into_iter().filter_map(|(filter, came)| {
-            let crossed = state.count(&filter, came);
-            crossed.then_some(InterestChange { filter, wanted: came })
+        let changes = subscribed.into_iter().filter_map(|(filter, added)| {
+            let crossed = state.count(&filter, added);
+            crossed.then_some(InterestChange { filter, wanted: added })
         });
         let changes: Vec<_> = changes.collect();
         if changes.is_empty() {
@@ -112,7 +115,8 @@ impl InterestHub {
         });
     }
 
-    /// `count`: has every home count what it wants, if nobody has followed before.
+    /// Opens a stream of changes. The first call runs `count`, which must make every home report
+    /// its current filters.
     pub(crate) fn follow(&self, count: impl FnOnce()) -> InterestStream {
         self.first_count.get_or_init(|| {
             self.is_counting.store(true, Ordering::SeqCst);
@@ -127,7 +131,7 @@ impl InterestHub {
     }
 }
 
-/// Follows the interest of this node. Works on any runtime.
+/// A stream of changes to the filters that this node's clients subscribe to. Works on any runtime.
 #[derive(Debug)]
 pub struct InterestStream(Arc<Stream>);
 
@@ -162,7 +166,7 @@ mod tests {
     use super::*;
 
     fn subscribed(filters: &[(&str, bool)]) -> Vec<Subscribed> {
-        filters.iter().map(|(filter, came)| (filter.parse().unwrap(), *came)).collect()
+        filters.iter().map(|(filter, added)| (filter.parse().unwrap(), *added)).collect()
     }
 
     fn change(filter: &str, wanted: bool) -> InterestChange {
@@ -170,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_sees_what_is_there_and_then_the_newest_change_of_each_filter() {
+    fn interest_stream_yields_a_snapshot_then_the_latest_change_per_filter() {
         let hub = InterestHub::default();
         hub.apply(subscribed(&[("a", true), ("b", true), ("b", false)]));
         let mut stream = hub.follow(|| ());
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_and_the_last_subscription_of_a_filter_are_told() {
+    fn only_the_first_and_last_subscription_of_a_filter_are_reported() {
         let hub = InterestHub::default();
         hub.apply(subscribed(&[("a", true)]));
         let mut stream = hub.follow(|| ());
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_goes_during_the_first_count_is_not_told() {
+    fn filter_removed_during_the_initial_count_is_not_in_the_snapshot() {
         let hub = InterestHub::default();
         let mut stream = hub.follow(|| {
             hub.apply(subscribed(&[("a", false), ("b", false), ("b", true)]));
@@ -204,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_follower_is_forgotten() {
+    fn dropped_interest_stream_is_unregistered() {
         let hub = InterestHub::default();
         drop(hub.follow(|| ()));
         hub.apply(subscribed(&[("a", true)]));

@@ -1,4 +1,5 @@
-//! Who wants a topic: the sessions of a worker, the workers of this node, and what the cluster is told.
+//! Maps topics to subscribers: sessions within a worker, workers within this node, and the routes
+//! announced to the cluster.
 
 pub(crate) mod announce;
 pub(crate) mod balancers;

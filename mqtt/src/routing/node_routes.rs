@@ -1,10 +1,11 @@
-//! The one owner of "which workers of this node want which filter".
+//! The single owner of the mapping from filters to this node's subscribing workers.
 //!
-//! Workers report the first and last subscriber of a filter; they are summed up per node, in the
-//! node's worker view at once. `announce` proposes the node's first and last to Raft.
+//! Each worker reports its first and last subscriber of a filter, and the node's worker view is
+//! updated at once. When the node as a whole gains or loses a filter, `announce` proposes that to
+//! Raft.
 //!
-//! A cluster of one withholds the plain routes of sessions that end with their connection: nobody
-//! else could use them, and they do not outlive the process (decision 22).
+//! A single-node cluster withholds the plain routes of transient sessions, which end with their
+//! connection: no other node could use them, and they do not outlive the process (decision 22).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,53 +26,55 @@ use crate::mailbox::Mailbox;
 /// The kinds of sessions that subscribe to a filter on one worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WantedBy {
-    /// Such as end with their connection.
+    /// Sessions that end with their connection.
     pub(crate) transient: bool,
     pub(crate) persistent: bool,
 }
 
-/// One change of what one worker wants.
+/// A change to the subscriptions of one worker.
 #[derive(Debug, Clone)]
 pub(crate) enum RouteOp {
     Plain {
         filter: TopicFilter,
         by: WantedBy,
     },
-    /// The worker has so many members now.
+    /// The worker's new member counts for a shared group.
     Shared {
         filter: Arc<SharedFilter>,
         members: u32,
-        /// Of these, with a client that is connected.
+        /// Number of members whose client is connected.
         online: u32,
-        /// One of them ends with its connection.
+        /// Whether any member's session ends with its connection.
         has_transient: bool,
     },
 }
 
-/// The changes of one worker's tick.
+/// The route changes that one worker made in one tick.
 #[derive(Debug)]
 pub(crate) struct RouteBatch {
     pub(crate) worker: u16,
-    /// Number of this batch on that worker; grows.
+    /// The worker's increasing sequence number for this batch.
     pub(crate) batch: u64,
     pub(crate) ops: Vec<RouteOp>,
 }
 
-/// Batches that the node's own view shows already, and what the cluster does not know of them yet.
+/// Route batches already applied to the node's own view, with the changes still to be proposed.
 #[derive(Default)]
 pub(crate) struct Applied {
     pub(super) changes: Vec<RouteChange>,
-    /// They are proposed even without changes, so that they are answered after what was proposed before.
+    /// Propose even without changes, so that these batches are acknowledged after earlier
+    /// proposals.
     pub(super) keeps_order: bool,
     pub(super) waiting: Vec<(u16, u64)>,
 }
 
 impl Applied {
-    /// Several as one, with only the last change of each route. A session that resumes removes its
-    /// routes and adds them again, and no other node may see the gap, however the sum is cut into entries.
-    pub(super) fn sum(news: &mut Vec<Self>) -> Self {
+    /// Merges batches, keeping only the last change of each route. A resuming session removes its
+    /// routes and adds them again, and no other node may see that gap, however the result is split
+    /// into log entries.
+    pub(super) fn sum(effects: &mut Vec<Self>) -> Self {
         let mut all = Self::default();
-        for Self { changes, keeps_order, waiting } in news.drain(..) {
+        for Self { changes, keeps_order, waiting } in effects.drain(..) {
             all.keeps_order |= keeps_order;
             all.changes.extend(changes);
             all.waiting.extend(waiting);
@@ -84,7 +87,7 @@ impl Applied {
     }
 }
 
-/// The group, if any, and the filter.
+/// The key of a route: its shared group, if any, and its filter.
 fn route_of(change: &RouteChange) -> (Option<Arc<str>>, Arc<str>) {
     match change {
         RouteChange::Add(filter) | RouteChange::Remove(filter) => (None, filter.clone()),
@@ -92,46 +95,47 @@ fn route_of(change: &RouteChange) -> (Option<Arc<str>>, Arc<str>) {
     }
 }
 
-/// What the node wants: sums over its workers, and the view that its workers route by.
+/// The subscriptions of all workers of this node, and the view that the workers route by.
 ///
-/// Workers report on their own threads, under one lock: a subscription is in the node's view when
-/// the tick that read it ends, however long the rest takes. Publishing the view waits as long as
-/// one match of another worker.
+/// Workers report on their own threads, under one lock. A subscription is therefore in the node's
+/// view by the end of the tick that read it, however long Raft takes. Publishing the view waits for
+/// at most one topic match on another worker.
 pub(crate) struct NodeRoutes {
     sums: Mutex<Sums>,
     readers: ReadHandleFactory<View>,
     interest: Arc<InterestHub>,
-    /// What is applied and not proposed yet, in the order of the sums.
+    /// Changes applied to the node's view but not yet proposed, in the order of application.
     pub(super) applied: Mailbox<Applied>,
-    /// The cluster may have forgotten this node's routes.
+    /// Notified when the cluster may have dropped this node's routes.
     pub(super) forgotten: Notify,
-    /// What of it the cluster knows.
+    /// Tracks which route batches Raft has applied.
     pub(crate) proposed: Arc<Proposed>,
 }
 
-/// Whether the cluster is told the plain routes that only transient sessions have.
+/// Whether the cluster is sent the plain routes that only transient sessions subscribe to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Telling {
+pub(super) enum RouteSharing {
     Withheld,
-    /// Changes are told, and the full set is on its way.
+    /// Changes are proposed, and the full route set is still being announced.
     Announcing,
-    Told,
+    Complete,
 }
 
 struct Sums {
-    /// Also the sums of plain subscribers: a million filters need no second table.
+    /// The worker view. It also serves as the record of plain subscribers, to avoid a second table
+    /// with up to a million filters.
     view: ViewWriter,
     shared: HashMap<Arc<SharedFilter>, Vec<Members>>,
-    telling: Telling,
-    /// Plain filters that only transient sessions want.
+    sharing: RouteSharing,
+    /// Number of plain filters that only transient sessions subscribe to.
     only_transient: usize,
-    /// The node's interest has these filters, and is told of changes.
+    /// Whether the `InterestHub` has counted these filters and must be notified of changes.
     is_counted: bool,
 }
 
-/// What a batch means to others.
+/// The changes that a batch causes for Raft and for cluster linking.
 #[derive(Default)]
-struct News {
+struct BatchEffects {
     changes: Vec<RouteChange>,
     interest: Vec<Subscribed>,
 }
@@ -139,8 +143,8 @@ struct News {
 impl NodeRoutes {
     pub(crate) fn new(interest: Arc<InterestHub>) -> Self {
         let (view, readers) = view();
-        let (shared, telling) = (HashMap::new(), Telling::Told);
-        let sums = Sums { view, shared, telling, only_transient: 0, is_counted: false };
+        let (shared, sharing) = (HashMap::new(), RouteSharing::Complete);
+        let sums = Sums { view, shared, sharing, only_transient: 0, is_counted: false };
         Self {
             sums: Mutex::new(sums),
             readers,
@@ -151,26 +155,27 @@ impl NodeRoutes {
         }
     }
 
-    /// The full set is to be told again.
+    /// Requests a new announcement of the full route set, because the cluster may have dropped it.
     pub(crate) fn forgotten(&self) {
         self.forgotten.notify_one();
     }
 
-    /// The view, for one thread.
+    /// Creates a reader of the worker view for one thread.
     pub(crate) fn reader(&self) -> ViewReader {
         ViewReader::new(&self.readers)
     }
 
-    /// Applies what a worker's tick has changed. `retained`: messages on their way into the state.
+    /// Applies the route changes of a worker's tick. `retained` is the number of retained messages
+    /// that are not yet applied to the replicated state.
     pub(crate) fn report(
         &self,
         RouteBatch { worker, batch, ops }: RouteBatch,
         retained: &AtomicU64,
     ) {
-        let (mut news, mut unpublished) = (News::default(), HashMap::with_capacity(ops.len()));
+        let (mut effects, mut unpublished) = (BatchEffects::default(), HashMap::with_capacity(ops.len()));
         let mut sums = self.sums.lock();
         if !sums.is_counted && self.interest.is_counting() {
-            // Of a home that has come here since the first count.
+            // This home started on the node after the initial count, so count its filters now.
             self.interest.count_earlier(sums.begin_counting());
         }
         for op in ops {
@@ -179,31 +184,32 @@ impl NodeRoutes {
                     let entry = unpublished.entry(filter.clone());
                     let workers = entry.or_insert_with(|| sums.view.workers_of(&filter));
                     let before = std::mem::replace(workers, with(*workers, worker, by));
-                    sums.plain(filter, before, *workers, &mut news);
+                    sums.plain(filter, before, *workers, &mut effects);
                 }
                 RouteOp::Shared { filter, members, online, has_transient } => {
                     let members = Members { worker, members, online, has_transient };
-                    sums.shared(filter, members, &mut news);
+                    sums.shared(filter, members, &mut effects);
                 }
             }
         }
         sums.view.publish();
-        // Within the lock: all see the changes in the same order.
-        if !news.interest.is_empty() {
-            self.interest.apply(news.interest);
+        // Apply under the lock, so that all followers see the changes in the same order.
+        if !effects.interest.is_empty() {
+            self.interest.apply(effects.interest);
         }
-        // Those that were routed by the view before this one are to be found in the state.
-        let keeps_order = sums.telling == Telling::Withheld && retained.load(Ordering::SeqCst) > 0;
+        // Retained messages that were routed with the old view must be in the replicated state
+        // before the new subscriber reads it.
+        let keeps_order = sums.sharing == RouteSharing::Withheld && retained.load(Ordering::SeqCst) > 0;
         let waiting = vec![(worker, batch)];
-        self.applied.send(Applied { changes: news.changes, keeps_order, waiting });
+        self.applied.send(Applied { changes: effects.changes, keeps_order, waiting });
     }
 
-    /// All routes that the cluster is to know of this node.
+    /// All routes of this node that the cluster should know.
     pub(super) fn all(&self) -> Vec<RouteChange> {
         let sums = self.sums.lock();
         let mut all = Vec::new();
         sums.view.for_each_plain(|filter, workers| {
-            if sums.is_told(workers) {
+            if sums.is_announced(workers) {
                 all.push(RouteChange::Add(filter.clone().into()));
             }
         });
@@ -211,14 +217,14 @@ impl NodeRoutes {
         all
     }
 
-    pub(super) fn set_telling(&self, telling: Telling) {
-        self.sums.lock().telling = telling;
+    pub(super) fn set_sharing(&self, sharing: RouteSharing) {
+        self.sums.lock().sharing = sharing;
     }
 
-    /// The plain routes that the cluster may not know.
+    /// The plain routes that are withheld, or not yet fully announced to the cluster.
     pub(crate) fn withheld(&self) -> Vec<TopicFilter> {
         let (sums, mut filters) = (self.sums.lock(), Vec::new());
-        if sums.telling != Telling::Told {
+        if sums.sharing != RouteSharing::Complete {
             sums.view.for_each_plain(|filter, workers| {
                 filters.extend(is_only_transient(workers).then(|| filter.clone()));
             });
@@ -226,10 +232,10 @@ impl NodeRoutes {
         filters
     }
 
-    /// How many filters of this node the cluster does not know, neither for a shared group.
+    /// Number of withheld filters, excluding those that the cluster knows through a shared group.
     pub(crate) fn withheld_count(&self) -> usize {
         let sums = self.sums.lock();
-        if sums.telling != Telling::Withheld {
+        if sums.sharing != RouteSharing::Withheld {
             return 0;
         }
         let of_groups = sums.shared.keys().map(|shared| &shared.filter);
@@ -237,7 +243,7 @@ impl NodeRoutes {
         sums.only_transient - known.collect::<HashSet<_>>().len()
     }
 
-    /// Adds what is wanted here to the node's interest, and from now on each change.
+    /// Reports this home's current filters to the `InterestHub`, and every change from then on.
     pub(crate) fn count_interest(&self) {
         let filters = self.sums.lock().begin_counting();
         self.interest.count_earlier(filters);
@@ -245,7 +251,7 @@ impl NodeRoutes {
 }
 
 impl Sums {
-    /// What transient sessions want, unless it is counted already.
+    /// Starts counting and returns the filters of transient sessions; empty if already started.
     fn begin_counting(&mut self) -> Vec<Subscription> {
         let mut filters = Vec::new();
         if std::mem::replace(&mut self.is_counted, true) {
@@ -259,34 +265,34 @@ impl Sums {
         filters
     }
 
-    fn is_told(&self, workers: Workers) -> bool {
-        workers.persistent != 0 || (workers.transient != 0 && self.telling != Telling::Withheld)
+    fn is_announced(&self, workers: Workers) -> bool {
+        workers.persistent != 0 || (workers.transient != 0 && self.sharing != RouteSharing::Withheld)
     }
 
-    fn plain(&mut self, filter: TopicFilter, before: Workers, after: Workers, news: &mut News) {
+    fn plain(&mut self, filter: TopicFilter, before: Workers, after: Workers, effects: &mut BatchEffects) {
         if after == before {
             return;
         }
-        match (self.is_told(before), self.is_told(after)) {
-            (true, false) => news.changes.push(RouteChange::Remove(filter.clone().into())),
-            (false, true) => news.changes.push(RouteChange::Add(filter.clone().into())),
+        match (self.is_announced(before), self.is_announced(after)) {
+            (true, false) => effects.changes.push(RouteChange::Remove(filter.clone().into())),
+            (false, true) => effects.changes.push(RouteChange::Add(filter.clone().into())),
             _ => {}
         }
         if self.is_counted && (before.transient == 0) != (after.transient == 0) {
-            news.interest.push((Subscription::Plain(filter.clone()), after.transient != 0));
+            effects.interest.push((Subscription::Plain(filter.clone()), after.transient != 0));
         }
         self.only_transient += usize::from(is_only_transient(after));
         self.only_transient -= usize::from(is_only_transient(before));
         self.view.append(ViewOp::Plain { filter, workers: after });
     }
 
-    fn shared(&mut self, filter: Arc<SharedFilter>, now: Members, news: &mut News) {
+    fn shared(&mut self, filter: Arc<SharedFilter>, now: Members, effects: &mut BatchEffects) {
         let counts = self.shared.entry(filter.clone()).or_default();
         let before = count(counts);
         let had_transient = has_transient(counts);
         counts.retain(|of| of.worker != now.worker);
         if now.members > 0 {
-            // By number: the row of members is the same for all.
+            // Sort by worker number, so that all workers see the members in the same order.
             counts.insert(counts.partition_point(|of| of.worker < now.worker), now);
         }
         let counts = counts.clone();
@@ -295,10 +301,10 @@ impl Sums {
             self.shared.remove(&filter);
         }
         if after != before {
-            news.changes.push(shared_change(&filter, after));
+            effects.changes.push(shared_change(&filter, after));
         }
         if self.is_counted && has_transient(&counts) != had_transient {
-            news.interest
+            effects.interest
                 .push((Subscription::Shared(SharedFilter::clone(&filter)), !had_transient));
         }
         self.view.append(ViewOp::Shared { filter, workers: counts });

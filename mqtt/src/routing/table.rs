@@ -1,4 +1,4 @@
-//! Who of this worker's sessions wants a topic.
+//! A worker's subscription table, which maps topics to its sessions.
 
 use std::sync::Arc;
 
@@ -11,22 +11,22 @@ use spanmq_topic::{FilterTable, SharedFilter, Subscription, TopicFilter};
 
 use super::node_routes::{RouteOp, WantedBy};
 
-/// A session, as the table knows it.
+/// A subscribing session, identified by its slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Subscriber {
     pub(crate) slot: u32,
-    /// It ends with its connection.
+    /// Whether the session ends with its connection.
     pub(crate) is_transient: bool,
 }
 
 /// The plain subscribers of one filter.
 #[derive(Default)]
 struct Subscribers {
-    /// Batch of route changes that last added to what is known of the filter; SUBACKs wait for it.
+    /// The last route batch that added a kind of subscriber to this filter; SUBACKs wait for it.
     batch: u64,
-    /// Most filters have one subscriber, which needs no memory of its own.
+    /// Most filters have one subscriber, which is stored inline without an allocation.
     list: SmallVec<[(u32, SubscriptionOptions); 1]>,
-    /// How many of them end with their connection.
+    /// Number of subscribers whose session ends with its connection.
     transient: usize,
 }
 
@@ -38,7 +38,8 @@ impl Subscribers {
 
 /// The members of one shared group on this worker.
 struct Group {
-    /// The table's own: workers that count references to the same one wait for each other.
+    /// A copy private to this worker, because sharing the `Arc` would contend on its reference
+    /// count.
     filter: Arc<SharedFilter>,
     batch: u64,
     members: Vec<Member>,
@@ -85,11 +86,11 @@ pub(crate) struct Table {
     strategy: SharedStrategy,
 }
 
-/// What adding a subscription meant.
+/// The result of adding a subscription.
 pub(crate) struct Added {
-    /// The batch after which the subscription is visible.
+    /// The route batch after which the subscription is visible.
     pub(crate) batch: u64,
-    /// What to report to the node.
+    /// The route change to report to the node, if any.
     pub(crate) op: Option<RouteOp>,
 }
 
@@ -102,32 +103,32 @@ impl Table {
     /// carry the reported change.
     pub(crate) fn add(
         &mut self,
-        who: Subscriber,
+        subscriber: Subscriber,
         filter: &Subscription,
         options: SubscriptionOptions,
         online: bool,
         batch: u64,
     ) -> Added {
         match filter {
-            Subscription::Plain(filter) => self.add_plain(who, filter, options, batch),
-            Subscription::Shared(shared) => self.add_shared(who, shared, options, online, batch),
+            Subscription::Plain(filter) => self.add_plain(subscriber, filter, options, batch),
+            Subscription::Shared(shared) => self.add_shared(subscriber, shared, options, online, batch),
         }
     }
 
     fn add_plain(
         &mut self,
-        who: Subscriber,
+        subscriber: Subscriber,
         filter: &TopicFilter,
         options: SubscriptionOptions,
         batch: u64,
     ) -> Added {
         let entry = self.plain.get_or_insert_with(filter, Subscribers::default);
         let before = entry.wanted_by();
-        match entry.list.iter_mut().rev().find(|(of, _)| *of == who.slot) {
+        match entry.list.iter_mut().rev().find(|(of, _)| *of == subscriber.slot) {
             Some(known) => known.1 = options,
             None => {
-                entry.list.push((who.slot, options));
-                entry.transient += usize::from(who.is_transient);
+                entry.list.push((subscriber.slot, options));
+                entry.transient += usize::from(subscriber.is_transient);
             }
         }
         let by = entry.wanted_by();
@@ -164,16 +165,16 @@ impl Table {
         Added { batch, op: Some(group.report()) }
     }
 
-    /// Removes a subscription; yields what to report.
-    pub(crate) fn remove(&mut self, who: Subscriber, filter: &Subscription) -> Option<RouteOp> {
-        let slot = who.slot;
+    /// Removes a subscription. Returns the route change to report, if any.
+    pub(crate) fn remove(&mut self, subscriber: Subscriber, filter: &Subscription) -> Option<RouteOp> {
+        let slot = subscriber.slot;
         match filter {
             Subscription::Plain(filter) => {
                 let entry = self.plain.get_mut(filter)?;
                 let at = entry.list.iter().rposition(|(of, _)| *of == slot)?;
                 let before = entry.wanted_by();
                 entry.list.swap_remove(at);
-                entry.transient -= usize::from(who.is_transient);
+                entry.transient -= usize::from(subscriber.is_transient);
                 let by = entry.wanted_by();
                 if entry.list.is_empty() {
                     self.plain.remove(filter);
@@ -193,8 +194,8 @@ impl Table {
         }
     }
 
-    /// Says whether the client of a group's member is connected; others are preferred if not.
-    /// Yields what to report.
+    /// Records whether a group member's client is connected; connected members are preferred.
+    /// Returns the route change to report, if any.
     pub(crate) fn set_online(
         &mut self,
         slot: u32,
@@ -207,7 +208,7 @@ impl Table {
         changed.then(|| group.report())
     }
 
-    /// What a member of a group gets messages with.
+    /// The delivery options for a member of a shared group.
     pub(crate) fn options_of(
         &self,
         slot: u32,
@@ -218,13 +219,13 @@ impl Table {
         Some(member.options.matched(false)?.for_shared(group.filter.clone()))
     }
 
-    /// Whether a group has a connected member on this worker besides one.
+    /// Whether a group has a connected member on this worker other than `slot`.
     pub(crate) fn has_other_member(&self, shared: &SharedFilter, slot: u32) -> bool {
         let members = self.shared.get(shared).map_or(&[][..], |group| &group.members);
         members.iter().any(|member| member.slot != slot && member.online)
     }
 
-    /// Sessions that subscribe to exactly this.
+    /// The sessions that subscribe to exactly this filter.
     pub(crate) fn subscribers(&self, filter: &Subscription) -> Vec<u32> {
         match filter {
             Subscription::Plain(filter) => {
@@ -238,7 +239,7 @@ impl Table {
         }
     }
 
-    /// Sessions with a subscription that matches `topic`, alone or in a group, each once.
+    /// The sessions with a plain or shared subscription that matches `topic`, without duplicates.
     pub(crate) fn interested(&self, topic: &str) -> Vec<u32> {
         let mut slots = Vec::new();
         self.plain.for_each_match(topic, |entry| slots.extend(entry.list.iter().map(|s| s.0)));
@@ -250,7 +251,7 @@ impl Table {
     }
 
     /// Collects the sessions with plain subscriptions to the message's topic, each once with the
-    /// sum of its subscriptions. `is_own` tells whether a session is the publisher's.
+    /// merged options of its subscriptions. `is_own` returns whether a session is the publisher's.
     pub(crate) fn matches(
         &self,
         message: &Message,
@@ -287,7 +288,7 @@ impl Table {
     }
 }
 
-/// One delivery per session with the sum of its matching subscriptions [MQTT-3.3.4-2].
+/// Merges overlapping subscriptions into one delivery per session [MQTT-3.3.4-2].
 fn merge_overlaps(matches: &mut Vec<(u32, MatchedOptions)>) {
     matches.sort_by_key(|(slot, _)| *slot);
     matches.dedup_by(|later, first| {
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_and_the_last_subscriber_are_reported() {
+    fn only_the_first_and_last_subscriber_change_the_route() {
         let mut table = Table::default();
         let options = SubscriptionOptions::default();
         assert!(table.add(clean(1), &plain("a/+"), options, true, 7).op.is_some());
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_and_the_last_of_each_kind_are_reported_and_waited_for() {
+    fn transient_and_persistent_subscribers_are_reported_separately() {
         let (mut table, filter) = (Table::default(), plain("a"));
         let options = SubscriptionOptions::default();
         let by = |op: Option<RouteOp>| match op {
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_who_subscribes_to_a_filter_and_who_wants_a_topic() {
+    fn sessions_can_be_listed_by_exact_filter_or_matching_topic() {
         let mut table = Table::default();
         let options = SubscriptionOptions::default();
         let all = [(1, "a/+"), (1, "a/b"), (2, "a/#"), (3, "$share/g/a/b"), (4, "b")];
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_of_a_group_reports_its_members() {
+    fn each_shared_group_change_reports_the_member_count() {
         let mut table = Table::default();
         let options = SubscriptionOptions::default();
         let filter = plain("$share/g/a");

@@ -1,5 +1,5 @@
-//! The node's worker view: which workers want a topic. Two copies (left-right), so that readers
-//! never wait and never make the writer's lock visible.
+//! The node's worker view, which maps topics to subscribing workers. It is kept in two copies
+//! (left-right), so that readers never wait for the writer or its lock.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use left_right::{Absorb, ReadHandle, ReadHandleFactory, WriteHandle};
 use spanmq_session::Share;
 use spanmq_topic::{FilterTable, SharedFilter, TopicFilter};
 
-/// Workers as bits; more than 64 are never started.
+/// A bit set of workers; a node never starts more than 64.
 pub(crate) type WorkerSet = u64;
 
 /// The workers with plain subscribers of one filter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Workers {
-    /// With sessions that end with their connection.
+    /// Workers with subscribers whose session ends with its connection.
     pub(crate) transient: WorkerSet,
     pub(crate) persistent: WorkerSet,
 }
@@ -36,16 +36,16 @@ pub(crate) struct View {
 pub(crate) struct Members {
     pub(crate) worker: u16,
     pub(crate) members: u32,
-    /// Of these, with a client that is connected.
+    /// Number of members whose client is connected.
     pub(crate) online: u32,
-    /// One of them ends with its connection.
+    /// Whether any member's session ends with its connection.
     pub(crate) has_transient: bool,
 }
 
 pub(crate) enum ViewOp {
-    /// These workers have plain subscribers now; none removes the filter.
+    /// Sets the workers with plain subscribers of a filter; an empty set removes the filter.
     Plain { filter: TopicFilter, workers: Workers },
-    /// These workers have members of the group now.
+    /// Sets the workers that have members of a shared group.
     Shared { filter: Arc<SharedFilter>, workers: Vec<Members> },
 }
 
@@ -77,17 +77,17 @@ impl Absorb<ViewOp> for View {
     }
 
     fn sync_with(&mut self, _: &Self) {
-        // Called once, by the first publish, which the writer makes while both are empty.
+        // Nothing to copy: only the first publish calls this, while both copies are empty.
     }
 }
 
-/// The writing end.
+/// The write handle of the worker view.
 pub(crate) struct ViewWriter(WriteHandle<View, ViewOp>);
 
-/// One thread's reading end.
+/// One thread's read handle of the worker view.
 pub(crate) struct ViewReader(ReadHandle<View>);
 
-/// A new view and a maker of readers.
+/// Creates an empty view, and returns its writer and a factory for readers.
 pub(crate) fn view() -> (ViewWriter, ReadHandleFactory<View>) {
     let (mut write, read) = left_right::new();
     write.publish();
@@ -99,21 +99,21 @@ impl ViewWriter {
         self.0.append(op);
     }
 
-    /// The workers with plain subscribers of exactly this filter, as published.
+    /// The workers with plain subscribers of exactly this filter, ignoring unpublished changes.
     pub(crate) fn workers_of(&self, filter: &TopicFilter) -> Workers {
         let view = self.0.enter();
         view.and_then(|view| view.plain.get(filter).copied()).unwrap_or_default()
     }
 
-    /// Calls `each` with every filter that has plain subscribers, as published.
+    /// Calls `each` for every filter with plain subscribers, ignoring unpublished changes.
     pub(crate) fn for_each_plain(&self, mut each: impl FnMut(&TopicFilter, Workers)) {
         if let Some(view) = self.0.enter() {
             view.plain.iter().for_each(|(filter, workers)| each(filter, *workers));
         }
     }
 
-    /// Makes all that was appended visible; waits until readers have left the old copy, which
-    /// takes as long as one match.
+    /// Makes all appended changes visible. Waits until readers have left the old copy, which takes
+    /// at most one topic match.
     pub(crate) fn publish(&mut self) {
         if self.0.has_pending_operations() {
             self.0.publish();
@@ -135,8 +135,8 @@ impl ViewReader {
         workers
     }
 
-    /// Members of a group on each worker that may be chosen: the connected ones, or, if none is,
-    /// all of them.
+    /// Lists, for each worker, how many members of a group can be picked: the connected ones, or
+    /// all if the group has no connected member.
     pub(crate) fn members(&self, filter: &SharedFilter, into: &mut Vec<Share>) {
         into.clear();
         if let Some(view) = self.0.enter()
@@ -148,7 +148,7 @@ impl ViewReader {
         }
     }
 
-    /// Whether a group has a connected member on a worker besides this one.
+    /// Whether a group has a connected member on any worker other than `worker`.
     pub(crate) fn has_online_besides(&self, filter: &SharedFilter, worker: u64) -> bool {
         self.0.enter().is_some_and(|view| {
             let workers = view.shared.get(filter);
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_see_what_was_published_and_nothing_before() {
+    fn view_changes_are_visible_only_after_publish() {
         let (mut writer, factory) = view();
         let reader = ViewReader::new(&factory);
         let on = |transient, persistent| Workers { transient, persistent };

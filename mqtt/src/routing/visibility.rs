@@ -1,7 +1,8 @@
-//! Tells the workers what came of their route changes, in order.
+//! Reports the outcome of route changes to the workers, in order.
 //!
-//! A change is first applied on this node, then visible on the others. The second question is asked
-//! for all that are applied meanwhile at once: in a storm of subscribers each would else have one.
+//! A change is first applied on this node, and then becomes visible on the other nodes. One
+//! visibility check covers all changes applied since the last check; otherwise a subscribe storm
+//! would need a check for each subscriber.
 
 use std::sync::Arc;
 
@@ -16,40 +17,42 @@ use crate::config::Visibility;
 use crate::mailbox::Recipient;
 use crate::ports::{BoxFuture, Propose, ProposeError};
 
-/// Questions under way. With a second one, a change need not wait for the answer to one that was
-/// asked a moment before it was applied.
-const QUESTIONS_MAX: usize = 2;
+/// Maximum concurrent visibility checks. With two, a change need not wait for a check that started
+/// just before the change was applied.
+const CHECKS_MAX: usize = 2;
 
 pub(crate) type Replies = BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
-/// Travels with a proposal, and is dropped when its subscribers have their answer.
+/// A guard that accompanies a proposal. Dropped once its subscribers are answered, it releases the
+/// next batch of changes.
 pub(crate) type Turn = oneshot::Sender<()>;
 
-/// A batch of a worker, by its number there.
+/// Identifies a route batch as (worker, batch number).
 type Batch = (u16, u64);
 
-/// Who is to be told, in order, when a proposal has ended.
+/// A pending route proposal, and the worker batches to notify when it completes.
 pub(crate) struct InFlight {
-    /// None where the cluster knows the routes already.
+    /// The Raft replies; `None` if the cluster already knows the routes and nothing was proposed.
     pub(crate) replies: Option<Replies>,
     pub(crate) waiting: Vec<Batch>,
-    /// How many announcements of the full set had succeeded before it.
+    /// Number of successful announcements of the full route set before this proposal.
     pub(crate) announced: u64,
     pub(crate) turn: Option<Turn>,
 }
 
-/// A proposal that has ended.
+/// A completed route proposal.
 struct Ended {
     outcome: RouteOutcome,
-    /// Whether the others have to apply something.
+    /// Whether the other nodes must apply a change before the routes are visible.
     changes: bool,
     waiting: Vec<Batch>,
     announced: u64,
     turn: Option<Turn>,
 }
 
-/// Only the first subscriber of a filter causes a change, and later ones count on it. So when a proposal
-/// fails, all behind it fail too, until the full set has been announced again.
+/// Propagates a failure to later proposals. Only the first subscriber of a filter causes a change,
+/// and later subscribers rely on it. So after one proposal fails, all later ones fail too, until
+/// the full route set has been announced again.
 #[derive(Default)]
 struct Failure {
     /// [`InFlight::announced`] of the proposal that failed last.
@@ -57,24 +60,25 @@ struct Failure {
 }
 
 impl Failure {
-    /// Takes the proposals in their order.
-    fn judge(&mut self, ended: &mut Ended) {
+    /// Marks a proposal as failed if an earlier failure still applies. Call in proposal order.
+    fn propagate(&mut self, ended: &mut Ended) {
         if ended.outcome == RouteOutcome::Failed || self.announced == Some(ended.announced) {
             (self.announced, ended.outcome) = (Some(ended.announced), RouteOutcome::Failed);
         } else if self.announced.take().is_some() {
-            // The others have to apply the announcement.
+            // First proposal after a new announcement: wait until the other nodes have applied
+            // that.
             ended.changes = true;
         }
     }
 }
 
-/// Which batches have been applied on this node, whoever else knows them.
+/// Tracks the route batches that Raft has applied on this node, even if not yet on the others.
 #[derive(Default)]
 pub(crate) struct Proposed(Mutex<Marks>);
 
 #[derive(Default)]
 struct Marks {
-    /// By worker: up to this batch.
+    /// For each worker, the highest batch number whose proposal has completed.
     applied: Vec<u64>,
     waiting: Vec<(Batch, oneshot::Sender<()>)>,
 }
@@ -86,16 +90,16 @@ impl Marks {
 }
 
 impl Proposed {
-    /// Told when the cluster has applied a batch; dropped when it has not.
+    /// Returns a receiver that completes when Raft has applied the batch, or errors if that fails.
     pub(crate) fn applied(&self, worker: u16, batch: u64) -> oneshot::Receiver<()> {
-        let (tell, told) = oneshot::channel();
+        let (done_tx, done_rx) = oneshot::channel();
         let mut marks = self.0.lock();
         if marks.is_applied((worker, batch)) {
-            let _ = tell.send(());
+            let _ = done_tx.send(());
         } else {
-            marks.waiting.push(((worker, batch), tell));
+            marks.waiting.push(((worker, batch), done_tx));
         }
-        told
+        done_rx
     }
 
     fn ended(&self, Ended { outcome, waiting, .. }: &Ended) {
@@ -108,49 +112,51 @@ impl Proposed {
             marks.applied[worker] = marks.applied[worker].max(*batch);
         }
         let mut all = std::mem::take(&mut marks.waiting);
-        for (_, tell) in all.extract_if(.., |(batch, _)| marks.is_applied(*batch)) {
+        for (_, done_tx) in all.extract_if(.., |(batch, _)| marks.is_applied(*batch)) {
             if *outcome == RouteOutcome::Visible {
-                let _ = tell.send(());
+                let _ = done_tx.send(());
             }
         }
         marks.waiting = all;
     }
 }
 
-pub(crate) struct Answering {
+pub(crate) struct OutcomeNotifier {
     pub(crate) proposed: Arc<Proposed>,
     pub(crate) propose: Arc<dyn Propose>,
     pub(crate) visibility: Visibility,
     pub(crate) workers: Vec<Recipient<(u64, RouteOutcome)>>,
-    /// The full set is to be announced again.
+    /// Requests a new announcement of the full route set after a failed proposal.
     pub(crate) failed: mpsc::Sender<()>,
-    /// The same, and the sender is told when the cluster has it; dropped when that has failed.
+    /// Requests a new announcement after the cluster dropped this node's routes. The enclosed
+    /// sender is notified on success and dropped on failure.
     pub(crate) forgotten: mpsc::UnboundedSender<oneshot::Sender<()>>,
 }
 
-impl Answering {
-    /// Each proposal is made when it comes, also if the one before it has no answer yet.
+impl OutcomeNotifier {
+    /// Submits each proposal as it arrives, without waiting for the reply to the previous one.
     pub(crate) async fn run(self, mut proposals: mpsc::UnboundedReceiver<InFlight>) {
-        let (mut under_way, mut questions) = (FuturesOrdered::new(), FuturesOrdered::new());
+        let (mut under_way, mut checks) = (FuturesOrdered::new(), FuturesOrdered::new());
         let mut applied = Vec::new();
         let (mut not_applied, mut not_visible) = (Failure::default(), Failure::default());
         loop {
-            if questions.len() < QUESTIONS_MAX && !applied.is_empty() {
-                questions.push_back(self.ask(std::mem::take(&mut applied)));
+            if checks.len() < CHECKS_MAX && !applied.is_empty() {
+                checks.push_back(self.check_visibility(std::mem::take(&mut applied)));
             }
             tokio::select! {
-                // First, as it is the first poll that makes a proposal, and all are made in order.
+                // This branch comes first: the first poll submits a proposal, and they must stay in
+                // order.
                 biased;
                 Some(proposal) = proposals.recv() => {
                     under_way.push_back(ended(proposal, self.forgotten.clone()));
                 }
                 Some(mut ended) = under_way.next() => {
-                    not_applied.judge(&mut ended);
+                    not_applied.propagate(&mut ended);
                     self.proposed.ended(&ended);
                     applied.push(ended);
                 }
-                Some(mut answered) = questions.next() => {
-                    answered.iter_mut().for_each(|ended| not_visible.judge(ended));
+                Some(mut answered) = checks.next() => {
+                    answered.iter_mut().for_each(|ended| not_visible.propagate(ended));
                     self.answer(answered);
                 }
                 else => return,
@@ -158,8 +164,8 @@ impl Answering {
         }
     }
 
-    /// Waits until the others have applied what this node has.
-    fn ask(&self, mut all: Vec<Ended>) -> impl Future<Output = Vec<Ended>> + use<> {
+    /// Waits until the other nodes have applied the route changes that this node has applied.
+    fn check_visibility(&self, mut all: Vec<Ended>) -> impl Future<Output = Vec<Ended>> + use<> {
         let changes = all.iter().any(|ended| ended.changes);
         let visible = (changes && self.visibility == Visibility::Cluster)
             .then(|| self.propose.routes_visible());
@@ -177,7 +183,7 @@ impl Answering {
     fn answer(&self, all: Vec<Ended>) {
         for Ended { outcome, waiting, turn, .. } in all {
             if outcome == RouteOutcome::Failed {
-                // Full means that an announcement is due already.
+                // A full channel means that an announcement has already been requested.
                 let _ = self.failed.try_send(());
             }
             for (worker, batch) in waiting {
@@ -199,11 +205,11 @@ async fn ended(
     };
     let is_applied = match replies.await {
         Ok(replies) if replies.iter().all(is_done) => true,
-        // The node was taken for dead. These changes are in the node's view, so the announcement
-        // that follows has them.
+        // The cluster considered this node dead and dropped its routes. These changes are in the
+        // node's view, so the next announcement includes them.
         Ok(replies) if replies.contains(&Reply::Route(RouteReply::NeedReplace)) => {
-            let (tell, told) = oneshot::channel();
-            forgotten.send(tell).is_ok() && told.await.is_ok()
+            let (done_tx, done_rx) = oneshot::channel();
+            forgotten.send(done_tx).is_ok() && done_rx.await.is_ok()
         }
         Ok(_) | Err(_) => false,
     };
@@ -211,11 +217,11 @@ async fn ended(
     Ended { outcome, changes: is_applied, waiting, announced, turn }
 }
 
-/// What became of a batch of route changes.
+/// The outcome of a batch of route changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RouteOutcome {
     Visible,
-    /// No quorum: subscriptions made with it are refused (SUBACK 0x80).
+    /// There is no quorum, so the subscriptions in the batch are refused (SUBACK 0x80).
     Failed,
 }
 
@@ -229,18 +235,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_lasts_until_the_next_announcement_which_the_others_must_see() {
+    fn proposals_fail_after_a_failure_until_routes_are_announced_again() {
         let mut failure = Failure::default();
-        let mut judge = |outcome, announced| {
+        let mut propagate = |outcome, announced| {
             let mut ended =
                 Ended { outcome, changes: false, waiting: Vec::new(), announced, turn: None };
-            failure.judge(&mut ended);
+            failure.propagate(&mut ended);
             (ended.outcome, ended.changes)
         };
-        assert_eq!(judge(Visible, 1), (Visible, false));
-        assert_eq!(judge(Failed, 1), (Failed, false));
-        assert_eq!([judge(Visible, 1), judge(Visible, 1)], [(Failed, false); 2]);
-        assert_eq!(judge(Visible, 2), (Visible, true));
-        assert_eq!(judge(Visible, 2), (Visible, false));
+        assert_eq!(propagate(Visible, 1), (Visible, false));
+        assert_eq!(propagate(Failed, 1), (Failed, false));
+        assert_eq!([propagate(Visible, 1), propagate(Visible, 1)], [(Failed, false); 2]);
+        assert_eq!(propagate(Visible, 2), (Visible, true));
+        assert_eq!(propagate(Visible, 2), (Visible, false));
     }
 }

@@ -1,24 +1,25 @@
-//! Which messages the journal still needs, and where they are.
+//! Tracks which message bodies the journal still needs, and which records hold them.
 
 use std::collections::VecDeque;
 
 use hashbrown::HashMap;
 use spanmq_session::MessageId;
 
-/// Messages that deliveries wait for or have in flight.
+/// Reference counts and journal positions of the messages that are queued or in flight.
 #[derive(Debug, Default)]
 pub(super) struct Bodies {
     known: HashMap<MessageId, Body>,
-    /// Oldest record first; those that have moved or are needed no more are passed over.
+    /// Record number of each body, oldest first. Entries of moved or unneeded bodies are skipped.
     places: VecDeque<(u64, MessageId)>,
     bytes: u64,
-    /// The journal is being read: who needs a body may come behind those who needed it before.
+    /// Set during recovery. Unreferenced bodies are then kept, as a later record may need them
+    /// again.
     reading: bool,
 }
 
 #[derive(Debug, Default)]
 struct Body {
-    /// Its record and size. Deliveries may be known before the body that they need.
+    /// Record number and size; `None` while only the deliveries are known, but not the body.
     place: Option<(u64, u32)>,
     needed_by: u32,
 }
@@ -30,7 +31,7 @@ impl Body {
 }
 
 impl Bodies {
-    /// One more delivery needs it.
+    /// Adds a delivery's reference to a message body.
     pub(super) fn need(&mut self, id: MessageId) {
         let body = self.known.entry(id).or_default();
         self.bytes -= body.needed_bytes();
@@ -38,7 +39,7 @@ impl Bodies {
         self.bytes += body.needed_bytes();
     }
 
-    /// One delivery less needs it.
+    /// Removes a delivery's reference to a message body.
     pub(super) fn release(&mut self, id: MessageId) {
         let Some(body) = self.known.get_mut(&id) else { return };
         self.bytes -= body.needed_bytes();
@@ -49,7 +50,7 @@ impl Bodies {
         }
     }
 
-    /// It is in this record now, if anybody needs it.
+    /// Sets the record that holds a body, unless the body is unreferenced.
     pub(super) fn place(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         if let Some(body) = self.known.get_mut(&id) {
             self.bytes -= body.needed_bytes();
@@ -59,7 +60,8 @@ impl Bodies {
         }
     }
 
-    /// As [`Self::place`], while the journal is read. It stays known until cleaning passes it.
+    /// As [`Self::place`], but during recovery: an unreferenced body stays known until cleaning
+    /// reaches it.
     pub(super) fn found(&mut self, id: MessageId, sequence: u64, bytes: u32) {
         self.reading = true;
         self.known.entry(id).or_default();
@@ -70,7 +72,7 @@ impl Bodies {
         self.reading = false;
     }
 
-    /// The records before `first` are gone.
+    /// Forgets the positions of bodies in records before `first`, which have been purged.
     pub(super) fn purged(&mut self, first: u64) {
         while let Some((sequence, id)) = self.places.pop_front_if(|(sequence, _)| *sequence < first)
         {
@@ -91,7 +93,7 @@ impl Bodies {
         self.known.get(&id)?.place.map(|(sequence, _)| sequence)
     }
 
-    /// The oldest record with a body that is needed.
+    /// The oldest record with a body that is still referenced.
     pub(super) fn first(&mut self) -> Option<(u64, MessageId)> {
         while let Some((sequence, id)) = self.places.front().copied() {
             if self.sequence_of(id) == Some(sequence) {
@@ -105,7 +107,7 @@ impl Bodies {
         None
     }
 
-    /// Bytes of all that are needed.
+    /// Total size of all referenced bodies.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -118,7 +120,7 @@ mod tests {
     const ID: MessageId = MessageId([1; 16]);
 
     #[test]
-    fn a_body_is_needed_until_its_last_delivery_is_over() {
+    fn body_is_kept_until_its_last_delivery_completes() {
         let mut bodies = Bodies::default();
         bodies.need(ID);
         bodies.need(ID);
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_was_read_stays_for_those_who_need_it_later() {
+    fn recovery_keeps_an_unreferenced_body_for_later_deliveries() {
         let mut bodies = Bodies::default();
         bodies.need(ID);
         bodies.found(ID, 5, 10);
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_follows_for_ever_forgets_what_is_purged() {
+    fn purged_bodies_are_forgotten_while_following_a_journal() {
         let mut bodies = Bodies::default();
         bodies.found(ID, 5, 10);
         bodies.purged(6);
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_has_moved_counts_once() {
+    fn relocated_body_is_counted_once() {
         let mut bodies = Bodies::default();
         bodies.need(ID);
         bodies.place(ID, 5, 10);
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_no_session_took_is_not_kept() {
+    fn unreferenced_body_is_not_kept() {
         let mut bodies = Bodies::default();
         bodies.place(ID, 5, 10);
         bodies.found(MessageId([2; 16]), 6, 10);

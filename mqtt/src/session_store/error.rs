@@ -10,31 +10,32 @@ pub enum StoreError {
     /// `durability` asks for files, but no folder is given.
     #[error("durability other than `memory` needs a folder for the session store")]
     NoFolder,
-    /// The files.
+    /// The journal's segment files cannot be opened or read.
     #[error("the session journal cannot be opened")]
     Segment(#[from] SegmentError),
-    /// A record in them.
+    /// A journal record cannot be decoded.
     #[error("record {sequence} of the session journal cannot be used")]
     Record {
-        /// Which.
+        /// The sequence number of the record.
         sequence: u64,
-        /// Why.
+        /// The decoding error.
         #[source]
         source: RecordError,
     },
-    /// `durability` is `memory` now, but the files hold more than memory can.
+    /// `durability` is `memory`, but the journal of an earlier run is too large to load into
+    /// memory.
     #[error(
         "durability is `memory`, but the session journal still holds {bytes} bytes of messages, more \
          than half of the free memory ({max} bytes); start with `durability = local` until they are \
          delivered"
     )]
     TooMuch {
-        /// So much.
+        /// Message bytes in the journal.
         bytes: u64,
-        /// So much may be taken out.
+        /// Maximum bytes that may be loaded into memory.
         max: u64,
     },
-    /// Its thread.
+    /// The store thread could not be spawned.
     #[error("the store thread could not be started")]
     Thread(#[source] std::io::Error),
 }

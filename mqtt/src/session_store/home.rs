@@ -1,5 +1,5 @@
-//! The journal as replication sees it: its files before and after a broker writes them, each round as it
-//! is written, and the answers that wait until the copies have it.
+//! The journal's interface to replication. It passes the files between mirror and broker, sends
+//! each write to the mirrors, and holds back acknowledgements until the mirrors have confirmed it.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -18,34 +18,36 @@ use crate::ports::Directory;
 
 /// Small segments, so that cleaning frees space soon.
 pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
-/// Records that are read ahead in one step.
+/// Maximum records per read-ahead step.
 const READ_AHEAD: usize = 16_384;
 
-/// The copies of a journal on other nodes. Called on the store's thread, which must not wait.
+/// The copies of a journal on other nodes. Called on the store thread, so methods must not block.
 pub trait Mirrors: Send + Sync {
-    /// The journal has new records, numbered from `from`.
+    /// Called with newly appended records, numbered from `from`.
     fn appended(&self, from: u64, records: Vec<&[u8]>);
 
-    /// The oldest record that a copy is still to be sent.
+    /// The oldest record that still has to be sent to a mirror.
     fn needed_from(&self) -> u64;
 }
 
-/// The journal of a home for one run of a broker. Without mirrors it holds nothing back.
+/// The journal of a home for one run of a broker. Without mirrors, acknowledgements are not
+/// delayed.
 #[derive(Default)]
 pub struct HomeJournal {
-    /// While the store's thread does not have them.
+    /// The journal files, while the store thread does not own them.
     pub(super) files: Mutex<Option<SegmentLog>>,
     pub(super) reader: OnceLock<SegmentReader>,
     recovery: Mutex<Recovery>,
     mirrors: OnceLock<Weak<dyn Mirrors>>,
-    answers: Mutex<Answers>,
+    acks: Mutex<PendingAcks>,
     pub(super) index: SharedIndex,
 }
 
 #[derive(Default)]
-struct Answers {
+struct PendingAcks {
     confirmed: u64,
-    /// With the end of their round. Bounded by the receive maximum of the clients that wait.
+    /// Acknowledgements that wait for the mirrors, each with the end record number of its write.
+    /// Bounded by the Receive Maximum of the waiting clients.
     waiting: VecDeque<(u64, Recipient<Stored>, Stored)>,
 }
 
@@ -53,28 +55,29 @@ impl HomeJournal {
     /// Opens the files of a journal, or of a copy of one.
     ///
     /// # Errors
-    /// [`SegmentError`]: they cannot be made, or not be trusted.
+    /// [`SegmentError`] if the files cannot be created or are corrupt.
     pub fn open_files(dir: &Path) -> Result<SegmentLog, SegmentError> {
         let options = SegmentOptions { segment_bytes: SEGMENT_BYTES, ..Default::default() };
         let (log, report) = SegmentLog::open(dir, options)?;
         if let Some(torn) = &report.torn {
-            tracing::warn!(bytes = torn.bytes, "the end of the session journal was torn and cut");
+            tracing::warn!(bytes = torn.bytes, "truncated a torn write in the session journal");
         }
         Ok(log)
     }
 
-    /// A copy that a mirror still writes.
+    /// Creates a read-only journal over a copy that a mirror is still writing.
     #[must_use]
     pub fn of(reader: SegmentReader) -> Self {
         Self { reader: reader.into(), ..Self::default() }
     }
 
-    /// The mirror has stopped: a broker may have the files.
+    /// Passes the files from a stopped mirror to the broker that will write them.
     pub fn give_files(&self, log: SegmentLog) {
         *self.files.lock() = Some(log);
     }
 
-    /// Reads some more records, so that a broker need not when it starts. True: there are no more for now.
+    /// Reads more records in advance, to shorten the broker's start. Returns true when it has
+    /// caught up.
     ///
     /// # Errors
     /// [`StoreError`]: a record cannot be read.
@@ -84,7 +87,7 @@ impl HomeJournal {
             .map_or(Ok(true), |log| self.recovery.lock().read(log, &self.index, READ_AHEAD))
     }
 
-    /// The sessions that have changed since the last call; all of them at first.
+    /// The sessions that have changed since the last call; the first call returns all sessions.
     pub(crate) fn updates(
         &self,
         limits: &Arc<Limits>,
@@ -96,43 +99,46 @@ impl HomeJournal {
         Ok(Rebuild::new(log, limits, directory).run(&mut recovery))
     }
 
-    /// Whoever had the updates so far has gone.
+    /// Resets change tracking after the standby has ended, so the next `updates` returns all
+    /// sessions.
     pub(crate) fn forget_updates(&self) {
         self.recovery.lock().changed = None;
     }
 
-    /// Takes the files, and reads them to their end.
+    /// Takes ownership of the journal files, and reads all remaining records.
     pub(super) fn read_all(&self, dir: &Path) -> Result<(SegmentLog, Recovery), StoreError> {
         let log = self.take_files().map_or_else(|| Self::open_files(dir), Ok)?;
         let mut shared = self.recovery.lock();
         let mut recovery = std::mem::take(&mut *shared);
-        shared.is_over = true;
+        shared.is_finished = true;
         recovery.read(self.reader.get_or_init(|| log.reader()), &self.index, usize::MAX)?;
         Ok((log, recovery))
     }
 
-    /// Reads its records; none with `durability = memory`.
+    /// Returns a reader of the journal's records; `None` with `durability = memory`.
     pub fn reader(&self) -> Option<SegmentReader> {
         self.reader.get().cloned()
     }
 
-    /// From now on, answers wait for [`HomeJournal::confirm`]; also when `mirrors` has gone.
+    /// Makes all later acknowledgements wait for [`HomeJournal::confirm`], even if `mirrors` is
+    /// dropped.
     pub fn replicate(&self, mirrors: Weak<dyn Mirrors>) {
-        // A run of a broker is one epoch, so there is no second call.
+        // A broker runs for a single epoch, so this is never called twice.
         let _ = self.mirrors.set(mirrors);
     }
 
-    /// All copies that count have the records before `next`.
+    /// Records that all in-sync mirrors have the records before `next`, and releases their
+    /// acknowledgements.
     pub fn confirm(&self, next: u64) {
-        let mut answers = self.answers.lock();
-        answers.confirmed = answers.confirmed.max(next);
-        while let Some((_, worker, stored)) = answers.waiting.pop_front_if(|(end, ..)| *end <= next)
+        let mut acks = self.acks.lock();
+        acks.confirmed = acks.confirmed.max(next);
+        while let Some((_, worker, stored)) = acks.waiting.pop_front_if(|(end, ..)| *end <= next)
         {
             worker(stored);
         }
     }
 
-    /// The files, once the broker has let go of them.
+    /// Takes the journal files, once the broker has released them.
     pub fn take_files(&self) -> Option<SegmentLog> {
         self.files.lock().take()
     }
@@ -148,18 +154,18 @@ impl HomeJournal {
     pub(super) fn is_confirmed(&self, end: u64) -> bool {
         #[cfg(feature = "mutants")]
         fail::fail_point!("mutant::purged-early", |_| true);
-        self.answers.lock().confirmed >= end
+        self.acks.lock().confirmed >= end
     }
 
-    /// Answers a worker when the records before `end` are confirmed.
+    /// Sends a worker its acknowledgement once the mirrors have confirmed the records before `end`.
     pub(super) fn answer(&self, end: u64, worker: &Recipient<Stored>, stored: Stored) {
         #[cfg(feature = "mutants")]
         if fail::eval("mutant::ack-before-copies", |_| ()).is_some() {
             return worker(stored);
         }
-        let mut answers = self.answers.lock();
-        if self.is_replicated() && answers.confirmed < end {
-            answers.waiting.push_back((end, worker.clone(), stored));
+        let mut acks = self.acks.lock();
+        if self.is_replicated() && acks.confirmed < end {
+            acks.waiting.push_back((end, worker.clone(), stored));
         } else {
             worker(stored);
         }

@@ -1,7 +1,7 @@
-//! What the journal holds: which records are still needed, and what may go.
+//! In-memory index of the journal: which records are still needed, and which can be purged.
 //!
-//! A log is shortened from its beginning only. So an op that undoes an earlier one need not be
-//! kept: when it goes, the earlier one has gone before.
+//! The log is truncated only from its start. An op that undoes an earlier op therefore need not be
+//! kept: by the time it is purged, the earlier op has been purged too.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -10,27 +10,28 @@ use spanmq_session::{JournalOp, MessageId, QoS};
 
 use super::bodies::Bodies;
 
-/// A session is written anew when its subscriptions were changed by so many records.
+/// A session is compacted when it has more than this many long-lived records, such as subscription
+/// changes.
 const SLACK_RECORDS: usize = 1_024;
 
-/// Records by what they are for.
+/// Maps sessions and message bodies to the journal records that they need.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     pub(super) bodies: Bodies,
     sessions: hashbrown::HashMap<Arc<str>, Journal>,
-    /// [`Journal::first`] of each session.
+    /// The sessions, ordered by their [`Journal::first`].
     firsts: BTreeMap<u64, Arc<str>>,
-    open: Open,
-    /// What ops before resets needed, while the journal is read.
-    remembered: Before,
+    open: OpenQos2,
+    /// References of replaced session states, held until recovery has read the whole journal.
+    remembered: OldReferences,
 }
 
-/// Messages of QoS 2 publishes that are not answered, with the sessions that have had them: their
-/// publishers may repeat them.
+/// QoS 2 messages that are not yet acknowledged to their publisher, with the sessions that have
+/// received them. The publisher may still retransmit these messages.
 #[derive(Debug, Default)]
-struct Open(HashMap<MessageId, HashSet<Arc<str>>>);
+struct OpenQos2(HashMap<MessageId, HashSet<Arc<str>>>);
 
-impl Open {
+impl OpenQos2 {
     fn begin(&mut self, message: MessageId) {
         self.0.entry(message).or_default();
     }
@@ -50,55 +51,55 @@ impl Open {
     }
 }
 
-/// What a session's ops before a reset needed. The ops behind it may need the same, so it is given
-/// up only when they are in.
+/// The references that a session held before a reset. Its new ops may need the same messages, so
+/// the references are released only after those ops are indexed.
 #[derive(Debug, Default)]
-pub(super) struct Before {
+pub(super) struct OldReferences {
     bodies: Vec<MessageId>,
     begun: Vec<(Arc<str>, MessageId)>,
 }
 
-impl Before {
+impl OldReferences {
     pub(super) fn extend(&mut self, more: Self) {
         self.bodies.extend(more.bodies);
         self.begun.extend(more.begun);
     }
 }
 
-/// The records that one session needs.
+/// The journal records that one session needs.
 #[derive(Debug, Default)]
 struct Journal {
-    /// None of them is older.
+    /// Lower bound of the record numbers that this session needs.
     first: u64,
     meta: Option<u64>,
-    /// With subscriptions, and with messages that a publisher may repeat.
-    lasting: Vec<u64>,
-    /// By their number.
+    /// Long-lived records: subscription changes, and deliveries that a publisher may retransmit.
+    long_lived: Vec<u64>,
+    /// Unfinished deliveries, by their inbox sequence number.
     deliveries: hashbrown::HashMap<u64, Delivery>,
-    /// QoS 2 publishes of the client, by packet id, until they are released.
+    /// QoS 2 publishes from the client, by packet ID, until their PUBREL.
     inbound: HashMap<u16, Inbound>,
 }
 
 #[derive(Debug)]
 struct Delivery {
-    /// None: its client has it, and its packet id is not free yet.
+    /// `None` after PUBREC: the client has the message, but the packet ID is still in use.
     message: Option<MessageId>,
     record: u64,
-    /// With its packet id, once it is sent.
+    /// The record with the delivery's packet ID, once the message has been sent.
     sent: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Inbound {
-    /// None: all destinations hold it.
+    /// The message while it is being routed; `None` once all destinations hold it.
     begun: Option<MessageId>,
     record: u64,
 }
 
 impl Journal {
-    fn lasts(&mut self, sequence: u64) {
-        if self.lasting.last() != Some(&sequence) {
-            self.lasting.push(sequence);
+    fn keep_record(&mut self, sequence: u64) {
+        if self.long_lived.last() != Some(&sequence) {
+            self.long_lived.push(sequence);
         }
     }
 
@@ -106,7 +107,7 @@ impl Journal {
         let deliveries = self.deliveries.values();
         let deliveries = deliveries.flat_map(|of| std::iter::once(of.record).chain(of.sent));
         let inbound = self.inbound.values().map(|of| of.record);
-        self.meta.into_iter().chain(self.lasting.iter().copied()).chain(deliveries).chain(inbound)
+        self.meta.into_iter().chain(self.long_lived.iter().copied()).chain(deliveries).chain(inbound)
     }
 
     fn needs(&self, op: &JournalOp, sequence: u64) -> bool {
@@ -127,25 +128,26 @@ impl Journal {
     }
 }
 
-/// What an op may change.
-struct Learner<'a> {
+/// The parts of the index that applying a session's op can change.
+struct OpIndexer<'a> {
     client_id: &'a Arc<str>,
     journal: &'a mut Journal,
     bodies: &'a mut Bodies,
-    open: &'a mut Open,
+    open: &'a mut OpenQos2,
 }
 
-impl Learner<'_> {
+impl OpIndexer<'_> {
     fn op(&mut self, op: &JournalOp, record: u64) {
         match op {
             JournalOp::Meta(_) => self.journal.meta = Some(record),
-            JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_) => self.journal.lasts(record),
+            JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_) => self.journal.keep_record(record),
             JournalOp::Enqueued(entry) => {
-                // Before the former one ends, which may need the same body.
+                // Take this reference before releasing the replaced delivery, which may use the
+                // same body.
                 self.bodies.need(entry.message);
                 let delivery = Delivery { message: Some(entry.message), record, sent: None };
                 let before = self.journal.deliveries.insert(entry.seq, delivery);
-                self.over(before);
+                self.finish_delivery(before);
                 if entry.qos == QoS::ExactlyOnce {
                     self.open.took(entry.message, self.client_id);
                 }
@@ -158,46 +160,46 @@ impl Learner<'_> {
             JournalOp::Released { seq, .. } => {
                 let delivery = Delivery { message: None, record, sent: None };
                 let before = self.journal.deliveries.insert(*seq, delivery);
-                self.over(before);
+                self.finish_delivery(before);
             }
             JournalOp::Acked { seq, .. } | JournalOp::Dropped { seq } => {
                 let before = self.journal.deliveries.remove(seq);
-                self.over(before);
+                self.finish_delivery(before);
             }
             JournalOp::Took { message } => {
                 self.open.took(*message, self.client_id);
-                self.journal.lasts(record);
+                self.journal.keep_record(record);
             }
             JournalOp::Qos2Begun { packet_id, message } => {
                 let begun = Inbound { begun: Some(*message), record };
                 let before = self.journal.inbound.insert(*packet_id, begun);
-                self.answered(before);
+                self.finish_inbound(before);
                 self.open.begin(*message);
             }
             JournalOp::Qos2Received { packet_id } => {
                 let received = Inbound { begun: None, record };
                 let before = self.journal.inbound.insert(*packet_id, received);
-                self.answered(before);
+                self.finish_inbound(before);
             }
             JournalOp::Qos2Done { packet_id } => {
                 let before = self.journal.inbound.remove(packet_id);
-                self.answered(before);
+                self.finish_inbound(before);
             }
         }
     }
 
-    /// The body is needed no more. While its publisher may repeat it, the record has to stay: it
-    /// tells that the session has had it.
-    fn over(&mut self, delivery: Option<Delivery>) {
+    /// Releases the body of a finished delivery. While the publisher may retransmit the message,
+    /// the record is kept as proof that the session has already received it.
+    fn finish_delivery(&mut self, delivery: Option<Delivery>) {
         if let Some(Delivery { message: Some(message), record, .. }) = delivery {
             self.bodies.release(message);
             if self.open.contains(message) {
-                self.journal.lasts(record);
+                self.journal.keep_record(record);
             }
         }
     }
 
-    fn answered(&mut self, inbound: Option<Inbound>) {
+    fn finish_inbound(&mut self, inbound: Option<Inbound>) {
         if let Some(message) = inbound.and_then(|inbound| inbound.begun) {
             self.open.end(message);
         }
@@ -205,7 +207,7 @@ impl Learner<'_> {
 }
 
 impl Index {
-    /// Learns the ops of one record. True: the session has many more records than it needs.
+    /// Indexes the ops of one record. Returns true if the session should be compacted.
     pub(super) fn ops(&mut self, client_id: &Arc<str>, ops: &[JournalOp], sequence: u64) -> bool {
         if !self.sessions.contains_key(client_id) {
             let journal = Journal { first: sequence, ..Journal::default() };
@@ -213,19 +215,19 @@ impl Index {
             self.firsts.insert(sequence, client_id.clone());
         }
         let Some(journal) = self.sessions.get_mut(client_id) else { return false };
-        let mut learner =
-            Learner { client_id, journal, bodies: &mut self.bodies, open: &mut self.open };
-        ops.iter().for_each(|op| learner.op(op, sequence));
-        journal.lasting.len() > SLACK_RECORDS
+        let mut indexer =
+            OpIndexer { client_id, journal, bodies: &mut self.bodies, open: &mut self.open };
+        ops.iter().for_each(|op| indexer.op(op, sequence));
+        journal.long_lived.len() > SLACK_RECORDS
     }
 
-    /// Whether any publisher may repeat what sessions have had.
+    /// Whether any QoS 2 publish is unacknowledged, and so may be retransmitted.
     pub(super) fn has_open(&self) -> bool {
         !self.open.0.is_empty()
     }
 
-    /// What a session has had of QoS 2 publishes that are not answered. Cost: their number, which
-    /// the receive maximum of the publishers bounds.
+    /// The unacknowledged QoS 2 messages that a session has already received. The cost is linear in
+    /// the number of unacknowledged publishes, which the Receive Maximum bounds for each publisher.
     pub(super) fn taken_by(&self, client_id: &str) -> HashSet<MessageId> {
         let taken = self.open.0.iter().filter(|(_, sessions)| sessions.contains(client_id));
         taken.map(|(message, _)| *message).collect()
@@ -242,9 +244,9 @@ impl Index {
         }
     }
 
-    /// A session's ops begin anew; yields what its deliveries needed, to be given to
-    /// [`Index::settle`] once the new ops are in.
-    pub(super) fn reset(&mut self, client_id: &Arc<str>, sequence: u64) -> Before {
+    /// Clears a session's records before its state is rewritten. Returns its old references, to be
+    /// passed to [`Index::settle`] once the new ops are indexed.
+    pub(super) fn reset(&mut self, client_id: &Arc<str>, sequence: u64) -> OldReferences {
         let new = Journal { first: sequence, ..Journal::default() };
         let before = self.sessions.insert(client_id.clone(), new).unwrap_or_default();
         if self.firsts.get(&before.first) == Some(client_id) {
@@ -253,14 +255,14 @@ impl Index {
         self.firsts.insert(sequence, client_id.clone());
         let begun = before.inbound.into_values().filter_map(|inbound| inbound.begun);
         let bodies = before.deliveries.into_values().filter_map(|delivery| delivery.message);
-        Before {
+        OldReferences {
             begun: begun.map(|id| (client_id.clone(), id)).collect(),
             bodies: bodies.collect(),
         }
     }
 
-    /// Gives up what the ops before a reset needed.
-    pub(super) fn settle(&mut self, before: Before) {
+    /// Releases the references that a session held before a reset.
+    pub(super) fn settle(&mut self, before: OldReferences) {
         for id in before.bodies {
             self.bodies.release(id);
         }
@@ -273,19 +275,19 @@ impl Index {
         }
     }
 
-    /// Keeps what a reset gave up until everything was read.
-    pub(super) fn remember(&mut self, before: Before) {
+    /// Holds the references from before a reset until recovery has read the whole journal.
+    pub(super) fn remember(&mut self, before: OldReferences) {
         self.remembered.extend(before);
     }
 
-    /// Everything was read.
+    /// Ends recovery, and releases the references that were held since resets.
     pub(super) fn settle_remembered(&mut self) {
         let before = std::mem::take(&mut self.remembered);
         self.settle(before);
         self.bodies.end_reading();
     }
 
-    /// The records that a session needs, in order.
+    /// The numbers of the records that a session needs, in order.
     pub(super) fn records_of(&self, client_id: &str) -> Vec<u64> {
         let journal = self.sessions.get(client_id);
         let mut records: Vec<_> = journal.into_iter().flat_map(Journal::records).collect();
@@ -294,23 +296,24 @@ impl Index {
         records
     }
 
-    /// Leaves of the ops in one of these records those that the session needs.
+    /// Filters the ops of record `sequence` down to those that the session still needs.
     pub(super) fn retain_needed(&self, client_id: &str, sequence: u64, ops: &mut Vec<JournalOp>) {
         if let Some(journal) = self.sessions.get(client_id) {
             ops.retain(|op| journal.needs(op, sequence));
         }
     }
 
-    /// No record that is needed is older.
+    /// A lower bound of the record numbers that are still needed.
     pub(super) fn oldest(&mut self) -> Option<u64> {
         let body = self.bodies.first().map(|(sequence, _)| sequence);
         let session = self.firsts.first_key_value().map(|(sequence, _)| *sequence);
         body.into_iter().chain(session).min()
     }
 
-    /// The session with the oldest record that is needed, if no body is older.
+    /// The session that needs the oldest record; `None` if a needed body is older.
     ///
-    /// Cost: the deliveries of each session that is looked at; each of these is further down then.
+    /// Cost: linear in the deliveries of each examined session. Their lower bounds are updated,
+    /// which moves them back in the order.
     pub(super) fn oldest_session(&mut self) -> Option<Arc<str>> {
         loop {
             let (&first, client_id) = self.firsts.first_key_value()?;
@@ -326,13 +329,13 @@ impl Index {
                     self.firsts.remove(&first);
                     self.firsts.insert(needed, client_id);
                 }
-                // Ops of a session that is not known, or no more.
+                // The session needs no record: its ops belong to an unknown or ended session.
                 None => self.forget(&client_id),
             }
         }
     }
 
-    /// How many sessions there are.
+    /// Number of sessions in the index.
     pub(super) fn sessions(&self) -> usize {
         self.sessions.len()
     }
@@ -361,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_cleaning_has_moved_behind_its_delivery_is_needed_all_the_same() {
+    fn body_relocated_after_its_delivery_record_is_still_needed() {
         let mut index = Index::default();
         let id = MessageId([1; 16]);
         index.ops(&"a".into(), &[enqueued(1, 1)], 0);
@@ -373,26 +376,26 @@ mod tests {
     }
 
     #[test]
-    fn who_has_had_a_message_is_known_until_its_publisher_cannot_repeat_it() {
+    fn qos_2_recipients_are_tracked_until_the_publish_is_acknowledged() {
         let mut index = Index::default();
         let message = MessageId([1; 16]);
         index.ops(&"p".into(), &[JournalOp::Qos2Begun { packet_id: 7, message }], 0);
         index.ops(&"a".into(), &[enqueued(1, 1)], 1);
         index.ops(&"a".into(), &[JournalOp::Acked { seq: 1, packet_id: 1 }], 2);
-        assert_eq!(index.records_of("a"), [1], "the next run has to know it, too");
+        assert_eq!(index.records_of("a"), [1], "the record is kept for recovery");
         index.reset(&"a".into(), 3);
         assert_eq!(index.taken_by("a"), HashSet::from([message]));
         assert!(index.taken_by("b").is_empty());
         let before = index.reset(&"p".into(), 4);
         index.ops(&"p".into(), &[JournalOp::Qos2Begun { packet_id: 7, message }], 5);
         index.settle(before);
-        assert_eq!(index.taken_by("a"), HashSet::from([message]), "the publisher's new form");
+        assert_eq!(index.taken_by("a"), HashSet::from([message]), "after the publisher's reset");
         index.ops(&"p".into(), &[JournalOp::Qos2Received { packet_id: 7 }], 6);
         assert!(index.taken_by("a").is_empty());
     }
 
     #[test]
-    fn what_is_over_needs_no_record() {
+    fn records_of_finished_deliveries_are_not_needed() {
         let mut index = Index::default();
         let flight = JournalOp::InFlight { seq: 1, packet_id: 1 };
         index.ops(&"a".into(), &[meta(), enqueued(1, 1)], 0);
@@ -410,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_record_only_what_is_needed_is_taken_over() {
+    fn compaction_keeps_only_the_needed_ops_of_a_record() {
         let mut index = Index::default();
         let mut ops = vec![meta(), enqueued(1, 1), enqueued(2, 2)];
         index.ops(&"a".into(), &ops, 0);
@@ -420,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_only_has_ended_ops_is_no_session() {
+    fn session_without_needed_records_is_removed_from_the_index() {
         let mut index = Index::default();
         index.ops(&"a".into(), &[JournalOp::Dropped { seq: 1 }], 0);
         assert_eq!((index.oldest_session(), index.sessions()), (None, 0));

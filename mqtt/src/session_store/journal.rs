@@ -7,7 +7,7 @@ use spanmq_segment::SegmentLog;
 use spanmq_session::MessageId;
 
 use super::home::HomeJournal;
-use super::index::{Before, Index};
+use super::index::{OldReferences, Index};
 use super::links::LinkBatch;
 use super::rebuild::load_body;
 use super::record::{self, Read};
@@ -17,44 +17,46 @@ use super::round::{IndexUpdate, Round};
 use super::{Loaded, StoreBatch};
 use crate::clock::expiry_clock_ms;
 
-/// Space the journal may take besides twice what it holds.
+/// Disk space that the journal may use beyond twice its live data, before it is cleaned.
 const SPARE_BYTES: u64 = 32 << 20;
-/// Further space that is kept for a copy that is being filled; beyond it, that copy starts over.
+/// Extra disk space for records that a catching-up mirror still needs; beyond it, the mirror starts
+/// over.
 const FILLING_BYTES: u64 = 512 << 20;
-/// What a session without messages takes, roughly.
+/// Estimated journal size of a session without messages.
 const SESSION_BYTES: u64 = 256;
-/// Owners moved to the end in one round at most, so that writes do not wait long.
+/// Maximum sessions and bodies relocated in one cleaning pass, so that writes are not delayed long.
 const MOVES_PER_ROUND: usize = 256;
 
 pub(super) struct Journal {
     log: SegmentLog,
     sync: bool,
     home: Arc<HomeJournal>,
-    /// Records before the first number may go once those before the second are confirmed.
+    /// A pending purge as (keep, end): records before `keep` may be deleted once the mirrors have
+    /// confirmed those before `end`.
     purging: Option<(u64, u64)>,
     index: Index,
-    /// The last round could not be written; said once.
+    /// Whether the last write failed; also ensures that the failure is logged only once.
     failing: bool,
-    /// Bodies of this round, with their records and sizes: those that no delivery in it needs are
-    /// not kept.
+    /// Bodies in the current write, with their record numbers and sizes. Those that no delivery
+    /// references are not indexed.
     new_bodies: Vec<(MessageId, u64, u32)>,
-    /// Sessions to be written anew after this round.
-    slack: Vec<Arc<str>>,
+    /// Sessions to compact after the current write.
+    to_compact: Vec<Arc<str>>,
 }
 
 impl Journal {
-    /// Goes on with files that were read into `index`.
+    /// Continues a journal whose records have been read into `index`.
     pub(super) fn new(log: SegmentLog, index: Index, sync: bool, home: Arc<HomeJournal>) -> Self {
-        let (new_bodies, slack) = (Vec::new(), Vec::new());
-        Self { log, sync, home, purging: None, index, failing: false, new_bodies, slack }
+        let (new_bodies, to_compact) = (Vec::new(), Vec::new());
+        Self { log, sync, home, purging: None, index, failing: false, new_bodies, to_compact }
     }
 
-    /// Number behind the last record.
+    /// The number that the next record will get.
     pub(super) fn end(&self) -> u64 {
         self.log.next()
     }
 
-    /// Appends a round. False: a part of it was not written.
+    /// Appends the records of all batches. Returns false if any of them could not be written.
     pub(super) fn write(&mut self, batches: &[StoreBatch]) -> bool {
         let mut round = Round::new();
         let mut written = true;
@@ -71,9 +73,9 @@ impl Journal {
                         round.ops(client_id, these);
                     }
                     Change::Replace { client_id, ops } => {
-                        // The session does not remember what it has had; the index does, once it
-                        // has learnt what came before.
-                        if self.index.has_open() || round.begins {
+                        // Only the index knows which unacknowledged QoS 2 messages the session has
+                        // received, so write and index the earlier records first.
+                        if self.index.has_open() || round.begins_qos2 {
                             written &= self.append_part(&mut round);
                         }
                         let taken = took(self.index.taken_by(client_id));
@@ -86,9 +88,9 @@ impl Journal {
             }
         }
         written &= self.append(&mut round);
-        let mut slack = std::mem::take(&mut self.slack);
-        slack.dedup();
-        for client_id in slack {
+        let mut to_compact = std::mem::take(&mut self.to_compact);
+        to_compact.dedup();
+        for client_id in to_compact {
             self.rewrite_session(&client_id);
         }
         written
@@ -102,7 +104,8 @@ impl Journal {
         written
     }
 
-    /// Appends a part of a round whose bodies a later part may need.
+    /// Appends the records collected so far. Indexing their bodies is left to `append`, because
+    /// later records may still reference them.
     fn append_part(&mut self, round: &mut Round<'_>) -> bool {
         let (payloads, entries) = round.take();
         if payloads.is_empty() {
@@ -110,7 +113,7 @@ impl Journal {
         }
         let records = payloads.slices();
         let appended = self.log.append_batch(&records).and_then(|first| {
-            // Before the sync, so that all copies sync at the same time.
+            // Send to the mirrors before the local sync, so that all copies sync in parallel.
             if let Some(mirrors) = self.home.mirrors() {
                 mirrors.appended(first, records);
             }
@@ -119,9 +122,9 @@ impl Journal {
         match appended {
             Ok(first) => {
                 if std::mem::take(&mut self.failing) {
-                    tracing::info!("the session journal is written again");
+                    tracing::info!("the session journal is writable again");
                 }
-                self.learn(first, entries);
+                self.update_index(first, entries);
                 true
             }
             Err(error) => {
@@ -138,8 +141,8 @@ impl Journal {
         }
     }
 
-    fn learn(&mut self, first: u64, entries: Vec<(usize, IndexUpdate<'_>)>) {
-        let mut before = Before::default();
+    fn update_index(&mut self, first: u64, entries: Vec<(usize, IndexUpdate<'_>)>) {
+        let mut before = OldReferences::default();
         let mut is_rewrite = false;
         for (place, entry) in entries {
             let sequence = first + place as u64;
@@ -158,7 +161,7 @@ impl Journal {
                         self.home.index.received.lock().note(sequence, client_id, &ops);
                     }
                     if self.index.ops(client_id, &ops, sequence) {
-                        self.slack.push(client_id.clone());
+                        self.to_compact.push(client_id.clone());
                     }
                 }
                 IndexUpdate::Forget { client_id } => self.index.forget(client_id),
@@ -174,28 +177,30 @@ impl Journal {
         }
     }
 
-    /// The last round could not be written.
+    /// Whether the last write failed.
     pub(super) fn is_failing(&self) -> bool {
         self.failing
     }
 
-    /// Sees whether the journal can be written again: a session ends that nobody has.
+    /// Tests whether the journal is writable again, by recording the end of a nonexistent session.
     pub(super) fn try_again(&mut self) {
-        let nobody: Arc<str> = "\0".into();
+        let unused_id: Arc<str> = "\0".into();
         let mut round = Round::new();
-        round.forget(&nobody);
+        round.forget(&unused_id);
         self.append(&mut round);
     }
 
-    /// Everything is written; whatever is missing at the next start is damage.
+    /// Marks the journal as cleanly closed, so that anything missing at the next start counts as
+    /// damage.
     pub(super) fn close(&mut self) {
         if let Err(error) = self.log.close() {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, "the end of the session journal could not be noted");
+            tracing::warn!(error, "the session journal could not be closed cleanly");
         }
     }
 
-    /// Leaves the files to whoever goes on with them as a copy. Yields the index, which takes a while to free.
+    /// Releases the files, so that a mirror can continue them. Returns the index, which is slow to
+    /// drop.
     pub(super) fn finish(mut self) -> Index {
         if !self.home.is_replicated() {
             self.close();
@@ -204,13 +209,13 @@ impl Journal {
         self.index
     }
 
-    /// Reads messages back.
+    /// Loads messages from the journal by ID.
     pub(super) fn load(&self, ids: &[MessageId]) -> Loaded {
         let reader = self.log.reader();
         ids.iter().map(|id| (*id, load_body(&reader, &self.index, *id))).collect()
     }
 
-    /// Reads the next batches of a link buffer back, about a megabyte of them.
+    /// Loads about one megabyte of a link buffer's batches that end after `after`.
     pub(super) fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
         let read = |id| {
             let bytes = self.log.read(self.index.bodies.sequence_of(id)?);
@@ -221,7 +226,7 @@ impl Journal {
                 _ => None,
             }
         };
-        let ids: Vec<_> = self.home.index.links.lock().behind(run, after).take(4_096).collect();
+        let ids: Vec<_> = self.home.index.links.lock().ending_after(run, after).take(4_096).collect();
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for batch in ids.into_iter().map_while(read) {
             bytes += batch.bytes.len();
@@ -233,7 +238,8 @@ impl Journal {
         batches
     }
 
-    /// Frees space: what is still needed in the oldest files is written again at the end.
+    /// Reclaims disk space by copying the live data of the oldest files to the end, and purging
+    /// them.
     pub(super) fn clean(&mut self) {
         let held = self.index.bodies.bytes() + self.index.sessions() as u64 * SESSION_BYTES;
         let allowed = SPARE_BYTES + 2 * held;
@@ -254,7 +260,7 @@ impl Journal {
         }
     }
 
-    /// Removes the files that hold nothing that is needed; false: there are none.
+    /// Deletes the files that hold no needed record. Returns false if no space was freed.
     fn purge(&mut self, allowed: u64) -> bool {
         let before = self.log.bytes_on_disk();
         let Some(keep) = self.needed_from(allowed) else { return false };
@@ -264,8 +270,8 @@ impl Journal {
         self.log.bytes_on_disk() < before
     }
 
-    /// The oldest record to keep. With copies, old records stay until those that replace them are confirmed
-    /// and synced: the next server may cut off whatever is not confirmed.
+    /// The oldest record to keep. With mirrors, old records stay until their replacements are
+    /// confirmed and synced, because the next primary may truncate any unconfirmed record.
     fn needed_from(&mut self, allowed: u64) -> Option<u64> {
         let keep = self.index.oldest().unwrap_or_else(|| self.log.next());
         if !self.home.is_replicated() {
@@ -278,8 +284,8 @@ impl Journal {
             }
             self.purging = self.append(&mut round).then(|| (keep, self.log.next()));
         }
-        let has_room = self.log.bytes_on_disk() <= 2 * allowed + FILLING_BYTES;
-        let unsent = if has_room { self.home.mirrors()?.needed_from() } else { u64::MAX };
+        let has_space = self.log.bytes_on_disk() <= 2 * allowed + FILLING_BYTES;
+        let unsent = if has_space { self.home.mirrors()?.needed_from() } else { u64::MAX };
         let (keep, _) =
             self.purging.take_if(|(keep, end)| *keep <= unsent && self.home.is_confirmed(*end))?;
         self.log.sync().ok().map(|()| keep)
@@ -289,16 +295,17 @@ impl Journal {
         let Some(sequence) = self.index.bodies.sequence_of(id) else { return false };
         let Ok(Some(payload)) = self.log.read(sequence) else { return false };
         let mut round = Round::new();
-        // As it is: its time of writing stays true.
+        // Copy the raw bytes, so that the record keeps its original write time.
         round.body(id, &payload);
         self.append(&mut round)
     }
 
-    /// Writes the shortest form of a session's ops at the end.
+    /// Compacts a session: appends the minimal ops that describe its current state.
     fn rewrite_session(&mut self, client_id: &Arc<str>) -> bool {
         let (now, now_ms) = (Instant::now(), expiry_clock_ms());
         let mut ops = Vec::new();
-        // A copy that was read ahead may hold on to a record that its server had no use for.
+        // An index built by read-ahead on a mirror may still list records that the primary has
+        // purged.
         let first = self.log.first();
         for sequence in self.index.records_of(client_id).into_iter().filter(|it| *it >= first) {
             let Some(bytes) = self.log.read(sequence).ok().flatten() else { return false };

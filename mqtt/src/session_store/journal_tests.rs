@@ -55,7 +55,7 @@ pub(super) fn open_as(dir: &Path, home: Arc<HomeJournal>, sessions: &mut Vec<Ses
     Journal::new(log, found.index, false, home)
 }
 
-/// As a worker does.
+/// Applies session updates as a worker would.
 pub(super) fn apply(updates: Vec<(Arc<str>, Update)>, sessions: &mut Vec<Session>) {
     for (client_id, update) in updates {
         let before = sessions.extract_if(.., |it| *it.client_id() == client_id).next();
@@ -130,7 +130,7 @@ impl Client {
 }
 
 #[test]
-fn what_waits_is_there_after_a_restart_and_can_be_loaded() {
+fn queued_messages_survive_a_restart_and_can_be_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut client = Client::new("c");
@@ -149,7 +149,7 @@ fn what_waits_is_there_after_a_restart_and_can_be_loaded() {
 }
 
 #[test]
-fn a_session_that_ended_is_not_there_after_a_restart() {
+fn ended_session_is_not_recovered_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut client = Client::new("c");
@@ -162,7 +162,7 @@ fn a_session_that_ended_is_not_there_after_a_restart() {
 }
 
 #[test]
-fn a_message_for_two_sessions_is_kept_until_both_have_it() {
+fn message_for_two_sessions_is_kept_until_both_acknowledge_it() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let (mut one, mut two) = (Client::new("one"), Client::new("two"));
@@ -177,7 +177,7 @@ fn a_message_for_two_sessions_is_kept_until_both_have_it() {
 }
 
 #[test]
-fn a_long_life_does_not_make_a_long_journal() {
+fn long_lived_session_needs_only_a_few_records() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut client = Client::new("c");
@@ -196,7 +196,7 @@ fn a_long_life_does_not_make_a_long_journal() {
 }
 
 #[test]
-fn a_session_that_is_rewritten_keeps_its_bodies() {
+fn compacted_session_keeps_its_message_bodies() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut client = Client::new("c");
@@ -211,7 +211,7 @@ fn a_session_that_is_rewritten_keeps_its_bodies() {
 }
 
 #[test]
-fn what_comes_after_a_restart_is_not_taken_for_what_ended_before_it() {
+fn messages_queued_after_a_restart_do_not_match_older_acks() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut client = Client::new("c");
@@ -220,7 +220,7 @@ fn what_comes_after_a_restart_is_not_taken_for_what_ended_before_it() {
     }
     client.take_and_ack(&mut journal);
     drop(journal);
-    // The client does not come back before the next crash.
+    // The client does not reconnect before the next crash.
     let (mut journal, mut sessions) = open(dir.path());
     let mut client = Client { session: sessions.remove(0), records: Records::default() };
     for id in 4..=6 {
@@ -229,8 +229,8 @@ fn what_comes_after_a_restart_is_not_taken_for_what_ended_before_it() {
     client.write(&mut journal);
     drop(journal);
     let (_journal, sessions) = open(dir.path());
-    let waits = sessions[0].inbox_messages() + sessions[0].spilled_messages();
-    assert_eq!(waits, 3);
+    let queued = sessions[0].inbox_messages() + sessions[0].spilled_messages();
+    assert_eq!(queued, 3);
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn a_session_that_fills_several_records_is_read_back_whole() {
 }
 
 #[test]
-fn what_is_over_makes_room_and_what_waits_stays() {
+fn cleaning_frees_delivered_messages_and_keeps_queued_ones() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let mut quiet = Client::new("quiet");
@@ -274,20 +274,20 @@ fn what_is_over_makes_room_and_what_waits_stays() {
     drop(journal);
     let (journal, sessions) = open(dir.path());
     let waiting = |session: &Session| session.inbox_messages() + session.spilled_messages();
-    let mut waits: Vec<_> =
+    let mut queued: Vec<_> =
         sessions.iter().map(|of| (of.client_id().to_string(), waiting(of))).collect();
-    waits.sort_unstable();
-    assert_eq!(waits, [("busy".into(), 0), ("quiet".into(), 1)]);
+    queued.sort_unstable();
+    assert_eq!(queued, [("busy".into(), 0), ("quiet".into(), 1)]);
     assert!(journal.load(&[MessageId([1; 16])])[0].1.is_some());
 }
 
 #[test]
-fn a_repeat_reaches_who_had_missed_it_though_the_others_are_done_in_the_same_turn() {
+fn resent_message_is_kept_if_another_session_acks_it_in_the_same_write() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let (mut one, mut late) = (Client::new("one"), Client::new("late"));
     late.write(&mut journal);
-    // A crash kept what the other worker had for its session from the journal.
+    // A crash prevented another worker from writing this message for the session `late`.
     one.deliver(7);
     one.write(&mut journal);
     let repeated = message(7);
@@ -304,25 +304,25 @@ fn a_repeat_reaches_who_had_missed_it_though_the_others_are_done_in_the_same_tur
 }
 
 #[test]
-fn no_clock_ends_a_session_while_the_journal_is_read() {
+fn recovery_does_not_expire_sessions_by_the_clock() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = Client::new("away");
     let terms = ConnectTerms::plain(ProtocolVersion::V5, SessionExpiry::After(600));
     client.act(|session, ops| session.connect(&terms, ops));
-    // Away since 1970: the clock was wrong then, or is now.
+    // Offline since 1970, as if the clock had been wrong in this run or the previous one.
     client.act(|session, ops| session.disconnect(0, ops));
     client.deliver(1);
     let (mut journal, _) = open(dir.path());
     client.write(&mut journal);
     drop(journal);
     let (_journal, sessions) = open(dir.path());
-    let waits = sessions[0].inbox_messages() + sessions[0].spilled_messages();
-    assert_eq!((sessions[0].meta().offline_since_ms, waits), (Some(0), 1));
+    let queued = sessions[0].inbox_messages() + sessions[0].spilled_messages();
+    assert_eq!((sessions[0].meta().offline_since_ms, queued), (Some(0), 1));
 }
 
-struct Caught;
+struct CaughtUpMirrors;
 
-impl crate::Mirrors for Caught {
+impl crate::Mirrors for CaughtUpMirrors {
     fn appended(&self, _: u64, _: Vec<&[u8]>) {}
 
     fn needed_from(&self) -> u64 {
@@ -331,10 +331,10 @@ impl crate::Mirrors for Caught {
 }
 
 #[test]
-fn with_copies_cleaning_waits_for_them_and_keeps_qos_2_deliveries_and_link_batches() {
-    let (dir, mirrors) = (tempfile::tempdir().unwrap(), Arc::new(Caught));
+fn cleaning_waits_for_mirrors_and_keeps_qos_2_history_and_link_batches() {
+    let (dir, mirrors) = (tempfile::tempdir().unwrap(), Arc::new(CaughtUpMirrors));
     let (mut journal, _) = open(dir.path());
-    journal.home.replicate(Arc::<Caught>::downgrade(&mirrors));
+    journal.home.replicate(Arc::<CaughtUpMirrors>::downgrade(&mirrors));
     let mut client = Client::new("a");
     let once = Arc::new(Message { qos: QoS::ExactlyOnce, ..Message::clone(&message(1)) });
     let options = MatchedOptions { qos: QoS::ExactlyOnce, ..Default::default() };

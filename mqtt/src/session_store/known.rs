@@ -1,5 +1,5 @@
-//! What the session directory says of this node's sessions when it starts. The journal may know less:
-//! with `durability = memory` nothing is written to it, and a full disk takes nothing.
+//! Recovers this node's sessions from the session directory at startup. The journal may be
+//! incomplete: nothing is written to it with `durability = memory` or while the disk is full.
 
 use std::sync::Arc;
 
@@ -7,16 +7,16 @@ use spanmq_session::{JournalOp, Limits, Session, SessionExpiry, SessionMeta};
 
 use crate::ports::{KnownSession, from_stored};
 
-/// A session that goes on from an earlier run of the node.
+/// A session recovered from an earlier run of the node.
 #[derive(Debug)]
 pub(crate) struct Recovered {
     pub(crate) session: Session,
-    /// The journal has it so; else it is to be written anew.
+    /// Whether the journal holds exactly this state; otherwise the session must be rewritten.
     pub(crate) is_written: bool,
 }
 
 impl KnownSession {
-    /// The entry of a client; none if its session ends with its connection.
+    /// Converts a directory entry; `None` if the session ends with its connection.
     #[must_use]
     pub fn of(client_id: &Arc<str>, entry: &spanmq_state::Session) -> Option<Self> {
         let meta = SessionMeta {
@@ -32,7 +32,7 @@ impl KnownSession {
         })
     }
 
-    /// Whether the session went on behind these ops, and nobody wrote that down.
+    /// Whether the directory has a newer epoch of the session than these journal ops.
     pub(super) fn is_newer(&self, ops: &[JournalOp]) -> bool {
         let epoch = ops.iter().find_map(|op| match op {
             JournalOp::Meta(meta) => Some(meta.epoch),
@@ -41,32 +41,34 @@ impl KnownSession {
         epoch.is_none_or(|epoch| epoch < self.meta.epoch)
     }
 
-    /// The session where the journal has nothing of it.
+    /// Builds the session from the directory entry alone, for when the journal has no record of it.
     pub(super) fn recover(self, limits: &Arc<Limits>) -> Option<Recovered> {
         let client_id = self.client_id.clone();
         let session = Session::replay(client_id, limits.clone(), self.ops(Vec::new()), |_| None);
         Some(Recovered { session: session.ok()?, is_written: false })
     }
 
-    /// The session of now, with what waits in an earlier form of it: that was acknowledged.
+    /// Ops for the current session, plus the queue of its earlier state in the journal. The queued
+    /// messages were acknowledged to their publishers, so they must be kept.
     pub(super) fn ops(self, earlier: Vec<JournalOp>) -> Vec<JournalOp> {
         let subscriptions = self.subscriptions.iter().filter_map(from_stored);
         let subscribed = |(filter, options)| JournalOp::Subscribed { filter, options };
-        let waits = earlier.into_iter().filter(|op| {
+        let queue_ops = earlier.into_iter().filter(|op| {
             !matches!(
                 op,
                 JournalOp::Meta(_) | JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_)
             )
         });
         let meta = [JournalOp::Meta(self.meta)];
-        meta.into_iter().chain(subscriptions.map(subscribed)).chain(waits).collect()
+        meta.into_iter().chain(subscriptions.map(subscribed)).chain(queue_ops).collect()
     }
 }
 
-/// No client id has it [MQTT-1.5.4-2].
+/// Prefix of the pseudo client IDs for late messages; no real ID contains NUL [MQTT-1.5.4-2].
 pub(crate) const LATE_MESSAGES_MARK: char = '\0';
 
-/// Whether a recovered session is none, but what waits for one that left.
+/// Whether the ID names a queue of late messages for a session that has moved to another node,
+/// rather than a real session.
 pub(crate) fn is_late_messages_id(client_id: &str) -> bool {
     client_id.starts_with(LATE_MESSAGES_MARK)
 }

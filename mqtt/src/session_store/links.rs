@@ -1,5 +1,5 @@
-//! Batches of link buffers in the journal, where they share in its copies. The journal keeps them as it
-//! keeps message bodies, and does not look into them.
+//! Stores batches of link buffers in the journal, so that they are replicated with it. The journal
+//! treats them as opaque message bodies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -11,30 +11,30 @@ use spanmq_state::NodeId;
 
 use super::bodies::Bodies;
 
-/// The buffer of one link on one node, from when it was opened until it is closed.
+/// Identifies the buffer of one link on one node, from when it is opened until it is closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BufferId {
-    /// Whose.
+    /// The node that owns the buffer.
     pub node: NodeId,
     /// The link's name. For a traffic class, `/` and the name of its log follow.
     pub link: Arc<str>,
-    /// Random.
+    /// A random number, chosen each time that the buffer is opened.
     pub run: u64,
 }
 
-/// What such a buffer took with one write.
+/// The data of one write to a link buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkBatch {
-    /// Which buffer.
+    /// The buffer that the batch belongs to.
     pub buffer: BufferId,
-    /// Where the batch ends there; grows from batch to batch.
+    /// The batch's end position in the buffer; it increases with each batch.
     pub end: u64,
-    /// Its content.
+    /// The content of the batch, which the journal does not interpret.
     pub bytes: Bytes,
 }
 
 impl LinkBatch {
-    /// Appends the stored form: node, run, end, the link's name behind its length, content.
+    /// Appends the stored form: node, run, end, the length-prefixed link name, and the content.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let BufferId { node, link, run } = &self.buffer;
         out.extend([*node, *run, self.end, link.len() as u64].map(u64::to_be_bytes).as_flattened());
@@ -42,7 +42,7 @@ impl LinkBatch {
         out.extend_from_slice(&self.bytes);
     }
 
-    /// Reads that form.
+    /// Decodes a batch written by `encode`.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let ([node, run, end, len], rest) = numbers(bytes)?;
@@ -52,18 +52,18 @@ impl LinkBatch {
     }
 }
 
-/// So many big-endian numbers, and what follows them.
+/// Reads `N` big-endian `u64` values, and returns them with the remaining bytes.
 pub(super) fn numbers<const N: usize>(bytes: &[u8]) -> Option<([u64; N], &[u8])> {
     let (head, rest) = bytes.split_at_checked(N * 8)?;
     Some((head.as_chunks().0.first_chunk::<N>()?.map(u64::from_be_bytes), rest))
 }
 
-/// The name of a batch among the bodies.
+/// The message ID under which a link batch is indexed as a body.
 pub(super) fn body_id(run: u64, end: u64) -> MessageId {
     MessageId((u128::from(run) << 64 | u128::from(end)).to_be_bytes())
 }
 
-/// The batches that the journal keeps. Bounded by the limits of their buffers.
+/// The link batches that the journal keeps, by buffer. Bounded by the limits of their buffers.
 #[derive(Debug, Default)]
 pub(super) struct LinkBatches(BTreeMap<u64, (BufferId, BTreeSet<u64>)>);
 
@@ -80,15 +80,15 @@ impl LinkBatches {
         id
     }
 
-    pub(super) fn release(&mut self, run: u64, over: RangeInclusive<u64>, bodies: &mut Bodies) {
+    pub(super) fn release(&mut self, run: u64, done: RangeInclusive<u64>, bodies: &mut Bodies) {
         let Some((_, ends)) = self.0.get_mut(&run) else { return };
-        ends.extract_if(over, |_| true).for_each(|end| bodies.release(body_id(run, end)));
+        ends.extract_if(done, |_| true).for_each(|end| bodies.release(body_id(run, end)));
         if ends.is_empty() {
             self.0.remove(&run);
         }
     }
 
-    /// Each buffer with the end of its oldest batch, oldest first.
+    /// Each buffer with the end position of its oldest batch, sorted by that position.
     pub(super) fn buffers(&self) -> Vec<(BufferId, u64)> {
         let mut all: Vec<_> =
             self.0.values().filter_map(|(id, ends)| Some((id.clone(), *ends.first()?))).collect();
@@ -96,8 +96,8 @@ impl LinkBatches {
         all
     }
 
-    /// The batches of a buffer that end behind `after`, in order.
-    pub(super) fn behind(&self, run: u64, after: u64) -> impl Iterator<Item = MessageId> {
+    /// The body IDs of a buffer's batches that end after position `after`, in order.
+    pub(super) fn ending_after(&self, run: u64, after: u64) -> impl Iterator<Item = MessageId> {
         let ends = self
             .0
             .get(&run)

@@ -1,8 +1,8 @@
 //! The session store: a journal of persistent sessions in segment files (docs/guarantees.md).
 //!
-//! One thread writes; each round appends everything that waits with one `write(2)` and, if asked
-//! for, one sync. A message is written once, however many sessions want it. What is needed no more
-//! is not copied when old segments are cleaned.
+//! A single thread writes. Each *round* appends all pending requests with one `write(2)` and, if
+//! configured, one sync. A message is written once, however many sessions receive it. Cleaning
+//! copies only live data out of old segments.
 
 mod bodies;
 mod error;
@@ -43,12 +43,12 @@ pub use links::{BufferId, LinkBatch};
 pub(crate) use rebuild::{Update, Updates};
 pub(crate) use records::{Records, Stored, Unwritten};
 
-/// How often a journal that could not be written is tried again, when nobody else does.
+/// Interval for retrying a failed journal while no other writes arrive.
 const RETRY: Duration = Duration::from_secs(1);
-/// In the place of a worker's number: nobody is told.
+/// Worker number for batches that need no acknowledgement.
 const NO_WORKER: u16 = u16::MAX;
 
-/// What one worker's tick wants kept.
+/// The records that one worker wants to persist from one tick.
 #[derive(Debug)]
 pub(crate) struct StoreBatch {
     pub(crate) worker: u16,
@@ -56,18 +56,18 @@ pub(crate) struct StoreBatch {
     pub(crate) records: Records,
 }
 
-/// What the store had for some ids.
+/// The result of loading messages by ID; `None` for a message that was not found.
 pub(crate) type Loaded = Vec<(MessageId, Option<Arc<Message>>)>;
 
 enum Request {
     Write(StoreBatch),
     Load(Box<dyn FnOnce(&Journal) + Send>),
-    /// The sender is dropped when the files are free.
+    /// Stops the store thread. The sender is dropped once the files are released.
     Stop(Option<oneshot::Sender<()>>),
 }
 
-/// The way to the store thread. Bounded by what waits for it: each worker's publishers wait for
-/// their answers within their receive maximum.
+/// Sends requests to the store thread. The queue is bounded indirectly: publishers wait for their
+/// acknowledgements, within the Receive Maximum.
 #[derive(Clone)]
 pub(crate) struct StoreHandle(Arc<Queue>);
 
@@ -77,15 +77,15 @@ struct Queue {
     arrived: Condvar,
     /// The last write has failed.
     failing: AtomicBool,
-    /// When the round began that is being written.
+    /// Start time of the write in progress, if any.
     busy_since: Mutex<Option<Instant>>,
-    /// The thread has been told to stop, and takes no more requests.
+    /// A stop has been requested, so further requests are dropped.
     stopped: AtomicBool,
     home: Arc<HomeJournal>,
 }
 
 impl Queue {
-    /// Waits for requests; for a journal that is failing only so long.
+    /// Waits for requests. While the journal is failing, returns after `RETRY` at the latest.
     fn take(&self, into: &mut Vec<Request>) {
         let mut waiting = self.requests.lock();
         while waiting.is_empty() {
@@ -100,39 +100,39 @@ impl Queue {
 }
 
 impl StoreHandle {
-    /// Requests wait until the store is [`open`].
+    /// Creates the handle. Requests are queued until [`open`] starts the store.
     pub(crate) fn new(home: Arc<HomeJournal>) -> Self {
         Self(Arc::new(Queue { home, ..Queue::default() }))
     }
 
-    /// Writes what no worker waits for.
+    /// Writes records without sending an acknowledgement to any worker.
     pub(crate) fn note(&self, records: Records) {
         if !records.is_empty() {
             self.write(StoreBatch { worker: NO_WORKER, batch: 0, records });
         }
     }
 
-    /// Whether the journal could not be written the last time.
+    /// Whether the last journal write failed.
     pub(crate) fn is_failing(&self) -> bool {
         self.0.failing.load(Ordering::Relaxed)
     }
 
-    /// How long the present round has taken so far.
+    /// How long the current write has been running; zero if the store is idle.
     pub(crate) fn busy_for(&self) -> Duration {
         self.0.busy_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Whether answers wait for copies on other nodes.
+    /// Whether acknowledgements wait for mirrors on other nodes.
     pub(crate) fn is_replicated(&self) -> bool {
         self.0.home.is_replicated()
     }
 
-    /// Whether a replicated journal says that a session has had this QoS 2 message.
+    /// Whether the journal is replicated and records that the session received this QoS 2 message.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
         self.is_replicated() && self.0.home.index.received.lock().contains(message, client_id)
     }
 
-    /// Writes what was sent so far, and lets go of the files. Later requests get no answer.
+    /// Writes all pending requests and releases the files. Later requests get no reply.
     pub(crate) async fn release(&self) {
         let (free, freed) = oneshot::channel();
         self.send(Request::Stop(Some(free)));
@@ -152,9 +152,9 @@ impl StoreHandle {
     }
 
     pub(crate) async fn load_link_batches(&self, run: u64, after: u64) -> Vec<LinkBatch> {
-        let (tell, loaded) = oneshot::channel();
+        let (reply, loaded) = oneshot::channel();
         self.send(Request::Load(Box::new(move |journal| {
-            drop(tell.send(journal.load_link_batches(run, after)))
+            drop(reply.send(journal.load_link_batches(run, after)))
         })));
         loaded.await.unwrap_or_default()
     }
@@ -169,24 +169,26 @@ impl StoreHandle {
     }
 }
 
-/// The sessions of an earlier run, and the store that is open for them.
+/// The result of opening the store: the recovered sessions and the writer thread.
 #[derive(Default)]
 pub(crate) struct Opened {
     pub(crate) sessions: Updates,
-    /// None with `durability = memory`.
+    /// The writer thread; `None` with `durability = memory`.
     pub(crate) thread: Option<StoreThread>,
-    /// Files that are over once the workers have their sessions.
+    /// Obsolete journal files, to be removed once the workers have their sessions.
     pub(crate) over: Option<ObsoleteJournal>,
-    /// The ops of a standby. Freeing them takes a while, so it is left until clients are served.
+    /// Ops left over from a standby. Dropping them is slow, so it is deferred until clients are
+    /// served.
     pub(crate) spent: Option<Box<dyn Send>>,
 }
 
-/// The journal of an earlier run, which is not written any more: it must not tell a later one how
-/// things once were.
+/// The journal of an earlier run that this run does not continue. It must be removed, so that a
+/// later run cannot recover stale state from it.
 pub(crate) struct ObsoleteJournal(PathBuf);
 
 impl ObsoleteJournal {
-    /// Removes the files. They first get another name, so that no part of them is ever read.
+    /// Removes the files. The folder is renamed first, so that a partly deleted journal is never
+    /// read.
     pub(crate) fn remove(self) {
         let aside = aside(&self.0);
         let renamed = std::fs::rename(&self.0, &aside);
@@ -200,7 +202,7 @@ fn aside(dir: &Path) -> PathBuf {
     dir.with_extension("over")
 }
 
-/// Stops the thread, with everything written, when dropped.
+/// Owns the store thread. Dropping it writes all pending requests and stops the thread.
 pub(crate) struct StoreThread {
     handle: StoreHandle,
     thread: Option<JoinHandle<index::Index>>,
@@ -212,15 +214,15 @@ impl Drop for StoreThread {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the store thread ended by a panic");
+            tracing::error!("the store thread panicked");
         }
     }
 }
 
-/// Opens the store behind `handle`, if there is one, and reads the sessions of an earlier run.
+/// Opens the store for `handle`, if there is one, and recovers the sessions of an earlier run.
 ///
 /// # Errors
-/// [`StoreError`]: no folder, or files that cannot be trusted.
+/// [`StoreError`] if no folder is configured or the files are corrupt.
 pub(crate) fn open(
     config: &StoreConfig,
     limits: &Arc<Limits>,
@@ -229,10 +231,11 @@ pub(crate) fn open(
     handle: Option<&StoreHandle>,
 ) -> Result<Opened, StoreError> {
     if let Some(dir) = &config.dir {
-        // A run that died while it removed them; most often there are none.
+        // Remove leftovers of a run that crashed while deleting its journal; usually there are
+        // none.
         let _ = std::fs::remove_dir_all(aside(dir));
     }
-    let Some(handle) = handle else { return take_out(config, limits, directory) };
+    let Some(handle) = handle else { return recover_into_memory(config, limits, directory) };
     let home = handle.0.home.clone();
     let (log, mut found) = home.read_all(config.dir.as_ref().ok_or(StoreError::NoFolder)?)?;
     let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
@@ -249,8 +252,8 @@ pub(crate) fn open(
     Ok(Opened { sessions, thread: Some(thread), over: None, spent: Some(Box::new(found.sessions)) })
 }
 
-/// The sessions for a run that keeps nothing on disk, with what the run before kept there.
-fn take_out(
+/// Recovers sessions for `durability = memory`, including any journal left by the previous run.
+fn recover_into_memory(
     config: &StoreConfig,
     limits: &Arc<Limits>,
     directory: &dyn Directory,
@@ -272,13 +275,13 @@ fn take_out(
     tracing::warn!(
         sessions = found.sessions.len(),
         bytes,
-        "durability is `memory` now: what the session journal held is in memory alone from here on"
+        "durability is `memory`: the existing session journal is loaded into memory and then deleted"
     );
     let sessions = Rebuild::new(&log.reader(), limits, directory).finish(&mut found);
     Ok(Opened { sessions, over: Some(ObsoleteJournal(dir)), ..Opened::default() })
 }
 
-/// The body of the thread.
+/// The main loop of the store thread.
 fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> index::Index {
     let mut requests = Vec::new();
     loop {
@@ -306,7 +309,7 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> in
         queue.failing.store(journal.is_failing(), Ordering::Relaxed);
         let end = journal.end();
         answer(&batches, written, workers, |worker, stored| queue.home.answer(end, worker, stored));
-        // What a load asks for was written before it was asked for.
+        // Loads run after the writes, so they see every record that was submitted before them.
         for load in loads {
             load(&journal);
         }
@@ -317,7 +320,7 @@ fn run(mut journal: Journal, queue: &Queue, workers: &[Recipient<Stored>]) -> in
     }
 }
 
-/// A planted bug: the answer does not wait for the file, which is written a moment later.
+/// A deliberate bug for mutation tests: acknowledges batches before they are written.
 #[cfg(feature = "mutants")]
 fn answer_early(batches: &[StoreBatch], workers: &[Recipient<Stored>]) {
     fail::fail_point!("mutant::ack-before-write", |_| {
@@ -326,12 +329,12 @@ fn answer_early(batches: &[StoreBatch], workers: &[Recipient<Stored>]) {
     });
 }
 
-/// Tells each worker the last of its batches in this round.
+/// Acknowledges to each worker the last of its batches in this write.
 fn answer(
     batches: &[StoreBatch],
     written: bool,
     workers: &[Recipient<Stored>],
-    tell: impl Fn(&Recipient<Stored>, Stored),
+    reply: impl Fn(&Recipient<Stored>, Stored),
 ) {
     for (index, worker) in workers.iter().enumerate() {
         let last = batches.iter().rfind(|batch| usize::from(batch.worker) == index);
@@ -339,7 +342,7 @@ fn answer(
             let its = batches.iter().filter(|batch| usize::from(batch.worker) == index);
             let unwritten =
                 (!written).then(|| its.flat_map(|batch| batch.records.unwritten()).collect());
-            tell(worker, Stored { batch: *batch, unwritten });
+            reply(worker, Stored { batch: *batch, unwritten });
         }
     }
 }

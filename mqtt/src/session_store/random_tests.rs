@@ -1,5 +1,5 @@
-//! Sessions that do anything, with crashes and cleaning in between: the journal always tells what
-//! they were when it was written last.
+//! Property test with random session activity, crashes and cleaning: recovery must always restore
+//! the sessions as they were at the last write.
 
 use proptest::prelude::*;
 use spanmq_session::{
@@ -15,31 +15,31 @@ const SESSIONS: usize = 3;
 
 #[derive(Debug, Clone)]
 enum Act {
-    /// To the sessions whose bits are set.
+    /// Delivers a new message to the sessions whose bits are set in `to`.
     Deliver {
         to: u8,
         qos: QoS,
     },
-    /// The last message comes again, as after a crash that only some sessions had it before.
-    Again(usize),
-    /// The client is there, and takes what it may.
+    /// Delivers the last message again, as after a crash in which only some sessions had stored it.
+    Redeliver(usize),
+    /// The client connects if necessary, and receives the messages that fit into its window.
     Pump(usize),
-    /// PUBACK or PUBREC, and later PUBCOMP, of the oldest.
-    Answer(usize),
+    /// The client acknowledges its oldest in-flight packet with PUBACK, PUBREC or PUBCOMP.
+    Acknowledge(usize),
     Disconnect(usize),
-    /// It moves to another worker.
+    /// The session is rewritten in full, as when it moves to another worker.
     Replace(usize),
     Write,
     Rewrite(usize),
     MoveBody,
     Purge,
     Crash,
-    /// A mirror reads what is new.
+    /// A mirror reads the new records.
     ReadAhead,
-    /// So does its standby.
+    /// The mirror's standby applies the new records to its sessions.
     CatchUp,
     EndStandby,
-    /// The mirror serves, with whatever it has prepared.
+    /// The mirror becomes the primary, and uses the state that it has read in advance.
     Move,
 }
 
@@ -47,9 +47,9 @@ fn act() -> impl Strategy<Value = Act> {
     let qos = prop_oneof![Just(QoS::AtLeastOnce), Just(QoS::ExactlyOnce)];
     prop_oneof![
         6 => (1u8..8, qos).prop_map(|(to, qos)| Act::Deliver { to, qos }),
-        2 => (0..SESSIONS).prop_map(Act::Again),
+        2 => (0..SESSIONS).prop_map(Act::Redeliver),
         4 => (0..SESSIONS).prop_map(Act::Pump),
-        6 => (0..SESSIONS).prop_map(Act::Answer),
+        6 => (0..SESSIONS).prop_map(Act::Acknowledge),
         1 => (0..SESSIONS).prop_map(Act::Disconnect),
         1 => (0..SESSIONS).prop_map(Act::Replace),
         6 => Just(Act::Write),
@@ -65,8 +65,8 @@ fn act() -> impl Strategy<Value = Act> {
 
 struct Client {
     session: Session,
-    /// Packet ids, oldest first; true: it waits for PUBREL.
-    flying: Vec<(u16, QoS, bool)>,
+    /// In-flight packet IDs with their QoS, oldest first; the flag is true once PUBREC was sent.
+    in_flight: Vec<(u16, QoS, bool)>,
     written: Vec<JournalOp>,
 }
 
@@ -87,7 +87,7 @@ impl World {
         let clients = (0..SESSIONS).map(|number| {
             let expiry = SessionExpiry::Never;
             let meta = SessionMeta { epoch: 1, owner: None, expiry, offline_since_ms: Some(1) };
-            // The first one soon drops its oldest messages.
+            // Session 0 gets small limits, so that it soon drops its oldest messages.
             let small = spanmq_session::Limits {
                 inbox_messages_max: 2,
                 spill_messages_max: 2,
@@ -95,7 +95,7 @@ impl World {
             };
             let limits = if number == 0 { Arc::new(small) } else { limits() };
             let session = Session::new(number.to_string().into(), meta, limits);
-            Client { session, flying: Vec::new(), written: Vec::new() }
+            Client { session, in_flight: Vec::new(), written: Vec::new() }
         });
         let clients = clients.collect();
         let mut world = Self {
@@ -125,12 +125,12 @@ impl World {
                 self.messages = self.messages.wrapping_add(1);
                 self.deliver(*to, *qos);
             }
-            Act::Again(number) => self.deliver(1 << number, QoS::AtLeastOnce),
+            Act::Redeliver(number) => self.deliver(1 << number, QoS::AtLeastOnce),
             Act::Pump(number) => self.change(*number, pump),
-            Act::Answer(number) => self.change(*number, answer),
+            Act::Acknowledge(number) => self.change(*number, acknowledge),
             Act::Disconnect(number) => self.change(*number, |client, ops| {
                 client.session.disconnect(2, ops);
-                client.flying.clear();
+                client.in_flight.clear();
             }),
             Act::Replace(number) => {
                 let session = &self.clients[*number].session;
@@ -204,13 +204,13 @@ impl World {
         for client in &mut self.clients {
             let found = sessions.iter().position(|of| of.client_id() == client.session.client_id());
             client.session = sessions.swap_remove(found.unwrap());
-            client.flying.clear();
+            client.in_flight.clear();
             assert_eq!(client.session.snapshot(), client.written);
-            let waits = client.written.iter().filter_map(|op| match op {
+            let queued = client.written.iter().filter_map(|op| match op {
                 JournalOp::Enqueued(entry) => Some(entry.message),
                 _ => None,
             });
-            let loaded = journal.load(&waits.collect::<Vec<_>>());
+            let loaded = journal.load(&queued.collect::<Vec<_>>());
             assert!(loaded.iter().all(|(_, message)| message.is_some()), "{loaded:?}");
         }
         self.journal = Some(journal);
@@ -224,20 +224,20 @@ fn pump(client: &mut Client, ops: &mut Vec<JournalOp>) {
     }
     let mut packets = Vec::new();
     client.session.pump(Instant::now(), 500, &mut packets, ops);
-    client.flying.extend(packets.into_iter().map(|packet| match packet {
+    client.in_flight.extend(packets.into_iter().map(|packet| match packet {
         Outgoing::Publish(publish) => (publish.packet_id.unwrap(), publish.qos, false),
         Outgoing::Pubrel { packet_id } => (packet_id, QoS::ExactlyOnce, true),
     }));
 }
 
-fn answer(client: &mut Client, ops: &mut Vec<JournalOp>) {
-    if client.flying.is_empty() {
+fn acknowledge(client: &mut Client, ops: &mut Vec<JournalOp>) {
+    if client.in_flight.is_empty() {
         return;
     }
-    match client.flying.remove(0) {
+    match client.in_flight.remove(0) {
         (id, QoS::ExactlyOnce, false) => {
             client.session.on_pubrec(id, 0, ops);
-            client.flying.push((id, QoS::ExactlyOnce, true));
+            client.in_flight.push((id, QoS::ExactlyOnce, true));
         }
         (id, QoS::ExactlyOnce, true) => drop(client.session.on_pubcomp(id, ops)),
         (id, ..) => drop(client.session.on_puback(id, ops)),
@@ -248,7 +248,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
     #[test]
-    fn after_any_crash_sessions_are_as_they_were_written(acts in prop::collection::vec(act(), 1..150)) {
+    fn any_crash_recovers_sessions_as_last_written(acts in prop::collection::vec(act(), 1..150)) {
         let mut world = World::new();
         acts.iter().for_each(|act| world.act(act));
         world.act(&Act::Write);

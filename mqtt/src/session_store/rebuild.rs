@@ -1,4 +1,4 @@
-//! Makes sessions from what was read of a journal: all of them at first, then those that have changed.
+//! Builds sessions from recovered journal records: first all of them, then only those that changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use super::reduce::{reduce, took};
 use crate::clock::expiry_clock_ms;
 use crate::ports::Directory;
 
-/// What becomes of a session on its worker.
+/// A recovered change that a worker must apply to one session.
 #[derive(Debug)]
 pub(crate) enum Update {
     Whole(Box<Recovered>),
-    /// For [`Session::replay_queue`].
+    /// Only the queue has changed; apply these ops with [`Session::replay_queue`].
     Queue(Vec<JournalOp>),
     Ended,
 }
 
-/// By client id.
+/// Session updates, each with its client ID.
 pub(crate) type Updates = Vec<(Arc<str>, Update)>;
 
 /// One pass over the sessions that have changed.
@@ -32,9 +32,9 @@ pub(super) struct Rebuild<'a> {
     log: &'a SegmentReader,
     limits: &'a Arc<Limits>,
     directory: &'a dyn Directory,
-    /// Nobody appends any more.
+    /// This is the final pass: no more records will be appended to the journal being read.
     is_last: bool,
-    at_hand: HashMap<MessageId, Option<Arc<Message>>>,
+    loaded: HashMap<MessageId, Option<Arc<Message>>>,
 }
 
 impl<'a> Rebuild<'a> {
@@ -43,10 +43,10 @@ impl<'a> Rebuild<'a> {
         limits: &'a Arc<Limits>,
         directory: &'a dyn Directory,
     ) -> Self {
-        Self { log, limits, directory, is_last: false, at_hand: HashMap::new() }
+        Self { log, limits, directory, is_last: false, loaded: HashMap::new() }
     }
 
-    /// The last pass, which leaves nothing for later.
+    /// Runs the final pass, in which no session is deferred.
     pub(super) fn finish(mut self, recovery: &mut Recovery) -> Updates {
         self.is_last = true;
         recovery.index.settle_remembered();
@@ -82,7 +82,8 @@ impl<'a> Rebuild<'a> {
         self.limits.spill_messages_max > 0
     }
 
-    /// None: something is amiss that later records may explain.
+    /// Rebuilds one session. Returns `None` to defer it if it is inconsistent, which later records
+    /// may resolve.
     fn session(
         &mut self,
         index: &mut Index,
@@ -102,11 +103,13 @@ impl<'a> Rebuild<'a> {
         }
         let is_settled =
             self.load(index, &mut ops) && is_written && !is_late_messages_id(client_id);
-        let find = |id| self.at_hand.get(&id).cloned().flatten();
+        let find = |id| self.loaded.get(&id).cloned().flatten();
         match Session::replay(client_id.clone(), self.limits.clone(), ops, find) {
-            // The directory says when a persistent one ends: a clock may have been set between two runs.
+            // Do not check expiry here. The directory decides it, as the clock may have been set
+            // between two runs.
             Ok(mut session) if session.is_persistent() && (is_settled || self.is_last) => {
-                // The ops that are left out stay in the file.
+                // Continue the entry numbering, because ops of finished entries are still in the
+                // journal.
                 session.number_from(next);
                 return Some(Update::Whole(Box::new(Recovered { session, is_written })));
             }
@@ -118,19 +121,20 @@ impl<'a> Rebuild<'a> {
         Some(Update::Ended)
     }
 
-    /// Reads the messages that the session needs in memory. False: some cannot be read.
+    /// Loads the messages that the session needs in memory. Returns false if any is unreadable.
     fn load(&mut self, index: &Index, ops: &mut Vec<JournalOp>) -> bool {
         let load = |id| load_body(self.log, index, id);
         if self.can_spill() {
-            self.at_hand = in_flight_messages(ops).into_iter().map(|id| (id, load(id))).collect();
-            return self.at_hand.values().all(Option::is_some);
+            self.loaded = in_flight_messages(ops).into_iter().map(|id| (id, load(id))).collect();
+            return self.loaded.values().all(Option::is_some);
         }
-        // All that waits, once for all sessions. What is lost is given up, so that the rest goes on.
+        // Without spilling, load all queued messages, once for all sessions. Drop the unreadable
+        // ones, so that the rest can still be delivered.
         let mut lost = Vec::new();
         for op in &*ops {
             if let JournalOp::Enqueued(entry) = op
                 && self
-                    .at_hand
+                    .loaded
                     .entry(entry.message)
                     .or_insert_with(|| load(entry.message))
                     .is_none()
@@ -143,7 +147,7 @@ impl<'a> Rebuild<'a> {
     }
 }
 
-/// Reads a message back.
+/// Loads one message from the journal.
 pub(super) fn load_body(log: &SegmentReader, index: &Index, id: MessageId) -> Option<Arc<Message>> {
     let bytes = log.read(index.bodies.sequence_of(id)?);
     let bytes = bytes

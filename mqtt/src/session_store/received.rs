@@ -1,28 +1,29 @@
-//! Which session has received which QoS 2 message, by the journal.
+//! Tracks, from the journal, which session has received which QoS 2 message.
 //!
-//! Other nodes send the next server of a home all that the last one left unanswered. Some sessions have
-//! such a message already, or have even delivered it, and must not take it again.
+//! After a failover, other nodes resend to the new primary all messages that the old one had not
+//! acknowledged. Some sessions have already queued or even delivered such a message, and must not
+//! accept it again.
 
 use std::collections::{HashSet, VecDeque};
 
 use spanmq_session::{JournalOp, MessageId, QoS};
 
-/// Deliveries that are remembered; the oldest gives way. They take 2 MiB in the journal.
+/// Maximum remembered deliveries; the oldest is evicted first. They take 2 MiB in the journal.
 const DELIVERIES_MAX: usize = 131_072;
 
-/// A message id with a hash of the client id mixed in. Part of the stored format.
+/// A message ID combined with a hash of the client ID. Part of the stored format.
 pub(super) type Key = [u8; 16];
 
 #[derive(Debug, Default)]
 pub(super) struct Received {
     keys: HashSet<Key>,
     in_order: VecDeque<Key>,
-    /// The oldest record that this is made from.
+    /// The oldest journal record that contributes to this set.
     since: Option<u64>,
 }
 
 fn key(message: MessageId, client_id: &str) -> Key {
-    // FNV-1a: the same in every build.
+    // FNV-1a, because the hash must be the same in every build.
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let hash = client_id.bytes().fold(0xcbf2_9ce4_8422_2325, step);
     (u128::from_be_bytes(message.0) ^ u128::from(hash) << 64).to_be_bytes()
@@ -33,7 +34,7 @@ impl Received {
         self.keys.contains(&key(message, client_id))
     }
 
-    /// Learns the changes of a session in one record.
+    /// Remembers the QoS 2 deliveries among a session's ops in one record.
     pub(super) fn note(&mut self, record: u64, client_id: &str, ops: &[JournalOp]) {
         for op in ops {
             if let JournalOp::Enqueued(entry) = op
@@ -56,17 +57,17 @@ impl Received {
         }
     }
 
-    /// All of it, if a part would be lost with the records before `keep`.
+    /// Returns all keys for rewriting, if purging the records before `keep` would lose any of them.
     pub(super) fn to_rewrite(&self, keep: u64) -> Option<Vec<Key>> {
         (self.since? < keep).then(|| self.in_order.iter().copied().collect())
     }
 
-    /// One record holds all of it now.
+    /// Notes that the whole set has been rewritten into `record`.
     pub(super) fn rewritten(&mut self, record: u64) {
         self.since = Some(record);
     }
 
-    /// What such a record says.
+    /// Restores the set from a record that holds all its keys.
     pub(super) fn read(record: u64, keys: Vec<Key>) -> Self {
         Self { keys: keys.iter().copied().collect(), in_order: keys.into(), since: Some(record) }
     }

@@ -1,4 +1,5 @@
-//! The journal's records: a version, a kind, and the wall clock of their writing.
+//! The format of journal records. Each starts with a version and a kind; a message body also has
+//! its write time.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -15,21 +16,21 @@ use super::received::Key;
 
 const VERSION: u8 = 1;
 const BODY: u8 = 0;
-/// One op, of earlier releases.
+/// A record with a single op, written by earlier releases.
 const OP: u8 = 1;
 const FORGET: u8 = 2;
-/// The session's ops begin anew behind this record. Of earlier releases.
+/// Discards all earlier ops of a session. Written by earlier releases.
 const RESET: u8 = 3;
 const OPS: u8 = 4;
-/// All ops of a session, in the place of those before.
+/// The complete ops of a session, replacing all earlier ones.
 const WHOLE: u8 = 5;
-/// The latest QoS 2 deliveries, in the place of all before. Only in journals that have had copies.
+/// The latest QoS 2 deliveries, replacing all earlier ones. Only in journals that were replicated.
 const RECEIVED: u8 = 6;
-/// A batch of a link buffer, and the end of some. Only in such journals, too.
+/// A batch of a link buffer, which `LINK_DONE` releases. Only in journals that were replicated.
 const LINK_BATCH: u8 = 7;
 const LINK_DONE: u8 = 8;
 
-/// A record as read.
+/// A decoded journal record.
 #[derive(Debug)]
 pub(super) enum Read {
     Body(Box<Message>),
@@ -42,8 +43,8 @@ pub(super) enum Read {
     Whole { client_id: Arc<str>, part: Part, ops: Vec<JournalOp> },
 }
 
-/// A long session takes several records, which count only if all are there: a node may die while
-/// they are written.
+/// A record's position in a session snapshot that spans several records. The snapshot is valid only
+/// if all parts are present, because a node may crash while writing them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part {
     pub(super) is_first: bool,
@@ -53,18 +54,18 @@ pub(super) struct Part {
 /// Why a record cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Cut off, or of another release.
-    #[error("a record of the session journal has an unknown form")]
+    /// The record is truncated, or has an unknown version or kind.
+    #[error("a record of the session journal has an unknown format")]
     Form,
-    /// Its content.
+    /// The message or ops in the record cannot be decoded.
     #[error("a record of the session journal cannot be read")]
     Content(#[from] CodecError),
 }
 
-/// Appends a body to `out`.
+/// Appends a message body record to `out`.
 ///
 /// # Errors
-/// It is above its limit; `out` is unchanged then.
+/// The message exceeds the size limit; `out` is then unchanged.
 pub(super) fn body(
     message: &Message,
     now: Instant,
@@ -77,10 +78,10 @@ pub(super) fn body(
     encode_message(message, now, out).inspect_err(|_| out.truncate(start))
 }
 
-/// Appends changes of a session to `out`, as many as fit into a record; yields how many.
+/// Appends a record with as many of the session's ops as fit to `out`, and returns their number.
 ///
 /// # Errors
-/// The first is above its limit; `out` is unchanged then.
+/// The first op exceeds the size limit; `out` is then unchanged.
 pub(super) fn ops(
     client_id: &str,
     ops: &[JournalOp],
@@ -92,7 +93,7 @@ pub(super) fn ops(
     encode_ops(ops, out).inspect_err(|_| out.truncate(start))
 }
 
-/// Appends ops that take the place of all before to `out`, as [`ops`] does.
+/// Like [`ops`], but appends part of a snapshot that replaces the session's earlier ops.
 ///
 /// # Errors
 /// As [`ops`].
@@ -112,7 +113,7 @@ pub(super) fn whole(
     Ok(count)
 }
 
-/// Appends the end of a session to `out`.
+/// Appends a record that ends a session to `out`.
 pub(super) fn forget(client_id: &str, out: &mut Vec<u8>) {
     out.extend([VERSION, FORGET]);
     put_client(client_id, out);
@@ -130,7 +131,7 @@ pub(super) fn link_batch(batch: &LinkBatch, out: &mut Vec<u8>) {
     batch.encode(out);
 }
 
-/// Appends the end of such batches to `out`.
+/// Appends a record that releases a range of link batches to `out`.
 pub(super) fn link_done(run: u64, ends: &RangeInclusive<u64>, out: &mut Vec<u8>) {
     out.extend([VERSION, LINK_DONE]);
     out.extend([run, *ends.start(), *ends.end()].map(u64::to_be_bytes).as_flattened());
@@ -142,11 +143,11 @@ fn put_client(client_id: &str, out: &mut Vec<u8>) {
     out.extend(client_id.as_bytes());
 }
 
-/// Decodes a record. `expiry_clock_ms` is the present time; what passed since it was written counts as
-/// the message's waiting.
+/// Decodes a record. `now_ms` is the current expiry clock time; the time since the record was
+/// written counts towards the message's expiry.
 ///
 /// # Errors
-/// [`RecordError`].
+/// [`RecordError`] if the record is malformed.
 pub(super) fn decode(bytes: &[u8], now: Instant, now_ms: u64) -> Result<Read, RecordError> {
     let (&[version, kind], rest) = bytes.split_first_chunk::<2>().ok_or(RecordError::Form)?;
     if version != VERSION {
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back_and_one_that_is_cut_within_an_op_is_refused() {
+    fn record_round_trips_and_truncation_within_an_op_is_refused() {
         let ops = vec![JournalOp::Dropped { seq: 9 }, JournalOp::Acked { seq: 300, packet_id: 4 }];
         let mut bytes = Vec::new();
         assert_eq!(super::ops("c", &ops, &mut bytes).unwrap(), 2);
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_one_op_as_earlier_releases_wrote_it_is_read() {
+    fn single_op_record_of_earlier_releases_is_decoded() {
         let op = JournalOp::Dropped { seq: 9 };
         let mut bytes = vec![1, 1, 0, 1, b'c'];
         spanmq_session::codec::encode_op(&op, &mut bytes).unwrap();

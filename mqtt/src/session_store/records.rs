@@ -1,4 +1,4 @@
-//! What one tick wants kept.
+//! The messages and session changes that a worker collects for the journal during one tick.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -7,41 +7,41 @@ use spanmq_session::{JournalOp, Message, MessageId};
 
 use super::links::LinkBatch;
 
-/// Messages, and changes of sessions in their order. Changes of one session in a row are one entry,
-/// and become one record.
+/// Message bodies and ordered session changes to persist. Consecutive changes of one session are
+/// merged into one entry, and become one record.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
-    /// Written before the changes; each once for all sessions.
+    /// Message bodies, written before the changes, and only once for all sessions.
     pub(super) bodies: Vec<Arc<Message>>,
     pub(super) changes: Vec<Change>,
-    /// Of all [`Change::Ops`], one after the other.
+    /// The ops of all [`Change::Ops`] entries, concatenated in order.
     pub(super) ops: Vec<JournalOp>,
 }
 
 #[derive(Debug)]
 pub(super) enum Change {
-    /// The next so many ops.
+    /// The next `count` ops in `Records::ops` belong to this session.
     Ops { client_id: Arc<str>, count: usize },
-    /// The whole journal of a session anew.
+    /// Replaces all journal ops of a session.
     Replace { client_id: Arc<str>, ops: Vec<JournalOp> },
-    /// A session is gone.
+    /// The session has ended.
     Forget { client_id: Arc<str> },
-    /// A link buffer has taken messages.
+    /// A batch was appended to a link buffer.
     LinkBatch(Box<LinkBatch>),
-    /// Its batches with these ends are not needed any more.
+    /// The link batches with end positions in this range are no longer needed.
     LinkDone { run: u64, ends: RangeInclusive<u64> },
 }
 
-/// What the journal lacks of a session, as it could not be written.
+/// A session whose changes are missing from the journal because a write failed.
 #[derive(Debug)]
 pub(crate) struct Unwritten {
     pub(crate) client_id: Arc<str>,
-    /// New in its queue.
+    /// The messages that the failed write added to the session's queue.
     pub(crate) messages: Vec<MessageId>,
 }
 
 impl Records {
-    /// What is lacking when none of this is written.
+    /// Lists the sessions and messages that are affected if writing these records fails.
     pub(super) fn unwritten(&self) -> Vec<Unwritten> {
         let mut ops = self.ops.as_slice();
         let changes = self.changes.iter().filter_map(|change| match change {
@@ -66,19 +66,20 @@ impl Records {
         self.changes.is_empty() && self.bodies.is_empty()
     }
 
-    /// How many ops there are.
+    /// Number of session ops collected.
     pub(crate) fn len(&self) -> usize {
         self.ops.len()
     }
 
-    /// Keeps a message. What one message brings comes in a row, so it is here once.
+    /// Adds a message body. All deliveries of a message are consecutive, so comparing with the last
+    /// body avoids duplicates.
     pub(crate) fn body(&mut self, message: &Arc<Message>) {
         if !self.bodies.last().is_some_and(|last| Arc::ptr_eq(last, message)) {
             self.bodies.push(message.clone());
         }
     }
 
-    /// Keeps changes of a session.
+    /// Adds changes of a session.
     pub(crate) fn ops(&mut self, client_id: &Arc<str>, ops: impl IntoIterator<Item = JournalOp>) {
         let before = self.ops.len();
         self.ops.extend(ops);
@@ -92,7 +93,7 @@ impl Records {
         }
     }
 
-    /// Replaces all that is kept of a session.
+    /// Replaces the whole stored state of a session.
     pub(crate) fn replace(&mut self, client_id: Arc<str>, ops: Vec<JournalOp>) {
         self.changes.push(Change::Replace { client_id, ops });
     }
@@ -105,15 +106,15 @@ impl Records {
         self.changes.push(Change::LinkDone { run, ends });
     }
 
-    /// Ends a session.
+    /// Records the end of a session.
     pub(crate) fn forget(&mut self, client_id: Arc<str>) {
         self.changes.push(Change::Forget { client_id });
     }
 }
 
-/// The store's answer to all batches of a worker up to `batch`.
+/// The store's acknowledgement of all batches of a worker up to `batch`.
 pub(crate) struct Stored {
     pub(crate) batch: u64,
-    /// What the journal lacks, if the write failed.
+    /// If the write failed, the sessions whose changes are missing from the journal.
     pub(crate) unwritten: Option<Vec<Unwritten>>,
 }

@@ -1,4 +1,4 @@
-//! Reading a journal: that of an earlier run, or a copy that another node still appends to.
+//! Reads a journal: either that of an earlier run, or a mirror's copy that is still growing.
 
 use std::sync::Arc;
 
@@ -16,16 +16,16 @@ use super::record::{self, Part, Read};
 use super::reduce::reduce;
 use crate::clock::expiry_clock_ms;
 
-/// Ops of a session are shortened when they are so many, and again when they have doubled.
+/// A session's ops are compacted in memory above this count, and again whenever they have doubled.
 const OPS_MAX: usize = 32;
 
-/// A session as its ops tell it.
+/// The ops of one session, as read from the journal.
 #[derive(Default, Clone)]
 pub(super) struct FoundSession {
     pub(super) ops: Vec<JournalOp>,
-    /// Number behind the last entry, also of those that are over.
+    /// The next free inbox sequence number; finished entries count too.
     pub(super) next: u64,
-    /// So many ops were left when they were shortened.
+    /// Number of ops that were left after the last compaction.
     kept: usize,
 }
 
@@ -35,7 +35,7 @@ impl FoundSession {
         self.next = self.next.max(last.map_or(0, |last| last + 1));
         self.ops.extend(ops);
         if self.ops.len() > OPS_MAX.max(2 * self.kept) {
-            // What the session has had of open flows is known to the index.
+            // No `Took` ops are needed: the index tracks the received messages of open QoS 2 flows.
             if self.ops.iter().any(|op| matches!(op, JournalOp::Meta(_))) {
                 self.ops = reduce(std::mem::take(&mut self.ops), Default::default());
             }
@@ -44,17 +44,17 @@ impl FoundSession {
     }
 }
 
-/// The new form of a session, while its records are read.
+/// A session snapshot of several records whose last part has not been read yet.
 struct Unfinished {
     client_id: Arc<str>,
-    /// The record that must follow.
+    /// The record number that the next part must have.
     next: u64,
     parts: Vec<(u64, Vec<JournalOp>)>,
 }
 
 /// How a session has changed since it was last rebuilt.
 pub(super) enum Changed {
-    /// Only its queue has, by these ops.
+    /// Only the session's queue has changed, by these ops.
     Queue(Vec<JournalOp>),
     Whole,
 }
@@ -66,30 +66,30 @@ pub(super) struct SharedIndex {
     pub(super) links: Mutex<LinkBatches>,
 }
 
-/// What the records say, as far as they were read.
+/// The state recovered from the journal records read so far.
 #[derive(Default)]
 pub(super) struct Recovery {
     pub(super) index: Index,
     pub(super) sessions: HashMap<Arc<str>, FoundSession>,
-    /// Kept from the first time that sessions are rebuilt.
+    /// Sessions changed since the last rebuild; `None` until the first rebuild.
     pub(super) changed: Option<HashMap<Arc<str>, Changed>>,
-    /// A store writes the journal by now, so there is nothing to read.
-    pub(super) is_over: bool,
-    /// The records that were read.
+    /// A store has taken over the journal for writing, so there is nothing left to read.
+    pub(super) is_finished: bool,
+    /// The records in `first..next` have been read.
     first: u64,
     next: u64,
     unfinished: Option<Unfinished>,
 }
 
 impl Recovery {
-    /// Reads up to `limit` more records. True: there are no more for now.
+    /// Reads up to `limit` more records. Returns true when it has caught up with the journal.
     pub(super) fn read(
         &mut self,
         log: &SegmentReader,
         shared: &SharedIndex,
         limit: usize,
     ) -> Result<bool, StoreError> {
-        if self.is_over {
+        if self.is_finished {
             return Ok(true);
         }
         let (now, now_ms, first, end) =
@@ -98,7 +98,7 @@ impl Recovery {
         for item in log.iter_from(self.next).take(limit) {
             let (sequence, bytes) = item?;
             self.skip_to(sequence, shared);
-            // An empty record was lost to damage; `spanmq repair` left its place.
+            // An empty record is a placeholder that `spanmq repair` left for a damaged one.
             if !bytes.is_empty() {
                 let read = record::decode(&bytes, now, now_ms)
                     .map_err(|source| StoreError::Record { sequence, source })?;
@@ -113,7 +113,8 @@ impl Recovery {
         Ok(self.next >= end)
     }
 
-    /// Starts over if records were purged before they were read: they may have undone anything.
+    /// Starts over if records were purged before they were read, as they may have undone any
+    /// earlier state.
     fn skip_to(&mut self, first: u64, shared: &SharedIndex) {
         if first <= self.next {
             return;
@@ -170,7 +171,7 @@ impl Recovery {
     }
 
     fn reset(&mut self, client_id: &Arc<str>, sequence: u64) {
-        // Released at the end: the ops behind it may need the same bodies.
+        // Hold the old references until recovery ends: later ops may need the same bodies.
         let before = self.index.reset(client_id, sequence);
         self.index.remember(before);
         self.remove(client_id);
@@ -182,9 +183,10 @@ impl Recovery {
         let mut parts = match (part.is_first, begun) {
             (true, _) => Vec::new(),
             (false, Some(begun)) => begun.parts,
-            // A copy may begin at any record; what came before that is not needed.
+            // A mirror's copy may start in the middle of a snapshot; the earlier parts are not
+            // needed.
             (false, None) if sequence == self.first => Vec::new(),
-            // Its beginning was lost to damage.
+            // The first part of this snapshot was lost to damage, so ignore the rest.
             (false, None) => return,
         };
         parts.push((sequence, ops));
@@ -214,7 +216,7 @@ mod tests {
         JournalOp::Meta(SessionMeta { epoch, owner: None, expiry, offline_since_ms: None })
     }
 
-    /// The ops of the only session.
+    /// Recovers from `records`, and returns the ops of the only session.
     fn read(records: impl IntoIterator<Item = Read>) -> Vec<JournalOp> {
         let (mut recovery, shared) = (Recovery::default(), SharedIndex::default());
         for (sequence, record) in (0..).zip(records) {
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_form_counts_once_all_its_parts_are_there() {
+    fn session_snapshot_applies_only_when_all_parts_are_read() {
         assert_eq!(read([ops(1), whole(true, false, 2)]), [meta(1)]);
         assert_eq!(
             read([ops(1), whole(true, false, 2), whole(false, true, 3)]),
@@ -243,14 +245,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_form_that_a_crash_cut_off_is_not_continued_by_the_next_run() {
+    fn snapshot_interrupted_by_a_crash_is_discarded() {
         assert_eq!(read([ops(1), whole(true, false, 2), ops(3)]), [meta(1), meta(3)]);
         let again = [ops(1), whole(true, false, 2), ops(3), whole(false, true, 4)];
         assert_eq!(read(again), [meta(1), meta(3)]);
     }
 
     #[test]
-    fn many_ops_are_shortened_while_they_are_read() {
+    fn recovery_compacts_long_op_lists_while_reading() {
         let read = read((0..3 * OPS_MAX as u64).map(ops));
         assert!(read.len() <= OPS_MAX, "{}", read.len());
         assert_eq!(read.last(), Some(&meta(3 * OPS_MAX as u64 - 1)));

@@ -1,36 +1,36 @@
-//! The shortest journal of a session, made from a longer one.
+//! Compacts the journal ops of a session to the shortest equivalent list.
 
 use std::collections::HashSet;
 
 use spanmq_session::{JournalOp, MessageId};
 
-/// Leaves out what later ops have undone. Also drops ops that make no sense without others that
-/// are missing, because a full disk refused them: what is left always replays.
+/// Removes the ops that later ops have undone. Also drops ops that depend on missing ones, which a
+/// full disk refused, so that the result can always be replayed.
 ///
-/// `taken` are the messages of QoS 2 publishes not answered yet that the session has had: that is
-/// kept, also when the delivery is over, because the publisher may repeat them.
+/// `taken` holds the unacknowledged QoS 2 messages that the session has received. They are recorded
+/// even after delivery, because the publisher may retransmit them.
 ///
-/// Empty when the session's meta data is not there.
+/// Returns an empty list if the session's metadata is missing.
 pub(super) fn reduce(ops: Vec<JournalOp>, taken: HashSet<MessageId>) -> Vec<JournalOp> {
     let Some(meta) = ops.iter().rev().find(|op| matches!(op, JournalOp::Meta(_))).cloned() else {
         return Vec::new();
     };
-    let over = finished(&ops);
+    let outcome = finished(&ops);
     let mut reduced = vec![meta];
     let mut waiting = hashbrown::HashSet::with_capacity(ops.len());
     let mut packet_ids = HashSet::new();
     for op in ops {
         let keep = match &op {
             JournalOp::Enqueued(entry) => {
-                !over.ended.contains(&entry.seq)
-                    && !over.released.contains(&entry.seq)
+                !outcome.ended.contains(&entry.seq)
+                    && !outcome.released.contains(&entry.seq)
                     && waiting.insert(entry.seq)
             }
             JournalOp::InFlight { seq, packet_id } => {
                 waiting.remove(seq) && *packet_id != 0 && packet_ids.insert(*packet_id)
             }
             JournalOp::Released { seq, packet_id } => {
-                !over.ended.contains(seq) && *packet_id != 0 && packet_ids.insert(*packet_id)
+                !outcome.ended.contains(seq) && *packet_id != 0 && packet_ids.insert(*packet_id)
             }
             _ => false,
         };
@@ -38,21 +38,21 @@ pub(super) fn reduce(ops: Vec<JournalOp>, taken: HashSet<MessageId>) -> Vec<Jour
             reduced.push(op);
         }
     }
-    reduced.extend(over.subscriptions);
-    reduced.extend(over.received);
-    reduced.extend(over.begun);
+    reduced.extend(outcome.subscriptions);
+    reduced.extend(outcome.received);
+    reduced.extend(outcome.begun);
     reduced.extend(took(taken));
     reduced
 }
 
-/// The ops that say what a session has had.
+/// Builds the `Took` ops, which record the QoS 2 messages that a session has already received.
 pub(super) fn took(taken: HashSet<MessageId>) -> impl Iterator<Item = JournalOp> {
     let mut taken: Vec<_> = taken.into_iter().collect();
     taken.sort_unstable();
     taken.into_iter().map(|message| JournalOp::Took { message })
 }
 
-/// What the ops come to in the end.
+/// The final state of deliveries, subscriptions and inbound QoS 2 flows after all ops.
 #[derive(Default)]
 struct Finished {
     ended: hashbrown::HashSet<u64>,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn acknowledged_messages_leave_nothing_behind() {
+    fn compaction_removes_all_ops_of_acknowledged_messages() {
         let flight = JournalOp::InFlight { seq: 1, packet_id: 1 };
         let acked = JournalOp::Acked { seq: 1, packet_id: 1 };
         let ops = vec![meta(), enqueued(1), flight, enqueued(2), acked, meta()];
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_released_flow_keeps_its_packet_id_only() {
+    fn released_qos_2_delivery_keeps_only_its_packet_id() {
         let flight = JournalOp::InFlight { seq: 1, packet_id: 7 };
         let released = JournalOp::Released { seq: 1, packet_id: 7 };
         let ops = vec![meta(), enqueued(1), flight, released.clone()];
@@ -165,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn ops_whose_beginning_is_missing_are_left_out() {
+    fn ops_that_depend_on_missing_ops_are_dropped() {
         let flight = JournalOp::InFlight { seq: 5, packet_id: 7 };
         assert_eq!(reduce(vec![meta(), flight.clone(), enqueued(6)]), [meta(), enqueued(6)]);
         assert!(reduce(vec![flight, enqueued(6)]).is_empty());
     }
 
     #[test]
-    fn what_a_publisher_may_repeat_is_remembered_until_it_cannot() {
+    fn received_qos_2_id_is_kept_while_the_publisher_may_retransmit() {
         let took = JournalOp::Took { message: MessageId([1; 16]) };
         let flight = JournalOp::InFlight { seq: 1, packet_id: 1 };
         let ops = vec![meta(), enqueued(1), flight, JournalOp::Acked { seq: 1, packet_id: 1 }];
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_begun_flow_stays_until_it_is_answered() {
+    fn inbound_qos_2_flow_is_kept_until_it_is_acknowledged() {
         let begun = JournalOp::Qos2Begun { packet_id: 3, message: MessageId([1; 16]) };
         assert_eq!(reduce(vec![meta(), begun.clone()]), [meta(), begun.clone()]);
         let received = JournalOp::Qos2Received { packet_id: 3 };
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reduced_twice_stays_the_same() {
+    fn compaction_is_idempotent() {
         let ops = vec![
             meta(),
             enqueued(1),

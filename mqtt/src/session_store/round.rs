@@ -1,4 +1,4 @@
-//! The records of one `write(2)`, and what the index learns once they are there.
+//! A *round*: the records of one `write(2)`, and the index updates to apply once they are written.
 
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
@@ -13,7 +13,7 @@ use super::received::Key;
 use super::record::{self, Part};
 use crate::clock::expiry_clock_ms;
 
-/// What a record is for. Borrowed from those who wait for the round.
+/// The index update for one record. Borrows from the batches being written.
 pub(super) enum IndexUpdate<'a> {
     Body {
         id: MessageId,
@@ -26,13 +26,13 @@ pub(super) enum IndexUpdate<'a> {
     Forget {
         client_id: &'a Arc<str>,
     },
-    /// The ops in this record and the next ones take the place of those before.
+    /// The ops in this record and the following ones replace the session's earlier ops.
     Reset {
         client_id: &'a Arc<str>,
     },
-    /// These ops are complete.
+    /// Ends the ops that follow a `Reset`, so that the session's old references can be released.
     Settle,
-    /// The latest QoS 2 deliveries.
+    /// The record holds the latest QoS 2 deliveries.
     Received,
     LinkBatch {
         batch: &'a LinkBatch,
@@ -44,11 +44,11 @@ pub(super) enum IndexUpdate<'a> {
     },
 }
 
-/// Records one after the other.
+/// Encoded records, concatenated in one buffer.
 #[derive(Default)]
 pub(super) struct Payloads {
     bytes: Vec<u8>,
-    /// Where each ends.
+    /// The end offset of each record in `bytes`.
     ends: Vec<usize>,
 }
 
@@ -73,10 +73,10 @@ pub(super) struct Round<'a> {
     now: Instant,
     now_ms: u64,
     payloads: Payloads,
-    /// With the place of the record.
+    /// Index updates, each with the position of its record in this write.
     entries: Vec<(usize, IndexUpdate<'a>)>,
-    /// A QoS 2 publish begins in it.
-    pub(super) begins: bool,
+    /// Whether any of these records starts an inbound QoS 2 flow.
+    pub(super) begins_qos2: bool,
 }
 
 impl<'a> Round<'a> {
@@ -86,17 +86,17 @@ impl<'a> Round<'a> {
             now_ms: expiry_clock_ms(),
             payloads: Payloads::default(),
             entries: Vec::new(),
-            begins: false,
+            begins_qos2: false,
         }
     }
 
-    /// Yields what was collected, and begins anew.
+    /// Takes the collected records and index updates, and leaves the round empty.
     pub(super) fn take(&mut self) -> (Payloads, Vec<(usize, IndexUpdate<'a>)>) {
-        self.begins = false;
+        self.begins_qos2 = false;
         (std::mem::take(&mut self.payloads), std::mem::take(&mut self.entries))
     }
 
-    /// The next record's place.
+    /// The position of the next record within this write.
     fn place(&self) -> usize {
         self.payloads.ends.len()
     }
@@ -113,18 +113,18 @@ impl<'a> Round<'a> {
                 let bytes = (self.payloads.bytes.len() - start) as u32;
                 self.end(IndexUpdate::Body { id: message.id, bytes });
             }
-            Err(error) => tracing::error!(%error, "a message is too large to be kept"),
+            Err(error) => tracing::error!(%error, "a message is too large for the session journal"),
         }
     }
 
-    /// A body that is encoded already.
+    /// Adds a message body that is already encoded.
     pub(super) fn body(&mut self, id: MessageId, payload: &[u8]) {
         self.payloads.bytes.extend_from_slice(payload);
         self.end(IndexUpdate::Body { id, bytes: payload.len() as u32 });
     }
 
     pub(super) fn ops(&mut self, client_id: &'a Arc<str>, mut ops: &'a [JournalOp]) {
-        self.begins |= ops.iter().any(|op| matches!(op, JournalOp::Qos2Begun { .. }));
+        self.begins_qos2 |= ops.iter().any(|op| matches!(op, JournalOp::Qos2Begun { .. }));
         while !ops.is_empty() {
             let encoded = record::ops(client_id, ops, &mut self.payloads.bytes);
             let count = encoded.as_ref().map_or(1, |count| *count);
@@ -186,5 +186,5 @@ impl<'a> Round<'a> {
 }
 
 fn too_large(client_id: &str, error: &CodecError) {
-    tracing::error!(%error, client_id, "an op is too large to be kept");
+    tracing::error!(%error, client_id, "a session change is too large for the session journal");
 }

@@ -1,18 +1,18 @@
-//! Where packets end in a stream of them.
+//! Tracks packet boundaries in a relayed MQTT byte stream.
 
-/// Follows a stream by the lengths in its fixed headers (MQTT 5.0 §2.1).
+/// Finds packet boundaries from the lengths in the fixed headers (MQTT 5.0 §2.1).
 #[derive(Debug, Default)]
 pub(super) struct Boundary {
     has_begun: bool,
-    /// Bytes of a header that has begun.
+    /// Bytes seen so far of an incomplete fixed header.
     header: u32,
     length: usize,
-    /// Bytes of the packet behind its header.
+    /// Body bytes of the current packet that are still to come.
     rest: usize,
 }
 
 impl Boundary {
-    /// Whether a packet has passed, and the last one whole.
+    /// Whether at least one packet has passed and the stream is at a packet boundary.
     pub(super) fn is_whole(&self) -> bool {
         self.has_begun && self.header == 0 && self.rest == 0
     }
@@ -48,7 +48,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn packets_end_where_they_end_however_they_come(
+        fn packet_boundaries_are_found_for_any_chunk_size(
             lengths in prop::collection::vec(prop_oneof![0_usize..130, 16_380_usize..16_390], 1..8),
             cut in 1_usize..300,
         ) {

@@ -1,5 +1,6 @@
-//! Watches the line to a relayed client. Its timeouts run on the node of its session, which cannot see that
-//! the client is draining this node's buffers or is in the middle of a TLS record.
+//! Reports the progress of a relayed client to the node that has its session. That node runs the
+//! timeouts, but cannot see that the client is draining this node's buffers or is in the middle of
+//! a TLS record.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -13,7 +14,8 @@ use crate::net::socket::SocketState;
 
 /// Pause between two samples during a transfer.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// Otherwise it is a third of the keep-alive, and at most this: well within the 30 s of a stall.
+/// Without a transfer, the pause between samples is a third of the keep-alive, up to this maximum.
+/// That is well within the 30 s stall timeout.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Reporter {
@@ -21,7 +23,8 @@ pub(super) struct Reporter {
     sampler: Sampler,
     idle_pause: Duration,
     timer: Pin<Box<Sleep>>,
-    /// Input was passed on since the last sample, which is a sign of life in itself.
+    /// Whether input was forwarded since the last sample, which already shows that the client is
+    /// alive.
     pub(super) has_passed_input: bool,
 }
 
@@ -40,7 +43,8 @@ impl Reporter {
         let mut has_moved = false;
         while self.timer.as_mut().poll(cx).is_ready() {
             let progress = self.sampler.sample(self.socket.traffic(), is_stalled);
-            // Unlike the node of the session, this one reads on during a stall.
+            // Report input only if the session's node cannot see it. During a stall input does not
+            // count, because this node keeps reading while the session's node does not.
             let is_hidden = !std::mem::take(&mut self.has_passed_input) && !is_stalled;
             has_moved |= progress.is_reading || (progress.is_sending && is_hidden);
             let pause = if self.sampler.is_busy() { BUSY_PAUSE } else { self.idle_pause };

@@ -1,6 +1,6 @@
 //! The mask that a client puts on each frame (RFC 6455 §5.3).
 
-/// The key of a frame, turned so that it begins at the next byte of the payload.
+/// A frame's masking key, rotated so that its first byte applies to the next payload byte.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Mask(pub(super) [u8; 4]);
 
@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_may_come_in_pieces_of_any_length() {
+    fn unmasking_works_for_chunks_of_any_length() {
         let (key, plain) = ([0x37, 0xfa, 0x21, 0x3d], Vec::from_iter(0..=200u8));
         for length in 1..=plain.len() {
             let mut bytes: Vec<u8> = plain.iter().map(|n| n ^ key[usize::from(n % 4)]).collect();

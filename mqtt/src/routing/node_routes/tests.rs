@@ -14,12 +14,12 @@ fn group(filter: &str, members: u32) -> RouteOp {
     RouteOp::Shared { filter, members, online: members, has_transient: members > 0 }
 }
 
-/// What the cluster is told.
+/// Reports `ops` for a worker, and returns the changes that would be proposed to the cluster.
 fn report(routes: &NodeRoutes, worker: u16, ops: Vec<RouteOp>) -> Vec<RouteChange> {
     routes.report(RouteBatch { worker, batch: 1, ops }, &AtomicU64::new(0));
-    let mut news = Vec::new();
-    routes.applied.take(&mut news);
-    news.into_iter().flat_map(|applied| applied.changes).collect()
+    let mut batches = Vec::new();
+    routes.applied.take(&mut batches);
+    batches.into_iter().flat_map(|applied| applied.changes).collect()
 }
 
 fn add(filter: &str) -> RouteChange {
@@ -31,7 +31,7 @@ fn remove(filter: &str) -> RouteChange {
 }
 
 #[test]
-fn the_cluster_hears_of_the_first_and_the_last_worker_also_within_one_batch() {
+fn route_is_added_for_the_first_worker_and_removed_after_the_last() {
     let routes = NodeRoutes::new(Arc::default());
     let back_and_forth = [TRANSIENT, NOBODY, TRANSIENT, TRANSIENT].map(|by| op("a", by));
     assert_eq!(report(&routes, 0, back_and_forth.into()), [add("a"), remove("a"), add("a")]);
@@ -45,9 +45,9 @@ fn the_cluster_hears_of_the_first_and_the_last_worker_also_within_one_batch() {
 }
 
 #[test]
-fn only_what_transient_sessions_alone_want_is_withheld() {
+fn route_is_withheld_only_if_all_its_subscribers_are_transient() {
     let routes = NodeRoutes::new(Arc::default());
-    routes.set_telling(Telling::Withheld);
+    routes.set_sharing(RouteSharing::Withheld);
     assert_eq!(report(&routes, 0, vec![op("a", TRANSIENT)]), []);
     assert_eq!((routes.all(), routes.withheld_count()), (vec![], 1));
     assert_eq!(report(&routes, 1, vec![op("a", PERSISTENT)]), [add("a")]);
@@ -57,36 +57,36 @@ fn only_what_transient_sessions_alone_want_is_withheld() {
     assert_eq!(routes.withheld_count(), 0, "the cluster counts the filter for the group");
     report(&routes, 1, vec![group("a", 0)]);
 
-    routes.set_telling(Telling::Announcing);
+    routes.set_sharing(RouteSharing::Announcing);
     assert_eq!(routes.all(), [add("a")]);
-    assert_eq!(routes.withheld(), ["a"], "until the cluster has it");
+    assert_eq!(routes.withheld(), ["a"], "withheld until the announcement completes");
     assert_eq!(report(&routes, 0, vec![op("a", NOBODY)]), [remove("a")]);
 }
 
 #[test]
-fn the_interest_is_the_sum_of_what_transient_sessions_want_in_all_homes() {
+fn link_interest_combines_transient_subscriptions_of_all_homes() {
     let hub = Arc::new(InterestHub::default());
     let homes = [NodeRoutes::new(hub.clone()), NodeRoutes::new(hub.clone())];
     report(&homes[0], 0, vec![op("a", TRANSIENT), op("kept", PERSISTENT)]);
     report(&homes[1], 0, vec![op("a", TRANSIENT)]);
     let mut stream = hub.follow(|| homes[0].count_interest());
     assert_eq!(stream.try_next(), Some(InterestEvent::Snapshot(vec!["a".parse().unwrap()])));
-    let mut told = |filter: &str, wanted| {
+    let mut expect_change = |filter: &str, wanted| {
         let change = InterestChange { filter: filter.parse().unwrap(), wanted };
         assert_eq!(stream.try_next(), Some(InterestEvent::Changes(vec![change])));
     };
-    // The first count has missed the second home, which catches up with its next report.
+    // The initial count missed the second home, which catches up with its next report.
     report(&homes[1], 0, vec![group("b", 1)]);
-    told("$share/g/b", true);
+    expect_change("$share/g/b", true);
     report(&homes[0], 0, vec![op("a", NOBODY)]);
     report(&homes[1], 0, vec![group("b", 0)]);
-    told("$share/g/b", false);
+    expect_change("$share/g/b", false);
     report(&homes[1], 0, vec![op("a", PERSISTENT)]);
-    told("a", false);
+    expect_change("a", false);
 }
 
 #[test]
-fn a_sum_has_only_the_last_change_of_each_route() {
+fn merged_batches_keep_only_the_last_change_of_each_route() {
     let of = |group: &str, members| RouteChange::Shared {
         group: group.into(),
         filter: "a".into(),
@@ -94,9 +94,9 @@ fn a_sum_has_only_the_last_change_of_each_route() {
     };
     let first = vec![remove("a"), of("g", 0), of("h", 0), add("b")];
     let second = vec![add("a"), of("g", 1), remove("b")];
-    let news = [first, second].map(|changes| Applied { changes, ..Applied::default() });
+    let batches = [first, second].map(|changes| Applied { changes, ..Applied::default() });
     assert_eq!(
-        Applied::sum(&mut news.into()).changes,
+        Applied::sum(&mut batches.into()).changes,
         [of("h", 0), add("a"), of("g", 1), remove("b")]
     );
 }
