@@ -1,5 +1,5 @@
-//! Alarms about links (O-3): raised by the node that has the trouble, ended by recovery, disabling
-//! or deletion.
+//! Link alarms (O-3). The affected node raises an alarm, and clears it when the link recovers, is
+//! disabled or is deleted.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::hub::{self, Hub};
 use crate::status::StatusView;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// A pool that is down for a moment is no alarm: connections come back after a second.
-const POOL_PATIENCE: Duration = Duration::from_secs(5);
-/// As O-3 says.
-const REPLICATION_PATIENCE: Duration = Duration::from_secs(30);
+/// How long a pool connection may be down without an alarm. A normal reconnect takes a second.
+const POOL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long route replication may be down without an alarm (O-3).
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SITES_PERIOD: Duration = Duration::from_secs(5);
-/// After a start of the hub, its sites have this long to come back.
+/// Time that sites get to reconnect after the hub starts, before they count as absent.
 const START_GRACE: Duration = Duration::from_secs(60);
-/// Absent sites with an alarm of their own; one more alarm counts the others.
+/// Maximum number of per-site alarms. One summary alarm covers any further absent sites.
 const SITE_ALARMS_MAX: usize = 100;
 
 const BACKLOG: &str = "cluster_link_backlog";
@@ -34,21 +34,21 @@ const RESOURCE_DOWN: &str = "resource_down";
 const VOLUME: &str = "cluster_link_volume";
 const SITE_ABSENT: &str = "cluster_link_site_absent";
 
-/// Name of an alarm → why.
+/// Maps each alarm name to the text of its cause.
 type Wanted = BTreeMap<String, String>;
 
-/// The alarms that one link deserves now.
+/// Adds the alarms that should be active for one link to `wanted`.
 fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) {
     let lasts = |since: SystemTime| now.duration_since(since).unwrap_or_default();
     let text = |reason: &Option<Reason>| {
         reason.as_ref().map_or_else(|| "unknown".to_owned(), ToString::to_string)
     };
-    let mut down = view.connections.values().map(|(standing, ..)| standing);
-    let down = down.find(|standing| {
-        standing.state != ConnectionState::Connected && lasts(standing.down_since) > POOL_PATIENCE
+    let mut down = view.connections.values().map(|(timed, ..)| timed);
+    let down = down.find(|timed| {
+        timed.state != ConnectionState::Connected && lasts(timed.down_since) > POOL_TIMEOUT
     });
-    if let Some(standing) = down {
-        wanted.insert(format!("cluster_link:{link}"), text(&standing.reason));
+    if let Some(timed) = down {
+        wanted.insert(format!("cluster_link:{link}"), text(&timed.reason));
     }
     if view.trouble.is_some() {
         wanted.insert(format!("cluster_link:{link}"), text(&view.trouble));
@@ -56,35 +56,35 @@ fn of_link(link: &str, view: &StatusView, now: SystemTime, wanted: &mut Wanted) 
     if let Some(reason) = view.backlog.not_shrinking.as_ref().or(view.backlog.stalled.as_ref()) {
         wanted.insert(format!("{BACKLOG}:{link}"), reason.to_string());
     }
-    let mut actors = view.replication.values().map(|(standing, _)| standing);
-    let replication = actors.find(|standing| {
-        let refused = standing.state == Phase::Rejected
-            || standing.reason.as_ref().is_some_and(|reason| reason.word.is_refusal());
-        !matches!(standing.state, Phase::Online | Phase::Disabled)
-            && (refused || lasts(standing.down_since) > REPLICATION_PATIENCE)
+    let mut actors = view.replication.values().map(|(timed, _)| timed);
+    let replication = actors.find(|timed| {
+        let refused = timed.state == Phase::Rejected
+            || timed.reason.as_ref().is_some_and(|reason| reason.word.is_refusal());
+        !matches!(timed.state, Phase::Online | Phase::Disabled)
+            && (refused || lasts(timed.down_since) > REPLICATION_TIMEOUT)
     });
-    if let Some(standing) = replication.or(view.fault.as_ref()) {
-        wanted.insert(format!("cluster_link_replication:{link}"), text(&standing.reason));
+    if let Some(timed) = replication.or(view.fault.as_ref()) {
+        wanted.insert(format!("cluster_link_replication:{link}"), text(&timed.reason));
     }
 }
 
-/// The alarms about the sites of a hub that stay away.
+/// Tracks a hub's disconnected sites and the alarms for them.
 struct AbsentSites {
     after: Duration,
     started: Instant,
-    looked_at: Option<Instant>,
-    /// Unix milliseconds, also for sites whose session has expired.
+    checked_at: Option<Instant>,
+    /// Disconnect time of each site in Unix milliseconds, kept even after its session has expired.
     left_ms: BTreeMap<String, u64>,
     alarms: Wanted,
 }
 
 impl AbsentSites {
-    fn look(&mut self, common: &Common, hub: &Hub) {
-        if self.looked_at.is_some_and(|at| at.elapsed() < SITES_PERIOD.min(self.after).max(PERIOD))
+    fn refresh(&mut self, common: &Common, hub: &Hub) {
+        if self.checked_at.is_some_and(|at| at.elapsed() < SITES_PERIOD.min(self.after).max(PERIOD))
         {
             return;
         }
-        self.looked_at = Some(Instant::now());
+        self.checked_at = Some(Instant::now());
         let has_sites = |state: &State| Site::names(state).next().is_some().then(|| state.clone());
         let state = common.ports.cluster.get(has_sites).unwrap_or_default();
         let invited: HashSet<_> = Site::names(&state).collect();
@@ -104,33 +104,33 @@ impl AbsentSites {
                 SystemTime::UNIX_EPOCH + Duration::from_millis(*at),
             );
             let why = format!(
-                "Site {site} has not been connected since {at}. Check its line and its power."
+                "Site {site} has not been connected since {at}. Check its network connection and power supply."
             );
             (format!("{SITE_ABSENT}:{site}"), why)
         };
         self.alarms = absent.by_ref().take(SITE_ALARMS_MAX).map(alarm).collect();
         let more = format!(
-            "More than {SITE_ALARMS_MAX} sites stay away; `spanmq link sites --status disconnected` lists all."
+            "More than {SITE_ALARMS_MAX} sites are disconnected; `spanmq link sites --status disconnected` lists them all."
         );
         self.alarms.extend(absent.next().map(|_| (SITE_ABSENT.to_owned(), more)));
     }
 }
 
-/// Compares what stands with what should, once a second, until the node stops. A site counts as absent
-/// after `site_absent_after`, or never if that is zero.
+/// Raises and clears alarms once a second, until the node stops. A disconnected site counts as
+/// absent after `site_absent_after`, or never if that is zero.
 pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Duration) {
     let (Common { registry, ports, node_id: node, .. }, started) = (&common, Instant::now());
     let (left_ms, alarms) = Default::default();
     let mut sites =
-        AbsentSites { after: site_absent_after, started, looked_at: None, left_ms, alarms };
+        AbsentSites { after: site_absent_after, started, checked_at: None, left_ms, alarms };
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    // Alarms of an earlier run of this node stand in the replicated state; they are ended or
-    // raised anew by the first comparison.
-    let mut standing: Option<Wanted> = None;
+    // Alarms from before a restart are still active in the replicated state. The first iteration
+    // loads them, so that they are cleared if they no longer apply.
+    let mut active: Option<Wanted> = None;
     loop {
         ticks.tick().await;
-        sites.look(&common, &hub);
+        sites.refresh(&common, &hub);
         let mut wanted = sites.alarms.clone();
         for state in registry.all() {
             let (enabled, link) = {
@@ -140,18 +140,18 @@ pub(crate) async fn run(common: Common, hub: Arc<Hub>, site_absent_after: Durati
             if enabled {
                 of_link(&link, &state.status.view(), SystemTime::now(), &mut wanted);
             }
-            // The volume is the cluster's, so one node speaks of it.
+            // The volume cap is cluster-wide, so only the leader raises its alarm.
             if let Some(volume) =
                 state.used_up_volume().filter(|_| enabled && ports.leader.leading())
             {
                 wanted.insert(format!("{VOLUME}:{link}"), crate::cap::used_up(&volume).to_string());
             }
         }
-        let known = standing.take().unwrap_or_else(|| ports.leader.standing_alarms());
+        let known = active.take().unwrap_or_else(|| ports.leader.standing_alarms());
         let commands = changes(&known, &wanted, *node);
-        standing = Some(match commands.is_empty() {
+        active = Some(match commands.is_empty() {
             true => known,
-            // Without quorum nothing is stored; the next comparison tries again.
+            // Without a quorum the proposal fails, and the next iteration retries it.
             false => match ports.learnt.propose(commands).await {
                 Ok(_) => wanted,
                 Err(_) => known,
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_handshake_is_an_alarm_at_once_and_silence_after_half_a_minute() {
+    fn rejected_handshake_alarms_immediately_and_disconnect_after_30_s() {
         let status = Status::new();
         let shown = &mut ReplicationCounters::default();
         let zero = ReplicationCounters::default();
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_work_although_it_is_accepted_is_an_alarm_at_once() {
+    fn health_fault_on_an_online_link_alarms_immediately() {
         let status = Status::new();
         let (zero, shown) = (ReplicationCounters::default(), &mut ReplicationCounters::default());
         status.replication("n1", Phase::Online, None, zero, shown);
@@ -225,12 +225,12 @@ mod tests {
         assert_eq!(alarms(&status, Duration::ZERO), ["cluster_link_replication:eu"]);
         status.fault("eu", None);
         assert!(alarms(&status, Duration::from_secs(60)).is_empty());
-        let told: Vec<_> = status.events().iter().map(|event| event.state).collect();
-        assert_eq!(told, ["online", "disconnected", "online"]);
+        let states: Vec<_> = status.events().iter().map(|event| event.state).collect();
+        assert_eq!(states, ["online", "disconnected", "online"]);
     }
 
     #[test]
-    fn attempts_in_between_do_not_end_the_alarm_of_a_pool() {
+    fn reconnect_attempts_do_not_reset_the_pool_alarm_timer() {
         let status = Status::new();
         status.connection(1, ConnectionState::Disconnected, None, 0);
         assert!(alarms(&status, Duration::from_secs(4)).is_empty());
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changed_is_proposed() {
+    fn only_changed_alarms_are_proposed() {
         let wanted = Wanted::from([("a".to_owned(), "why".to_owned())]);
         assert_eq!(changes(&wanted, &wanted, 1), []);
         assert_eq!(changes(&Wanted::new(), &wanted, 1).len(), 1);

@@ -1,5 +1,5 @@
-//! Keeps one link on this node within its cap. What the cap allows is decided in
-//! [`spanmq_link_protocol::cap`]; the connections obey it through the link's meter.
+//! Enforces a link's cap (its rate and volume limits) on this node. The allowances are computed in
+//! [`spanmq_link_protocol::cap`]; the connections read them from the link's meter.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,20 +15,20 @@ use crate::context::Common;
 use crate::nodes::{self, Kind};
 use crate::registry::LinkState;
 
-/// Begins the settings with the counts; the link and the node follow.
+/// Key prefix of the replicated settings that store volume usage; `LINK/NODE_ID` follows it.
 const COUNTS: &str = "links.volume/";
 const VOLUME_PERIOD: Duration = Duration::from_millis(250);
-/// A count that grows slowly is stored this often.
+/// How often the volume usage is stored when it grows only slowly.
 const STORE_PERIOD: Duration = Duration::from_secs(60);
-/// Counts of deleted links and removed nodes are forgotten at this age, two months.
-const FORGOTTEN_S: u64 = 62 * 86_400;
+/// Age (two months) at which usage records are deleted, such as those of deleted links and nodes.
+const COUNT_AGE_MAX_S: u64 = 62 * 86_400;
 const RATE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The tasks of one cap. They end when it is dropped.
+/// The background tasks that enforce one link's cap. Dropping this aborts them.
 pub(crate) struct CapKeeper(Vec<JoinHandle<()>>);
 
 impl CapKeeper {
-    /// The link's present cap holds when this returns.
+    /// Starts the tasks. The link's current cap is already in force when this returns.
     pub(crate) fn start(common: &Common, state: &Arc<LinkState>) -> Self {
         let (link, mut tasks) = (state.entry.read().config.clone(), Vec::new());
         let rate = link.cap.rate.as_ref().map(|rate| rate.as_bytes());
@@ -39,7 +39,7 @@ impl CapKeeper {
         if let Some(rate) = rate.filter(|_| link.mqtt.is_none()) {
             tasks.push(actix::spawn(share_rate(common.clone(), state.clone(), rate)));
         }
-        if look_at_volume(common, state).is_some() {
+        if refresh_volume(common, state).is_some() {
             tasks.push(actix::spawn(count_volume(common.clone(), state.clone())));
         }
         Self(tasks)
@@ -56,7 +56,7 @@ impl Drop for CapKeeper {
     }
 }
 
-/// Nodes that have connections of the link at one time.
+/// The number of nodes that send on the link at the same time and therefore share its cap.
 fn senders(common: &Common, link: &LinkConfig) -> u64 {
     if link.mqtt.is_some() || !link.cap.is_set() {
         1
@@ -89,7 +89,7 @@ async fn count_volume(common: Common, state: Arc<LinkState>) {
     forget_old_counts(&common).await;
     loop {
         tokio::time::sleep(VOLUME_PERIOD).await;
-        let is_urgent = look_at_volume(&common, &state).is_some_and(|volume| volume.is_urgent);
+        let is_urgent = refresh_volume(&common, &state).is_some_and(|volume| volume.is_urgent);
         if is_urgent || stored_at.elapsed() >= STORE_PERIOD {
             store_count(&common, &state).await;
             stored_at = Instant::now();
@@ -97,18 +97,19 @@ async fn count_volume(common: Common, state: Arc<LinkState>) {
     }
 }
 
-/// Stores what this node has used. Without a quorum it goes on counting, within its allowance.
+/// Stores this node's volume usage in the replicated state. Without a quorum, the node keeps
+/// counting locally and stays within its allowance.
 pub(crate) async fn store_count(common: &Common, state: &LinkState) {
-    let Some(record) = look_at_volume(common, state).and_then(|volume| volume.unstored) else {
+    let Some(record) = refresh_volume(common, state).and_then(|volume| volume.unstored) else {
         return;
     };
     let key = format!("{COUNTS}{}/{}", state.entry.read().config.name, common.node_id);
     common.put_setting(&key, serde_json::to_string(&record).ok().as_deref()).await;
-    look_at_volume(common, state);
+    refresh_volume(common, state);
 }
 
 async fn forget_old_counts(common: &Common) {
-    let is_old = |record: &VolumeRecord| record.since_s + FORGOTTEN_S < wall_ms() / 1_000;
+    let is_old = |record: &VolumeRecord| record.since_s + COUNT_AGE_MAX_S < wall_ms() / 1_000;
     let all = common.ports.cluster.get(|state| counts(state, COUNTS));
     for (key, _) in all.into_iter().filter(|(_, record)| is_old(record)) {
         common.put_setting(&key, None).await;
@@ -122,8 +123,9 @@ fn counts(state: &State, prefix: &str) -> Vec<(Arc<str>, VolumeRecord)> {
         .collect()
 }
 
-/// Renews this node's allowance, and lets the connections use it. None: the link has no volume.
-fn look_at_volume(common: &Common, state: &LinkState) -> Option<Volume> {
+/// Recomputes this node's volume allowance and applies it to the link's meter. Returns `None` if
+/// the link has no volume cap.
+fn refresh_volume(common: &Common, state: &LinkState) -> Option<Volume> {
     let (link, meter) = (state.entry.read().config.clone(), state.status.server().meter.clone());
     let seen = link.cap.volume.as_ref().map(|(limit, period)| {
         let prefix = format!("{COUNTS}{}/", link.name);
@@ -145,14 +147,14 @@ fn look_at_volume(common: &Common, state: &LinkState) -> Option<Volume> {
         [Some(_), None] => state.buffer.read().iter().for_each(|buffer| buffer.lock().resumed()),
         _ => {}
     }
-    // A connection that has found no volume waits for this.
+    // Wake the connections that stopped fetching because the previous allowance ran out.
     if before.is_some() && state.buffer_stats().is_some_and(|stats| stats.messages > 0) {
         state.wake();
     }
     volume
 }
 
-/// The warning, and the text of the alarm.
+/// The reason shown in the warning and the alarm when the volume cap is reached.
 pub(crate) fn used_up(volume: &Volume) -> Reason {
     let resets_at = std::time::UNIX_EPOCH + Duration::from_secs(volume.resets_at_s);
     let detail =

@@ -1,5 +1,5 @@
-//! Certificates given as PEM text become files of this node (C-10): connections read files, so that
-//! a renewed certificate counts from the next connection on.
+//! Writes certificates that are configured as inline PEM text to files on this node (C-10). Each
+//! new connection reads the files, so a renewed certificate applies from the next connection.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,14 +8,14 @@ use std::sync::Arc;
 use spanmq_link_protocol::config::{LinkConfig, Secret, pem_path};
 use spanmq_segment::{create_private_dir, replace_file};
 
-/// Where the files of one link lie.
+/// The folder that holds one link's certificate files.
 pub(crate) fn folder(data_dir: &Path, link: &str) -> PathBuf {
     let mut any_file = data_dir.join(pem_path(link, "certfile"));
     any_file.pop();
     any_file
 }
 
-/// The configuration with paths where it had PEM text; the files are written.
+/// Writes inline PEM text to files, and returns the configuration with their paths instead.
 ///
 /// # Errors
 /// When a file cannot be written.
@@ -39,7 +39,7 @@ pub(crate) fn to_files(data_dir: &Path, config: &Arc<LinkConfig>) -> io::Result<
     Ok(Arc::new(changed))
 }
 
-/// Removes what [`to_files`] wrote for a link that is gone.
+/// Removes the files that [`to_files`] wrote for a deleted link.
 pub(crate) fn remove(data_dir: &Path, link: &str) {
     let dir = folder(data_dir, link);
     if dir.exists()

@@ -1,4 +1,4 @@
-//! One running link and its surroundings, as its tasks share them.
+//! The context that the tasks of a running link share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use spanmq_queue::{BUSY, Outcome};
 use spanmq_state::command::ClusterCommand;
 use spanmq_state::{Command, State};
 
-use crate::buffer::{LinkBuffer, Room};
+use crate::buffer::{LinkBuffer, FetchLimits};
 use crate::client::Login;
 use crate::incarnation::Incarnations;
 use crate::log_limit::LogLimit;
@@ -24,7 +24,7 @@ use crate::ports::Ports;
 use crate::registry::{LinkState, Registry};
 use crate::store::Store;
 
-/// What the actors of all links share.
+/// Settings and services shared by the actors of all links.
 #[derive(Clone)]
 pub(crate) struct Common {
     pub(crate) local_cluster: Arc<str>,
@@ -43,11 +43,12 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    /// Stores or removes a replicated setting, unless it is so already. False: there is no quorum.
+    /// Stores or removes a replicated setting, unless it already has that value. Returns false if
+    /// there is no quorum.
     pub(crate) async fn put_setting(&self, key: &str, value: Option<&str>) -> bool {
-        let is_so = |state: &State| state.cluster().setting(key).map(|it| &*it.value) == value;
+        let is_set = |state: &State| state.cluster().setting(key).map(|it| &*it.value) == value;
         let put = ClusterCommand::PutSetting { key: key.into(), value: value.map(Arc::from) };
-        self.ports.cluster.get(is_so)
+        self.ports.cluster.get(is_set)
             || self.ports.learnt.propose(vec![Command::Cluster(put)]).await.is_ok()
     }
 }
@@ -67,13 +68,13 @@ impl LinkContext {
         Login::ordinary(&self.link, self.state.status.server(), self.common.packet_bytes_max)
     }
 
-    /// [`LinkBuffer::fetch`] within the volume of the link's cap. A retained message that a later one
-    /// has replaced loses its flag, since that one may be at the remote already.
+    /// Calls [`LinkBuffer::fetch`] within the link's volume cap. Clears the retain flag of a
+    /// message that a later one has superseded, since the later one may already be at the remote.
     pub(crate) fn fetch(
         &self,
         buffer: &Mutex<LinkBuffer>,
         (generation, connection): (u64, usize),
-        mut room: Room,
+        mut room: FetchLimits,
         now: Instant,
     ) -> Option<Vec<Item>> {
         if self.link.has_budget() {
@@ -110,7 +111,7 @@ impl LinkContext {
         Some(out.into())
     }
 
-    /// Names an incident in the status and in the log.
+    /// Adds a warning to the link's status and logs it.
     pub(crate) fn warn(&self, reason: Reason) {
         self.log(&reason);
         self.state.warnings.lock().add(reason);
@@ -120,18 +121,19 @@ impl LinkContext {
         self.common.log_limit.warn(&self.link.name, reason);
     }
 
-    /// Publishes in this cluster, as messages that came over the link.
+    /// Publishes messages in this cluster, marked as received over this link.
     pub(crate) async fn publish(&self, records: Vec<MessageRecord>) -> Vec<Outcome> {
-        let ((tell, told), name) = (tokio::sync::oneshot::channel(), self.link.name.as_str());
-        let done = Box::new(|all| drop(tell.send(all)));
+        let ((sender, receiver), name) = (tokio::sync::oneshot::channel(), self.link.name.as_str());
+        let done = Box::new(|all| drop(sender.send(all)));
         self.common.ports.publish.deliver(name.into(), spanmq_queue::lane_of(name), records, done);
-        told.await.unwrap_or_else(|_| vec![Outcome::Refused(BUSY)])
+        receiver.await.unwrap_or_else(|_| vec![Outcome::Refused(BUSY)])
     }
 
-    /// Publishes messages of the remote in this cluster, in order, and waits until they are held.
+    /// Publishes the remote's messages in this cluster, in order, and waits until they are
+    /// accepted.
     ///
     /// # Errors
-    /// Some were not taken, and have to come again.
+    /// Some messages were temporarily refused, so the remote has to resend them.
     pub(crate) async fn deliver(&self, records: Vec<MessageRecord>) -> Result<(), Reason> {
         if records.is_empty() {
             return Ok(());
@@ -147,7 +149,7 @@ impl LinkContext {
                 Outcome::Refused(_) => {
                     return Err(Reason::with_detail(
                         ReasonWord::NoQuorum,
-                        "or it is overloaded, or its disk is full",
+                        "this cluster may instead be overloaded, or its disk may be full",
                     ));
                 }
             };

@@ -1,4 +1,5 @@
-//! Copies of the buffers on other nodes. Somebody else keeps them; this is what linking does for that.
+//! The interface for replicating link buffers to other nodes. The replication itself is implemented
+//! outside this crate.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,22 +9,25 @@ use bytes::Bytes;
 use crate::Linking;
 use crate::buffer::{BufferProgress, CopiedBatch};
 
-/// Keeps what goes into buffers on disk safe from the loss of this node. Neither call may wait.
+/// Replicates on-disk buffer records, so that they survive the loss of this node. Neither method
+/// may block.
 pub trait BufferCopies: Send + Sync {
-    /// Whether the cluster keeps copies at present.
+    /// Whether buffer replication is currently enabled in the cluster.
     fn are_wanted(&self) -> bool;
 
-    /// Copies batches, each of the link that is named with it, and says whether they are safe.
+    /// Replicates the batches, each paired with its link's name. Calls `done` with true on success.
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>);
 }
 
 impl Linking {
-    /// From now on, publishers are answered when `copies` has their messages too.
+    /// Enables buffer replication: publishers are acknowledged only once `copies` has their
+    /// messages.
     pub fn copy_buffers_with(&self, copies: Box<dyn BufferCopies>) {
         self.registry.copies.get_or_init(|| copies);
     }
 
-    /// How far a log of a link's buffer has come; none while that is not open. May wait for the disk.
+    /// Returns the send progress of one log of a link's buffer, or `None` if the buffer is not
+    /// open. May block on disk I/O.
     #[must_use]
     pub fn buffer_progress(&self, link: &str, log: Option<&str>) -> Option<BufferProgress> {
         let was_dropped = self.registry.dropped.lock().contains(link);
@@ -31,8 +35,9 @@ impl Linking {
         Some(buffer.lock().progress(log, was_dropped))
     }
 
-    /// Takes over batches that a log of another buffer of the link has lost; yields them as batches of
-    /// this buffer, to be copied in turn. `None`: not now. May wait for the disk.
+    /// Appends batches recovered from a lost buffer of the link. Returns them as batches of this
+    /// buffer, which must be replicated in turn, or `None` if the caller should retry later. May
+    /// block on disk I/O.
     #[must_use]
     pub fn adopt(
         &self,

@@ -1,4 +1,5 @@
-//! What the whole cluster wants of a remote, read from the replicated state whenever that changes.
+//! Computes the topic filters that the whole cluster needs from a remote, whenever the replicated
+//! state changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use spanmq_topic::{Subscription, TopicFilter, union};
 use crate::context::LinkContext;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// The longest time between two items.
+/// Maximum interval between two items of the `follow` stream.
 const IDLE: Duration = Duration::from_millis(250);
-/// The pause after a look is this many times its length, which bounds its share of a core.
+/// The pause after a state scan is this multiple of the scan's duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 10;
 
-/// What is wanted without any subscriber here: for `retained = sync`, and for other remotes.
+/// The filters needed even without a local subscriber: for `retained = sync`, and for transit to
+/// other remotes.
 pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSubscription> {
     let (link, local_cluster) = (&context.link, &*context.common.local_cluster);
     if link.syncs_retained {
@@ -50,7 +52,7 @@ pub(crate) fn unsubscribed(context: &LinkContext, state: &State) -> Vec<LocalSub
     demand.finish().collect()
 }
 
-/// All that an MQTT link asks for, as the remote spells it.
+/// All filters that an MQTT link subscribes to, in the remote's topic namespace.
 pub(crate) fn all(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
     let mut all = of_topics(context, state);
     all.extend(spanmq_link_protocol::hub::demand_filter(&context.link));
@@ -65,7 +67,7 @@ fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
     let mut want = |filter: &str| wanted.extend(link.prefixes.asked(&link.topics, filter));
     unsubscribed(context, state).iter().for_each(|one| want(&one.filter));
     state.routes().iter().for_each(|(filter, _)| want(filter));
-    // Routes go with their node; the directory keeps what persistent sessions want.
+    // Routes disappear with their node, so also read persistent subscriptions from the directory.
     for (_, session) in state.sessions().page(None, usize::MAX) {
         let stored = session.subscriptions().iter();
         stored
@@ -73,15 +75,16 @@ fn of_topics(context: &LinkContext, state: &State) -> Vec<TopicFilter> {
             .for_each(|it| want(it.filter()));
     }
     let wanted: Vec<_> = wanted.into_iter().collect();
-    // Narrow filters matter where the remote refuses a wide one, but not at any price.
+    // Keep narrow filters, since the remote may refuse a wide one, unless there are too many.
     if wanted.len() > 1_000 { union(&wanted).effective } else { wanted }
 }
 
-/// Yields what `look` finds at first, and each time that it finds something else. Each item, also the
-/// empty ones in between, has the time as of which the last finding holds.
+/// Runs `scan` on the replicated state whenever that changes. Yields `Some` for the first result
+/// and each changed one, and `None` in between. Every item carries the time as of which the latest
+/// result is valid.
 pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
     context: Arc<LinkContext>,
-    look: fn(&LinkContext, &State) -> T,
+    scan: fn(&LinkContext, &State) -> T,
 ) -> impl Stream<Item = (Instant, Option<T>)> {
     let applied = context.common.ports.cluster.applied();
     stream::unfold(
@@ -95,20 +98,20 @@ pub(crate) fn follow<T: Clone + PartialEq + Send + 'static>(
                 tokio::time::timeout(IDLE, applied.changed()).await.unwrap_or(Ok(())).ok()?;
                 return Some(((as_of, None), (context, applied, seen, last, PAUSE_MIN)));
             };
-            let (seen, looking) = (Some(version(&context, &state)), context.clone());
+            let (seen, cloned) = (Some(version(&context, &state)), context.clone());
             let timed = move || {
                 let began = Instant::now();
-                (look(&looking, &state), began.elapsed())
+                (scan(&cloned, &state), began.elapsed())
             };
             let (found, took) = tokio::task::spawn_blocking(timed).await.ok()?;
-            let news = (last.as_ref() != Some(&found)).then(|| found.clone());
+            let update = (last.as_ref() != Some(&found)).then(|| found.clone());
             let pause = PAUSE_MIN.max(took * PAUSE_FACTOR);
-            Some(((as_of, news), (context, applied, seen, Some(found), pause)))
+            Some(((as_of, update), (context, applied, seen, Some(found), pause)))
         },
     )
 }
 
-/// Digests of the parts of the state that matter to this link.
+/// Digests of the parts of the replicated state on which this link's filters depend.
 fn version(context: &LinkContext, state: &State) -> [Option<[u64; 2]>; 2] {
     let [_, routes, sessions, links, remotes, ..] = state.digest().areas;
     [

@@ -1,5 +1,5 @@
-//! The last state changes of a link on this node. An attempt that fails like the one before is no
-//! news: a remote that has been away for a day is one event, and what was before it stays readable.
+//! The recent state changes of a link on this node. An attempt that fails in the same way as the
+//! previous one is not recorded, so a day-long outage is one event and does not evict older ones.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::SystemTime;
@@ -8,35 +8,35 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
 /// State changes kept per link.
 const KEPT: usize = 200;
-/// States of one attempt that wait for its end.
+/// Maximum intermediate states buffered for a connection attempt whose result is still unknown.
 const STEPS_MAX: usize = 8;
 
-/// One state change, for people.
+/// One state change of a link, as shown to operators.
 #[derive(Debug, Clone)]
 pub struct Event {
-    /// When.
+    /// When the state changed.
     pub at: SystemTime,
-    /// `replication` or `forwarding`.
+    /// The part of the link that changed: `replication` or `forwarding`.
     pub part: &'static str,
-    /// Actor name or number of the connection.
+    /// The name of the replication actor, or the number of the connection.
     pub who: String,
-    /// New state.
+    /// The new state.
     pub state: &'static str,
-    /// Why.
+    /// The reason for the change, if any.
     pub reason: Option<Reason>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     kept: VecDeque<Event>,
-    /// How it failed last, for each that has not come up since.
+    /// The last failure of each actor or connection that has not recovered since.
     failures: HashMap<(&'static str, String), Failure>,
 }
 
 #[derive(Debug)]
 struct Failure {
     how: (&'static str, Option<ReasonWord>),
-    /// The attempt after it, whose end is not known yet.
+    /// The intermediate states of the next attempt, whose result is not known yet.
     attempt: Vec<Event>,
 }
 
@@ -51,7 +51,8 @@ impl Events {
             }
             _ => {}
         }
-        // It went another way this time: how it came to that is told too.
+        // The attempt's result differs from the last failure, so record its intermediate states
+        // too.
         let attempt = self.failures.remove(&who).map(|failure| failure.attempt);
         attempt.into_iter().flatten().for_each(|step| self.keep(step));
         if is_failure(event.state) {
@@ -67,7 +68,7 @@ impl Events {
         self.kept.push_back(event);
     }
 
-    /// The oldest first.
+    /// Returns all recorded events, oldest first.
     pub(crate) fn all(&self) -> Vec<Event> {
         self.kept.iter().cloned().collect()
     }
@@ -85,7 +86,7 @@ fn is_failure(state: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn told(steps: &[(&'static str, Option<ReasonWord>)]) -> Vec<&'static str> {
+    fn states(steps: &[(&'static str, Option<ReasonWord>)]) -> Vec<&'static str> {
         let mut events = Events::default();
         for (state, word) in steps {
             let (at, reason) = (SystemTime::now(), word.map(Reason::from));
@@ -95,25 +96,25 @@ mod tests {
     }
 
     #[test]
-    fn the_same_failure_again_is_no_news_and_another_end_is_told_whole() {
+    fn repeated_failure_is_suppressed_and_a_new_result_is_recorded() {
         let refused = Some(ReasonWord::ConnectionRefused);
         let mut steps = vec![("connecting", None), ("online", None), ("disconnected", refused)];
         for _ in 0..1_000 {
             steps.extend([("connecting", None), ("disconnected", refused)]);
         }
-        assert_eq!(told(&steps), ["connecting", "online", "disconnected"]);
+        assert_eq!(states(&steps), ["connecting", "online", "disconnected"]);
         steps.extend([("connecting", None), ("disconnected", Some(ReasonWord::LoginRefused))]);
         steps.extend([("connecting", None), ("handshaking", None), ("online", None)]);
         let then = ["connecting", "disconnected", "connecting", "handshaking", "online"];
-        assert_eq!(told(&steps)[3..], then);
+        assert_eq!(states(&steps)[3..], then);
     }
 
     #[test]
-    fn the_oldest_events_go() {
+    fn full_event_history_drops_the_oldest_event() {
         let steps: Vec<_> = (0..KEPT + 1)
             .map(|n| (if n % 2 == 0 { "connecting" } else { "online" }, None))
             .collect();
-        assert_eq!(told(&steps).len(), KEPT);
-        assert_eq!(told(&steps)[0], "online");
+        assert_eq!(states(&steps).len(), KEPT);
+        assert_eq!(states(&steps)[0], "online");
     }
 }

@@ -1,4 +1,5 @@
-//! The leader's watch over learnt actors: performs what the expiry machine decides (W-14, W-28).
+//! Expires the silent replication actors of remotes. Runs on the Raft leader, and executes the
+//! commands of the expiry state machine (W-14, W-28).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,10 +15,10 @@ use spanmq_state::command::{ActorRef, RemoteCommand};
 use crate::heartbeats::Heartbeat;
 use crate::ports::Ports;
 
-/// Longest time until the machine hears what other nodes have accepted.
-const LOOK_MAX: Duration = Duration::from_secs(1);
+/// Maximum delay until the state machine learns of actors that other nodes have accepted.
+const SCAN_PERIOD_MAX: Duration = Duration::from_secs(1);
 
-/// The machine, and what it was told last.
+/// The expiry state machine, with the last known leadership and set of remote actors.
 pub(crate) struct ExpiryWatch {
     state: Mutex<State>,
     period: Duration,
@@ -27,18 +28,18 @@ pub(crate) struct ExpiryWatch {
 struct State {
     machine: Expiry,
     leads: bool,
-    /// Actors as the replicated state had them at the last look: incarnation, and when it was seen.
+    /// The remote actors in the replicated state at the last scan: (incarnation, last seen in ms).
     known: HashMap<ActorKey, (u64, u64)>,
 }
 
 impl ExpiryWatch {
     pub(crate) fn new(settings: ExpirySettings, ports: Ports) -> Arc<Self> {
-        let period = settings.gc_interval.min(LOOK_MAX);
+        let period = settings.gc_interval.min(SCAN_PERIOD_MAX);
         let state = State { machine: Expiry::new(settings), leads: false, known: HashMap::new() };
         Arc::new(Self { state: Mutex::new(state), period, ports })
     }
 
-    /// What a node heard of remote actors, on the leader.
+    /// On the leader: processes the heartbeats of remote actors that a node has reported.
     pub(crate) fn heard(&self, heartbeats: Vec<Heartbeat>) -> Vec<Command> {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -55,7 +56,7 @@ impl ExpiryWatch {
             state.leads = leads;
             commands.extend(state.take_over(now, leads, &self.ports));
         } else if leads {
-            commands.extend(state.look(now, self.ports.leader.stored_actors()));
+            commands.extend(state.scan(now, self.ports.leader.stored_actors()));
         }
         commands.extend(state.machine.handle(now, Event::Tick));
         commands
@@ -77,7 +78,7 @@ impl ExpiryWatch {
             return;
         }
         let commands = commands.into_iter().map(state_command).collect();
-        // Without quorum nothing expires; the machine decides again at its next tick.
+        // Without a quorum nothing expires; the state machine decides again at its next tick.
         let _ = self.ports.learnt.propose(commands).await;
     }
 }
@@ -93,9 +94,9 @@ impl State {
         self.machine.handle(now, Event::Lead { actors, held })
     }
 
-    /// Tells the machine which actors other nodes accepted, and which are gone. What they heard reaches
-    /// the leader seconds later: an actor that is back must not expire meanwhile.
-    fn look(&mut self, now: Instant, stored: Vec<StoredActor>) -> Vec<Command> {
+    /// Reports to the state machine which actors were accepted by other nodes or removed. Heartbeat
+    /// reports reach the leader seconds later, and a reconnected actor must not expire in between.
+    fn scan(&mut self, now: Instant, stored: Vec<StoredActor>) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut gone = std::mem::take(&mut self.known);
         for StoredActor { actor, incarnation, sweeping, seen_ms } in stored {
@@ -115,8 +116,8 @@ impl State {
     }
 }
 
-/// A batch that is still being applied counts as one just done: its node keeps reporting it, and
-/// keeps heartbeats back until it is applied.
+/// Converts a heartbeat report to state machine events. A route batch that is still being applied
+/// counts as just applied: its node keeps reporting it, and withholds heartbeats until then.
 fn events_of(heartbeat: Heartbeat) -> Vec<Event> {
     let Heartbeat { cluster, actor, incarnation, handshake, batches, heartbeat } = heartbeat;
     let actor = ActorKey { cluster, actor };
@@ -164,9 +165,10 @@ fn state_command(command: Command) -> StateCommand {
 mod tests {
     use super::*;
 
-    // W-14: what the node that holds the connection hears comes to the leader up to 5 s later.
+    // W-14: a heartbeat report reaches the leader up to 5 s after the connection's node received
+    // it.
     #[test]
-    fn an_actor_whose_handshake_stands_in_the_state_does_not_expire_before_it_is_heard() {
+    fn reconnected_actor_does_not_expire_before_its_first_heartbeat() {
         let settings = ExpirySettings { ttl: Duration::from_secs(4), ..Default::default() };
         let mut state =
             State { machine: Expiry::new(settings), leads: true, known: HashMap::new() };
@@ -181,7 +183,7 @@ mod tests {
         state.known = actors.iter().map(|a| (a.actor.clone(), (1, 1))).collect();
         state.machine.handle(t0, Event::Lead { actors, held: Vec::new() });
         let back = t0 + Duration::from_secs(5);
-        assert_eq!(state.look(back, vec![stored("n1", 2), stored("ps", 2)]), []);
+        assert_eq!(state.scan(back, vec![stored("n1", 2), stored("ps", 2)]), []);
         assert_eq!(state.machine.handle(back, Event::Tick), []);
     }
 }

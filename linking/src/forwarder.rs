@@ -1,4 +1,4 @@
-//! One forwarding connection of a link's pool: performs what its machine decides
+//! One forwarding connection of a link's pool. Executes the commands of its state machine
 //! (docs/dev/link-protocol.md#forwarding).
 
 use std::num::NonZeroU16;
@@ -21,32 +21,32 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_link_protocol::topics;
 
-use crate::buffer::{LinkBuffer, Room};
-use crate::client::{self, Connected, Greeting, Login, Packet, Wire};
+use crate::buffer::{LinkBuffer, FetchLimits};
+use crate::client::{self, Connected, OpenInfo, Login, Packet, Wire};
 use crate::context::LinkContext;
 use crate::registry::Wake;
 use crate::status::Status;
 use crate::timer::{self, Timed, Timers};
 
-/// When to look again whether a full connection has room, or what has waited may go on.
-/// The pause doubles while the line stays full.
+/// Minimum and maximum delay before retrying a fetch that a full connection or the replay rate has
+/// blocked. The delay doubles while the connection stays full.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(160));
 
-/// What a forwarder is started with; it builds all its state from this, also after a panic.
+/// The inputs from which a forwarder builds all its state, at start and after a panic.
 #[derive(Clone)]
 pub(crate) struct ForwarderParts {
     pub(crate) context: Arc<LinkContext>,
-    /// Number in the pool, from 1.
+    /// This connection's number in the pool, starting at 1.
     pub(crate) number: u32,
     pub(crate) buffer: Arc<Mutex<LinkBuffer>>,
-    /// Of the buffer's lanes, for which this connection was made.
+    /// The buffer generation (assignment of lanes) for which this connection was created.
     pub(crate) generation: u64,
-    /// Set while a wake-up is on its way, so that at most one is.
+    /// Set while a wake-up message is pending, so that at most one is queued.
     pub(crate) woken: Arc<AtomicBool>,
     pub(crate) paused: bool,
 }
 
-/// Messages of a PUBLISH whose answer is owed, and when each was sent first.
+/// The messages in an unacknowledged PUBLISH: sequence number and time of the first send.
 type Sent = SmallVec<[(u64, Instant); 1]>;
 
 pub(crate) struct ForwardActor {
@@ -56,29 +56,29 @@ pub(crate) struct ForwardActor {
     topic: String,
     wire: Wire,
     waiting: HashMap<NonZeroU16, Sent>,
-    /// First sends of messages that earlier connections have left unanswered, for their latency.
+    /// First send times of messages unacknowledged on earlier connections, for latency metrics.
     sent_before: HashMap<u64, Instant>,
     next_id: u16,
     timers: Timers,
-    /// What the status has been told.
+    /// The counter values last reported to the link's status.
     shown: ForwardCounters,
-    /// The remote's node reads the compact form, too; else what has it is rewritten.
+    /// Whether the remote node accepts the compact format. If not, messages become Erlang terms.
     reads_compact: bool,
-    /// It reads several messages in one PUBLISH.
+    /// Whether the remote node accepts several messages in one PUBLISH.
     reads_bundles: bool,
-    /// What leaves with the next PUBLISH, for a remote that reads that.
+    /// The messages collected for the next PUBLISH.
     bundle: Bundle,
     bundled: Sent,
     bundle_of: (Qos, ClassTag),
-    /// Bytes of the largest payload that the remote takes.
+    /// The largest payload that the remote accepts, in bytes.
     payload_max: usize,
-    /// Messages wanted as soon as the connection has room for more bytes.
+    /// Number of messages to fetch as soon as the connection can accept more bytes.
     postponed: usize,
     is_pausing: bool,
     pause: Duration,
-    /// Messages of QoS 0 that this step has written.
+    /// QoS 0 messages written in this step and not yet passed to `Connection::track`.
     untracked: usize,
-    /// [`Machine::departing`], as the status knows it.
+    /// The value of [`Machine::departing`] last reported to the link's status.
     departing: usize,
 }
 
@@ -123,7 +123,7 @@ impl ForwardActor {
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         let now = Instant::now();
         let mut events = std::collections::VecDeque::from([event]);
-        // A fetch answers at once; going around in a loop keeps the stack flat.
+        // A fetch yields its event immediately; looping instead of recursing keeps the stack flat.
         while let Some(event) = events.pop_front() {
             let departing = self.machine.departing() as u64;
             let commands = self.machine.handle(now, event);
@@ -132,7 +132,7 @@ impl ForwardActor {
             }
             self.settle(&commands);
             for command in commands {
-                // What a fetch has brought is written before the next one asks the line for room.
+                // Write the previous fetch first, so that the next one sees the true capacity.
                 if matches!(command, Command::Fetch { .. }) {
                     self.flush();
                 }
@@ -167,7 +167,8 @@ impl ForwardActor {
                 client::connect(self, ctx, login, async {});
             }
             Command::Fetch { count } => return self.fetch(count, now, ctx),
-            // A new connection has no session, so a repeat is a first PUBLISH there: DUP stays 0 (W-32).
+            // A new connection has no session, so a resent message is new there: DUP stays 0
+            // (W-32).
             Command::Publish { item, carrier_qos, .. } => self.publish(&item, carrier_qos, now),
             Command::TooLarge { item, payload_max } => self.log_too_large(&item, payload_max),
             Command::Unacknowledged { item } => {
@@ -179,7 +180,7 @@ impl ForwardActor {
                 self.sent_before.clear();
                 self.parts.buffer.lock().give_back(self.parts.generation, &sequences);
             }
-            // Settled together before; that removes each item, and nothing is left to trim.
+            // `settle` has already removed these messages, which leaves nothing to trim.
             Command::Settle { .. } | Command::Trim { .. } => {}
             Command::Close => self.wire.close(),
             Command::Report { state, reason, loud } => self.report(state, reason, loud),
@@ -187,8 +188,8 @@ impl ForwardActor {
         None
     }
 
-    /// While the line is full, messages stay in the link's buffer, where they are bounded and counted, and
-    /// can expire. `now` is the machine's: by a later clock, an expired message would seem to have time left.
+    /// Fetches only while the connection has capacity; in the buffer, messages are bounded, counted
+    /// and can expire. `now` must be the state machine's time, or expired ones would seem valid.
     fn fetch(&mut self, count: usize, now: Instant, ctx: &mut Context<Self>) -> Option<Event> {
         let ForwarderParts { context, buffer, generation, .. } = &self.parts;
         let room = match &self.wire.connection {
@@ -197,7 +198,7 @@ impl ForwardActor {
             None => usize::MAX,
         };
         let fetch =
-            || context.fetch(buffer, (*generation, self.queue()), Room::of(count, room), now);
+            || context.fetch(buffer, (*generation, self.queue()), FetchLimits::of(count, room), now);
         let fetched = (room > 0).then(fetch).flatten();
         let pause = if room > 0 { PAUSES.0 } else { self.pause };
         self.pause = if room > 0 { PAUSES.0 } else { PAUSES.1.min(pause * 2) };
@@ -228,7 +229,7 @@ impl ForwardActor {
         }
     }
 
-    /// Messages that leave in one step travel together, where the remote reads that.
+    /// Queues a message for sending. Messages of one step are bundled if the remote supports it.
     fn publish(&mut self, item: &Item, qos: Qos, now: Instant) {
         let joins = self.reads_bundles && self.bundle_of == (qos, item.class);
         if !(joins && self.bundle.add(&item.payload, self.payload_max)) {
@@ -238,7 +239,7 @@ impl ForwardActor {
         }
         self.untracked += usize::from(qos == Qos::AtMostOnce);
         if qos != Qos::AtMostOnce {
-            // Empty but after a reconnect.
+            // The map is empty except after a reconnect, so usually skip the lookup.
             let before = match self.sent_before.is_empty() {
                 true => None,
                 false => self.sent_before.remove(&item.seq),
@@ -253,7 +254,7 @@ impl ForwardActor {
         self.wire.connection.iter().for_each(|connection| connection.track(count));
     }
 
-    /// Counts the messages of QoS 0 that have left this machine.
+    /// Reports the QoS 0 messages that TCP has acknowledged to the state machine.
     fn count_departed(&mut self, ctx: &mut Context<Self>) {
         let count = self.wire.connection.as_ref().map_or(0, |it| it.departed());
         if count > 0 {
@@ -275,13 +276,13 @@ impl ForwardActor {
         self.bundle.clear();
     }
 
-    /// The connection is gone, and with it the answers that it owed.
+    /// Forgets the lost connection's unacknowledged packets, but keeps their first send times.
     fn forget_answers(&mut self) {
         let unanswered = self.waiting.drain().flat_map(|(_, sent)| sent);
         self.sent_before.extend(unanswered);
     }
 
-    /// All that is done leaves the buffer at once.
+    /// Removes all messages that `commands` settle from the buffer, in one call.
     fn settle(&mut self, commands: &[Command]) {
         let mut done = Vec::new();
         for command in commands {
@@ -316,12 +317,12 @@ impl ForwardActor {
             bytes,
             payload_max,
             omitted,
-            "a message is larger than the remote accepts, and does not cross: raise the packet limit of the remote's listener"
+            "dropped a message that is larger than the remote accepts: raise the packet limit of the remote's listener"
         );
     }
 
     fn report(&self, state: ConnectionState, reason: Option<Reason>, loud: bool) {
-        // One that ends says nothing: its number may be taken by a new one, or be gone.
+        // Do not report a stop: the connection number may have been reused or removed already.
         if state == ConnectionState::Stopped {
             return;
         }
@@ -391,7 +392,7 @@ impl Connected for ForwardActor {
         &mut self.wire
     }
 
-    fn on_open(&mut self, Greeting { remote, offers, .. }: Greeting, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, OpenInfo { remote, offers, .. }: OpenInfo, ctx: &mut Context<Self>) {
         let (receive_maximum, maximum_packet_size) =
             (remote.receive_maximum, remote.maximum_packet_size);
         (self.reads_compact, self.reads_bundles) = (offers.reads_compact, offers.reads_bundles);
@@ -418,7 +419,7 @@ impl Connected for ForwardActor {
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>) {
         self.count_departed(ctx);
         let now = Instant::now();
-        // With a budget, the answer to a ping makes room.
+        // With classes or a cap, a PINGRESP frees send capacity.
         let has_room = self.parts.context.link.has_budget()
             && packets.iter().any(|it| matches!(it, Packet::Pong));
         let (mut acks, mut latencies) = (Vec::new(), Vec::new());
@@ -454,7 +455,7 @@ impl Handler<Wake> for ForwardActor {
     }
 }
 
-/// Buffer only, or send again.
+/// Pauses sending (true), so that messages are only buffered, or resumes it (false).
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct SetPaused(pub(crate) bool);
@@ -471,7 +472,7 @@ impl Handler<SetPaused> for ForwardActor {
     }
 }
 
-/// Close and end; what is buffered stays in the buffer.
+/// Closes the connection and stops the actor. Unsettled messages stay in the buffer.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct StopForwarding;

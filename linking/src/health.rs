@@ -1,5 +1,5 @@
-//! Looks once a second whether the links that are up also work, and tells the status what it finds.
-//! The signs and what follows from them: `spanmq_link_protocol::checkup`.
+//! Checks once a second that connected links actually work, and records the findings in their
+//! status. The rules are in `spanmq_link_protocol::checkup`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,8 +16,8 @@ use crate::reconciler::{Doubted, Reconciler};
 use crate::registry::{LinkEntry, LinkState, Registry};
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Links that introduce themselves anew in one period; the others have their turn in the next ones.
-const ASKED_MAX: usize = 20;
+/// Maximum links that repeat their handshake in one period. The others follow in later periods.
+const HANDSHAKES_MAX: usize = 20;
 
 /// Runs until the node stops.
 pub(crate) async fn run(
@@ -32,28 +32,28 @@ pub(crate) async fn run(
         ticks.tick().await;
         let links = registry.all();
         links.iter().for_each(|state| warn(state, &*leader, &log_limit));
-        let asking = links.into_iter().filter_map(|state| look(&state, &*leader));
-        asking.take(ASKED_MAX).for_each(|link| reconciler.do_send(Doubted(link)));
+        let asking = links.into_iter().filter_map(|state| check(&state, &*leader));
+        asking.take(HANDSHAKES_MAX).for_each(|link| reconciler.do_send(Doubted(link)));
     }
 }
 
-/// Renews the warnings that follow from the backlog and from the remote's nodes.
+/// Refreshes the warnings about a backlog, and about a single address for a multi-node remote.
 fn warn(state: &LinkState, leader: &dyn Leader, log_limit: &LogLimit) {
     let LinkEntry { config, paused, .. } = state.entry.read().clone();
     let backlog = backlog(state, paused, config.mqtt.is_some());
     let nodes = *state.status.server().nodes.lock();
     let is_single =
         config.enable && config.server.addresses().len() == 1 && !nodes.has_alternatives;
-    // EMQX does not say how many nodes it has, but each of them has an actor here.
+    // EMQX does not report its cluster size, but each of its nodes has a replication actor here.
     let count = || nodes.last.map_or_else(|| leader.remote_nodes(&config.name), |(_, count)| count);
     let single = is_single.then(count).filter(|count| *count > 1).map(|count| {
-        Reason::of_this_node(ReasonWord::SingleAddress, &format!("it has {count} nodes"))
+        Reason::of_this_node(ReasonWord::SingleAddress, &format!("the remote has {count} nodes"))
     });
     let found: Vec<_> = backlog.not_shrinking.iter().chain(&single).cloned().collect();
     let known = std::mem::replace(&mut state.warnings.lock().of_checkup, found);
     let is_new = |reason: &&Reason| known.iter().all(|known| known.word != reason.word);
     backlog.not_shrinking.iter().filter(is_new).for_each(|it| log_limit.warn(&config.name, it));
-    // A pause is deliberate, and no cause for an alarm.
+    // A paused link builds a backlog on purpose, so it raises no alarm.
     state.status.backlog(if paused { BacklogFinding::default() } else { backlog });
 }
 
@@ -77,11 +77,11 @@ fn backlog(state: &LinkState, is_paused: bool, is_relayed: bool) -> BacklogFindi
     state.backlog.lock().look(Instant::now(), sample)
 }
 
-/// The link's name, if its remote is to be asked.
-fn look(state: &LinkState, leader: &dyn Leader) -> Option<String> {
+/// Runs the health check of one link. Returns the link's name if it should repeat its handshake.
+fn check(state: &LinkState, leader: &dyn Leader) -> Option<String> {
     let (enabled, name) = {
         let entry = state.entry.read();
-        // The signs are those of the link protocol.
+        // The check applies only to links that use the link protocol.
         (entry.config.enable && entry.config.is_cluster_link(), entry.config.name.clone())
     };
     let online = enabled && state.status.is_online();
@@ -89,13 +89,13 @@ fn look(state: &LinkState, leader: &dyn Leader) -> Option<String> {
     let signs = Signs { online, heard, answers: state.status.answers() };
     let found = state.checkup.lock().look(Instant::now(), signs);
     let fault = found.fault.map(|fault| match fault {
-        // If the remote was turned away here, that is why.
+        // If this node recently refused the remote, report that as the cause of its silence.
         Fault::Silent => {
             let why = state.refused().unwrap_or_else(|| ReasonWord::RemoteSilent.into());
             (Phase::Disconnected, why)
         }
         Fault::Forbidden => {
-            let detail = "it refuses what this cluster forwards";
+            let detail = "the remote refuses the messages that this cluster forwards";
             (Phase::Rejected, Reason::with_detail(ReasonWord::AclDenied, detail))
         }
     });

@@ -1,7 +1,7 @@
-//! Signs of life of remote actors on this node, gathered for the leader (W-28).
+//! Collects the activity of remote replication actors on this node, for the Raft leader (W-28).
 //!
-//! A heartbeat ends a bootstrap on the leader, so it must not overtake a batch that
-//! is still on its way through the log: while one is, the heartbeat is kept back.
+//! On the leader, a heartbeat ends an actor's route bootstrap. It must therefore not overtake a
+//! route batch that is still going through the Raft log, and is withheld until that is applied.
 
 use std::collections::HashMap;
 
@@ -9,32 +9,32 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use spanmq_link_protocol::upstream::ActorKey;
 
-/// Actors that one report names at most; further ones wait for the next.
+/// Maximum number of actors in one report. The rest are left for the next report.
 const ACTORS_PER_REPORT_MAX: usize = 10_000;
 
-/// What a node heard of one actor since its last report.
+/// The activity of one remote actor that a node has seen since its last report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Name of the remote.
+    /// The name of the remote cluster.
     pub cluster: String,
-    /// Its actor.
+    /// The name of the remote's replication actor.
     pub actor: String,
-    /// The run that spoke.
+    /// The incarnation of the actor that was active.
     pub incarnation: u64,
-    /// It introduced itself.
+    /// Whether the actor completed a handshake.
     pub handshake: bool,
-    /// Batches of it were received or applied, or one is being applied now.
+    /// Whether route batches from the actor were received or applied, or are being applied.
     pub batches: bool,
-    /// It sent a heartbeat after the last batch, and that batch is applied.
+    /// Whether the actor sent a heartbeat after its last batch, and that batch is applied.
     pub heartbeat: bool,
 }
 
-/// What happened on a connection of an actor.
+/// A kind of activity on a remote actor's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sign {
     Handshake,
     BatchReceived,
-    /// Applied, or refused: nothing of it is on its way any more.
+    /// A route batch was applied or refused, so it is no longer in flight.
     BatchDone,
     Heartbeat,
 }
@@ -48,7 +48,7 @@ struct Heard {
     in_flight: u32,
 }
 
-/// Everything heard since the last report.
+/// The activity of all remote actors since the last report.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats {
     heard: Mutex<HashMap<ActorKey, Heard>>,
@@ -77,7 +77,7 @@ impl Heartbeats {
         }
     }
 
-    /// Takes what is to be reported now.
+    /// Returns the next report for the leader, and clears the reported activity.
     pub(crate) fn take(&self) -> Vec<Heartbeat> {
         let mut heard = self.heard.lock();
         let mut report = Vec::new();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_run_replaces_what_was_heard_of_the_older() {
+    fn newer_incarnation_discards_the_activity_of_the_older_one() {
         let heartbeats = Heartbeats::default();
         heartbeats.note(&key(), 1, Sign::BatchReceived);
         heartbeats.note(&key(), 2, Sign::Handshake);

@@ -1,6 +1,7 @@
-//! A hub's side of its sites: their reports, what it wants of them, and which of them stay away.
+//! The hub's view of its sites: their backlog reports, the topics that the hub needs from them (its
+//! demand), and which of them are disconnected.
 //!
-//! The node that has a site's session gets its reports, and tells it the demand of the whole cluster.
+//! The node that has a site's session receives its reports and sends it the whole cluster's demand.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::pin::pin;
@@ -26,17 +27,17 @@ use crate::nodes;
 use crate::ports::InterestEvent;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The pause after a pass is this many times its length, which bounds its share of a core.
+/// The pause after a pass is this multiple of the pass's duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 10;
-/// The demand is repeated this often, since a full session queue may have dropped it.
+/// Interval for resending the demand to a site, since a full session queue may have dropped it.
 const REPEAT_PERIOD: Duration = Duration::from_secs(600);
 
 /// The last report of a site.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedBacklog {
-    /// What waited there.
+    /// The size and age of the site's backlog.
     pub backlog: SiteBacklog,
-    /// When the hub got it, in Unix milliseconds.
+    /// When the hub received the report, in Unix milliseconds.
     pub at_ms: u64,
 }
 
@@ -48,23 +49,23 @@ pub(crate) struct Hub {
 }
 
 struct Reporter {
-    /// None once it has ended.
+    /// The ID of the site's connection. `None` once it is closed.
     connection: Option<u64>,
     last: ReportedBacklog,
     is_on_demand: bool,
-    /// The demand that this connection was sent last.
-    told: Option<(Vec<String>, Instant)>,
+    /// The demand filters last sent on this connection, and when they were sent.
+    last_sent: Option<(Vec<String>, Instant)>,
 }
 
 impl Hub {
-    /// A site has published on its report topic. What cannot be read is ignored.
+    /// Records a report that a site has published. A malformed report is ignored.
     pub(crate) fn reported(&self, site: &str, connection: u64, payload: &[u8]) {
         let Some(SiteReport { backlog, on_demand }) = nodes::parse(payload) else { return };
         let (mut sites, connection) = (self.sites.lock(), Some(connection));
-        let told =
-            sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.told);
+        let last_sent =
+            sites.remove(site).filter(|it| it.connection == connection).and_then(|it| it.last_sent);
         let last = ReportedBacklog { backlog, at_ms: wall_ms() };
-        sites.insert(site.to_owned(), Reporter { connection, last, is_on_demand: on_demand, told });
+        sites.insert(site.to_owned(), Reporter { connection, last, is_on_demand: on_demand, last_sent });
         if on_demand {
             self.has_new_site.notify_one();
         }
@@ -73,7 +74,7 @@ impl Hub {
     pub(crate) fn closed(&self, connection: u64) {
         let mut sites = self.sites.lock();
         if let Some(site) = sites.values_mut().find(|it| it.connection == Some(connection)) {
-            (site.connection, site.told) = (None, None);
+            (site.connection, site.last_sent) = (None, None);
         }
     }
 
@@ -90,29 +91,30 @@ impl Hub {
         self.sites.lock().retain(|name, site| site.connection.is_some() || invited(name));
     }
 
-    /// The connected sites that send on demand, each with whether it is to be told in any case.
+    /// Lists the connected sites that send on demand. The flag is true if the demand is due to be
+    /// sent even without a change.
     fn on_demand(&self) -> Vec<(String, bool)> {
         let sites = self.sites.lock();
         let all = sites.iter().filter(|(_, site)| site.is_on_demand && site.connection.is_some());
         all.map(|(name, site)| (name.clone(), site.is_due())).collect()
     }
 
-    /// Tells sites what is wanted of them, until the node stops.
-    pub(crate) async fn tell_demand(self: Arc<Self>, common: Common) {
+    /// Keeps on-demand sites informed of the filters that the hub needs, until the node stops.
+    pub(crate) async fn send_demand(self: Arc<Self>, common: Common) {
         loop {
             self.has_new_site.notified().await;
             self.follow_demand(&common).await;
         }
     }
 
-    /// Ends when no such site is connected here.
+    /// Sends demand updates until no on-demand site is connected to this node.
     async fn follow_demand(&self, common: &Common) {
         let next = async |mut interest: Box<dyn crate::ports::InterestStream>| {
             Some((interest.next().await, interest))
         };
         let mut events = pin!(stream::unfold(common.ports.interest.follow(), next));
         let (mut local, mut seen, mut pause) = (HashSet::new(), None, Duration::ZERO);
-        // The first event has all subscriptions.
+        // The first event is a snapshot of all subscriptions.
         events.next().await.into_iter().for_each(|event| apply(&mut local, event));
         loop {
             let until = tokio::time::Instant::now() + pause;
@@ -130,21 +132,21 @@ impl Hub {
                 let (state, local) = (common.ports.cluster.get(State::clone), local.clone());
                 let links = common.registry.all();
                 let links: Vec<_> = links.iter().map(|it| it.entry.read().config.clone()).collect();
-                let look = move || wanted(&state, &demand(&state, &local, &links), sites);
-                self.tell(common, tokio::task::spawn_blocking(look).await.unwrap_or_default());
+                let compute = move || wanted(&state, &demand(&state, &local, &links), sites);
+                self.publish_demand(common, tokio::task::spawn_blocking(compute).await.unwrap_or_default());
             }
             pause = PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR);
         }
     }
 
-    fn tell(&self, common: &Common, wanted: Vec<(String, Vec<String>)>) {
+    fn publish_demand(&self, common: &Common, wanted: Vec<(String, Vec<String>)>) {
         let mut sites = self.sites.lock();
         for (name, filters) in wanted {
             let Some(site) = sites.get_mut(&name) else { continue };
-            if site.is_due() || site.told.as_ref().is_some_and(|(told, _)| *told != filters) {
+            if site.is_due() || site.last_sent.as_ref().is_some_and(|(sent, _)| *sent != filters) {
                 let payload = nodes::json(&filters).into();
                 common.ports.publish.answer(site_demand(&name), Bytes::new(), payload);
-                site.told = Some((filters, Instant::now()));
+                site.last_sent = Some((filters, Instant::now()));
             }
         }
     }
@@ -152,7 +154,7 @@ impl Hub {
 
 impl Reporter {
     fn is_due(&self) -> bool {
-        self.told.as_ref().is_none_or(|(_, at)| at.elapsed() >= REPEAT_PERIOD)
+        self.last_sent.as_ref().is_none_or(|(_, at)| at.elapsed() >= REPEAT_PERIOD)
     }
 }
 
@@ -171,15 +173,15 @@ fn apply(local: &mut HashSet<Subscription>, event: InterestEvent) {
     }
 }
 
-/// Changes with the parts of the state that the demand is made of, and with the links of this node.
+/// A fingerprint of the demand's inputs: routes, sessions, remote routes and this node's links.
 fn version(common: &Common) -> [u64; 4] {
     let [_, routes, sessions, _, remotes, ..] = common.ports.cluster.get(|it| it.digest().areas);
     let links = common.registry.all().iter().map(|it| it.applied.load(Ordering::Acquire)).sum();
     [routes, sessions, remotes, links]
 }
 
-/// What the clients of all nodes and the hub's own links want. `local` has the subscriptions of this
-/// node's clean sessions.
+/// Computes the filters needed by the clients of all nodes and by the hub's own links. `local`
+/// holds the subscriptions of this node's clean sessions.
 fn demand(state: &State, local: &HashSet<Subscription>, links: &[Arc<LinkConfig>]) -> HubDemand {
     let mut demand = HubDemand::default();
     for (client_id, session) in state.sessions().page(None, usize::MAX) {
@@ -188,7 +190,8 @@ fn demand(state: &State, local: &HashSet<Subscription>, links: &[Arc<LinkConfig>
             demand.add(subscription.filter(), site_of(client_id));
         }
     }
-    // A route does not say who wants it. One of a single node may be a site's own, which is known by now.
+    // Routes do not name their subscribers. Skip a single-node route whose filter was added above,
+    // since it may be only a site's own subscription.
     for (filter, route) in state.routes().iter() {
         if !demand.contains(filter) || route.nodes().len() > 1 || !route.groups().is_empty() {
             demand.add(filter, None);
@@ -217,8 +220,8 @@ fn wanted(
     sites.into_iter().filter_map(of_site).collect()
 }
 
-/// The sites that have accepted their invitation and have no connection, with the time at which they
-/// left, if that is known.
+/// The sites that have accepted their invitation but are not connected, each with its disconnect
+/// time if known.
 pub(crate) fn disconnected(state: &State) -> impl Iterator<Item = (&str, Option<u64>)> {
     Site::names(state).filter_map(|name| {
         let left_ms = state.sessions().get(&login_name(name)).map(|it| it.detached_at_ms);

@@ -1,5 +1,5 @@
-//! Messages that remotes forward (docs/dev/link-protocol.md#forwarding), decided on the thread that read
-//! them: a batch costs no wake-up of another thread, one delivery and one answer.
+//! Handles messages that remotes forward (docs/dev/link-protocol.md#forwarding) on the thread that
+//! read them. A batch costs one delivery and one reply, and wakes no other thread.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,38 +27,39 @@ use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry, Speaker};
 
-/// The client behind inbound packets.
+/// The remote's MQTT client that sent the inbound packets.
 #[derive(Debug, Clone)]
 pub struct InboundClient {
-    /// Number of the connection.
+    /// The ID of the client's connection.
     pub connection: u64,
-    /// Where its messages are delivered, so that they keep their order.
+    /// The lane on which this client's messages are delivered, which preserves their order.
     pub lane: u64,
-    /// As authenticated.
+    /// The client's authenticated identity.
     pub identity: ClientIdentity,
 }
 
-/// An intercepted PUBLISH.
+/// A PUBLISH on a `$LINK/` topic, which the broker passes to linking instead of routing it.
 #[derive(Debug)]
 pub struct ControlPublish {
-    /// `msg` rather than `route`.
+    /// True for a forwarded message (`msg` topic), false for route replication (`route` topic).
     pub is_message: bool,
-    /// The name in the topic.
+    /// The remote cluster's name, taken from the topic.
     pub cluster: Arc<str>,
-    /// Its payload.
+    /// The PUBLISH payload.
     pub payload: Bytes,
-    /// Response-Topic.
+    /// The Response-Topic property.
     pub response_topic: Option<String>,
-    /// Correlation-Data.
+    /// The Correlation-Data property.
     pub correlation_data: Option<Bytes>,
 }
 
-/// How one PUBLISH is answered.
+/// The reply to one intercepted PUBLISH.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlReply {
     /// PUBACK or PUBREC with this code.
     Ack(u8),
-    /// PUBACK for several messages that do not fare alike, with the user property [`CODES`].
+    /// PUBACK for a bundle whose messages have different results, listed in the user property
+    /// [`CODES`].
     ///
     /// [`CODES`]: spanmq_link_protocol::message::CODES
     AckEach(String),
@@ -66,10 +67,10 @@ pub enum ControlReply {
     Disconnect(u8),
 }
 
-/// Takes the verdicts of a batch, one each.
-pub type Answer = Box<dyn FnOnce(Vec<ControlReply>) + Send>;
+/// A callback that receives one reply for each PUBLISH of a batch.
+pub type OnReplies = Box<dyn FnOnce(Vec<ControlReply>) + Send>;
 
-/// What all inbound connections share.
+/// State shared by all inbound link connections.
 pub(crate) struct Shared {
     pub(crate) local_cluster: Arc<str>,
     pub(crate) registry: Arc<Registry>,
@@ -79,34 +80,35 @@ pub(crate) struct Shared {
     pub(crate) log_limit: LogLimit,
 }
 
-/// Why a client may not speak for a remote.
-pub(crate) fn stranger(client: &ClientIdentity) -> Reason {
+/// The status reason for a client that is not authorized to act for a remote.
+pub(crate) fn identity_mismatch(client: &ClientIdentity) -> Reason {
     let who = format!("client {}, {}", client.client_id, Principal::of(client));
     Reason::with_detail(ReasonWord::IdentityMismatch, &who)
 }
 
-/// An inbound connection: for whom it speaks, and what becomes of its messages.
+/// An inbound connection. Tracks the remotes that it acts for, and delivers its messages.
 pub(crate) struct Caller {
     shared: Arc<Shared>,
     client: InboundClient,
     spoke_for: Vec<Arc<LinkState>>,
-    /// Who holds the names of the remotes in the cluster, as far as this batch has asked.
+    /// Per-batch cache of the principal that holds each remote's name in the cluster.
     holders: HashMap<Arc<str>, Option<Principal>>,
     last: LastTexts,
 }
 
-/// The messages of a batch for one link, and their places in the batch.
+/// The messages of a batch that belong to one link, and their indexes in the batch.
 struct Deliveries {
     name: Arc<str>,
     link: Arc<LinkState>,
     config: Arc<LinkConfig>,
-    /// What becomes of all of them when this client may not speak, or the link is disabled.
+    /// The drop reason for all these messages if the client is unauthorized or the link is
+    /// disabled.
     refusal: Option<Dropped>,
-    /// All that came, and their bytes.
+    /// Number and total bytes of the received messages, including dropped ones.
     received: (u64, u64),
     places: Vec<usize>,
     records: Vec<MessageRecord>,
-    /// By record: its id, if it may come again.
+    /// For each record, its message ID if the remote might resend it and it needs deduplication.
     ids: Vec<Option<[u8; 16]>>,
 }
 
@@ -116,13 +118,13 @@ impl Caller {
         Self { shared, client, spoke_for, holders, last }
     }
 
-    /// A new batch: what was known of the cluster may have changed.
+    /// Starts a batch. Clears the cached name holders, since the replicated state may have changed.
     pub(crate) fn begin(&mut self) {
         self.holders.clear();
     }
 
-    /// [`Self::begin`] for a thread that must not wait. While the replicated state is being changed,
-    /// what the last batch saw holds; false: it did not see all that this one needs.
+    /// A non-blocking [`Self::begin`]. While the replicated state is being written, it reuses the
+    /// name holders cached by the previous batch. Returns false if a needed one is not cached.
     pub(crate) fn begin_now(&mut self, publishes: &[ControlPublish]) -> bool {
         let mut before = std::mem::take(&mut self.holders);
         for ControlPublish { cluster, .. } in publishes {
@@ -141,11 +143,11 @@ impl Caller {
         true
     }
 
-    /// Delivers a batch in order; the answer comes when all of it is held, from any thread.
-    pub(crate) fn messages(&mut self, publishes: Vec<ControlPublish>, answer: Answer) {
+    /// Delivers a batch in order. The callback runs, on any thread, once all outcomes are known.
+    pub(crate) fn messages(&mut self, publishes: Vec<ControlPublish>, answer: OnReplies) {
         let mut verdicts = Vec::with_capacity(publishes.len());
         let mut deliveries: Vec<Deliveries> = Vec::new();
-        // Messages in each PUBLISH; empty while each has one.
+        // The number of messages in each PUBLISH. Stays empty until the first bundle is seen.
         let mut bundles: Vec<usize> = Vec::new();
         for ControlPublish { cluster, payload, .. } in publishes {
             let Some(messages) = unbundle(&payload) else {
@@ -163,7 +165,7 @@ impl Caller {
         }
         let answer = match bundles.is_empty() {
             true => answer,
-            false => Box::new(move |verdicts| answer(of_bundles(&bundles, verdicts))) as Answer,
+            false => Box::new(move |verdicts| answer(of_bundles(&bundles, verdicts))) as OnReplies,
         };
         for Deliveries { link, received, .. } in &deliveries {
             link.status.inbound.received.fetch_add(received.0, Ordering::Relaxed);
@@ -190,8 +192,9 @@ impl Caller {
         }
     }
 
-    /// Gives the verdict of a message that is dropped; one to deliver joins those of its link, and
-    /// its verdict here stands only until the delivery gives another.
+    /// Checks one message. Returns the final reply if it is dropped. Otherwise adds it to its
+    /// link's entry in `deliveries`, and returns a placeholder that the delivery's outcome
+    /// replaces.
     fn message(
         &mut self,
         place: usize,
@@ -206,7 +209,8 @@ impl Caller {
                     deliveries.push(self.admit(cluster.clone(), link));
                     deliveries.len() - 1
                 }
-                // This node is behind: a refusal would be final.
+                // The link is not running on this node yet. Disconnect, as a refusal would be
+                // final.
                 None if self.shared.ports.leader.has_link(cluster) => {
                     return ControlReply::Disconnect(code::SERVER_BUSY);
                 }
@@ -229,7 +233,7 @@ impl Caller {
                 let is_ours = is_compact(&payload);
                 let decoded =
                     MessageRecord::decode_after(&mut self.last, payload, self.shared.limits);
-                // Clusters of ours send QoS 0 once, whatever becomes of it.
+                // SpanMQ remotes never resend QoS 0 messages, so those need no deduplication.
                 let is_qos0 = |r: &Received<MessageRecord>| r.message.qos == Qos::AtMostOnce;
                 may_repeat = !(is_ours && decoded.as_ref().is_ok_and(is_qos0));
                 let seen = may_repeat.then(|| delivery.link.seen.lock());
@@ -263,14 +267,14 @@ impl Caller {
         Ok(record)
     }
 
-    /// Decides once for a batch whether this client may speak for a link's remote.
+    /// Decides, once per batch, whether this client may send on behalf of a link's remote.
     fn admit(&mut self, name: Arc<str>, link: Arc<LinkState>) -> Deliveries {
         let holder = self.holder(&link, &name);
         let config = link.entry.read().config.clone();
         let admitted = inbound::admit(Some(facts(&config, holder.as_ref())), &self.client.identity);
         let refusal = admitted.err();
         if refusal.as_ref().is_some_and(|refusal| refusal.why == DropCause::IdentityMismatch) {
-            link.refuses(stranger(&self.client.identity));
+            link.refuses(identity_mismatch(&self.client.identity));
         }
         if refusal.is_none() && !self.spoke_for.iter().any(|known| Arc::ptr_eq(known, &link)) {
             self.speak_for(link.clone());
@@ -287,7 +291,8 @@ impl Caller {
         }
     }
 
-    /// Who may speak for the remote when no rule says so: who does in the cluster, else here.
+    /// The principal that may act for the remote if the link has no `inbound` rule: the one in the
+    /// replicated state, or else the first one connected to this node.
     pub(crate) fn holder(&mut self, link: &LinkState, cluster: &Arc<str>) -> Option<Principal> {
         if !self.holders.contains_key(cluster) {
             let text = self.shared.ports.leader.holder(cluster);
@@ -298,7 +303,7 @@ impl Caller {
         known.or_else(|| link.speakers.lock().holder().map(|holder| holder.principal.clone()))
     }
 
-    /// O-6.
+    /// Updates the clock skew estimate from message timestamps, and logs a large skew (O-6).
     fn note_skew(&self, link: &LinkState, cluster: &str, records: &[MessageRecord]) {
         let (now, now_ms) = (Instant::now(), wall_ms());
         let mut estimate = link.skew.lock();
@@ -310,7 +315,7 @@ impl Caller {
         }
     }
 
-    /// From now on, until it ends, the connection speaks for the link's remote.
+    /// Registers this connection as acting for the link's remote, until the connection closes.
     pub(crate) fn speak_for(&mut self, link: Arc<LinkState>) {
         let speaker = Speaker::of(&self.client.identity);
         link.speakers.lock().joined(speaker, self.client.connection);
@@ -364,7 +369,8 @@ impl Drop for Caller {
     }
 }
 
-/// One verdict for each PUBLISH, of those for its messages.
+/// Combines per-message replies into one reply per PUBLISH. `bundles` has the message count of
+/// each.
 fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlReply> {
     let mut verdicts = verdicts.into_iter();
     let one = |count: &usize| {
@@ -377,7 +383,7 @@ fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlRepl
         for verdict in each {
             match verdict {
                 ControlReply::Ack(code) => codes.push(code),
-                // All come again; those that are held are known by their ids.
+                // The remote resends the whole bundle; delivered messages are deduplicated by ID.
                 other => return other,
             }
         }
@@ -386,7 +392,7 @@ fn of_bundles(bundles: &[usize], verdicts: Vec<ControlReply>) -> Vec<ControlRepl
     bundles.iter().map(one).collect()
 }
 
-/// An id counts as seen only now that its delivery is held (W-44).
+/// Records message IDs for deduplication, which must happen only after delivery (W-44).
 fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
     let mut seen = link.seen.lock();
     for (id, delivered) in ids.iter().zip(delivered) {
@@ -400,7 +406,7 @@ fn settle(link: &LinkState, ids: &[Option<[u8; 16]>], delivered: &[Outcome]) {
 
 fn verdict_of(delivered: Outcome) -> ControlReply {
     if !delivered.is_final() {
-        // An acknowledgement would be final, whatever its code.
+        // Disconnect so that the remote resends: an acknowledgement is final, whatever its code.
         return ControlReply::Disconnect(code::SERVER_BUSY);
     }
     ControlReply::Ack(match delivered.for_publisher() {
@@ -415,13 +421,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bundle_has_one_answer_which_tells_more_where_its_messages_differ() {
+    fn bundle_gets_one_ack_with_per_message_codes_if_results_differ() {
         use ControlReply::{Ack, AckEach, Disconnect};
         let verdicts = |codes: &[u8]| codes.iter().map(|code| Ack(*code)).collect::<Vec<_>>();
         let all = verdicts(&[0, 0x10, 0x10, 0, 0, 0x97, 0]);
         let answers = of_bundles(&[1, 2, 3, 1], all);
         assert_eq!(answers, [Ack(0), Ack(0x10), AckEach("0*2,151".into()), Ack(0)]);
-        // One that could not be taken now makes all of them come again.
+        // A temporary refusal of one message disconnects, so that the whole bundle is resent.
         let mut all = verdicts(&[0, 0, 0]);
         all[1] = Disconnect(0x89);
         assert_eq!(of_bundles(&[3], all), [Disconnect(0x89)]);

@@ -1,4 +1,4 @@
-//! What became of the messages that came over a link.
+//! Counters for the messages received over a link.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,19 +9,19 @@ use spanmq_link_protocol::inbound::DropCause;
 pub struct InboundCounters {
     /// Messages that arrived.
     pub received: AtomicU64,
-    /// Delivered to somebody.
+    /// Messages delivered to at least one subscriber.
     pub delivered: AtomicU64,
-    /// Not wanted by the link's topics, or the link is disabled.
+    /// Messages dropped because they do not match the link's topics, or the link is disabled.
     pub filtered: AtomicU64,
-    /// Not allowed, or not a message.
+    /// Messages rejected as unauthorized or malformed.
     pub rejected: AtomicU64,
-    /// Seen before (W-44).
+    /// Messages dropped as duplicates (W-44).
     pub duplicates: AtomicU64,
-    /// Stopped, in either direction, because they would have gone in a circle.
+    /// Messages dropped by loop prevention, in either direction.
     pub looped: AtomicU64,
-    /// Retained messages that a comparison stored, deleted or sent.
+    /// Retained messages that retained sync has stored, deleted or sent.
     pub retained_synced: AtomicU64,
-    /// Bytes of their payloads on the wire.
+    /// Total payload bytes of the received messages, as encoded on the network.
     pub bytes: AtomicU64,
 }
 

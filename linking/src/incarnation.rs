@@ -1,4 +1,4 @@
-//! Incarnations of this node's replication actors: they never go back (W-11).
+//! Assigns incarnation numbers to this node's replication actors. They never decrease (W-11).
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use parking_lot::Mutex;
 use spanmq_segment::replace_file;
 
-/// The last number used per link, in a file.
+/// The last incarnation number used for each link, persisted in a file.
 pub(crate) struct Incarnations {
     file: PathBuf,
     used: Mutex<Used>,
-    /// Changes that the file has. Whoever holds it writes; those that waited find it done.
+    /// The number of changes saved to the file. The lock holder writes all pending changes, so
+    /// tasks that waited for the lock may have nothing left to write.
     written: tokio::sync::Mutex<u64>,
 }
 
@@ -22,8 +23,8 @@ struct Used {
 }
 
 impl Incarnations {
-    /// Reads the file. One that cannot be read counts as empty: the clock then keeps the numbers
-    /// growing.
+    /// Loads the file. An unreadable file counts as empty; the wall clock then keeps the numbers
+    /// increasing.
     pub(crate) fn open(file: PathBuf) -> Self {
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let entry = |line: &str| {
@@ -34,7 +35,7 @@ impl Incarnations {
         Self { file, used: Mutex::new(used), written: tokio::sync::Mutex::default() }
     }
 
-    /// max(now, last used + 1). It may be used once [`Incarnations::saved`] has returned.
+    /// Returns max(now, last used + 1). Use the number only after [`Incarnations::saved`] returns.
     pub(crate) fn next(&self, link: &str) -> u64 {
         let now = spanmq_clock::wall_ms();
         let mut used = self.used.lock();
@@ -44,8 +45,8 @@ impl Incarnations {
         next
     }
 
-    /// Returns when all numbers that were given out are on disk. Another thread writes them, because
-    /// a busy disk takes its time and all links share this one; many links are one write.
+    /// Waits until all assigned numbers are on disk. One write covers many links. It runs on a
+    /// blocking thread, because a busy disk would stall the thread that all links share.
     pub(crate) async fn saved(&self) {
         let wanted = self.used.lock().changes;
         let mut written = self.written.lock().await;
@@ -57,7 +58,7 @@ impl Incarnations {
         let writing = tokio::task::spawn_blocking(move || replace_file(&file, text.as_bytes()));
         if let Ok(Err(error)) = writing.await {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, "incarnations are not on disk; the clock must not go back");
+            tracing::warn!(error, "cannot save link incarnation numbers; do not set the system clock back");
         }
         *written = changes;
     }
@@ -78,7 +79,7 @@ mod tests {
 
     // W-11
     #[tokio::test]
-    async fn a_clock_that_went_back_does_not_make_a_smaller_incarnation() {
+    async fn incarnation_increases_even_if_the_clock_goes_backwards() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("incarnations");
         std::fs::write(&file, format!("{} eu-west\n", u64::MAX / 2)).unwrap();

@@ -1,20 +1,20 @@
-//! Latency of the messages that were acknowledged lately: what a chart over time shows. The
-//! histogram since start says little about now once it has counted for days.
+//! Latency of recently acknowledged messages, for charts over time. The cumulative histogram says
+//! little about current latency once it covers several days.
 
 use hdrhistogram::Histogram;
 
-/// The longest that is told apart, in microseconds: one hour.
+/// Latencies are clamped to this value, in microseconds: one hour.
 const MICROS_MAX: u64 = 3_600_000_000;
 
-/// Counts for one period and remembers the one before. The histogram grows with what it sees: a
-/// link without messages costs next to nothing.
+/// Records latencies for the current period and keeps a summary of the previous one. The histogram
+/// grows on demand, so an idle link uses almost no memory.
 #[derive(Debug)]
 pub(crate) struct RecentLatency {
     counting: Histogram<u64>,
     finished: RecentView,
 }
 
-/// The last finished period.
+/// The latency summary of the last finished period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RecentView {
     /// p50, p95, p99 in microseconds; zeros without messages.
@@ -32,11 +32,11 @@ impl Default for RecentLatency {
 
 impl RecentLatency {
     pub(crate) fn record(&mut self, micros: u64) {
-        // It grows up to the clamp, so it has room.
+        // Cannot fail: the histogram resizes itself, and the value is clamped.
         let _ = self.counting.record(micros.clamp(1, MICROS_MAX));
     }
 
-    /// Ends the period.
+    /// Summarises the current period and starts a new one.
     pub(crate) fn sample(&mut self) {
         let counted = &self.counting;
         let quantiles_us = [0.5, 0.95, 0.99].map(|quantile| counted.value_at_quantile(quantile));
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_period_shows_its_own_messages_only_once_it_has_ended() {
+    fn view_shows_only_latencies_of_the_last_finished_period() {
         let mut recent = RecentLatency::default();
         (0..99).for_each(|_| recent.record(1_000));
         recent.record(u64::MAX);

@@ -1,10 +1,10 @@
 //! Link actors, the MQTT client to the remote cluster, buffers on disk.
 //!
-//! The decisions are in `linking/protocol`; here they are performed: one replication actor and
-//! `pool_size` forwarding actors per link (`reconciler`), inbound messages where they were read
-//! (`inbound`) and a task for each connection that tells routes (`upstream`), one thread that appends to buffers (`store`), and on the leader the watch over
-//! learnt actors (`expiry`). A link with `protocol = mqtt` has one actor instead (`mqtt_link`),
-//! and one to HTTP or Kafka only a pool (`sink`).
+//! Executes the decisions of `linking/protocol`. Each link has a replication actor and `pool_size`
+//! forwarders (`reconciler`). An MQTT link has one actor instead (`mqtt_link`), and an HTTP or
+//! Kafka link only a pool (`sink`). Inbound messages are handled on the thread that read them
+//! (`inbound`), and inbound routes by one task per connection (`upstream`). One thread appends to
+//! all buffers (`store`). The Raft leader expires silent remote actors (`expiry`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod alarms;
@@ -51,12 +51,12 @@ pub use copies::BufferCopies;
 pub use events::Event;
 pub use heartbeats::Heartbeat;
 pub use hub::ReportedBacklog;
-pub use inbound::{Answer, ControlPublish, ControlReply, InboundClient};
+pub use inbound::{ControlPublish, ControlReply, InboundClient, OnReplies};
 pub use inbound_counters::InboundCounters;
 pub use latency::RecentView;
 pub use probe::{PeerLimits, ProbeReport};
 pub use registry::{LinkEntry, Speaker};
-pub use standing::Standing;
+pub use standing::TimedState;
 pub use status::{LatencyView, Status, StatusView};
 pub use store::{Batch, Outbound};
 
@@ -89,39 +89,39 @@ use registry::Registry;
 use store::Store;
 use upstream::Upstream;
 
-/// How often a caller that waits for a pool looks again.
+/// Polling interval while waiting for a link to start or stop.
 const SETTLE_PERIOD: Duration = Duration::from_millis(20);
-/// How long a node that stops waits for the counts of its volumes to be stored.
+/// How long shutdown waits for the links' volume usage to be stored.
 const STORE_LIMIT: Duration = Duration::from_secs(2);
-/// How often it is seen whether the reconciler of the links lives.
-const LIFE_PERIOD: Duration = Duration::from_secs(1);
+/// Interval for checking that the reconciler actor is still alive.
+const LIVENESS_PERIOD: Duration = Duration::from_secs(1);
 
-/// What linking is started with.
+/// The node settings that linking needs at start.
 #[derive(Debug, Clone)]
 pub struct LinkingConfig {
-    /// `cluster.name`.
+    /// This cluster's name (`cluster.name`).
     pub cluster: Arc<str>,
-    /// `NAME@HOST`.
+    /// This node's name, as `NAME@HOST`.
     pub node: Arc<str>,
     /// The node's data folder; linking uses `links/` in it.
     pub data_dir: PathBuf,
-    /// `links.resync_interval`; none = off.
+    /// Interval of the periodic resync (`links.resync_interval`). `None` disables it.
     pub resync_interval: Option<Duration>,
     /// Every append to a buffer is synced (`durability = local-fsync`).
     pub fsync: bool,
-    /// Number of this node in the cluster; alarms carry it.
+    /// This node's ID in the cluster, which is included in its alarms.
     pub node_id: u64,
-    /// Actor TTL, `links.route_hold` and `links.gc_interval`.
+    /// Expiry settings for remote actors: TTL, `links.route_hold` and `links.gc_interval`.
     pub expiry: ExpirySettings,
-    /// How this cluster signs the trail of a message.
+    /// This cluster's identifier in a message's trail, the list of hops used to detect loops.
     pub signature: Arc<str>,
-    /// `mqtt.max_packet_size`; larger messages of a remote are dropped.
+    /// `mqtt.max_packet_size`. Larger messages from a remote are dropped.
     pub packet_bytes_max: usize,
-    /// `links.site_absent_after`; zero = no alarm.
+    /// Time until a disconnected site raises an alarm (`links.site_absent_after`); zero = never.
     pub site_absent_after: Duration,
 }
 
-/// Linking on this node.
+/// The handle to the linking subsystem of this node.
 pub struct Linking {
     registry: Arc<Registry>,
     upstream: Upstream,
@@ -135,21 +135,20 @@ pub struct Linking {
     actor_ttl: Duration,
 }
 
-/// Something that is not as it should be.
+/// A warning in a link's status.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Warning {
-    /// What.
+    /// The problem that the warning reports.
     pub reason: Reason,
-    /// Who speaks for the remote on this node, if that matters.
+    /// The client that acts for the remote on this node, if the warning concerns it.
     pub speaker: Option<Speaker>,
 }
 
 impl Linking {
-    /// Starts the threads of linking. `runtime` runs the tasks of inbound connections and the
-    /// leader's watch.
+    /// Starts the linking threads. `runtime` runs inbound connection tasks and actor expiry.
     ///
     /// # Errors
-    /// When a thread or a folder cannot be made.
+    /// A thread or a folder cannot be created.
     pub fn start(
         config: &LinkingConfig,
         ports: Ports,
@@ -184,7 +183,7 @@ impl Linking {
             alarms::run(parts.0.clone(), parts.1.clone(), absent_after)
         });
         let parts = (common.clone(), hub.clone());
-        supervisor.spawn("demand for sites", move || parts.1.clone().tell_demand(parts.0.clone()));
+        supervisor.spawn("demand for sites", move || parts.1.clone().send_demand(parts.0.clone()));
         let reconciler = start_actors(common.clone())?;
         let parts = (registry.clone(), ports.leader.clone(), reconciler.clone());
         supervisor.spawn("checkups of links", move || {
@@ -212,14 +211,14 @@ impl Linking {
         })
     }
 
-    /// The replicated list of links, whole, whenever it has changed.
+    /// Applies the complete replicated list of links. Call it whenever the list changes.
     pub fn configure(&self, links: Vec<LinkEntry>) {
         self.reconciler.do_send(Configure(links));
     }
 
-    /// The first list: afterwards the buffers of its links are open, or cannot be.
+    /// Applies the first list of links, and waits until each buffer has opened or failed to open.
     pub async fn begin(&self, links: Vec<LinkEntry>) {
-        // An actor that has gone is stopping; nothing is left to wait for.
+        // A send error means that the node is stopping, so there is nothing to wait for.
         if self.reconciler.send(Configure(links)).await.is_ok() {
             while self.registry.all().iter().any(|state| state.is_opening()) {
                 tokio::time::sleep(SETTLE_PERIOD).await;
@@ -227,8 +226,8 @@ impl Linking {
         }
     }
 
-    /// An actor of `remote` has introduced itself to a node of this cluster. If the remote refused
-    /// ours until now, they try again at once: most links are made on one side first.
+    /// Reports that an actor of `remote` has completed a handshake with this cluster. If the remote
+    /// has been refusing ours, it retries now, since most links are created on one side first.
     pub fn remote_spoke(&self, remote: Arc<str>) {
         self.reconciler.do_send(Heard(remote));
     }
@@ -238,13 +237,14 @@ impl Linking {
         self.store.append(messages, batch, done);
     }
 
-    /// Intercepted control publishes of one connection, in order.
-    pub fn receive(&self, client: &InboundClient, batch: Vec<ControlPublish>, answer: Answer) {
-        self.upstream.receive(client, batch, answer);
+    /// Handles a batch of intercepted `$LINK/` publishes from one connection, in order.
+    pub fn receive(&self, client: &InboundClient, batch: Vec<ControlPublish>, done: OnReplies) {
+        self.upstream.receive(client, batch, done);
     }
 
-    /// None if no link that is online covers one of these subscriptions. Otherwise it ends when the remotes
-    /// know them (true), or after a second. `session` is the client id of a persistent session.
+    /// Returns a future that yields true once the remotes know these subscriptions, or false after
+    /// a second. `None` if no online link covers any. `session` is a persistent session's client
+    /// ID.
     #[must_use]
     pub fn announced(
         &self,
@@ -274,33 +274,33 @@ impl Linking {
             .map(|(session, _)| session.clone())
     }
 
-    /// How far retained sync has come, if this node runs it.
+    /// The progress of a link's retained sync, if this node runs it.
     #[must_use]
     pub fn retained_sync(&self, link: &str) -> Option<SyncReport> {
         self.registry.get(link)?.warnings.lock().retained_sync
     }
 
-    /// An inbound connection ended.
+    /// Releases the state of an inbound connection that has closed.
     pub fn closed(&self, connection: u64) {
         self.upstream.closed(connection);
         self.hub.closed(connection);
     }
 
-    /// What was heard of remote actors here since the last call; for the leader, every few seconds
-    /// (W-28).
+    /// Takes the remote actors' activity since the last call, to be sent to the leader every few
+    /// seconds (W-28).
     #[must_use]
     pub fn heartbeats(&self) -> Vec<Heartbeat> {
         self.heartbeats.take()
     }
 
-    /// What a node heard, on the leader.
+    /// On the leader: processes the remote actor activity that a node has reported.
     pub fn heard(&self, heartbeats: Vec<Heartbeat>) {
         let commands = self.expiry_watch.heard(heartbeats);
         let expiry_watch = self.expiry_watch.clone();
         self.runtime.spawn(async move { expiry_watch.propose(commands).await });
     }
 
-    /// Counters and rates of a link begin anew on this node; false when there is none.
+    /// Resets a link's counters and rates on this node. Returns false for an unknown link.
     pub fn reset(&self, link: &str) -> bool {
         let Some(state) = self.registry.get(link) else { return false };
         let mut waiting = 0;
@@ -332,7 +332,7 @@ impl Linking {
                 tokio::time::sleep(SETTLE_PERIOD).await;
             }
         };
-        // What it is then is told by the status.
+        // A timeout is not an error: the link's status shows its state either way.
         let _ = tokio::time::timeout(limit, wait).await;
     }
 
@@ -341,7 +341,7 @@ impl Linking {
     pub async fn gone(&self, link: &str, revision: u64, limit: Duration) {
         let stopped = || {
             let state = self.registry.get(link);
-            // It may have been created anew.
+            // The link may have been recreated under the same name.
             state.is_none_or(|state| state.applied.load(Ordering::Acquire) >= revision)
         };
         let wait = async {
@@ -349,13 +349,12 @@ impl Linking {
                 tokio::time::sleep(SETTLE_PERIOD).await;
             }
         };
-        // It will stop as soon as its actors have the time.
+        // A timeout is not an error: the link stops as soon as its actors get to run.
         let _ = tokio::time::timeout(limit, wait).await;
     }
 
-    /// What is not as it should be although the link may work: who may speak for the remote is not
-    /// fixed (A-7; with who does here), the buffer overflows, the clocks differ (O-6), what the remote says
-    /// is refused.
+    /// Returns a link's warnings, for example: no `inbound` rule restricts the remote's identity
+    /// the buffer overflows, the clocks differ (O-6), or this node refuses the remote.
     #[must_use]
     pub fn warnings(&self, link: &str) -> Vec<Warning> {
         let Some(state) = self.registry.get(link) else { return Vec::new() };
@@ -379,7 +378,7 @@ impl Linking {
         if let Some(skew) = state.skew.lock().skew_ms(Instant::now()) {
             let side = if skew > 0 { "behind" } else { "ahead of" };
             let seconds = skew.unsigned_abs() as f64 / 1e3;
-            let detail = format!("the remote's is about {seconds:.1} s {side} ours");
+            let detail = format!("the remote's clock is about {seconds:.1} s {side} ours");
             let reason = Reason::with_detail(ReasonWord::ClockSkew, &detail);
             found.push(Warning { reason, speaker: None });
         }
@@ -394,7 +393,7 @@ impl Linking {
         found
     }
 
-    /// Silence after which an actor of a remote expires while its siblings speak.
+    /// How long a remote's actor may be silent before it expires, if its other actors are active.
     #[must_use]
     pub const fn actor_ttl(&self) -> Duration {
         self.actor_ttl
@@ -403,12 +402,12 @@ impl Linking {
     /// Whether the TLS files of a link can be used on this node (C-10).
     ///
     /// # Errors
-    /// What is wrong with which file.
+    /// The reason names the unusable file and the problem.
     pub fn check_tls(config: &LinkConfig) -> Result<(), Reason> {
         client::check_tls(&config.ssl)
     }
 
-    /// What a link does on this node.
+    /// Returns a link's configuration, status and buffer statistics on this node.
     #[must_use]
     pub fn status(&self, link: &str) -> Option<(LinkEntry, Arc<Status>, BufferStats)> {
         let state = self.registry.get(link)?;
@@ -419,7 +418,7 @@ impl Linking {
         Some((entry, state.status.clone(), buffer))
     }
 
-    /// What the classes of a link hold and have sent on this node, and the volume of its cap.
+    /// Returns a link's per-class metrics on this node, and the usage of its volume cap.
     #[must_use]
     pub fn budget(&self, link: &str) -> (Vec<ClassMetrics>, Option<VolumeMetrics>) {
         let Some(state) = self.registry.get(link) else { return Default::default() };
@@ -433,7 +432,7 @@ impl Linking {
         (classes.collect(), volume.map(metrics))
     }
 
-    /// Messages handed to all links, and those that came over them, since start or reset.
+    /// Returns the messages queued for all links and received from them, since start or reset.
     #[must_use]
     pub fn totals(&self) -> (u64, u64) {
         let count = |counter: &std::sync::atomic::AtomicU64| {
@@ -445,14 +444,14 @@ impl Linking {
         })
     }
 
-    /// Tries a configuration step by step, for ten seconds and a few round trips, and leaves nothing behind but an
-    /// actor without routes that the remote forgets after its TTL.
+    /// Tests a configuration step by step, for at most ten seconds plus a few round trips. It
+    /// leaves only an actor without routes at the remote, which expires after its TTL.
     pub async fn probe(&self, config: Arc<LinkConfig>) -> ProbeReport {
         let asked = self.reconciler.send(reconciler::Probe(config)).await;
         asked.unwrap_or_else(|_| ProbeReport::stopped())
     }
 
-    /// No client publishes any more: closes the files of the buffers. May take as long as the disk does.
+    /// Closes the buffer files once clients have stopped publishing. May block on disk I/O.
     pub fn close_buffers(&self) {
         for state in self.registry.all() {
             if let Some(buffer) = state.buffer.read().clone() {
@@ -461,18 +460,18 @@ impl Linking {
         }
     }
 
-    /// Closes all connections to remotes, and stores the counts of their volumes.
+    /// Closes all connections to remotes, and stores each link's volume usage.
     pub async fn stop(&self) {
         let _ = self.reconciler.send(StopAll).await;
         let links = self.registry.all();
         let storing = links.iter().map(|state| cap::store_count(&self.common, state));
-        // Without a quorum, the last thousandth of a volume is forgotten, as after a crash.
+        // Without a quorum, up to a thousandth of the volume goes uncounted, as after a crash.
         let _ = tokio::time::timeout(STORE_LIMIT, futures_util::future::join_all(storing)).await;
     }
 }
 
-/// The thread of the link actors. It ends the process when their reconciler is gone: nothing would
-/// follow the list of links any more.
+/// Starts the thread of the link actors. It ends the process if the reconciler dies, because
+/// changes to the list of links would no longer be applied.
 fn start_actors(common: Common) -> std::io::Result<Addr<Reconciler>> {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::Builder::new().name("links-0".into()).spawn(move || {
@@ -481,12 +480,12 @@ fn start_actors(common: Common) -> std::io::Result<Addr<Reconciler>> {
             let reconciler = Reconciler::new(common).start();
             let _ = sender.send(reconciler.clone());
             while reconciler.connected() {
-                tokio::time::sleep(LIFE_PERIOD).await;
+                tokio::time::sleep(LIVENESS_PERIOD).await;
             }
             critical.end("has lost its reconciler");
         });
     })?;
     receiver
         .recv()
-        .map_err(|_| std::io::Error::other("the thread of the link actors died at its start"))
+        .map_err(|_| std::io::Error::other("the link actor thread failed during startup"))
 }

@@ -1,5 +1,5 @@
-//! One log line per event, link and reason in a minute (O-4): what a remote does wrong it may do
-//! wrong a thousand times a second.
+//! Limits logging to one line per minute for each event, link and reason (O-4), because a faulty
+//! remote can repeat the same error a thousand times a second.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -8,20 +8,20 @@ use parking_lot::Mutex;
 use spanmq_link_protocol::reason::Reason;
 
 const PERIOD: Duration = Duration::from_secs(60);
-/// Names come from topics of strangers, so the table is bounded; beyond it nothing is logged until
-/// lines have aged.
+/// Maximum tracked log lines, since link names can come from untrusted topics. When the table is
+/// full, new lines are suppressed until old entries expire.
 const LINES_MAX: usize = 1_024;
 
 type Line = (&'static str, String, String);
 
-/// Remembers which lines were written lately.
+/// A rate limiter for log lines.
 #[derive(Debug, Default)]
 pub(crate) struct LogLimit {
     written: Mutex<HashMap<Line, (Instant, u64)>>,
 }
 
 impl LogLimit {
-    /// Logs a warning of a link's status.
+    /// Logs a link's status warning, subject to the rate limit.
     pub(crate) fn warn(&self, link: &str, reason: &Reason) {
         let (event, word) = ("cluster_link_warning", reason.word.as_str());
         if let Some(omitted) = self.admit(event, link, word) {
@@ -29,7 +29,8 @@ impl LogLimit {
         }
     }
 
-    /// Whether to write the line now, and how many like it were left out since the last one.
+    /// Returns `None` if the line must be suppressed, and otherwise the number of identical lines
+    /// suppressed since it was last logged.
     pub(crate) fn admit(&self, event: &'static str, link: &str, reason: &str) -> Option<u64> {
         self.admit_at(Instant::now(), event, link, reason)
     }
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_written_once_a_minute_and_says_how_many_were_left_out() {
+    fn repeated_line_is_logged_once_a_minute_with_a_suppressed_count() {
         let log_limit = LogLimit::default();
         let t0 = Instant::now();
         assert_eq!(log_limit.admit_at(t0, "e", "eu", "r"), Some(0));
@@ -71,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_strangers_do_not_fill_memory() {
+    fn table_size_is_bounded_with_many_distinct_link_names() {
         let log_limit = LogLimit::default();
         let t0 = Instant::now();
         for number in 0..2 * LINES_MAX {

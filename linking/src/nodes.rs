@@ -1,7 +1,7 @@
 //! Requests between the nodes of this cluster, about one link.
 //!
-//! A request is its kind and then parts, each behind its length; the first names the link. Answers are
-//! JSON, and empty for a kind that the node does not know.
+//! A request is a kind byte followed by length-prefixed parts, the first of which is the link name.
+//! Responses are JSON, or empty if the node does not know the kind.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::context::Common;
 #[repr(u8)]
 pub(crate) enum Kind {
     Phase = 1,
-    /// Version 0.2.0 offers one batch at a time, and waits for all its results.
+    /// Used by version 0.2.0, which offers one batch at a time and waits for all its results.
     Batch = 2,
     Offer = 3,
     Confirm = 4,
     IsBehind = 5,
     RateDemand = 6,
     Backlog = 7,
-    /// Names no link.
+    /// Requests the last report of each site. The link name is unused.
     SiteReports = 8,
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn request<'p>(
     out.into()
 }
 
-/// The kind of a request, the name of its link, and its other parts.
+/// Splits a request into its kind, its link name and its remaining parts.
 pub(crate) fn split(mut request: Bytes) -> Option<(Kind, String, impl Iterator<Item = Bytes>)> {
     let kind = Kind::from_repr(request.try_get_u8().ok()?)?;
     let mut parts = std::iter::from_fn(move || {
@@ -57,13 +57,14 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }
 
-/// The other members.
+/// The IDs of all cluster members except this node.
 pub(crate) fn others(common: &Common) -> Vec<NodeId> {
     let is_other = |node: &NodeId| *node != common.node_id;
     common.ports.cluster.get(|it| it.cluster().members().map(|it| it.id).filter(is_other).collect())
 }
 
-/// The answer of each other member; none for one that has not answered within `limit`.
+/// Sends a request to every other member. A response is `None` if it does not arrive within
+/// `limit`.
 pub(crate) async fn ask_others<T: DeserializeOwned>(
     common: &Common,
     kind: Kind,

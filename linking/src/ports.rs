@@ -1,4 +1,4 @@
-//! What linking needs from others. `node/src/wiring` connects these traits.
+//! The traits through which linking uses the rest of the node. `node/src/wiring` implements them.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -14,123 +14,127 @@ use spanmq_topic::Subscription;
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// A change of what this node's clients want.
+/// A change in the set of subscriptions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InterestEvent<T = Subscription> {
-    /// Everything wanted now; always the first event.
+    /// The complete current set of subscriptions. Always the first event.
     Snapshot(Vec<T>),
-    /// First subscriber came (true) or last one went (false).
+    /// Subscriptions that gained their first subscriber (true) or lost their last one (false).
     Changes(Vec<(T, bool)>),
 }
 
-/// Follows the local subscriptions of this node.
+/// A stream of changes to the local subscriptions.
 pub trait InterestStream<T = Subscription>: Send {
     /// Waits for the next event.
     fn next(&mut self) -> Pin<Box<dyn Future<Output = InterestEvent<T>> + Send + '_>>;
 }
 
-/// A subscription of a persistent session of the cluster, wherever it lives.
+/// A subscription of a persistent session on any node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DurableSubscription {
-    /// Client id.
+    /// The session's client ID.
     pub session: Arc<str>,
-    /// What it wants.
+    /// The subscribed filter.
     pub filter: Subscription,
 }
 
-/// As [`InterestEvent`], of the persistent sessions of the cluster. A snapshot comes first, and again
-/// when changes were missed. What was said before may be said again.
+/// An [`InterestEvent`] for the cluster's persistent sessions. A snapshot comes first, and again
+/// whenever changes were missed. Changes may be reported more than once.
 pub type DurableEvent = InterestEvent<DurableSubscription>;
 
-/// What is wanted here.
+/// The source of this cluster's subscriptions, which links announce to their remotes.
 pub trait LocalInterest: Send + Sync + 'static {
-    /// A new follower of this node's subscriptions, but for those of persistent sessions; it gets a
-    /// snapshot first.
+    /// Returns a stream of this node's subscriptions, excluding those of persistent sessions. It
+    /// starts with a snapshot.
     fn follow(&self) -> Box<dyn InterestStream>;
 
-    /// A new follower of the cluster's persistent sessions (W-12); it gets a snapshot first.
+    /// Returns a stream of the subscriptions of all persistent sessions in the cluster (W-12). It
+    /// starts with a snapshot.
     fn follow_durable(&self) -> Box<dyn InterestStream<DurableSubscription>>;
 }
 
-/// Takes the outcomes of a batch, one each.
+/// A callback that receives one outcome for each message of a batch.
 pub type OnOutcomes = Box<dyn FnOnce(Vec<Outcome>) + Send>;
 
-/// Delivers into this cluster.
+/// Publishes messages to the subscribers of this cluster.
 pub trait LocalPublish: Send + Sync + 'static {
-    /// Delivers records that came over link `link` to local subscribers of the whole cluster, in
-    /// order per lane; they are marked with their origin and never forwarded again (W-42). `done` gets
-    /// one outcome each, when all are known, on any thread.
+    /// Delivers records received over `link` to the subscribers of the whole cluster, in order per
+    /// lane. They are marked with their origin and never forwarded again (W-42). `done` is called
+    /// on any thread with one outcome per record, once all are known.
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes);
 
-    /// Whether a connected subscriber on this node has half a queue of messages, some of them of `link`.
-    /// One that has lost messages already does not count.
+    /// Whether a connected subscriber on this node has a half-full queue that includes messages
+    /// from `link`. Subscribers that have already lost messages are ignored.
     fn is_behind(&self, link: Arc<str>) -> BoxFuture<bool>;
 
-    /// Publishes an answer of the upstream under its topic, QoS 1 (W-2).
+    /// Publishes a link protocol response to a remote's client on `topic`, at QoS 1 (W-2).
     fn answer(&self, topic: String, correlation_data: bytes::Bytes, payload: bytes::Bytes);
 }
 
-/// A proposal that did not get through.
+/// The error for a Raft proposal that could not be committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NoQuorum;
 
-/// Changes of the learnt actors and routes, through the replicated log (W-28).
+/// Updates the stored actors and routes of remotes through the Raft log (W-28).
 pub trait Learnt: Send + Sync + 'static {
-    /// Replies in the order of the commands, once this node has applied them.
+    /// Proposes the commands. Returns their replies in order, once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, NoQuorum>>;
 
-    /// Ends when a publish on any node finds the routes that this node has now, or when that takes too long.
+    /// Waits, up to a timeout, until this node's current routes are visible to publishers on all
+    /// nodes.
     fn routes_visible(&self) -> BoxFuture<()>;
 }
 
-/// What the leader knows and does for all nodes.
+/// Queries about Raft leadership, and about remotes and alarms in the replicated state.
 pub trait Leader: Send + Sync + 'static {
-    /// Whether this node leads.
+    /// Whether this node is the Raft leader.
     fn leading(&self) -> bool;
 
-    /// The learnt actors as this node's state has them.
+    /// The remote actors in this node's copy of the replicated state.
     fn stored_actors(&self) -> Vec<StoredActor>;
 
-    /// Whether this run of an actor is still among them.
+    /// Whether this incarnation of a remote actor is still in the replicated state.
     fn is_stored(&self, actor: &spanmq_link_protocol::upstream::ActorKey, incarnation: u64)
     -> bool;
 
-    /// Alarms about links that this node has raised: name → the cause in its details.
+    /// The active link alarms that this node has raised, as a map from alarm name to cause.
     fn standing_alarms(&self) -> BTreeMap<String, String>;
 
-    /// Who holds a remote's name in the cluster, as [`Principal::to_text`] says it.
+    /// The principal that has claimed a remote's name, in the form of [`Principal::to_text`].
     ///
     /// [`Principal::to_text`]: spanmq_link_protocol::binding::Principal::to_text
     fn holder(&self, remote: &str) -> Option<Arc<str>>;
 
-    /// Whether the replicated list has a link of this name: this node's actors may not know it yet.
+    /// Whether the replicated list has a link with this name. This node may not have started it
+    /// yet.
     fn has_link(&self, name: &str) -> bool;
 
-    /// As [`Self::holder`], for threads that must not wait: none while the replicated state is being changed.
+    /// A non-blocking [`Self::holder`]. Returns `None` while the replicated state is being written.
     fn holder_now(&self, remote: &str) -> Option<Option<Arc<str>>>;
 
-    /// Whether any actor of a remote lives in this cluster.
+    /// Whether this cluster has at least one live actor of the remote.
     fn is_heard(&self, remote: &str) -> bool;
 
     /// How many nodes of a remote have an actor in this cluster.
     fn remote_nodes(&self, remote: &str) -> usize;
 
-    /// Remotes whose routes are held as stale.
+    /// The remotes whose actors are all silent, and whose routes are kept but marked as stale.
     fn held_remotes(&self) -> Vec<String>;
 }
 
-/// The cluster as a whole, for the work that one node does for all.
+/// Access to the replicated state and to the other nodes.
 pub trait Cluster: Send + Sync + 'static {
-    /// Looks at the replicated state, whose writer waits meanwhile.
-    fn read(&self, look: &mut dyn FnMut(&State));
+    /// Calls `visit` with the replicated state. Writes to the state are blocked meanwhile.
+    fn read(&self, visit: &mut dyn FnMut(&State));
 
-    /// Changes with each entry that this node applies.
+    /// A watch channel that changes whenever this node applies a Raft log entry.
     fn applied(&self) -> tokio::sync::watch::Receiver<u64>;
 
-    /// The node that runs MQTT links and compares retained messages; none without a quorum.
+    /// The node that runs MQTT links and retained sync (the Raft leader). `None` without a quorum.
     fn runner(&self) -> Option<NodeId>;
 
-    /// Calls [`Linking::answer`](crate::Linking::answer) on another node; none if it does not answer in time.
+    /// Calls [`Linking::answer`](crate::Linking::answer) on another node. Returns `None` if that
+    /// node does not respond within `limit`.
     fn ask(
         &self,
         node: NodeId,
@@ -138,14 +142,14 @@ pub trait Cluster: Send + Sync + 'static {
         limit: std::time::Duration,
     ) -> BoxFuture<Option<bytes::Bytes>>;
 
-    /// A retained message as a record, and the link that it came over.
+    /// Decodes a stored retained message. Also returns the link over which it was received, if any.
     fn decode(&self, retained: &RetainedMessage) -> Option<(MessageRecord, Option<Arc<str>>)>;
 }
 
 impl dyn Cluster {
-    pub(crate) fn get<T>(&self, look: impl Fn(&State) -> T) -> T {
+    pub(crate) fn get<T>(&self, visit: impl Fn(&State) -> T) -> T {
         let mut found = None;
-        self.read(&mut |state| found = Some(look(state)));
+        self.read(&mut |state| found = Some(visit(state)));
         found.expect("`read` calls back")
     }
 }
@@ -155,11 +159,11 @@ impl dyn Cluster {
 pub struct Ports {
     /// Subscriptions of this node.
     pub interest: Arc<dyn LocalInterest>,
-    /// Inbound messages and answers.
+    /// Local delivery of inbound messages and protocol responses.
     pub publish: Arc<dyn LocalPublish>,
-    /// Replicated log.
+    /// Proposals to the Raft log.
     pub learnt: Arc<dyn Learnt>,
-    /// Leadership.
+    /// Leadership, and queries about remotes.
     pub leader: Arc<dyn Leader>,
     /// Replicated state and other nodes.
     pub cluster: Arc<dyn Cluster>,

@@ -1,6 +1,5 @@
-//! Testing a link's configuration: name, connection, TLS, login, subscription, handshake, one after
-//! the other. Runs beside the link's actors with names of its own, so that a link that
-//! works is not disturbed.
+//! Tests a link's configuration step by step: DNS, TCP, TLS, login, subscription and handshake. The
+//! test uses its own client ID and actor name, so it does not disturb a running link.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -16,21 +15,21 @@ use spanmq_link_protocol::topics;
 
 use crate::client::{Connection, Failed, Login, Opened, Packet, Purpose, Stage, millis, open};
 
-/// For all steps, on top of their round trips.
+/// Overall timeout of a link test, excluding network round trips.
 pub(crate) const LIMIT: Duration = Duration::from_secs(10);
 
-/// What the remote allows, from its CONNACK (W-6).
+/// The limits that the remote announced in its CONNACK (W-6).
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct PeerLimits {
-    /// Unacknowledged messages.
+    /// Maximum number of unacknowledged messages.
     pub receive_maximum: u16,
-    /// Bytes per packet; none = no limit named.
+    /// Maximum packet size in bytes. `None` if the remote announced no limit.
     pub maximum_packet_size: Option<u32>,
-    /// Seconds, where the remote sets its own.
+    /// The keep-alive interval in seconds, if the remote overrides ours.
     pub server_keep_alive: Option<u16>,
-    /// Highest QoS.
+    /// The highest QoS that the remote supports.
     pub maximum_qos: u8,
-    /// Whether it keeps retained messages.
+    /// Whether the remote supports retained messages.
     pub retain_available: bool,
 }
 
@@ -46,16 +45,16 @@ impl From<&Remote> for PeerLimits {
     }
 }
 
-/// How far a test got.
+/// The result of a link test.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProbeReport {
-    /// Steps that worked, with milliseconds.
+    /// The steps that succeeded, each with its duration in milliseconds.
     pub done: Vec<(Stage, u64)>,
-    /// The step that did not, with milliseconds and its reason.
+    /// The step that failed, with its duration in milliseconds and the reason.
     pub failed: Option<(Stage, u64, Reason)>,
-    /// The remote's limits, once it has answered the login.
+    /// The remote's limits, if a CONNACK was received.
     pub limits: Option<PeerLimits>,
-    /// What an MQTT link would have to do without.
+    /// Problems that do not fail the test, such as features that the remote lacks.
     pub warnings: Vec<Reason>,
 }
 
@@ -73,7 +72,7 @@ impl ProbeReport {
 }
 
 pub(crate) async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> ProbeReport {
-    // The prefix stays, because rules of the remote look at it; the rest is nobody else's.
+    // Keep the client ID prefix, which the remote's access rules match on, and add a unique suffix.
     let (hash, random) = (NodeHash::of(node), rand::random::<u32>());
     let client_id = format!("{}:probe:{}:{random:08x}", link.clientid, hash.as_str());
     let login = Login::link_protocol(&link, Arc::default(), client_id).within(LIMIT);
@@ -100,7 +99,8 @@ pub(crate) async fn probe(link: Arc<LinkConfig>, cluster: &str, node: &str) -> P
     report
 }
 
-/// The second half of W-7, with an actor of another name and without routes.
+/// Subscribes to the response topic and performs the handshake (the second half of W-7), under a
+/// separate actor name and without sending routes.
 async fn ask(
     link: &LinkConfig,
     cluster: &str,
@@ -114,14 +114,14 @@ async fn ask(
     let correlation = format!("{:016x}", rand::random::<u64>());
     loop {
         match connection.receive(1).await?.pop() {
-            Some(Packet::Answer { codes, .. }) => {
+            Some(Packet::SubAck { codes, .. }) => {
                 if let code @ 0x80.. = codes.first().copied().unwrap_or(0x80) {
                     let detail = format!("reason code {code:#04x}");
                     return Err(Reason::with_detail(ReasonWord::RespSubscriptionDenied, &detail));
                 }
                 done.push((step.0, millis(step.1)));
                 *step = (Stage::Handshake, Instant::now());
-                introduce(link, cluster, actor, connection, (&answers, &correlation))?;
+                send_handshake(link, cluster, actor, connection, (&answers, &correlation))?;
             }
             Some(Packet::PubAck { code: 0x80.., .. }) => return Err(ReasonWord::AclDenied.into()),
             Some(Packet::Publish(Ok(message), _))
@@ -135,7 +135,7 @@ async fn ask(
     }
 }
 
-fn introduce(
+fn send_handshake(
     link: &LinkConfig,
     cluster: &str,
     actor: &str,
@@ -159,7 +159,7 @@ fn answer(payload: bytes::Bytes) -> Result<(), Reason> {
             InitResult::Refused { reason } => Err(Reason::from_refusal(&reason)),
         },
         _ => {
-            Err(Reason::with_detail(ReasonWord::ProtocolError, "the answer is no handshake answer"))
+            Err(Reason::with_detail(ReasonWord::ProtocolError, "invalid response to the handshake"))
         }
     }
 }

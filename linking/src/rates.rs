@@ -1,4 +1,4 @@
-//! How many messages a second are handed to a link.
+//! Tracks the rate of messages queued for a link, per second.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -21,7 +21,7 @@ impl Rates {
         Self { sampled_at, matched_then, last: 0.0, max: 0.0, recent: VecDeque::new() }
     }
 
-    /// Called every 10 s with the number of all messages so far.
+    /// Takes a sample. Called every 10 s with the total number of messages so far.
     pub(crate) fn sample(&mut self, matched: u64) {
         let seconds = self.sampled_at.elapsed().as_secs_f64().max(0.001);
         self.last = matched.saturating_sub(self.matched_then) as f64 / seconds;
@@ -33,7 +33,7 @@ impl Rates {
         (self.sampled_at, self.matched_then) = (Instant::now(), matched);
     }
 
-    /// The last sample, the mean of five minutes, the highest.
+    /// Returns the latest rate, the five-minute mean and the maximum.
     pub(crate) fn view(&self) -> [f64; 3] {
         let mean = self.recent.iter().sum::<f64>() / self.recent.len().max(1) as f64;
         [self.last, mean, self.max]

@@ -1,5 +1,5 @@
-//! Keeps this node's link actors equal to the replicated list: an actix actor that starts, stops,
-//! changes and, when one has died, replaces them.
+//! An actix actor that reconciles this node's link actors with the replicated list of links. It
+//! starts, stops and reconfigures them, and replaces any that have died.
 
 mod folders;
 mod subscriber;
@@ -30,23 +30,23 @@ use subscriber::Subscriber;
 
 /// How often pool sizes and buffers are checked.
 const WATCH: Duration = Duration::from_secs(1);
-/// Connections that a link takes by itself.
-const CONNECTIONS_MOST: u32 = 64;
-/// Rates are sampled so often.
+/// Maximum number of connections for a link whose pool size is chosen automatically.
+const CONNECTIONS_MAX: u32 = 64;
+/// Interval at which rates and latencies are sampled.
 const SAMPLE: Duration = Duration::from_secs(10);
 
 /// The actors of one enabled link.
 struct Running {
-    /// As it is in the replicated list.
+    /// The link's entry in the replicated list.
     entry: LinkEntry,
-    /// As the actors use it: with files where the list has PEM text.
+    /// The configuration that the actors use, with inline PEM text replaced by file paths.
     config: Arc<LinkConfig>,
     subscriber: Subscriber,
     pool: Vec<Pooled>,
     cap: CapKeeper,
 }
 
-/// The actor of one connection that sends.
+/// A handle to the actor of one sending connection in a link's pool.
 struct Pooled {
     pause: Recipient<SetPaused>,
     stop: Recipient<StopForwarding>,
@@ -69,9 +69,9 @@ impl Pooled {
 pub(crate) struct Reconciler {
     pub(crate) common: Common,
     running: HashMap<String, Running>,
-    /// Links whose buffer's folder another thread opens or removes at present.
+    /// Links whose buffer folder is currently being opened or removed on a blocking thread.
     busy: HashSet<String>,
-    /// Where that thread tells the outcome.
+    /// This actor's own address, to which blocking folder jobs send their results.
     address: Option<Addr<Self>>,
 }
 
@@ -101,12 +101,12 @@ impl Reconciler {
         self.common.registry.coverage.replace(links);
     }
 
-    /// Brings one link from what it was to what it shall be.
+    /// Reconciles one link with its entry in the replicated list.
     fn follow(&mut self, entry: LinkEntry) {
         let name = entry.config.name.clone();
         let known = self.common.registry.get(&name);
-        // The list comes whole: of a thousand links all but one are as they were.
-        if known.as_ref().is_some_and(|state| is_followed(state, &entry)) {
+        // Every update carries the complete list, so skip the links that have not changed.
+        if known.as_ref().is_some_and(|state| is_applied(state, &entry)) {
             return;
         }
         let state = known.unwrap_or_else(|| {
@@ -116,11 +116,11 @@ impl Reconciler {
         });
         *state.entry.write() = entry.clone();
         let revision = entry.revision;
-        self.bring(&state, &name, entry);
+        self.reconcile(&state, &name, entry);
         state.applied.store(revision, Ordering::Release);
     }
 
-    fn bring(&mut self, state: &Arc<LinkState>, name: &str, entry: LinkEntry) {
+    fn reconcile(&mut self, state: &Arc<LinkState>, name: &str, entry: LinkEntry) {
         if !entry.running() {
             self.stop(name, ReasonWord::Disabled);
             self.drop_buffer(state, name);
@@ -141,7 +141,8 @@ impl Reconciler {
         }
     }
 
-    /// Without its files the link still starts: its connections say what is missing.
+    /// Writes inline PEM text to files. If that fails, the link still starts, and its connections
+    /// report any resulting error.
     fn files(&self, entry: &LinkEntry) -> Arc<LinkConfig> {
         certs::to_files(&self.common.data_dir, &entry.config).unwrap_or_else(|error| {
             let link = entry.config.name.as_str();
@@ -150,7 +151,7 @@ impl Reconciler {
         })
     }
 
-    /// What a change of a running link means for its parts (C-15).
+    /// Applies a configuration change to a running link, restarting only the affected parts (C-15).
     fn change(&mut self, state: &Arc<LinkState>, old: &LinkEntry, new: &LinkEntry) {
         let name = &new.config.name;
         let restarts = Restarts::between(&old.config, &new.config);
@@ -188,7 +189,7 @@ impl Reconciler {
         running.subscriber = Subscriber::start(&self.common, state, &running.config);
     }
 
-    /// New connections over the same buffer: nothing that waits is lost.
+    /// Replaces the pool's connections. They reuse the buffer, so no queued message is lost.
     fn restart_pool(&mut self, state: &Arc<LinkState>, name: &str) {
         let Some(running) = self.running.get_mut(name) else { return };
         for actor in running.pool.drain(..) {
@@ -205,7 +206,7 @@ impl Reconciler {
         let context =
             Arc::new(LinkContext { common, link: running.config.clone(), state: state.clone() });
         let start = |number| {
-            // Not what the connection of this number was before.
+            // Reset the status, which may still show an earlier connection with this number.
             let word = Some(ReasonWord::Starting.into());
             state.status.connection(number, ConnectionState::Connecting, word, 0);
             let woken = Arc::new(AtomicBool::new(false));
@@ -235,8 +236,8 @@ impl Reconciler {
         }
     }
 
-    /// A remote that is far away and takes few messages at once gets more connections.
-    fn widen(&mut self) {
+    /// Enlarges the pools of links whose remote has a long round trip and a small receive window.
+    fn grow_pools(&mut self) {
         for name in self.running.keys().cloned().collect::<Vec<_>>() {
             let (Some(running), Some(state)) =
                 (self.running.get(&name), self.common.registry.get(&name))
@@ -244,9 +245,9 @@ impl Reconciler {
                 continue;
             };
             let (now, wanted) = (running.pool.len(), pool_size(&state, &running.config));
-            // Each time what is under way comes twice.
+            // Require growth by over 50 %, since each restart duplicates the in-flight messages.
             if now > 0 && now * 3 / 2 < wanted as usize {
-                tracing::info!(link = %name, connections = wanted, "a link gets more connections");
+                tracing::info!(link = %name, connections = wanted, "increasing the number of connections of a link");
                 self.restart_pool(&state, &name);
             }
         }
@@ -285,7 +286,7 @@ impl Actor for Reconciler {
         ctx.run_interval(WATCH, |reconciler, _| {
             #[cfg(feature = "testing")]
             fail::fail_point!("links::watch");
-            reconciler.widen();
+            reconciler.grow_pools();
             reconciler.watch_buffers();
         });
         ctx.run_interval(SAMPLE, |reconciler, _| {
@@ -294,21 +295,21 @@ impl Actor for Reconciler {
     }
 }
 
-/// Connections of a link: as many as it says, or as its way needs.
+/// The pool size: the configured one, or else the number that the network path needs.
 fn pool_size(state: &LinkState, config: &LinkConfig) -> u32 {
-    let wanted = state.status.connections_wanted.load(Ordering::Relaxed).min(CONNECTIONS_MOST);
+    let wanted = state.status.connections_wanted.load(Ordering::Relaxed).min(CONNECTIONS_MAX);
     if config.pool_size == POOL_UNSET { wanted.max(config.connections()) } else { config.pool_size }
 }
 
-/// Whether the link already is what `entry` wants. The same object means the same configuration.
-fn is_followed(state: &LinkState, entry: &LinkEntry) -> bool {
+/// Whether `entry` is already applied to the link. Configurations are compared by pointer.
+fn is_applied(state: &LinkState, entry: &LinkEntry) -> bool {
     let now = state.entry.read();
     Arc::ptr_eq(&now.config, &entry.config)
         && now.paused == entry.paused
         && state.applied.load(Ordering::Acquire) == entry.revision
 }
 
-/// The replicated list has changed.
+/// Carries the new replicated list of links.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Configure(pub(crate) Vec<LinkEntry>);
@@ -321,7 +322,7 @@ impl Handler<Configure> for Reconciler {
     }
 }
 
-/// An actor of this remote has introduced itself somewhere in our cluster.
+/// Reports that an actor of the named remote has completed a handshake with any of our nodes.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Heard(pub(crate) Arc<str>);
@@ -338,7 +339,8 @@ impl Handler<Heard> for Reconciler {
     }
 }
 
-/// A link may not work although its remote has accepted it.
+/// Reports that the named link may be broken although it is online, and should repeat its
+/// handshake.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Doubted(pub(crate) String);
@@ -354,7 +356,7 @@ impl Handler<Doubted> for Reconciler {
     }
 }
 
-/// Something was done with the folder of a link's buffer: opened, removed, or neither.
+/// The result of a buffer folder job: the opened buffer, `None` after a removal, or an error.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Folder {
@@ -370,7 +372,7 @@ impl Handler<Folder> for Reconciler {
     }
 }
 
-/// Try this configuration.
+/// Requests a connection test with this link configuration.
 #[derive(Message)]
 #[rtype(result = "ProbeReport")]
 pub(crate) struct Probe(pub(crate) Arc<LinkConfig>);
@@ -390,7 +392,7 @@ impl Handler<Probe> for Reconciler {
     }
 }
 
-/// The node stops: every link says good-bye; buffers stay on disk.
+/// Stops and disconnects all links at node shutdown. Their buffers stay on disk.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct StopAll;
@@ -401,6 +403,6 @@ impl Handler<StopAll> for Reconciler {
     fn handle(&mut self, _: StopAll, _: &mut Context<Self>) {
         let names: Vec<String> = self.running.keys().cloned().collect();
         names.iter().for_each(|name| self.stop(name, ReasonWord::Starting));
-        self.common.registry.all().iter().for_each(|state| state.rest_buffer());
+        self.common.registry.all().iter().for_each(|state| state.maintain_buffer());
     }
 }

@@ -1,4 +1,4 @@
-//! The links of this node as every part of linking sees them.
+//! The registry of this node's links, with the per-link state that all modules share.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,17 +25,18 @@ use crate::status::Status;
 use crate::subacks::Coverage;
 use crate::warnings::Warnings;
 
-/// A remote that is refused comes again within seconds; one that is not seen any more has changed.
-const REFUSED_LATELY: Duration = Duration::from_secs(60);
+/// How long a refusal of the remote is reported. A refused remote retries within seconds, so an
+/// older refusal is outdated.
+const REFUSAL_SHOWN: Duration = Duration::from_secs(60);
 
-/// One configured link, as the replicated list has it.
+/// One link's entry in the replicated list of links.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LinkEntry {
-    /// Checked configuration.
+    /// The validated configuration.
     pub config: Arc<LinkConfig>,
-    /// Paused by an operator: buffer, do not send.
+    /// Whether an operator has paused the link, so that messages are buffered but not sent.
     pub paused: bool,
-    /// Raft index of its last change.
+    /// The Raft log index of the link's last change.
     pub revision: u64,
 }
 
@@ -45,46 +46,48 @@ impl LinkEntry {
     }
 }
 
-/// The buffer has something for a connection.
+/// Notifies a connection's actor that the buffer has messages for it.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Wake;
 
-/// A forwarding connection that can be woken.
+/// A handle for waking the actor of a forwarding connection.
 #[derive(Clone)]
 pub(crate) struct Waker {
     pub(crate) woken: Arc<AtomicBool>,
     pub(crate) actor: Recipient<Wake>,
 }
 
-/// What belongs to one link on this node, whether it is enabled or not.
+/// The state of one link on this node, whether it is enabled or not.
 pub(crate) struct LinkState {
     pub(crate) entry: RwLock<LinkEntry>,
     pub(crate) status: Arc<Status>,
     /// None while the link is disabled, or its buffer cannot be opened.
     pub(crate) buffer: RwLock<Option<Arc<Mutex<LinkBuffer>>>>,
-    /// Its numbers when they were last read.
+    /// Cached buffer statistics, used while the buffer is locked.
     stats: Mutex<BufferStats>,
     class_metrics: Mutex<Vec<ClassMetrics>>,
     pub(crate) wakers: RwLock<Vec<Waker>>,
     pub(crate) seen: Mutex<DedupWindow>,
-    /// The revision that the actors run by.
+    /// The configuration revision that the link's actors have applied.
     pub(crate) applied: AtomicU64,
     pub(crate) skew: Mutex<SkewEstimate>,
     pub(crate) speakers: Mutex<Speakers>,
-    /// When somebody who speaks for the remote was refused last, and why.
+    /// When and why a client acting for the remote was last refused.
     refused: Mutex<Option<(Instant, Reason)>>,
     pub(crate) checkup: Mutex<Checkup>,
     pub(crate) backlog: Mutex<Backlog>,
     pub(crate) mqtt: RwLock<Option<Addr<MqttLink>>>,
     pub(crate) warnings: Arc<Mutex<Warnings>>,
     pub(crate) doubts: Mutex<Doubts>,
-    /// Of a link with classes.
+    /// Recently queued retained messages, to detect superseded ones. Used only with traffic
+    /// classes.
     pub(crate) recent_retained: Mutex<RecentRetained>,
-    /// Of a link with a cap, as of the last look.
+    /// The volume usage at the last check. `None` if the link has no volume cap.
     pub(crate) volume: Mutex<Option<Volume>>,
     pub(crate) rate_demand: Mutex<RateDemand>,
-    /// What the hub wants of a site that sends on demand. None: everything.
+    /// For a site that sends on demand, the filters that the hub wants. `None` means send
+    /// everything.
     pub(crate) hub_demand: RwLock<Option<Arc<SiteDemand>>>,
 }
 
@@ -114,34 +117,34 @@ impl LinkState {
         })
     }
 
-    /// It shall run, and it is not known yet whether its buffer can be used.
+    /// Whether the link is enabled and its buffer has neither opened nor failed to open yet.
     pub(crate) fn is_opening(&self) -> bool {
         self.entry.read().running()
             && self.buffer.read().is_none()
             && self.status.view().trouble.is_none()
     }
 
-    /// Somebody who speaks for the remote was refused here.
+    /// Records that this node has refused a client acting for the remote.
     pub(crate) fn refuses(&self, reason: Reason) {
         *self.refused.lock() = Some((Instant::now(), reason));
     }
 
-    /// Why, if that was lately.
+    /// The reason for the last refusal of the remote, if it was recent.
     pub(crate) fn refused(&self) -> Option<Reason> {
         let refused = self.refused.lock();
-        refused.as_ref().filter(|(at, _)| at.elapsed() < REFUSED_LATELY).map(|(_, why)| why.clone())
+        refused.as_ref().filter(|(at, _)| at.elapsed() < REFUSAL_SHOWN).map(|(_, why)| why.clone())
     }
 
-    /// Marks in the buffer what is done, unless it is being written.
-    pub(crate) fn rest_buffer(&self) {
+    /// Runs the buffer's periodic maintenance, unless the buffer is currently locked.
+    pub(crate) fn maintain_buffer(&self) {
         let buffer = self.buffer.read().clone();
         if let Some(mut buffer) = buffer.as_ref().and_then(|buffer| buffer.try_lock()) {
-            buffer.rest();
+            buffer.maintain();
         }
     }
 
-    /// The numbers of its buffer, if it has one. While that is being written they are those of a
-    /// moment before: whoever asks never waits for a disk.
+    /// Returns the buffer's statistics, or `None` without a buffer. While the buffer is locked,
+    /// this returns the previous values, so the caller never waits for the disk.
     pub(crate) fn buffer_stats(&self) -> Option<BufferStats> {
         let buffer = self.buffer.read().clone()?;
         let mut stats = self.stats.lock();
@@ -151,7 +154,7 @@ impl LinkState {
         Some(*stats)
     }
 
-    /// As [`Self::buffer_stats`], by class.
+    /// Like [`Self::buffer_stats`], but for each traffic class.
     pub(crate) fn class_metrics(&self) -> Vec<ClassMetrics> {
         let Some(buffer) = self.buffer.read().clone() else { return Vec::new() };
         let mut metrics = self.class_metrics.lock();
@@ -170,32 +173,33 @@ impl LinkState {
         waiting.map(|class| class.priority).max().or(any)
     }
 
-    /// Makes every connection look into the buffer.
+    /// Wakes all of the link's connections, so that they fetch from the buffer.
     pub(crate) fn wake(&self) {
         for waker in self.wakers.read().iter().filter(|it| !it.woken.swap(true, Ordering::AcqRel)) {
             waker.actor.do_send(Wake);
         }
     }
 
-    /// The volume of its cap, if that is used up.
+    /// Returns the volume usage if the link has reached its volume cap.
     pub(crate) fn used_up_volume(&self) -> Option<Volume> {
         self.volume.lock().filter(Volume::is_used_up)
     }
 }
 
-/// Who speaks for a remote.
+/// The identity of a client that acts on behalf of a remote cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Speaker {
-    /// As it has logged in.
+    /// The client's authenticated identity.
     pub principal: Principal,
-    /// What its client ids begin with.
+    /// The prefix that the remote's client IDs have in common.
     pub prefix: Arc<str>,
 }
 
 impl Speaker {
     pub(crate) fn of(client: &ClientIdentity) -> Self {
         let id = client.client_id.as_str();
-        // Names of actors and of forwarding connections begin so (W-4).
+        // The prefix ends where the suffix of a replication, forwarding or test client begins
+        // (W-4).
         let ends = [":routesync", ":msg:", ":probe:"];
         let end = ends.iter().filter_map(|end| id.find(end)).min();
         Self {
@@ -205,7 +209,8 @@ impl Speaker {
     }
 }
 
-/// Who holds the remote's name on this node, and through which connections.
+/// The client identity that has claimed the remote's name on this node, and the open connections
+/// that keep the claim alive.
 #[derive(Debug, Default)]
 pub(crate) struct Speakers {
     holder: Option<Speaker>,
@@ -233,7 +238,7 @@ impl Speakers {
 /// All links by name.
 #[derive(Default)]
 pub(crate) struct Registry {
-    /// How this cluster signs the trail of a message.
+    /// This cluster's identifier in a message's trail, the list of hops used to detect loops.
     pub(crate) signature: Arc<str>,
     links: RwLock<HashMap<Arc<str>, Arc<LinkState>>>,
     pub(crate) copies: std::sync::OnceLock<Box<dyn crate::BufferCopies>>,

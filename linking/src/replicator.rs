@@ -1,6 +1,6 @@
-//! The replication actor of one link on this node: performs what its machine decides
-//! (docs/dev/link-protocol.md). It tells the remote what clients of this node want, and what the persistent
-//! sessions of the whole cluster do.
+//! The replication actor of one link on this node. Executes the commands of its state machine
+//! (docs/dev/link-protocol.md). It announces to the remote the subscriptions of this node's clients
+//! and of all persistent sessions in the cluster.
 
 use std::collections::HashMap;
 use std::num::NonZeroU16;
@@ -22,43 +22,46 @@ use spanmq_link_protocol::replication::{
 };
 use spanmq_topic::Subscription;
 
-use crate::client::{self, Connected, Greeting, Login, Purpose, Wire};
+use crate::client::{self, Connected, OpenInfo, Login, Purpose, Wire};
 use crate::context::LinkContext;
 use crate::demand;
 use crate::ports::{InterestEvent, InterestStream};
 use crate::timer::{self, Timed, Timers};
 
-/// Who wants something here.
+/// A source of subscriptions to announce to the remote.
 #[derive(Clone, Copy)]
 enum Feed {
     /// Clients of this node.
     Node,
-    /// Persistent sessions of the cluster. Every node tells them, so that none is missing while a node
-    /// is away; each under its own name, because EMQX loses count of what two tell as one.
+    /// Persistent sessions of the whole cluster. Every node announces them, so that none is missing
+    /// while a node is down. Each node uses its own actor name, because EMQX miscounts routes that
+    /// two nodes announce as one actor.
     Persistent,
-    /// Retained sync, and other remotes by transit.
+    /// Filters needed without a local subscriber: for retained sync, and for transit to other
+    /// remotes.
     Unsubscribed,
 }
 
-/// What a feed says, in the terms of the link protocol.
+/// A snapshot or change of subscriptions, converted to the link protocol's types.
 type Wanted = InterestEvent<LocalSubscription>;
 
 pub(crate) struct Replicator {
     context: Arc<LinkContext>,
     machine: Replication,
-    /// By feed; none before its first snapshot, without which no bootstrap may start.
+    /// The subscriptions of each `Feed`. An entry is `None` until its first snapshot, and the route
+    /// bootstrap waits for all of them.
     interest: [Option<Interest>; 3],
     snapshot_wanted: bool,
     wire: Wire,
     waiting: HashMap<NonZeroU16, PacketToken>,
     next_id: u16,
     timers: Timers,
-    /// What the status has been told.
+    /// The counter values last reported to the link's status.
     shown: ReplicationCounters,
 }
 
 impl Replicator {
-    /// Builds all its state from `context`, also after a panic.
+    /// Builds all actor state from `context`, at start and after a panic.
     pub(crate) fn new(context: Arc<LinkContext>) -> Self {
         let LinkContext { common, link, .. } = &*context;
         let settings = ReplicationSettings {
@@ -100,7 +103,7 @@ impl Replicator {
                 let LinkContext { common, link, state } = &*self.context;
                 let client_id = routesync(&link.clientid, &NodeHash::of(&common.node));
                 let login = Login::link_protocol(link, state.status.server(), client_id);
-                // An incarnation must be on disk before the remote hears it (W-11).
+                // The incarnation number must be on disk before it is sent to the remote (W-11).
                 let incarnations = common.incarnations.clone();
                 client::connect(self, ctx, login, async move { incarnations.saved().await });
             }
@@ -140,7 +143,7 @@ impl Replicator {
         });
         let answer = packet.answer.as_ref().map(|(topic, id)| (topic.as_str(), id.as_str()));
         let Some(connection) = &self.wire.connection else { return };
-        // The machine hears of the loss afterwards, so that its commands are performed in order.
+        // Report the failure in a later message, so that the current commands finish in order.
         if let Err(reason) = connection.control(&packet.topic, id, &packet.payload, answer) {
             ctx.notify(Broken(reason));
         }
@@ -208,7 +211,7 @@ impl Replicator {
                 .map(|wanted| (Feed::Persistent, wanted));
         let unsubscribed = match self.context.link.syncs_retained || self.context.link.transit {
             true => demand::follow(self.context.clone(), demand::unsubscribed)
-                .filter_map(|(_, news)| async { news })
+                .filter_map(|(_, changed)| async { changed })
                 .boxed(),
             false => stream::iter([Vec::new()]).boxed(),
         };
@@ -237,7 +240,8 @@ fn events<T: 'static>(
     })
 }
 
-/// `session`: the client id of a persistent session.
+/// Converts a subscription to its link protocol form. `session` is the client ID if it belongs to a
+/// persistent session.
 pub(crate) fn local(subscription: &Subscription, session: Option<&str>) -> LocalSubscription {
     let source = match (subscription.group().map(str::to_owned), session.map(str::to_owned)) {
         (None, None) => Source::Plain,
@@ -259,7 +263,7 @@ impl Actor for Replicator {
             let reason = reason.cloned();
             actor.show(phase, reason);
         });
-        // Not what the one before it has found, perhaps at another server.
+        // Overwrite the status left by the previous actor, which may have used another server.
         let (phase, reason) = self.machine.phase();
         let reason = reason.cloned();
         self.show(phase, reason);
@@ -282,7 +286,7 @@ impl Connected for Replicator {
         &mut self.wire
     }
 
-    fn on_open(&mut self, Greeting { remote, round_trip, .. }: Greeting, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, OpenInfo { remote, round_trip, .. }: OpenInfo, ctx: &mut Context<Self>) {
         let maximum_packet_size = remote.maximum_packet_size;
         self.step(Event::Connected { maximum_packet_size, round_trip }, ctx);
     }
@@ -298,13 +302,13 @@ impl Connected for Replicator {
 
     fn on_packets(&mut self, packets: Vec<client::Packet>, ctx: &mut Context<Self>) {
         for packet in packets {
-            // The machine may have given the connection up meanwhile.
+            // Handling an earlier packet may have closed the connection.
             let Some(connection) = &self.wire.connection else { return };
             let event = match packet {
                 client::Packet::PubAck { id, code, .. } => {
                     self.waiting.remove(&id).map(|token| Event::PubAck { token, code })
                 }
-                client::Packet::Answer { codes, .. } => {
+                client::Packet::SubAck { codes, .. } => {
                     Some(Event::SubAck { code: codes.first().copied().unwrap_or(0x80) })
                 }
                 client::Packet::Publish(message, acknowledgement) => {
@@ -321,7 +325,8 @@ impl Connected for Replicator {
     }
 }
 
-/// For each subscription, whether its SUBACK may leave: the remote has its routes, or is not there.
+/// Asks, for each subscription, whether its SUBACK may be sent: the remote has its routes, or the
+/// link is offline.
 #[derive(Message)]
 #[rtype(result = "Vec<bool>")]
 pub(crate) struct Confirm(pub(crate) Vec<LocalSubscription>);
@@ -341,7 +346,7 @@ impl Handler<Confirm> for Replicator {
     }
 }
 
-/// The connection did not take a packet.
+/// Reports that a packet could not be sent, so the connection must be dropped.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Broken(Reason);
@@ -354,7 +359,7 @@ impl Handler<Broken> for Replicator {
     }
 }
 
-/// The remote has introduced itself here.
+/// Reports that the remote has completed a handshake with this cluster, so a retry may succeed.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct RemoteSpoke;
@@ -367,7 +372,7 @@ impl Handler<RemoteSpoke> for Replicator {
     }
 }
 
-/// The link may not work although the remote has accepted it: ask again.
+/// Requests a repeated handshake, because the link may be broken although it is online.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Doubt;
@@ -380,7 +385,7 @@ impl Handler<Doubt> for Replicator {
     }
 }
 
-/// The link is disabled, changed or deleted: say good-bye and end.
+/// Disconnects and stops the actor, because the link was disabled, reconfigured or deleted.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Stop(pub(crate) ReasonWord);
@@ -390,7 +395,7 @@ impl Handler<Stop> for Replicator {
 
     fn handle(&mut self, Stop(word): Stop, ctx: &mut Context<Self>) {
         self.wire.close();
-        // One that is replaced says nothing: the status is its successor's.
+        // A replaced actor must not write the status, which belongs to its successor.
         if word == ReasonWord::Disabled {
             self.show(Phase::Disabled, Some(word.into()));
         }

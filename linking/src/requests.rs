@@ -1,4 +1,4 @@
-//! What other nodes ask of linking on this one, and what sites report to it.
+//! Handles link requests from other nodes, and backlog reports from sites.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use crate::mqtt_link::{relay, site};
 use crate::nodes::{self, Kind, json};
 use crate::{InboundClient, Linking};
 
-/// How long the list of sites waits for another node.
+/// Timeout for fetching the site reports from another node.
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
 impl Linking {
-    /// Answers what another node has sent with [`crate::ports::Cluster::ask`].
+    /// Handles a request that another node has sent with [`crate::ports::Cluster::ask`].
     pub async fn answer(&self, request: Bytes) -> Bytes {
         let answer = async {
             let (kind, link, parts) = nodes::split(request)?;
@@ -32,9 +32,10 @@ impl Linking {
         answer.await.unwrap_or_default().into()
     }
 
-    /// A client has published on the report topic of `site`. Returns whether it is that site.
+    /// Records a report published on the report topic of `site`. Returns false, and ignores the
+    /// report, if the client is not that site.
     pub fn site_reported(&self, client: &InboundClient, site: &str, payload: &[u8]) -> bool {
-        // Only a site can log in under this name.
+        // Only the site itself can log in with this client ID, so comparing it is sufficient.
         let is_site = client.identity.client_id == login_name(site);
         if is_site {
             self.hub.reported(site, client.connection, payload);
@@ -42,7 +43,7 @@ impl Linking {
         is_site
     }
 
-    /// The last report of each site, on any node that answers.
+    /// Returns the latest report of each site, gathered from all nodes that respond.
     pub async fn site_reports(&self) -> BTreeMap<String, ReportedBacklog> {
         let mut all = self.hub.reports();
         let asked = nodes::ask_others(&self.common, Kind::SiteReports, "", ASK_LIMIT);

@@ -22,7 +22,7 @@ use spanmq_link_protocol::term::DecodeLimits;
 use spanmq_queue::Outcome;
 use tokio::sync::Notify;
 
-use crate::buffer::Room;
+use crate::buffer::FetchLimits;
 use crate::client::Login;
 use crate::forwarder::{ForwarderParts, SetPaused, StopForwarding};
 use crate::probe::{LIMIT, ProbeReport};
@@ -31,13 +31,14 @@ use sender::Sender;
 
 /// The pause while the cap or the replay rate holds messages back.
 const PACED_PAUSE: Duration = Duration::from_millis(10);
-/// From the start of a small batch to that of the next. Each batch costs both sides far more than a message.
+/// Minimum interval from the start of a small batch to the next batch. It lets messages accumulate,
+/// since a batch costs both sides far more than one more message.
 const GATHER: Duration = Duration::from_millis(10);
 const SMALL_BATCH_BYTES: usize = 128 * 1024;
-/// The shortest time between two checks of a receiver that works.
+/// Minimum interval between health checks of a working receiver.
 const CHECK_PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// Tries the settings of a sink, and sends no message.
+/// Tests a sink's configuration without sending a message.
 pub(crate) async fn probe(link: Arc<LinkConfig>, sink: Arc<Sink>) -> ProbeReport {
     let login = Login::ordinary(&link, Arc::default(), 0).within(LIMIT);
     Sender::new(login, &sink).probe().await
@@ -46,16 +47,16 @@ pub(crate) async fn probe(link: Arc<LinkConfig>, sink: Arc<Sink>) -> ProbeReport
 pub(crate) struct SinkActor {
     parts: ForwarderParts,
     sink: Arc<Sink>,
-    /// The buffer has more, or the link was resumed.
-    news: Rc<Notify>,
+    /// Notified when the buffer has new messages or the link is resumed.
+    wakeup: Rc<Notify>,
 }
 
 impl SinkActor {
     pub(crate) fn new(parts: ForwarderParts, sink: Arc<Sink>) -> Self {
-        Self { parts, sink, news: Rc::default() }
+        Self { parts, sink, wakeup: Rc::default() }
     }
 
-    /// A sink asks its remote for nothing, so that half of its status is always well.
+    /// Reports route replication as online, because a sink has none that could fail.
     fn show_no_replication(&self) {
         let (context, mut none) = (&self.parts.context, ReplicationCounters::default());
         context.state.status.replication(
@@ -73,7 +74,7 @@ impl Actor for SinkActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.show_no_replication();
-        // After a change of `protocol`, the former actors report their end later.
+        // Report it again: after a change of `protocol`, the old actors may overwrite the status.
         ctx.run_later(CHECK_PERIOD_MIN, |actor, _| actor.show_no_replication());
         let sender = Sender::new(self.parts.context.login(), &self.sink);
         let connection = Connection {
@@ -84,7 +85,7 @@ impl Actor for SinkActor {
             state: (ConnectionState::Connecting, Some(ReasonWord::Starting.into())),
             check_at: Instant::now(),
         };
-        ctx.spawn(connection.run(self.news.clone()).into_actor(self));
+        ctx.spawn(connection.run(self.wakeup.clone()).into_actor(self));
     }
 }
 
@@ -93,7 +94,7 @@ impl Handler<Wake> for SinkActor {
 
     fn handle(&mut self, _: Wake, _: &mut Context<Self>) {
         self.parts.woken.store(false, Ordering::Release);
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 }
 
@@ -103,7 +104,7 @@ impl Handler<SetPaused> for SinkActor {
     fn handle(&mut self, SetPaused(paused): SetPaused, _: &mut Context<Self>) {
         if !paused {
             self.parts.buffer.lock().resumed();
-            self.news.notify_one();
+            self.wakeup.notify_one();
         }
     }
 }
@@ -122,12 +123,12 @@ struct Connection {
     sender: Sender,
     delivery: Delivery,
     state: (ConnectionState, Option<Reason>),
-    /// When to see whether the receiver is there, if no message shows it.
+    /// When the next health check of the receiver is due. A successful send postpones it.
     check_at: Instant,
 }
 
 impl Connection {
-    async fn run(mut self, news: Rc<Notify>) {
+    async fn run(mut self, wakeup: Rc<Notify>) {
         self.check().await;
         loop {
             match self.fetch() {
@@ -142,13 +143,13 @@ impl Connection {
                 }
                 Some(_) if self.check_at <= Instant::now() => self.check().await,
                 Some(_) => {
-                    drop(tokio::time::timeout_at(self.check_at.into(), news.notified()).await)
+                    drop(tokio::time::timeout_at(self.check_at.into(), wakeup.notified()).await)
                 }
             }
         }
     }
 
-    /// Whether the batch could have taken more.
+    /// Whether the batch is below both the count limit and the size threshold for small batches.
     fn is_small(&self, items: &[Item]) -> bool {
         let bytes: usize = items.iter().map(|item| item.payload.len()).sum();
         items.len() < self.delivery.batch()
@@ -186,7 +187,7 @@ impl Connection {
         self.parts.context.state.status.connection(self.parts.number, state, reason, inflight);
     }
 
-    /// None: there are messages, and they can go a little later.
+    /// Fetches the next batch. `None` means that messages are queued but throttled.
     fn fetch(&self) -> Option<Vec<Item>> {
         let (ForwarderParts { context, buffer, generation, number, .. }, now) =
             (&self.parts, Instant::now());
@@ -194,11 +195,12 @@ impl Connection {
             return Some(Vec::new());
         }
         let bytes = context.state.status.server().meter.rate_left(now).min(self.sender.bytes_max());
-        let room = Room::of(self.delivery.batch(), bytes);
-        context.fetch(buffer, (*generation, *number as usize - 1), room, now)
+        let fetch_limits = FetchLimits::of(self.delivery.batch(), bytes);
+        context.fetch(buffer, (*generation, *number as usize - 1), fetch_limits, now)
     }
 
-    /// Settles what has expired or cannot be read, and returns the rest with its records.
+    /// Decodes the items. Removes expired and undecodable ones from the buffer, and returns the
+    /// rest with their records.
     fn unpack(&self, items: Vec<Item>, now: Instant) -> (Vec<Item>, Vec<MessageRecord>) {
         let limits = DecodeLimits { inflated_bytes: usize::MAX, ..DecodeLimits::default() };
         let (mut last, mut gone) = (LastTexts::default(), Vec::new());
@@ -239,7 +241,7 @@ impl Connection {
         self.count_for_classes(&items[..fates.len()], bytes);
         self.settle(&items, &events, &fates, began.elapsed());
         match failure {
-            // A message that was not sent shows nothing about the receiver.
+            // No request was sent, so the receiver's health is still unknown.
             None if bytes == 0 => self.show(0),
             None => self.is_up(),
             Some((reason, pause)) => {
@@ -250,7 +252,8 @@ impl Connection {
         }
     }
 
-    /// False: this cluster cannot take them now.
+    /// Publishes dead letters for abandoned messages. Returns false if the cluster cannot accept
+    /// them now.
     async fn publish_dead_letters(&self, events: &[Event<'_>], fates: &[Fate]) -> bool {
         let (context, Some(topic)) = (&self.parts.context, &self.sink.dead_letter_topic) else {
             return true;
@@ -280,7 +283,8 @@ impl Connection {
         outcomes.iter().all(|outcome| outcome.is_final())
     }
 
-    /// Divides the bytes of a batch among its classes, by the size of their messages.
+    /// Attributes a batch's sent bytes to its traffic classes, in proportion to their message
+    /// sizes.
     fn count_for_classes(&self, items: &[Item], bytes: usize) {
         let (context, size) = (&self.parts.context, |all: &[Item]| {
             all.iter().map(|it| it.payload.len() as u64).sum::<u64>()
@@ -296,7 +300,8 @@ impl Connection {
         }
     }
 
-    /// Items beyond `fates` were not tried.
+    /// Removes finished messages from the buffer and requeues the rest. Trailing items that have no
+    /// result were not attempted.
     fn settle(&self, items: &[Item], events: &[Event<'_>], fates: &[Fate], took: Duration) {
         let ForwarderParts { context, buffer, generation, number, .. } = &self.parts;
         let (status, mut counted) = (&context.state.status, ForwardCounters::default());

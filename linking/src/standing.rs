@@ -1,4 +1,4 @@
-//! The state of one part of a link, with its cause and its beginning.
+//! The state of a link's actor or connection, with its reason and start time.
 
 use std::time::SystemTime;
 
@@ -6,20 +6,20 @@ use spanmq_link_protocol::forward::ConnectionState;
 use spanmq_link_protocol::reason::Reason;
 use spanmq_link_protocol::replication::Phase;
 
-/// A state with its cause and its beginning.
+/// A state, with its reason and the time at which it was entered.
 #[derive(Debug, Clone)]
-pub struct Standing<S> {
-    /// The state.
+pub struct TimedState<S> {
+    /// The current state.
     pub state: S,
-    /// Its cause, where there is one.
+    /// The reason for the state, if any.
     pub reason: Option<Reason>,
-    /// When it began.
+    /// When the state was entered.
     pub since: SystemTime,
-    /// Since when it is not up, over all attempts in between; of no meaning while it is up.
+    /// When the current outage began; reconnect attempts do not reset it. Meaningless while up.
     pub down_since: SystemTime,
 }
 
-/// Which states are up.
+/// Distinguishes the healthy (online or connected) state from all others.
 pub(crate) trait Up {
     fn is_up(&self) -> bool;
 }
@@ -36,20 +36,21 @@ impl Up for ConnectionState {
     }
 }
 
-/// The new standing, and whether it is news. A state that stays keeps its beginning.
+/// Returns the updated state, and whether the state or its reason word changed. An unchanged state
+/// keeps its start time.
 pub(crate) fn follow<S: PartialEq + Copy + Up>(
-    old: Option<Standing<S>>,
+    old: Option<TimedState<S>>,
     state: S,
     reason: Option<Reason>,
-) -> (Standing<S>, bool) {
+) -> (TimedState<S>, bool) {
     let now = SystemTime::now();
     let before = old.as_ref().filter(|old| !old.state.is_up()).map(|old| old.down_since);
     let down_since = before.unwrap_or(now);
     match old {
         Some(old) if old.state == state => {
-            let news = old.reason.as_ref().map(|r| r.word) != reason.as_ref().map(|r| r.word);
-            (Standing { state, reason, since: old.since, down_since }, news)
+            let changed = old.reason.as_ref().map(|r| r.word) != reason.as_ref().map(|r| r.word);
+            (TimedState { state, reason, since: old.since, down_since }, changed)
         }
-        _ => (Standing { state, reason, since: now, down_since }, true),
+        _ => (TimedState { state, reason, since: now, down_since }, true),
     }
 }

@@ -1,4 +1,4 @@
-//! What one link does on this node, as its actors write it and REST reads it.
+//! The status of one link on this node, written by its actors and read by the REST API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,17 +21,17 @@ use crate::events::{Event, Events};
 use crate::inbound_counters::InboundCounters;
 use crate::latency::{RecentLatency, RecentView};
 use crate::rates::Rates;
-use crate::standing::{Standing, follow};
+use crate::standing::{TimedState, follow};
 use crate::subacks::Waiting;
 
 #[derive(Debug)]
 struct Inner {
-    replication: BTreeMap<String, (Standing<Phase>, ReplicationCounters)>,
-    connections: BTreeMap<u32, (Standing<ConnectionState>, ForwardCounters, usize)>,
-    /// All connections since start or reset, also those of earlier pools.
+    replication: BTreeMap<String, (TimedState<Phase>, ReplicationCounters)>,
+    connections: BTreeMap<u32, (TimedState<ConnectionState>, ForwardCounters, usize)>,
+    /// Totals of all connections since start or reset, including those of earlier pools.
     forwarded: ForwardCounters,
     failed_reasons: BTreeMap<&'static str, u64>,
-    /// Counters of buffers that are closed.
+    /// Accumulated counters of closed buffers.
     dropped: BufferStats,
     events: Events,
     latency: Histogram<u64>,
@@ -39,58 +39,58 @@ struct Inner {
     latency_sum: u64,
     recent_latency: RecentLatency,
     rates: Rates,
-    /// Why the buffer cannot be used, if so.
+    /// The reason why the buffer is unusable, if it is.
     trouble: Option<Reason>,
-    /// Why the link does not work although the remote accepts it, if so.
-    fault: Option<Standing<Phase>>,
-    /// What did not fit into the buffer by now, and when that was seen to grow.
+    /// A fault that the health check has found although the remote accepts the link.
+    fault: Option<TimedState<Phase>>,
+    /// The number of messages lost or refused by buffer overflow, and when it last increased.
     overflow: (u64, Option<Instant>),
-    /// By connection: messages of QoS 0 that have left the buffer, and not yet this machine.
+    /// For each connection, the QoS 0 messages written but not yet acknowledged by TCP.
     departing: BTreeMap<u32, usize>,
-    /// The line of an MQTT link, as the runner has last reported it.
+    /// For an MQTT link, the network statistics last reported by the node with the connection.
     relayed_line: LineReport,
     backlog: BacklogFinding,
 }
 
-/// A copy for one answer.
+/// A snapshot of a link's status, for one REST response.
 #[derive(Debug, Clone)]
 pub struct StatusView {
-    /// By actor.
-    pub replication: BTreeMap<String, (Standing<Phase>, ReplicationCounters)>,
-    /// By connection of the pool, from 1: state, counters, in flight.
-    pub connections: BTreeMap<u32, (Standing<ConnectionState>, ForwardCounters, usize)>,
-    /// All connections since start or reset, also those of earlier pools.
+    /// Route replication state and counters, by actor name.
+    pub replication: BTreeMap<String, (TimedState<Phase>, ReplicationCounters)>,
+    /// State, counters and in-flight messages of each pool connection, numbered from 1.
+    pub connections: BTreeMap<u32, (TimedState<ConnectionState>, ForwardCounters, usize)>,
+    /// Totals of all connections since start or reset, including those of earlier pools.
     pub forwarded: ForwardCounters,
-    /// How the remote answered since start or reset.
+    /// Counts of the remote's acknowledgements by reason code, since start or reset.
     pub answers: Answers,
     /// Failures by reason word.
     pub failed_reasons: BTreeMap<&'static str, u64>,
-    /// Why the link does not work although the remote accepts it, if so.
-    pub fault: Option<Standing<Phase>>,
-    /// Messages handed to the link since start or reset.
+    /// A fault that the health check has found although the remote accepts the link.
+    pub fault: Option<TimedState<Phase>>,
+    /// Messages queued for the link since start or reset.
     pub matched: u64,
-    /// Per second: last 10 s, last five minutes, highest.
+    /// Messages per second: over the last 10 s, over the last five minutes, and the maximum.
     pub rates: [f64; 3],
-    /// Why the buffer cannot be used, if so.
+    /// The reason why the buffer is unusable, if it is.
     pub trouble: Option<Reason>,
-    /// Messages of QoS 0 that have left the buffer, and not yet this machine.
+    /// QoS 0 messages written to a connection but not yet acknowledged by TCP.
     pub departing: usize,
-    /// What is wrong with the messages that wait.
+    /// Problems with the backlog: it is stalled or not shrinking.
     pub backlog: BacklogFinding,
 }
 
-/// From append to acknowledgement, in microseconds.
+/// Message latency from append to acknowledgement, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LatencyView {
     /// p50, p95, p99.
     pub quantiles_us: [u64; 3],
     /// Messages that were measured.
     pub count: u64,
-    /// Upper bounds, and how many messages took at most so long.
+    /// Cumulative histogram buckets: (upper bound, number of messages within that bound).
     pub buckets: [(u64, u64); LATENCY_BOUNDS_US.len()],
-    /// Of all messages.
+    /// The sum of all measured latencies.
     pub sum_us: u64,
-    /// Of the last 10 s sample.
+    /// The latencies of the last 10 s period only.
     pub recent: RecentView,
 }
 
@@ -112,25 +112,25 @@ pub(crate) const LATENCY_BOUNDS_US: [u64; 14] = [
     300_000_000,
 ];
 
-/// A buffer that was full is named for so long.
+/// How long the buffer-full warning is shown after the last overflow.
 const OVERFLOW_SHOWN: Duration = Duration::from_secs(60);
 
 /// The status of one link.
 #[derive(Debug)]
 pub struct Status {
     inner: Mutex<Inner>,
-    /// Messages handed to the link.
+    /// The number of messages queued for the link.
     pub matched: AtomicU64,
     /// Inbound counters.
     pub inbound: InboundCounters,
-    /// What the connections of the link know of its server.
+    /// State about the remote server that the link's connections share.
     server: Mutex<Arc<Server>>,
-    /// The subscriptions whose SUBACK waits for this link.
+    /// The subscriptions whose SUBACK is held until this link's remote knows them.
     pub(crate) subacks: Arc<Waiting>,
     answers: Mutex<Answers>,
-    /// The remote's nodes read the compact form of messages; what is appended has it then.
+    /// Whether the remote accepts the compact message format. If so, the buffer stores that format.
     pub(crate) reads_compact: AtomicBool,
-    /// Connections that the way to the remote needs, where the link leaves that open.
+    /// The number of connections that the network path needs. Used if `pool_size` is not set.
     pub(crate) connections_wanted: AtomicU32,
 }
 
@@ -166,8 +166,8 @@ impl Status {
         })
     }
 
-    /// `shown` is what the actor's machine had counted at its last call; a machine that starts
-    /// over begins with zeros and takes nothing away from the totals.
+    /// Updates a replication actor's phase and counters. `shown` holds its counters at the previous
+    /// call. Only the increase is added, so a restarted actor never reduces the totals.
     pub(crate) fn replication(
         &self,
         actor: &str,
@@ -182,14 +182,14 @@ impl Status {
         let mut total = old.as_ref().map(|(_, counters)| *counters).unwrap_or_default();
         add_replication(&mut total, &counters, shown);
         *shown = counters;
-        let standing = follow(old.map(|(standing, _)| standing), phase, reason.clone());
-        if standing.1 {
+        let timed = follow(old.map(|(timed, _)| timed), phase, reason.clone());
+        if timed.1 {
             inner.note("replication", actor.to_owned(), phase.as_str(), reason);
         }
-        inner.replication.insert(actor.to_owned(), (standing.0, total));
+        inner.replication.insert(actor.to_owned(), (timed.0, total));
     }
 
-    /// As [`Self::replication`], for one connection of the pool.
+    /// Updates the state of one pool connection, as [`Self::replication`] does for an actor.
     pub(crate) fn connection(
         &self,
         number: u32,
@@ -200,15 +200,15 @@ impl Status {
         let mut inner = self.inner.lock();
         let old = inner.connections.get(&number).cloned();
         let counters = old.as_ref().map(|(_, counters, _)| *counters).unwrap_or_default();
-        let old = old.map(|(standing, ..)| standing);
-        let standing = follow(old, state, reason.clone());
-        if standing.1 {
+        let old = old.map(|(timed, ..)| timed);
+        let timed = follow(old, state, reason.clone());
+        if timed.1 {
             inner.note("forwarding", number.to_string(), state.into(), reason);
         }
-        inner.connections.insert(number, (standing.0, counters, inflight));
+        inner.connections.insert(number, (timed.0, counters, inflight));
     }
 
-    /// What a connection has counted since its last call.
+    /// Adds the increase of a connection's counters from `shown` to `now`, and updates `shown`.
     pub(crate) fn counted(&self, number: u32, now: &ForwardCounters, shown: &mut ForwardCounters) {
         if now == shown {
             return;
@@ -248,7 +248,7 @@ impl Status {
         }
     }
 
-    /// Whether any connection is up, and how many messages they have sent or seen refused.
+    /// Returns whether any connection is up, and the number of messages sent or failed so far.
     pub(crate) fn sending(&self) -> (bool, u64) {
         let inner = self.inner.lock();
         let is_up =
@@ -265,7 +265,7 @@ impl Status {
         inner.backlog = finding;
     }
 
-    /// Of messages that were acknowledged together.
+    /// Records the latencies of a batch of acknowledged messages.
     pub(crate) fn latencies(&self, all: &[Duration]) {
         let mut inner = self.inner.lock();
         for took in all {
@@ -276,18 +276,18 @@ impl Status {
         }
     }
 
-    /// Why the buffer cannot be used; none: it can.
+    /// Sets the reason why the buffer is unusable, or clears it with `None`.
     pub(crate) fn buffer_trouble(&self, trouble: Option<Reason>) {
         let mut inner = self.inner.lock();
-        let news = inner.trouble.as_ref().map(|t| t.word) != trouble.as_ref().map(|t| t.word);
-        if news {
+        let changed = inner.trouble.as_ref().map(|t| t.word) != trouble.as_ref().map(|t| t.word);
+        if changed {
             let state = if trouble.is_some() { "disconnected" } else { "connecting" };
             inner.note("forwarding", "buffer".to_owned(), state, trouble.clone());
         }
         inner.trouble = trouble;
     }
 
-    /// How many messages did not fit into the buffer since it was opened.
+    /// Records the total number of messages that overflowed the buffer since it was opened.
     pub(crate) fn overflowed(&self, total: u64) {
         let mut inner = self.inner.lock();
         let grown = total > inner.overflow.0;
@@ -297,18 +297,18 @@ impl Status {
         }
     }
 
-    /// A buffer is closed; what it counted stays.
+    /// Preserves the counters of a buffer that was closed.
     pub(crate) fn buffer_closed(&self, counted: &BufferStats) {
         self.inner.lock().dropped.add(counted);
     }
 
-    /// What closed buffers counted.
+    /// The accumulated counters of closed buffers.
     pub(crate) fn dropped(&self) -> BufferStats {
         self.inner.lock().dropped
     }
 
-    /// Why the link does not work although the remote accepts it; none: it does. Returns whether that
-    /// is news.
+    /// Sets or clears the fault that the health check has found on a link that the remote accepts.
+    /// Returns whether the fault changed.
     pub(crate) fn fault(&self, remote: &str, fault: Option<(Phase, Reason)>) -> bool {
         let mut inner = self.inner.lock();
         let before = inner.fault.take();
@@ -317,21 +317,21 @@ impl Status {
             None if before.is_none() => return false,
             None => (Phase::Online, None),
         };
-        let (standing, news) = follow(before, state, reason.clone());
-        if news {
+        let (timed, changed) = follow(before, state, reason.clone());
+        if changed {
             inner.note("replication", remote.to_owned(), state.as_str(), reason.clone());
         }
-        inner.fault = reason.is_some().then_some(standing);
-        news
+        inner.fault = reason.is_some().then_some(timed);
+        changed
     }
 
-    /// The remote accepts this node, and is connected.
+    /// Whether route replication is online: this node is connected, and the remote has accepted it.
     pub(crate) fn is_online(&self) -> bool {
         let inner = self.inner.lock();
-        inner.replication.values().any(|(standing, _)| standing.state == Phase::Online)
+        inner.replication.values().any(|(timed, _)| timed.state == Phase::Online)
     }
 
-    /// Reason codes of the remote for forwarded messages.
+    /// Counts the reason codes with which the remote has acknowledged forwarded messages.
     pub(crate) fn answered(&self, codes: impl Iterator<Item = u8>) {
         let mut answers = self.answers.lock();
         for code in codes {
@@ -348,19 +348,20 @@ impl Status {
         *self.answers.lock()
     }
 
-    /// What the link's connections know of its server.
+    /// State about the remote server that the link's connections share.
     pub(crate) fn server(&self) -> Arc<Server> {
         self.server.lock().clone()
     }
 
-    /// The link may lead elsewhere now: what was found before counts no more.
+    /// Discards the state about the remote server, since the link may now point to another one.
     pub(crate) fn forget_server(&self) {
         let mut server = self.server.lock();
         *server = Arc::new(server.renewed());
         self.connections_wanted.store(0, Ordering::Relaxed);
     }
 
-    /// Counters and rates begin anew; what waits in the buffer counts as handed over.
+    /// Resets counters and rates. `matched` restarts at `waiting`, the buffered message
+    /// count.
     pub(crate) fn reset(&self, waiting: u64) {
         let mut inner = self.inner.lock();
         self.matched.store(waiting, Ordering::Relaxed);
@@ -378,7 +379,7 @@ impl Status {
         inner.rates = Rates::new(waiting);
     }
 
-    /// Called every 10 s.
+    /// Samples the message rate and the recent latencies. Called every 10 s.
     pub(crate) fn sample(&self) {
         let matched = self.matched.load(Ordering::Relaxed);
         let mut inner = self.inner.lock();
@@ -398,7 +399,7 @@ impl Status {
         self.inner.lock().events.all()
     }
 
-    /// A copy of all of it.
+    /// Returns a snapshot of the status.
     #[must_use]
     pub fn view(&self) -> StatusView {
         let inner = self.inner.lock();
@@ -419,7 +420,7 @@ impl Status {
 }
 
 impl Status {
-    /// Costs a pass over the histogram: for whoever shows it, not for states.
+    /// Returns the latency statistics. Separate from `view` because it scans the whole histogram.
     #[must_use]
     pub fn latency_view(&self) -> LatencyView {
         let inner = self.inner.lock();
@@ -433,17 +434,17 @@ impl Status {
         }
     }
 
-    /// Messages did not fit into the buffer within the last minute.
+    /// Whether the buffer has overflowed within the last minute.
     pub(crate) fn overflows(&self) -> bool {
         let at = self.inner.lock().overflow.1;
         at.is_some_and(|at| at.elapsed() < OVERFLOW_SHOWN)
     }
 
-    /// Whether it is known what became of each of the `size` connections of the pool, or why there
-    /// is none.
+    /// Whether each of the pool's `size` connections has connected or failed, or the buffer is
+    /// unusable.
     pub(crate) fn is_settled(&self, size: usize) -> bool {
         let inner = self.inner.lock();
-        let mut states = inner.connections.values().map(|(standing, ..)| standing.state);
+        let mut states = inner.connections.values().map(|(timed, ..)| timed.state);
         let known = states.all(|state| state != ConnectionState::Connecting);
         inner.trouble.is_some() || (inner.connections.len() == size && known)
     }

@@ -20,29 +20,30 @@ use crate::buffer::{Append, Appends, CopiedBatch, Head};
 use crate::ports::OnOutcomes;
 use crate::registry::{LinkState, Registry, Wake, Waker};
 
-/// Batches that may wait for the thread; a batch is one tick of one worker.
+/// Maximum batches queued for the store thread. A batch is the output of one worker tick.
 const BATCHES_WAITING_MAX: usize = 1_024;
-/// Longest pause between two times that connections are woken: of a flood each write takes what has come
-/// meanwhile, and the remote reads that in one tick.
+/// Maximum delay between two wake-ups of the connections. Under heavy load, the delay batches many
+/// messages into one socket write, which the remote reads in one tick.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// Pause for each message of the time before: few messages leave at once, as nothing is to be gained.
+/// Wake-up delay added per message of the previous round, so that light traffic is hardly delayed.
 const GATHER_EACH: Duration = Duration::from_micros(100);
 
-/// One message for links.
+/// A message to append to the buffers of one or more links.
 #[derive(Debug)]
 pub struct Outbound {
-    /// Links that want it.
+    /// The names of the links that must forward the message.
     pub links: SmallVec<[Arc<str>; 1]>,
-    /// Decides the connection, so that one publisher's messages keep their order; not with
+    /// Selects the connection, so that one publisher's messages stay in order. Ignored with
     /// `dispatch_strategy = random` (W-31).
     pub lane: u64,
     /// The message.
     pub record: MessageRecord,
-    /// The transit link that brought it.
+    /// The transit link over which the message was received, if any.
     pub came_over: Option<Arc<str>>,
 }
 
-/// Adds a batch to others, on the store's own thread: what publishers' threads need not do waits until then.
+/// A closure that adds a batch's messages to the list. It runs on the store thread, which keeps
+/// that work off the publishers' threads.
 pub type Batch = Box<dyn FnOnce(&mut Vec<Outbound>) + Send>;
 
 struct Job {
@@ -50,8 +51,8 @@ struct Job {
     done: OnOutcomes,
 }
 
-/// What waits for the thread. It takes all at once, and is woken only when it had nothing: a channel
-/// would cost a write to the disk and several system calls for each tick of each worker.
+/// The store thread's job queue. The thread takes all jobs at once, and is woken only when the
+/// queue was empty. A channel would cost a disk write and several system calls per worker tick.
 #[derive(Default)]
 struct Jobs {
     waiting: Mutex<JobList>,
@@ -65,7 +66,7 @@ struct JobList {
 }
 
 impl Jobs {
-    /// Waits for the next, at most until `due`. None: the store was dropped.
+    /// Waits for jobs, at most until `due`, and takes them all. `None` means the store was dropped.
     fn take(&self, due: Option<Instant>) -> Option<Vec<Job>> {
         let mut waiting = self.waiting.lock();
         while waiting.jobs.is_empty() {
@@ -82,25 +83,25 @@ impl Jobs {
     }
 }
 
-/// Connections that have something to fetch.
+/// Pending wake-ups for the connections that have new messages to fetch.
 #[derive(Default)]
 struct Wakes {
     waiting: Vec<Waker>,
-    /// Messages since the last time.
+    /// The number of messages appended since wake-ups were last sent.
     messages: u32,
-    /// When it is time again.
+    /// The earliest time at which the next wake-ups may be sent.
     due: Option<Instant>,
 }
 
 impl Wakes {
-    /// At most one wake-up is under way, so that the actor's inbox cannot fill.
+    /// Queues a wake-up unless one is already pending, so that the actor's mailbox cannot fill up.
     fn add(&mut self, waker: &Waker) {
         if !waker.woken.swap(true, Ordering::AcqRel) {
             self.waiting.push(waker.clone());
         }
     }
 
-    /// Sends them when it is time, else says when it will be.
+    /// Sends the pending wake-ups if they are due, and otherwise returns when they will be.
     fn send(&mut self) -> Option<Instant> {
         if self.waiting.is_empty() {
             return None;
@@ -119,14 +120,14 @@ fn pause_after(messages: u32) -> Duration {
     GATHER_EACH.saturating_mul(messages).min(GATHER_MAX)
 }
 
-/// The sending end towards the thread.
+/// The handle for submitting batches to the store thread.
 pub(crate) struct Store(Arc<Jobs>);
 
 impl Store {
     /// Starts the thread; it ends when the store is dropped.
     ///
     /// # Errors
-    /// When the system refuses a thread.
+    /// The operating system cannot create the thread.
     pub(crate) fn start(registry: Arc<Registry>) -> std::io::Result<Self> {
         let jobs = Arc::<Jobs>::default();
         let taken = jobs.clone();
@@ -137,7 +138,7 @@ impl Store {
         Ok(Self(jobs))
     }
 
-    /// Never waits: when the disk is so slow that the queue is full, the batch is refused.
+    /// Queues a batch without blocking. If a slow disk has filled the queue, the batch is refused.
     pub(crate) fn append(&self, messages: usize, batch: Batch, done: OnOutcomes) {
         let mut waiting = self.0.waiting.lock();
         if waiting.jobs.len() >= BATCHES_WAITING_MAX {
@@ -213,7 +214,8 @@ fn links_of(batch: &[Outbound]) -> Vec<Arc<str>> {
     links
 }
 
-/// QoS 1 and 2 go back to their publishers; QoS 0 is lost.
+/// Refuses the link's QoS 1 and 2 messages, so that their publishers are notified. QoS 0 is
+/// dropped.
 fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Outcome]) {
     for (outbound, kept) in batch.iter().zip(kept) {
         if outbound.record.qos != Qos::AtMostOnce && outbound.links.contains(link) {
@@ -222,7 +224,7 @@ fn refuse(link: &Arc<str>, batch: &[Outbound], kept: &mut [Outcome]) {
     }
 }
 
-/// Everything of one batch for one link: encoded, then written at once.
+/// Encodes the batch's messages for one link, and appends them to its buffer in one call.
 fn append(
     state: &LinkState,
     link: &Arc<str>,
@@ -234,14 +236,14 @@ fn append(
 ) {
     let Some(buffer) = state.buffer.read().clone() else {
         if state.entry.read().running() {
-            // Its files cannot be used: nothing would be kept.
+            // The link is enabled but its buffer is not open, so the messages cannot be stored.
             refuse(link, batch, kept);
         }
         return;
     };
     let (indexes, appends) = encode(state, link, own, batch);
     let (outcomes, wake) = buffer.lock().append(appends, copies);
-    // What was refused is its publisher's again.
+    // Refused messages remain their publisher's responsibility, and do not count as matched.
     let taken = outcomes.iter().filter(|outcome| **outcome != Outcome::Refused(REJECTED)).count();
     state.status.matched.fetch_add(taken as u64, Ordering::Relaxed);
     for (index, outcome) in indexes.into_iter().zip(outcomes) {
@@ -258,8 +260,8 @@ fn append(
     wake.into_iter().filter_map(|queue| wakers.get(queue)).for_each(|waker| wakes.add(waker));
 }
 
-/// The messages of the batch that are for this link, in the order of its connections, and their places
-/// in the batch.
+/// Encodes the batch's messages for this link, grouped by connection. Also returns their indexes in
+/// the batch.
 fn encode(
     state: &LinkState,
     link: &Arc<str>,
@@ -310,7 +312,7 @@ fn encode(
     (indexes, appends.finish())
 }
 
-/// A message as it crosses the link, unless it stays here.
+/// Returns the message in the form sent over the link, or `None` if it must not be forwarded.
 fn leaving<'r>(
     state: &LinkState,
     config: &LinkConfig,
@@ -335,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_messages_leave_at_once_and_many_together() {
+    fn wake_up_delay_grows_with_message_count_up_to_a_maximum() {
         assert_eq!(pause_after(0), Duration::ZERO);
         assert_eq!(pause_after(2), GATHER_EACH * 2);
         assert_eq!(pause_after(1_000), GATHER_MAX);

@@ -1,5 +1,5 @@
-//! Holds a SUBACK until the remotes know the subscription, so that the reply to a request which follows it
-//! finds its way back (decision 29).
+//! Holds back a SUBACK until the remotes know the subscription. If the client then publishes a
+//! request, the reply from the remote cluster is routed back to it (decision 29).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,35 +14,36 @@ use tokio::sync::{Notify, mpsc};
 
 /// The longest that a SUBACK is held.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(1);
-/// The first pause between two questions. It doubles while nothing is confirmed.
+/// Minimum and maximum delay between confirmation polls. It doubles while nothing is confirmed.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
-/// A pause is also this many times the length of the question, which bounds its share of a core.
+/// The delay is also at least this multiple of the poll's duration, which bounds its CPU use.
 const PAUSE_FACTOR: u32 = 2;
 
-/// The subscriptions that wait for one link on this node.
+/// The subscriptions on this node whose SUBACK waits for confirmation by one link.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     waiters: Mutex<Vec<Waiter>>,
     has_more: Notify,
-    /// The link is online. Nobody waits for one that is not.
+    /// Whether the link is online. SUBACKs never wait for an offline link.
     pub(crate) is_open: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Waiter {
     subscription: LocalSubscription,
-    /// The SUBACK leaves when all its senders are dropped, and closes the channel when it leaves earlier.
+    /// The SUBACK is sent when all clones of this sender are dropped. If it is sent earlier, after
+    /// the timeout, the channel closes.
     suback: mpsc::Sender<()>,
 }
 
-/// The local filters of all links by their first level, so that a filter which no link covers costs one
-/// lookup.
+/// The local topic filters of all links, indexed by first level, so that a subscription that no
+/// link covers costs only a lookup.
 #[derive(Default)]
 pub(crate) struct Coverage(RwLock<HashMap<String, Vec<Covered>>>);
 
 type Covered = (TopicFilter, Arc<Waiting>);
 
-/// Both wildcards count as one level.
+/// Returns a filter's first level as an index key. Both `+` and `#` map to `+`.
 fn first_level(filter: &str) -> &str {
     let level = filter.split('/').next().unwrap_or_default();
     if level == "#" { "+" } else { level }
@@ -51,7 +52,7 @@ fn first_level(filter: &str) -> &str {
 impl Coverage {
     pub(crate) fn replace(&self, links: impl Iterator<Item = (Arc<LinkConfig>, Arc<Waiting>)>) {
         let mut all = HashMap::<_, Vec<_>>::new();
-        // With retained sync, a link asks for all of its topics anyway.
+        // A link with retained sync always subscribes to all its topics, so no SUBACK waits for it.
         for (link, waiting) in links.filter(|(link, _)| link.enable && !link.syncs_retained) {
             for filter in link.prefixes.here(&link.topics) {
                 all.entry(first_level(&filter).to_owned())
@@ -62,7 +63,8 @@ impl Coverage {
         *self.0.write() = all;
     }
 
-    /// Makes `subscription` wait for each link that covers `filter`. `suback` is made for the first one.
+    /// Registers `subscription` with each online link that covers `filter`. The `suback` channel is
+    /// created for the first such link.
     pub(crate) fn hold(
         &self,
         filter: &str,
@@ -87,7 +89,8 @@ impl Coverage {
 }
 
 impl Waiting {
-    /// Asks `confirm` which subscriptions the remote knows, until none waits; for as long as the link runs.
+    /// Polls `confirm` for the waiting subscriptions, and releases the SUBACKs of those that the
+    /// remote knows. Runs until the link stops.
     pub(crate) async fn serve(
         &self,
         confirm: impl AsyncFn(Vec<LocalSubscription>) -> Option<Vec<bool>>,

@@ -1,27 +1,27 @@
-//! The deadlines of an actor's machine.
+//! Timers for the deadlines of an actor's state machine.
 //!
-//! Nothing is cancelled: actix removes a cancelled future by a pass over all of them, and an actor
-//! that cancels one in the tick in which it terminates never ends (actix 0.13.5 loops in
-//! `ContextFut::poll`). A timer that is no longer due only ticks the machine, which ignores it.
+//! Timers are never cancelled: actix removes a cancelled future with a linear scan, and an actor
+//! that cancels one in the tick in which it terminates never stops (actix 0.13.5 loops in
+//! `ContextFut::poll`). An obsolete timer only causes a tick, which the state machine ignores.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
 use actix::{Actor, AsyncContext, Context};
 
-/// When timers that run now will fire.
+/// The deadlines of the timers that are currently running.
 #[derive(Debug, Default)]
 pub(crate) struct Timers(BTreeSet<Instant>);
 
-/// An actor whose machine has deadlines.
+/// An actor whose state machine has deadlines.
 pub(crate) trait Timed: Actor<Context = Context<Self>> {
     fn timers(&mut self) -> &mut Timers;
 
-    /// A deadline may have passed.
+    /// Called when a timer fires. The timer's deadline may be obsolete.
     fn tick(&mut self, ctx: &mut Context<Self>);
 }
 
-/// Starts a timer unless one fires by then anyway.
+/// Starts a timer for `deadline`, unless a running timer fires at or before it.
 pub(crate) fn arm<A: Timed>(actor: &mut A, ctx: &mut Context<A>, deadline: Option<Instant>) {
     let Some(deadline) = deadline else { return };
     let timers = actor.timers();

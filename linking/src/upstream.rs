@@ -1,6 +1,6 @@
-//! What remotes send us, in order per connection. Messages are served where they were read
-//! (`inbound`); route publishes wait for the replicated log, so a connection that sends one gets a
-//! task (docs/dev/link-protocol.md).
+//! Handles link protocol publishes from remotes, in order per connection. Messages are handled on
+//! the thread that read them (`inbound`). Route publishes must wait for the Raft log, so a
+//! connection that sends one gets its own task (docs/dev/link-protocol.md).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,22 +21,22 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::heartbeats::{Heartbeats, Sign};
 use crate::inbound::{
-    Answer, Caller, ControlPublish, ControlReply, InboundClient, Shared, stranger,
+    Caller, ControlPublish, ControlReply, InboundClient, OnReplies, Shared, identity_mismatch,
 };
 use crate::log_limit::LogLimit;
 use crate::ports::Ports;
 use crate::registry::{LinkState, Registry};
 
-/// Batches of one connection that may wait; a batch is what one tick of its worker read, so the
-/// remote's own window bounds it further.
+/// Maximum batches queued for one connection's task. A batch is the input of one worker tick, so
+/// the remote's in-flight window also bounds the queue.
 const BATCHES_WAITING_MAX: usize = 64;
 
-/// A route batch with more bytes of filters and IDs may not fit a log entry of 8 MiB.
+/// A route batch with more bytes of filters and IDs than this may not fit in one 8 MiB Raft entry.
 const WHOLE_BATCH_BYTES_MAX: usize = 7 << 20;
 
 struct Batch {
     publishes: Vec<ControlPublish>,
-    answer: Answer,
+    answer: OnReplies,
 }
 
 /// The inbound side of linking on this node.
@@ -48,7 +48,7 @@ pub(crate) struct Upstream {
 
 struct Inbound {
     caller: Arc<Mutex<Caller>>,
-    /// Into its task, if it has one.
+    /// The queue of the connection's task, if one was started.
     task: Option<mpsc::Sender<Batch>>,
 }
 
@@ -61,7 +61,7 @@ impl Upstream {
         runtime: Handle,
         packet_bytes_max: usize,
     ) -> Self {
-        // A low limit for clients does not lower that of compressed messages.
+        // A low packet size limit for clients must not lower the decompression limit below 1 MiB.
         let limits = DecodeLimits::for_message_limit(packet_bytes_max.max(1 << 20));
         let log_limit = LogLimit::default();
         let shared = Shared { local_cluster, registry, ports, heartbeats, limits, log_limit };
@@ -69,14 +69,14 @@ impl Upstream {
         Self { connections: Mutex::default(), shared, runtime }
     }
 
-    /// Serves a batch, behind those of the same connection. When too many wait for the task of a
-    /// connection, that ends: a remote that loses it sends again, while a refused acknowledgement would
-    /// be final (W-33).
+    /// Handles a batch after the earlier ones of the same connection. If the connection's queue is
+    /// full, the client is disconnected: the remote then resends, whereas a negative
+    /// acknowledgement would be final (W-33).
     pub(crate) fn receive(
         &self,
         client: &InboundClient,
         publishes: Vec<ControlPublish>,
-        answer: Answer,
+        answer: OnReplies,
     ) {
         let mut connections = self.connections.lock();
         let connection = connections.entry(client.connection).or_insert_with(|| {
@@ -150,14 +150,15 @@ impl Connection {
         verdicts
     }
 
-    /// Messages among route publishes: the next one waits until they are held.
+    /// Delivers messages that are interleaved with route publishes, and waits for their outcomes to
+    /// preserve the order.
     async fn messages(&self, publishes: Vec<ControlPublish>) -> Vec<ControlReply> {
         if publishes.is_empty() {
             return Vec::new();
         }
         let refused = vec![ControlReply::Disconnect(code::SERVER_BUSY); publishes.len()];
         let (sender, receiver) = oneshot::channel();
-        // Whoever waits here ends only with the node.
+        // Ignore a send error: the receiver is dropped only when the node stops.
         let answer = Box::new(move |verdicts| drop(sender.send(verdicts)));
         self.caller.lock().messages(publishes, answer);
         receiver.await.unwrap_or(refused)
@@ -171,7 +172,7 @@ impl Connection {
         }
         let holder =
             link.as_ref().and_then(|link| self.caller.lock().holder(link, &publish.cluster));
-        // An MQTT link has no other half.
+        // A link with `protocol = mqtt` or a sink accepts no routes, so treat it as unknown.
         let facts =
             link.as_ref().filter(|link| link.entry.read().config.is_cluster_link()).map(|link| {
                 let entry = link.entry.read();
@@ -199,11 +200,12 @@ impl Connection {
                         self.log_disconnect(&cause);
                         return ControlReply::Disconnect(code);
                     }
-                    // It was silent for too long, and its routes are gone: it has to tell them anew.
+                    // The actor has expired and lost its routes. Disconnect, so that it resends
+                    // them.
                     Command::Heartbeat { actor, incarnation }
                         if !self.shared.ports.leader.is_stored(&actor, incarnation) =>
                     {
-                        self.log_disconnect("a heartbeat of an actor that has expired");
+                        self.log_disconnect("received a heartbeat from an expired actor");
                         return ControlReply::Disconnect(code::IMPLEMENTATION_SPECIFIC_ERROR);
                     }
                     other => events.extend(self.perform(other, link.as_ref()).await),
@@ -238,7 +240,7 @@ impl Connection {
             }
             Command::Note(note) => {
                 if let (Note::IdentityMismatch { .. }, Some(link)) = (&note, link) {
-                    link.refuses(stranger(&self.client.identity));
+                    link.refuses(identity_mismatch(&self.client.identity));
                 }
                 self.log_note(&note);
                 None
@@ -296,7 +298,8 @@ impl Connection {
         }
     }
 
-    /// `by`: who speaks, when no rule says who may.
+    /// Registers a remote actor through Raft. `by` is the principal that claims the remote's name
+    /// if the link has no `inbound` rule.
     async fn actor_init(
         &self,
         key: &ActorKey,
@@ -335,14 +338,16 @@ impl Connection {
         let has_adds = ops.iter().any(|op| op.action == RouteAction::Add);
         let outcome = self.store_routes(key, incarnation, ops).await;
         if has_adds && matches!(outcome, RoutesOutcome::Applied { .. }) {
-            // A SUBACK at the remote waits for this answer, and the reply to a request may start on any node.
+            // Acknowledge only when all nodes see the routes: a SUBACK at the remote waits for
+            // this, and a reply for that subscriber may be published on any node.
             self.shared.ports.learnt.routes_visible().await;
         }
         self.shared.heartbeats.note(key, incarnation, Sign::BatchDone);
         outcome
     }
 
-    /// Ends at the first entry that fails. Repeating the whole batch is safe.
+    /// Proposes the route operations, stopping at the first Raft entry that fails. Repeating the
+    /// whole batch is safe.
     async fn store_routes(
         &self,
         key: &ActorKey,
@@ -363,7 +368,8 @@ impl Connection {
     }
 }
 
-/// The log entries of a route batch: one if it fits, so that a cap refuses all of it or nothing (K6).
+/// Splits a route batch into Raft entries. It stays one entry if it fits, so that the route limit
+/// refuses all of it or none (K6).
 fn entries(ops: Vec<RouteOp>) -> Vec<Vec<RemoteOp>> {
     let bytes: usize = ops.iter().map(|op| op.key.filter.len() + op.key.id.len()).sum();
     let ops = ops.into_iter().map(remote_op).collect();

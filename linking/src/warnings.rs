@@ -1,4 +1,4 @@
-//! Warnings about a link that works in part, kept for its status.
+//! The warnings shown in the status of a link that works only partially.
 
 use std::time::{Duration, Instant};
 
@@ -6,22 +6,23 @@ use spanmq_link_protocol::mqtt::SessionReport;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::retained::SyncReport;
 
-/// How long the status names an incident.
+/// How long an incident is shown in the link's status.
 const SHOWN: Duration = Duration::from_secs(60);
-/// For incidents that cost messages, which somebody should get to see.
+/// How long an incident that lost messages is shown, so that an operator has time to notice it.
 const LOSS_SHOWN: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     /// The last incident of each kind, and until when it is shown.
     incidents: Vec<(Reason, Instant)>,
-    /// Of an MQTT link that is connected from this node, with what the remote cannot do.
+    /// The session of an MQTT link connected from this node, and the features that its remote
+    /// lacks.
     pub(crate) session: Option<(SessionReport, Vec<Reason>)>,
-    /// While this node compares retained messages for the cluster.
+    /// The progress of retained sync, while this node runs it for the cluster.
     pub(crate) retained_sync: Option<SyncReport>,
     /// Why the last full comparison may have missed values.
     pub(crate) of_retained_sync: Option<Reason>,
-    /// What the last checkup has found.
+    /// The warnings from the last health check.
     pub(crate) of_checkup: Vec<Reason>,
 }
 
@@ -50,8 +51,8 @@ impl Warnings {
 
     pub(crate) fn all(&self) -> impl Iterator<Item = Reason> {
         let recent = self.incidents.iter().filter(|(_, until)| Instant::now() < *until);
-        let standing = self.session.iter().flat_map(|(_, shortcomings)| shortcomings);
-        let standing = standing.chain(&self.of_retained_sync).chain(&self.of_checkup);
-        recent.map(|(reason, _)| reason).chain(standing).cloned()
+        let ongoing = self.session.iter().flat_map(|(_, shortcomings)| shortcomings);
+        let ongoing = ongoing.chain(&self.of_retained_sync).chain(&self.of_checkup);
+        recent.map(|(reason, _)| reason).chain(ongoing).cloned()
     }
 }

@@ -1,4 +1,4 @@
-//! How messages enter a buffer, and what gives way for them.
+//! Appends messages to a link buffer, and applies the overflow policy when the buffer is full.
 
 use std::time::Instant;
 
@@ -12,10 +12,10 @@ use super::log_name::LogName;
 use super::record::{Append, Buffered};
 use super::{Dropped, LinkBuffer};
 
-/// The positions of a class, and of a log in it.
+/// Identifies a log: the index of its traffic class, and its index within that class.
 pub(super) type Place = (usize, usize);
 
-/// The admitted messages of one log, and their positions in the batch.
+/// The messages admitted to one log, with their indexes in the appended batch.
 struct Admitted {
     place: Place,
     entries: Vec<Buffered>,
@@ -23,8 +23,9 @@ struct Admitted {
 }
 
 impl LinkBuffer {
-    /// Appends in order; one write for each class of the batch. Gives the outcome of each message and
-    /// the connections that have something to fetch, and adds what went to disk to `copies`.
+    /// Appends the batch in order, with one disk write per traffic class. Returns each message's
+    /// outcome and the connections that have new messages to fetch. The records written to disk are
+    /// added to `copies` for replication.
     pub(crate) fn append(
         &mut self,
         batch: Vec<Append>,
@@ -75,7 +76,7 @@ impl LinkBuffer {
         (outcomes, wake)
     }
 
-    /// The log that takes the new messages of a class.
+    /// Returns the log for new messages of the named class, creating one if necessary.
     pub(super) fn log_for(&mut self, name: &str, is_latest: bool) -> Place {
         let class = self.class_named(name);
         let logs = &mut self.classes[class].logs;
@@ -107,7 +108,7 @@ impl LinkBuffer {
                 }
                 _ => {
                     self.classes[class].counted.dropped_queue_full += 1;
-                    // Counted here; the publisher is acknowledged.
+                    // The drop is counted, but the publisher is still acknowledged.
                     return Err(Outcome::NoSubscribers);
                 }
             }
@@ -120,7 +121,8 @@ impl LinkBuffer {
         if is_on_disk { Tier::Disk } else { Tier::Memory }
     }
 
-    /// `reject_qos1` promises that no acknowledged message is dropped, whatever its class.
+    /// Whether messages in `tier` may be evicted. The `reject_qos1` policy guarantees that no
+    /// acknowledged message is dropped, whatever its class.
     fn may_evict(&self, tier: Tier) -> bool {
         self.config.overflow != Overflow::RejectQos1 || tier != self.tier(true)
     }
@@ -129,8 +131,8 @@ impl LinkBuffer {
         let memory = self.config.memory_max_bytes.as_bytes();
         let limit = match (tier, self.config.mode) {
             (Tier::Disk, _) => self.config.disk_max_bytes.as_bytes(),
-            // The other half caches what is on disk, so a flood of QoS 0 never pushes out a message
-            // that was acknowledged to its publisher.
+            // QoS 0 gets half of the memory and the other half caches on-disk messages, so a QoS 0
+            // flood never evicts a message that was acknowledged to its publisher.
             (Tier::Memory, BufferMode::Disk) => memory / 2,
             (Tier::Memory, BufferMode::Memory) => memory,
         } as usize;
@@ -142,13 +144,13 @@ impl LinkBuffer {
         admit_to_class(usage, class, bytes, limit, overflow)
     }
 
-    /// Drops the oldest message that a class has in a tier.
+    /// Drops the oldest message of a class in the given storage tier.
     fn evict(&mut self, class: usize, tier: Tier) {
         let class = &mut self.classes[class];
         for log in &mut class.logs {
             let Some((sequence, _)) = log.queue.oldest(tier) else { continue };
             if log.queue.is_sent(sequence) {
-                self.dropped_on_the_way.insert(sequence, Dropped::ForRoom);
+                self.dropped_in_flight.insert(sequence, Dropped::Evicted);
             }
             class.counted.dropped_queue_full += 1;
             log.remove(sequence);
@@ -157,18 +159,18 @@ impl LinkBuffer {
     }
 
     fn insert(&mut self, (class, log): Place, entries: Vec<Buffered>, wake: &mut Vec<usize>) {
-        let cache_room = self.cache_room();
+        let cache_left = self.cache_left();
         let class = &mut self.classes[class];
         let (priority, log) = (class.tag().priority, &mut class.logs[log]);
-        let cache_max = log.cached_bytes() + cache_room;
+        let cache_max = log.cached_bytes() + cache_left;
         for entry in entries {
             let size = entry.size;
             let Inserted { connection, replaced } = log.insert(entry, cache_max);
             self.drain.added(priority, size.saturating_sub(replaced.map_or(0, |old| old.1)));
             class.counted.dropped_replaced += u64::from(replaced.is_some());
-            // A message that a connection has is replaced at the end of the queue.
+            // The replaced message was already in flight, so the new value was queued at the end.
             if let Some((sequence, _)) = replaced.filter(|_| connection.is_some()) {
-                self.dropped_on_the_way.insert(sequence, Dropped::Replaced);
+                self.dropped_in_flight.insert(sequence, Dropped::Replaced);
             }
             wake.extend(connection.filter(|connection| !wake.contains(connection)));
         }

@@ -1,8 +1,9 @@
 //! One traffic class of a buffer, and its logs.
 //!
-//! A class mostly has one log. With `live_first`, the end of an outage seals it: new messages go to a
-//! new log, and the newest log is sent first. Each log so stays a plain queue that is trimmed at its
-//! front, and a restart or the loss of the node repeats nothing that was sent ahead of the backlog.
+//! A class usually has one log. With `live_first`, that log is sealed when an outage ends: new
+//! messages go to a new log, and the newest log is sent first. Each log thus remains a plain queue
+//! that is trimmed at the front, so messages sent ahead of the backlog are not sent again after a
+//! restart or the loss of the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +16,20 @@ use super::log::Log;
 use super::log_name::LogName;
 use super::stats::BufferStats;
 
-/// With so many logs, new messages queue behind the backlog of the last outage.
+/// Maximum logs per class. At this limit, new messages queue behind the last outage's backlog.
 const LOGS_MAX: usize = 8;
-/// Messages of one log that expire in one go, so that appends do not wait long for the buffer.
+/// Maximum messages expired per log in one pass, so that the buffer lock does not delay appends.
 const EXPIRED_MAX: usize = 100_000;
 
 #[derive(Debug)]
 pub(super) struct Class {
     pub(super) name: Arc<str>,
-    /// With its position in `classes`. None: the default class, or one that was removed.
+    /// The class's index in the link's `classes` setting, and its configuration. `None` for the
+    /// default class and for a class that was removed from the configuration.
     pub(super) settings: Option<(u8, Arc<TrafficClass>)>,
-    /// Oldest first.
+    /// The logs of this class, oldest first.
     pub(super) logs: Vec<Log>,
-    /// The last fetch that it has served.
+    /// Round-robin counter value of the last fetch that took messages from this class.
     pub(super) turn: u64,
     pub(super) counted: BufferStats,
     pub(super) sent: u64,
@@ -66,7 +68,7 @@ impl Class {
         own.unwrap_or(of_buffer).as_duration()
     }
 
-    /// Of a tier that may hold `limit`.
+    /// This class's usage and share of a storage tier whose capacity is `limit` bytes.
     pub(super) fn usage(&self, tier: Tier, limit: usize) -> ClassUsage {
         let percent = self.setting(|it| it.buffer_share).filter(|percent| *percent < 100);
         ClassUsage {
@@ -76,13 +78,14 @@ impl Class {
         }
     }
 
-    /// Whether new messages would queue behind ones that have waited.
+    /// Whether the newest log holds a backlog that new messages would have to queue behind.
     pub(super) fn has_late_messages(&self, now_ms: u64) -> bool {
         let oldest = self.logs.last().and_then(|log| log.queue.first());
         oldest.is_some_and(|entry| entry.head.is_late(now_ms))
     }
 
-    /// With `live_first`, makes what waits a backlog. Returns whether it has.
+    /// With `live_first`, seals the newest log so that new messages start another one and overtake
+    /// the backlog. Returns whether the log was sealed.
     pub(super) fn seal(&mut self) -> bool {
         let may = self.is_live_first() && self.logs.len() < LOGS_MAX;
         self.logs.last_mut().filter(|_| may).map(|log| log.is_sealed = true).is_some()
@@ -92,9 +95,9 @@ impl Class {
         let max_age = self.max_age(of_buffer);
         for log in &mut self.logs {
             for _ in 0..EXPIRED_MAX {
-                let is_over = log.queue.first().is_some_and(|it| it.head.is_over(max_age, now_ms));
+                let is_expired = log.queue.first().is_some_and(|it| it.head.is_expired(max_age, now_ms));
                 let first =
-                    log.queue.first_sequence().filter(|it| is_over && !log.queue.is_sent(*it));
+                    log.queue.first_sequence().filter(|it| is_expired && !log.queue.is_sent(*it));
                 let Some(sequence) = first else { break };
                 log.remove(sequence);
                 self.counted.dropped_expired += 1;
@@ -102,7 +105,7 @@ impl Class {
         }
     }
 
-    /// Deletes the empty logs that take no more messages, and returns their names.
+    /// Deletes the empty logs that no longer accept messages, and returns their names.
     pub(super) fn remove_finished_logs(&mut self) -> Vec<LogName> {
         let current = self.logs.last().filter(|_| self.settings.is_some()).map(|log| log.id);
         let is_finished = |log: &mut Log| log.is_empty() && Some(log.id) != current;

@@ -6,14 +6,14 @@ use spanmq_queue::{Outcome, REJECTED, lane_of};
 use super::tests::{fetch, texts};
 use super::*;
 
-/// A buffer with one connection. A message is the text `TOPIC=VALUE`.
+/// Test fixture: a buffer with one connection. Messages are strings of the form `TOPIC=VALUE`.
 struct Rig {
     buffer: LinkBuffer,
     dir: tempfile::TempDir,
     copies: Vec<CopiedBatch>,
 }
 
-/// Each class has the topics below its name.
+/// Builds a buffer configuration in which each class matches the topics `NAME/#`.
 fn config(mut classes: Value, mut buffer: Value) -> BufferConfig {
     for class in classes.as_array_mut().unwrap() {
         class["topics"] = json!([format!("{}/#", class["name"].as_str().unwrap())]);
@@ -36,7 +36,7 @@ impl Rig {
     }
 
     fn restart(&mut self) {
-        self.buffer.rest();
+        self.buffer.maintain();
         let (dir, config) = (self.buffer.dir.clone(), self.buffer.config.clone());
         self.buffer = LinkBuffer::open(&dir, config, 1, false).unwrap();
     }
@@ -58,7 +58,7 @@ impl Rig {
         self.add_aged(0, messages)
     }
 
-    /// Fetches and settles up to `count` messages.
+    /// Fetches up to `count` messages and marks them as delivered.
     fn send(&mut self, count: usize) -> Vec<String> {
         let items = fetch(&mut self.buffer, 0, count);
         self.buffer.settle(&Vec::from_iter(items.iter().map(|item| (item.seq, false))));
@@ -75,7 +75,7 @@ impl Rig {
         files.map(|file| file.unwrap().metadata().unwrap().len()).sum()
     }
 
-    /// Takes over the copies of a lost buffer.
+    /// Appends the replicated batches of a lost node's buffer to this buffer.
     fn adopt(&mut self, lost: Vec<CopiedBatch>) {
         for CopiedBatch { log, bytes, .. } in lost {
             assert!(self.buffer.adopt(log.as_deref(), vec![bytes], &mut self.copies).is_some());
@@ -88,7 +88,7 @@ fn three_priorities() -> Value {
 }
 
 #[test]
-fn higher_priorities_go_first_also_after_a_restart_and_on_another_node() {
+fn priority_order_survives_restart_and_failover() {
     let (mut rig, mut other) = (Rig::new(three_priorities()), Rig::new(three_priorities()));
     rig.add(&["low=1", "x=1", "high=1", "low=2", "high=2"]);
     rig.restart();
@@ -99,14 +99,14 @@ fn higher_priorities_go_first_also_after_a_restart_and_on_another_node() {
 }
 
 #[test]
-fn classes_of_one_priority_take_turns() {
+fn classes_of_equal_priority_are_sent_round_robin() {
     let mut rig = Rig::new(json!([{ "name": "a" }]));
     rig.add(&["x=1", "x=2", "a=1", "a=2"]);
     assert_eq!([(); 4].map(|()| rig.send(1)).concat(), ["x=1", "a=1", "x=2", "a=2"]);
 }
 
 #[test]
-fn what_is_given_back_is_overtaken_by_a_higher_priority() {
+fn higher_priority_overtakes_requeued_messages() {
     let mut rig = Rig::new(three_priorities());
     rig.add(&["low=1", "x=1", "low=2", "low=3"]);
     let held = Vec::from_iter(fetch(&mut rig.buffer, 0, 3).iter().map(|item| item.seq));
@@ -116,8 +116,8 @@ fn what_is_given_back_is_overtaken_by_a_higher_priority() {
 }
 
 #[test]
-fn a_full_buffer_drops_from_the_lowest_class_unless_it_must_drop_nothing() {
-    // Three messages fit.
+fn full_buffer_evicts_lowest_priority_except_with_reject_qos1() {
+    // The disk limit is enough for three messages.
     let full = |overflow: &str| {
         let buffer = json!({ "disk_max_bytes": "75B", "overflow": overflow });
         let mut rig = Rig::with(config(three_priorities(), buffer));
@@ -132,12 +132,12 @@ fn a_full_buffer_drops_from_the_lowest_class_unless_it_must_drop_nothing() {
 }
 
 #[test]
-fn a_class_keeps_to_its_share_and_its_age() {
+fn class_buffer_share_and_max_age_are_enforced() {
     let classes = json!([{ "name": "a", "buffer_share": "5%" }, { "name": "b", "max_age": "1m" }]);
     let mut rig = Rig::with(config(classes, json!({ "disk_max_bytes": "1000B" })));
     (1..=5).for_each(|value| drop(rig.add(&[format!("a={value}")])));
     rig.add_aged(61_000, &["b=old", "x=old"]);
-    rig.buffer.rest();
+    rig.buffer.maintain();
     let metrics = rig.buffer.class_metrics();
     let dropped = metrics.iter().map(|it| (&*it.name, it.dropped_queue_full, it.dropped_expired));
     assert_eq!(Vec::from_iter(dropped), [("a", 3, 0), ("b", 0, 1), ("default", 0, 0)]);
@@ -145,11 +145,11 @@ fn a_class_keeps_to_its_share_and_its_age() {
 }
 
 #[test]
-fn only_exempt_classes_go_without_volume() {
+fn only_exempt_classes_are_sent_when_the_volume_cap_is_reached() {
     let mut rig = Rig::new(json!([{ "name": "a", "priority": 0, "exempt": true }]));
     rig.add(&["x=1", "a=1"]);
-    let (room, now) = (Room { volume: 0, ..Room::of(10, usize::MAX) }, Instant::now());
-    let mut fetched = || rig.buffer.fetch(0, 0, room, now).map(|items| texts(&items));
+    let (limits, now) = (FetchLimits { volume: 0, ..FetchLimits::of(10, usize::MAX) }, Instant::now());
+    let mut fetched = || rig.buffer.fetch(0, 0, limits, now).map(|items| texts(&items));
     assert_eq!((fetched(), fetched()), (Some(vec!["a=1".to_owned()]), Some(Vec::new())));
 }
 
@@ -158,7 +158,7 @@ fn latest() -> Rig {
 }
 
 #[test]
-fn a_topic_that_changes_often_keeps_its_place() {
+fn replacing_a_queued_value_keeps_its_queue_position() {
     let mut rig = latest();
     rig.add(&["s/fast=1", "s/slow=1", "s/fast=2"]);
     rig.add(&["s/fast=3"]);
@@ -167,7 +167,7 @@ fn a_topic_that_changes_often_keeps_its_place() {
 }
 
 #[test]
-fn a_value_that_is_under_way_is_followed_by_the_newest_and_counts_once() {
+fn in_flight_value_is_not_counted_as_replaced_and_newest_follows() {
     let mut rig = latest();
     rig.add(&["s/t=1"]);
     let first = fetch(&mut rig.buffer, 0, 10);
@@ -177,7 +177,7 @@ fn a_value_that_is_under_way_is_followed_by_the_newest_and_counts_once() {
 }
 
 #[test]
-fn a_value_that_never_changes_does_not_keep_the_files_of_others() {
+fn never_replaced_value_does_not_block_log_compaction() {
     let (mut rig, padding) = (latest(), "x".repeat(1_000));
     rig.add(&["s/once=1"]);
     for round in 0..300 {
@@ -193,7 +193,7 @@ fn a_value_that_never_changes_does_not_keep_the_files_of_others() {
 }
 
 #[test]
-fn the_copy_of_a_replaced_value_is_kept_until_the_new_one_is_safe() {
+fn copy_of_replaced_value_is_kept_until_the_new_value_is_replicated() {
     let mut rig = latest();
     rig.add(&["s/t=1"]);
     let CopiedBatch { log, run, end, .. } = rig.copies.remove(0);
@@ -205,7 +205,7 @@ fn the_copy_of_a_replaced_value_is_kept_until_the_new_one_is_safe() {
 }
 
 #[test]
-fn an_adopted_value_replaces_no_newer_one() {
+fn value_recovered_from_a_lost_node_does_not_replace_a_newer_one() {
     let (mut lost, mut rig) = (latest(), latest());
     lost.add_aged(5_000, &["s/a=old", "s/b=old"]);
     rig.add(&["s/a=new"]);
@@ -218,7 +218,7 @@ fn live_first() -> Rig {
 }
 
 #[test]
-fn new_messages_pass_the_backlog_and_a_restart_does_not_repeat_them() {
+fn live_first_messages_overtake_backlog_and_are_not_resent_on_restart() {
     let mut rig = live_first();
     rig.add_aged(5_000, &["l=1", "l=2", "l=3"]);
     rig.buffer.resumed();
@@ -227,12 +227,12 @@ fn new_messages_pass_the_backlog_and_a_restart_does_not_repeat_them() {
     rig.add(&["l=6"]);
     rig.restart();
     assert_eq!((rig.folders(), rig.send(10).join(" ").as_str()), (2, "l=6 l=2 l=3"));
-    rig.buffer.rest();
+    rig.buffer.maintain();
     assert_eq!(rig.folders(), 1);
 }
 
 #[test]
-fn a_line_that_flaps_makes_a_limited_number_of_logs_and_loses_nothing() {
+fn flapping_connection_creates_bounded_logs_and_loses_no_message() {
     let mut rig = live_first();
     for outage in 0..30 {
         rig.add_aged(5_000, &[format!("l={outage}")]);
@@ -242,7 +242,7 @@ fn a_line_that_flaps_makes_a_limited_number_of_logs_and_loses_nothing() {
 }
 
 #[test]
-fn an_adopted_backlog_holds_up_no_new_message() {
+fn backlog_recovered_from_a_lost_node_does_not_delay_new_messages() {
     let (mut lost, mut rig) = (live_first(), live_first());
     lost.add_aged(5_000, &["l=1"]);
     lost.add_aged(5_000, &["l=2"]);
@@ -258,13 +258,13 @@ fn messages_of_a_removed_class_are_sent_and_its_copies_released() {
     rig.buffer.configure(config(json!([]), json!({})));
     rig.restart();
     assert_eq!(rig.send(10), ["a=1"]);
-    rig.buffer.rest();
+    rig.buffer.maintain();
     assert_eq!((rig.folders(), rig.buffer.class_metrics().len()), (0, 0));
     assert_eq!(rig.buffer.progress(rig.copies[0].log.as_deref(), false), BufferProgress::DROPPED);
 }
 
 #[test]
-fn turning_latest_on_replaces_nothing_that_was_queued_without_it() {
+fn enabling_latest_mode_does_not_replace_already_queued_messages() {
     let mut rig = Rig::new(json!([{ "name": "s" }]));
     rig.add(&["s/a=1", "s/b=1"]);
     rig.buffer.configure(config(json!([{ "name": "s", "latest": true }]), json!({})));

@@ -1,4 +1,5 @@
-//! What a buffer gives to those who keep copies of it, and takes back from them.
+//! Buffer replication: reports which copies on other nodes can be released, and recovers messages
+//! from the copies of a lost buffer.
 
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
@@ -10,24 +11,26 @@ use super::log::CopiedBatch;
 use super::log_name::LogName;
 use super::record::{Append, Head};
 
-/// How far a log of a buffer has come.
+/// The send progress of one buffer log, which determines the copies that are still needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BufferProgress {
     run: u64,
-    /// Records before this one have crossed, or were dropped by the buffer's limits.
+    /// Records before this number were sent to the remote, or dropped by the buffer's limits.
     done: u64,
-    /// Where the log ended when it was opened. `None`: what it had before was dropped on purpose.
+    /// The log's end position at the time it was opened. `None` if its earlier contents were
+    /// dropped on purpose.
     inherited: Option<u64>,
 }
 
 impl BufferProgress {
-    /// Of a link that is disabled or deleted.
+    /// Progress of a disabled or deleted link: no copy is needed any more.
     pub const DROPPED: Self = Self { run: 0, done: u64::MAX, inherited: None };
-    /// Of a node that is lost.
+    /// Progress of a log on a lost node: all copied batches have to be recovered.
     pub const LOST: Self = Self { run: 0, done: 0, inherited: Some(0) };
 
-    /// Of the batches of `run`, those that end at or before the first number are done. Those that end
-    /// behind the second one are missing from the buffer.
+    /// Returns two record numbers for the batches written during `run` (one opening of the log).
+    /// Batches that end at or before the first can be released. Batches that end after the second
+    /// are missing from the buffer.
     #[must_use]
     pub fn of(self, run: u64) -> (u64, Option<u64>) {
         match self.inherited {
@@ -48,8 +51,9 @@ fn records(mut bytes: Bytes) -> impl Iterator<Item = Append> {
 }
 
 impl LinkBuffer {
-    /// Of the log with this name, or of the default class. `was_dropped`: an earlier buffer of this link
-    /// was dropped while this process ran.
+    /// Returns the progress of the named log, or of the default class's log for `None`.
+    /// `was_dropped` means that an earlier buffer of this link was dropped since the process
+    /// started.
     pub(crate) fn progress(&mut self, log: Option<&str>, was_dropped: bool) -> BufferProgress {
         let name = log.and_then(LogName::parse);
         let is_finished = name.as_ref().is_some_and(|name| self.finished.contains(name));
@@ -64,8 +68,8 @@ impl LinkBuffer {
         }
     }
 
-    /// Appends what a log of another buffer has lost; yields how many messages that are. `None`: there
-    /// is no room for them yet, and nothing gives way for them.
+    /// Appends batches recovered from a log of a lost buffer, and returns the number of messages.
+    /// Returns `None` if they do not fit yet; no queued message is evicted for them.
     pub(crate) fn adopt(
         &mut self,
         log: Option<&str>,
@@ -91,7 +95,8 @@ impl LinkBuffer {
         (!outcomes.contains(&Outcome::Refused(REJECTED))).then_some(outcomes.len())
     }
 
-    /// The log for adopted messages. With `live_first` it is the oldest, so that they hold up nothing new.
+    /// Returns the log for recovered messages. With `live_first` this is the oldest log, so that
+    /// they do not delay new messages.
     fn backlog_for(&mut self, name: &LogName) -> Place {
         let at = self.class_named(&name.class);
         let class = &self.classes[at];
@@ -109,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_a_restored_buffer_uses_again_do_not_settle_what_it_has_lost() {
+    fn reused_record_numbers_do_not_release_copies_of_lost_records() {
         let restored = BufferProgress { run: 2, done: 50, inherited: Some(10) };
         assert_eq!((restored.of(2), restored.of(1)), ((50, None), (10, Some(10))));
         assert_eq!(BufferProgress { inherited: None, ..restored }.of(1), (u64::MAX, None));

@@ -1,4 +1,5 @@
-//! How messages leave a buffer: by priority, at the replay rate, and within the volume.
+//! Takes messages from a link buffer for sending: by priority, at the replay rate, and within the
+//! volume cap.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -12,53 +13,54 @@ use super::class::Class;
 use super::record::Buffered;
 use super::{Dropped, LinkBuffer};
 
-/// Bytes after which a fetch ends: what a connection has fetched is in memory, whatever the remote reads.
+/// Byte limit of one fetch. Fetched messages stay in memory, however slowly the remote reads.
 const FETCHED_BYTES_MAX: usize = 256 * 1024;
 
-/// How much a connection takes. The last message may exceed the bytes.
+/// The limits of one fetch. The last message may exceed the byte limits.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Room {
+pub(crate) struct FetchLimits {
     pub(crate) count: usize,
-    /// By priority.
+    /// Byte limit for each priority.
     pub(crate) bytes: [usize; PRIORITIES],
-    /// Bytes for the classes that are not exempt from the volume.
+    /// Bytes left under the volume cap. Does not apply to exempt classes.
     pub(crate) volume: usize,
 }
 
-impl Room {
-    /// The same for all classes.
+impl FetchLimits {
+    /// Limits that are equal for all priorities, without a volume cap.
     pub(crate) fn of(count: usize, bytes: usize) -> Self {
         Self { count, bytes: [bytes; PRIORITIES], volume: usize::MAX }
     }
 }
 
-/// One fetch, as it goes through the logs.
+/// The state of one fetch while it iterates over the logs.
 struct Fetch {
     connection: usize,
-    room: Room,
+    limits: FetchLimits,
     now: Instant,
     now_ms: u64,
     items: Vec<Item>,
     bytes: usize,
-    /// Some message has to wait for room or for the replay rate.
+    /// Whether a message was held back by the count limit, the byte limit or the replay rate.
     is_waiting: bool,
 }
 
 impl LinkBuffer {
-    /// The next messages that `connection` of `generation` has not fetched yet. None: there are some,
-    /// and they can go a little later. Those that wait for the volume do not count.
+    /// Returns the next unfetched messages for `connection`, or an empty list if `generation` is
+    /// outdated. `None` means that messages are queued but throttled, so the caller should retry
+    /// soon. Messages blocked by the volume cap do not cause `None`.
     pub(crate) fn fetch(
         &mut self,
         generation: u64,
         connection: usize,
-        room: Room,
+        limits: FetchLimits,
         now: Instant,
     ) -> Option<Vec<Item>> {
         if generation != self.generation {
             return Some(Vec::new());
         }
         let (now_ms, items) = (wall_ms(), Vec::new());
-        let mut fetch = Fetch { connection, room, now, now_ms, items, bytes: 0, is_waiting: false };
+        let mut fetch = Fetch { connection, limits, now, now_ms, items, bytes: 0, is_waiting: false };
         let mut order: SmallVec<[usize; 8]> = (0..self.classes.len()).collect();
         order.sort_by_key(|at| (Reverse(self.classes[*at].tag().priority), self.classes[*at].turn));
         for class in order {
@@ -77,21 +79,21 @@ impl LinkBuffer {
         Some(fetch.items).filter(|items| !(items.is_empty() && fetch.is_waiting))
     }
 
-    /// Returns whether the connection has all messages of the log.
+    /// Fetches from one log. Returns whether it has no more messages for this connection.
     fn fetch_from(&mut self, class: usize, log: usize, fetch: &mut Fetch) -> bool {
         let (has_classes, now_ms) = (self.classes.len() > 1, fetch.now_ms);
         let class = &mut self.classes[class];
         let (tag, max_age) = (class.tag(), class.max_age(&self.config.max_age));
-        let bytes_max = fetch.room.bytes[usize::from(tag.priority)].min(FETCHED_BYTES_MAX);
-        let volume = if class.is_exempt() { usize::MAX } else { fetch.room.volume };
+        let bytes_max = fetch.limits.bytes[usize::from(tag.priority)].min(FETCHED_BYTES_MAX);
+        let volume = if class.is_exempt() { usize::MAX } else { fetch.limits.volume };
         let log = &mut class.logs[log];
-        // What has expired does not cross, and must not hold up what follows.
-        let is_paced = |it: &Buffered| it.head.is_late(now_ms) && !it.head.is_over(max_age, now_ms);
+        // Expired messages are never sent, so they bypass the replay rate and delay no others.
+        let is_paced = |it: &Buffered| it.head.is_late(now_ms) && !it.head.is_expired(max_age, now_ms);
         while let Some(seq) = log.queue.next_unsent(fetch.connection) {
             let Some(entry) = log.queue.get(seq).filter(|_| fetch.bytes < volume) else {
                 return false;
             };
-            if fetch.items.len() >= fetch.room.count
+            if fetch.items.len() >= fetch.limits.count
                 || fetch.bytes >= bytes_max
                 || (is_paced(entry) && !self.pace.lets_out(fetch.now, self.config.replay_rate))
             {
@@ -124,26 +126,28 @@ impl LinkBuffer {
         true
     }
 
-    /// A connection will not send these messages, which are all that it has, in the order of their fetch.
+    /// Requeues messages that a connection fetched but will not send. `sequences` must list all of
+    /// its unsettled messages, in fetch order.
     pub(crate) fn give_back(&mut self, generation: u64, sequences: &[u64]) {
         for &sequence in sequences.iter().rev().filter(|_| generation == self.generation) {
-            self.dropped_on_the_way.remove(&sequence);
+            self.dropped_in_flight.remove(&sequence);
             if let Some((class, log)) = find(&mut self.classes, sequence) {
                 class.logs[log].queue.mark_unsent(sequence);
             }
         }
     }
 
-    /// These messages are done: sent and acknowledged, refused, or (true) expired.
+    /// Removes finished messages, given as (sequence number, has expired). Those that have not
+    /// expired were acknowledged or refused by the remote.
     pub(crate) fn settle(&mut self, done: &[(u64, bool)]) {
         for &(sequence, has_expired) in done {
-            let is_any_dropped = !self.dropped_on_the_way.is_empty();
+            let is_any_dropped = !self.dropped_in_flight.is_empty();
             let dropped =
-                is_any_dropped.then(|| self.dropped_on_the_way.remove(&sequence)).flatten();
+                is_any_dropped.then(|| self.dropped_in_flight.remove(&sequence)).flatten();
             let Some((class, log)) = find(&mut self.classes, sequence) else { continue };
             if let Some(dropped) = dropped {
                 let counter = match dropped {
-                    Dropped::ForRoom => &mut class.counted.dropped_queue_full,
+                    Dropped::Evicted => &mut class.counted.dropped_queue_full,
                     Dropped::Replaced => &mut class.counted.dropped_replaced,
                 };
                 *counter = counter.saturating_sub(1);
@@ -160,7 +164,7 @@ impl LinkBuffer {
     }
 }
 
-/// The class of a sequence number, and the position of its log there.
+/// Finds the class that a sequence number belongs to, and the index of its log in that class.
 fn find(classes: &mut [Class], sequence: u64) -> Option<(&mut Class, usize)> {
     classes.iter_mut().find_map(|class| {
         let log = class.logs.iter().position(|log| log.has_numbered(sequence))?;

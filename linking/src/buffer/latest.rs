@@ -1,8 +1,8 @@
-//! What a log of a class with `latest` knows besides its queue.
+//! The index for a log whose class sets `latest`, which keeps only the newest message per topic.
 //!
-//! The lane of a message is the hash of its topic. A new value takes the place of the waiting one in the
-//! queue, so a topic that changes often is not always last. The order of the records therefore differs
-//! from that of the queue.
+//! In such a log, a message's lane is the hash of its topic. A new value replaces the queued one in
+//! place, so a frequently updated topic is not always pushed to the back. The order of the records
+//! on disk therefore differs from the queue order.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -11,11 +11,11 @@ use super::record::Buffered;
 
 #[derive(Debug, Default)]
 pub(super) struct Latest {
-    /// Sequence numbers by lane.
+    /// Maps a topic hash (the lane) to the sequence number of its queued message.
     by_topic: HashMap<u64, u64>,
-    /// Sequence numbers by record.
+    /// Maps an on-disk record number to the sequence number of its message.
     pub(super) by_record: BTreeMap<u64, u64>,
-    /// Writes whose copies are under way, each with the oldest record before it.
+    /// Writes that are still being replicated, each with the oldest live record before that write.
     copying: VecDeque<(Weak<()>, u64)>,
 }
 
@@ -36,8 +36,8 @@ impl Latest {
         }
     }
 
-    /// The copies of the records from `oldest` on are needed for as long as `pending` lives: the values
-    /// that replace them are not safe before.
+    /// Keeps the copies of all records from `oldest` onwards until `pending` is dropped, because
+    /// the values that replace those records are not replicated until then.
     pub(super) fn copying(&mut self, pending: &Arc<()>, oldest: u64) {
         self.oldest_needed_copy();
         self.copying.push_back((Arc::downgrade(pending), oldest));

@@ -1,4 +1,5 @@
-//! An outbound [`Queue`] with its [`Spool`]: the messages of a class, or those of one of its outages.
+//! An outbound [`Queue`] with its [`Spool`] on disk. It holds the messages of one traffic class, or
+//! that class's backlog from one outage.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,63 +14,63 @@ use super::latest::Latest;
 use super::log_name::{self, LogName};
 use super::record::Buffered;
 
-/// Settled messages on disk between two marks: at most so many are sent twice after a kill -9, which
-/// the remote's window of message ids covers (W-44).
+/// Number of settled on-disk messages after which a progress mark is written. At most this many are
+/// resent after a kill -9, which the remote's deduplication window covers (W-44).
 const SETTLED_PER_MARK: u32 = 64;
-/// Shortest pause between two marks of fewer: one for each time that the buffer becomes empty would
-/// be a write for every few messages of a link that keeps up.
+/// Minimum interval between progress marks written because the log became empty. Without it, a link
+/// that keeps up would cause an extra write every few messages.
 const MARK_PAUSE: Duration = Duration::from_millis(20);
-/// The ID of a log is in the bits of its sequence numbers from this one on.
+/// Sequence numbers carry their log's ID in the bits from this position upwards.
 const ID_SHIFT: u32 = 48;
-/// With `latest`, the files may take this much more than twice what waits.
+/// With `latest`, compaction starts when the files exceed twice the live data plus this many bytes.
 const SLACK_BYTES: u64 = 3 << 20;
-/// What a record takes on disk besides its content, rounded up.
+/// On-disk overhead per record, rounded up.
 const RECORD_BYTES: usize = 32;
-/// A copied batch ends with the record that brings it to this size.
+/// Size at which a replicated batch is cut. The record that reaches it is still included.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Records of a log, each behind its length.
+/// A batch of log records, for replication to other nodes.
 #[derive(Debug, Clone)]
 pub struct CopiedBatch {
-    /// The name of the log. None: that of the default class.
+    /// The name of the log. `None` for the log of the default class.
     pub log: Option<Arc<str>>,
-    /// Random, and new each time the log is opened.
+    /// A random ID that changes each time the log is opened.
     pub run: u64,
-    /// Number behind the last record.
+    /// The number of the last record, plus one.
     pub end: u64,
-    /// The records.
+    /// The records, each prefixed with its length.
     pub bytes: Bytes,
-    /// To be kept until the copies are safe.
+    /// A guard that the caller must hold until the batch is replicated.
     pub pending: Arc<()>,
 }
 
 #[derive(Debug)]
 pub(super) struct Log {
     pub(super) id: u16,
-    /// None: the log of the default class.
+    /// `None` for the log of the default class.
     pub(super) name: Option<LogName>,
     dir: PathBuf,
     fsync: bool,
     spool: Option<Spool>,
-    /// Names this opening of the log, which ended before record `inherited` then.
+    /// Random ID of this opening of the log. `inherited` is the log's end position at that time.
     pub(super) run: u64,
     pub(super) inherited: u64,
     pub(super) queue: Queue<Buffered>,
     latest: Option<Latest>,
-    /// It takes no more messages.
+    /// A sealed log accepts no new messages.
     pub(super) is_sealed: bool,
     next: u64,
     settled_since_mark: u32,
     marked_at: Instant,
-    /// Payloads kept in memory although they are on disk.
+    /// Total size of the on-disk messages that are also cached in memory.
     cached_bytes: u64,
 }
 
-/// Where a message went.
+/// The result of inserting a message into a log.
 pub(super) struct Inserted {
-    /// The connection that has something new to fetch.
+    /// The connection that has a new message to fetch, if any.
     pub(super) connection: Option<usize>,
-    /// The sequence number and size of the message that it has replaced.
+    /// The sequence number and size of the message that was replaced, if any.
     pub(super) replaced: Option<(u64, usize)>,
 }
 
@@ -99,11 +100,11 @@ impl Log {
         }
     }
 
-    /// Opens or creates the files, and takes back what they hold.
-    pub(super) fn open(&mut self, cache_room: u64) -> Result<(), SegmentError> {
+    /// Opens or creates the log's files, and loads their unsettled messages into the queue.
+    pub(super) fn open(&mut self, cache_left: u64) -> Result<(), SegmentError> {
         let spool = Spool::open(&self.dir.clone(), self.fsync, |replayed| match replayed {
             Replayed::Message(number, bytes) => match Buffered::read(number, bytes.into()) {
-                Some(entry) => _ = self.insert(entry, cache_room),
+                Some(entry) => _ = self.insert(entry, cache_left),
                 None => tracing::warn!(number, "link buffer holds a record of another version"),
             },
             Replayed::DoneBefore(done) => {
@@ -128,7 +129,7 @@ impl Log {
         self.queue.first().is_none()
     }
 
-    /// Whether a sequence number is one of this log.
+    /// Whether `sequence` was assigned by this log.
     pub(super) fn has_numbered(&self, sequence: u64) -> bool {
         sequence >> ID_SHIFT == u64::from(self.id)
     }
@@ -137,12 +138,13 @@ impl Log {
         self.cached_bytes
     }
 
-    /// With `latest`, the message that one of this lane would replace.
+    /// With `latest`, the queued message that a new one with this lane (topic hash) would replace.
     pub(super) fn replaced_by(&self, lane: u64) -> Option<&Buffered> {
         self.queue.get(self.latest.as_ref()?.of_topic(lane)?)
     }
 
-    /// One write for all entries that belong on disk, which get their records. Adds it to `copies`.
+    /// Writes all QoS 1 and 2 entries to disk in one append, and sets their record numbers. Also
+    /// adds the written records to `copies` for replication.
     pub(super) fn write(
         &mut self,
         entries: &mut [Buffered],
@@ -178,8 +180,9 @@ impl Log {
         Ok(())
     }
 
-    /// With `latest`, one value that is never replaced would keep all later files. So when these are
-    /// mostly dead, the oldest records are written again, twice as fast as new ones come.
+    /// Selects the records to rewrite for compaction. With `latest`, one value that is never
+    /// replaced would prevent the deletion of all later files. So when the files are mostly
+    /// garbage, the oldest records are rewritten, at twice the rate of new ones.
     fn to_move(&self, new: &[Buffered]) -> Vec<(u64, Bytes)> {
         let (Some(latest), Some(spool)) = (&self.latest, &self.spool) else { return Vec::new() };
         let live = self.queue.usage(Tier::Disk);
@@ -205,7 +208,7 @@ impl Log {
         }
     }
 
-    /// Cuts records that were written from number `first` on into batches.
+    /// Splits written records, numbered from `first`, into batches for replication.
     fn batches(&self, first: u64, records: &[&[u8]], pending: &Arc<()>) -> Vec<CopiedBatch> {
         let log: Option<Arc<str>> = self.name.as_ref().map(|name| name.to_string().into());
         let (mut batches, mut bytes) = (Vec::new(), Vec::new());
@@ -221,7 +224,7 @@ impl Log {
         batches
     }
 
-    /// The record of an entry, from memory or from the disk.
+    /// Reads an entry's record from the memory cache or from disk.
     pub(super) fn read(&self, entry: &Buffered) -> Result<Option<Bytes>, SegmentError> {
         match (&entry.bytes, self.spool.as_ref().zip(entry.record)) {
             (None, Some((spool, record))) => Ok(spool.read(record)?.map(Bytes::from)),
@@ -229,7 +232,8 @@ impl Log {
         }
     }
 
-    /// `cache_max` limits the bytes of this log that are both on disk and in memory.
+    /// Queues an entry. `cache_max` limits the bytes of this log's on-disk records cached in
+    /// memory.
     pub(super) fn insert(&mut self, mut entry: Buffered, cache_max: u64) -> Inserted {
         if entry.record.is_some() {
             let cached = self.cached_bytes + entry.size as u64;
@@ -241,7 +245,7 @@ impl Log {
         }
         let mut replaced = None;
         if let Some(latest) = &mut self.latest {
-            // It may stay much longer than the neighbours whose memory it shares.
+            // Copy the bytes: this value may long outlive the messages that share its allocation.
             entry.bytes = entry.bytes.as_deref().map(Bytes::copy_from_slice);
             match latest.of_topic(entry.head.lane) {
                 Some(sequence) if !self.queue.is_sent(sequence) => {
@@ -268,7 +272,7 @@ impl Log {
         }
     }
 
-    /// Returns its size, if it was there.
+    /// Removes a message. Returns its size, or `None` if it was not queued.
     pub(super) fn remove(&mut self, sequence: u64) -> Option<usize> {
         let entry = self.queue.remove(sequence)?;
         Some(self.forget(&entry))
@@ -283,18 +287,19 @@ impl Log {
         entry.size
     }
 
-    /// One mark for all that was settled since the last, when it is time for it.
+    /// Writes a progress mark if enough messages were settled since the last one, or if no on-disk
+    /// message is left and `MARK_PAUSE` has passed.
     pub(super) fn mark(&mut self) {
         let is_due =
             || self.queue.usage(Tier::Disk).messages == 0 && self.marked_at.elapsed() >= MARK_PAUSE;
         if self.settled_since_mark >= SETTLED_PER_MARK || (self.settled_since_mark > 0 && is_due())
         {
-            self.rest();
+            self.checkpoint();
         }
     }
 
-    /// Marks what is done and frees the files that hold nothing else.
-    pub(super) fn rest(&mut self) {
+    /// Writes a progress mark, and deletes the files that contain only settled records.
+    pub(super) fn checkpoint(&mut self) {
         if self.settled_since_mark > 0 {
             (self.settled_since_mark, self.marked_at) = (0, Instant::now());
             let oldest = self.oldest_record();
@@ -306,7 +311,7 @@ impl Log {
         self.spool.iter_mut().for_each(Spool::close);
     }
 
-    /// Deletes its files, and returns its name.
+    /// Deletes the log's files, and returns its name.
     pub(super) fn delete(self) -> Option<LogName> {
         if self.spool.is_some() {
             drop(self.spool);
@@ -315,7 +320,7 @@ impl Log {
         self.name
     }
 
-    /// The lowest record that is not done, and its sequence number.
+    /// The lowest unsettled record number, and the sequence number of its message.
     fn oldest_on_disk(&mut self) -> Option<(u64, u64)> {
         match &self.latest {
             Some(latest) => latest.by_record.first_key_value().map(|(record, at)| (*record, *at)),
@@ -323,13 +328,13 @@ impl Log {
         }
     }
 
-    /// All records before this one are done.
+    /// The lowest unsettled record number, or the end of the log if all records are settled.
     fn oldest_record(&mut self) -> u64 {
         let oldest = self.oldest_on_disk().map(|(record, _)| record);
         oldest.unwrap_or_else(|| self.spool.as_ref().map_or(0, Spool::end))
     }
 
-    /// The copies of all records before this one can be released.
+    /// The lowest record number whose copy on other nodes is still needed.
     pub(super) fn oldest_needed_copy(&mut self) -> u64 {
         let held = self.latest.as_mut().and_then(Latest::oldest_needed_copy);
         held.unwrap_or_else(|| self.oldest_record())

@@ -1,4 +1,5 @@
-//! The folders of the classes: `links/LINK/classes/CLASS.NUMBER`, with `.latest` for that kind.
+//! Folder names of traffic class logs: `links/LINK/classes/CLASS.NUMBER`, with the suffix `.latest`
+//! if the class sets `latest`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -6,10 +7,10 @@ use std::sync::Arc;
 
 use spanmq_segment::SegmentError;
 
-/// A folder gets this extension before it is deleted, so that a crash leaves no half of a log.
+/// A folder is renamed to this extension before deletion, so that a crash leaves no partial log.
 const REMOVED: &str = "removed";
 
-/// The parent of these folders, beside the `buffer` of the default class.
+/// The parent folder of the class logs, a sibling of the default class's `buffer` folder.
 pub(crate) fn classes_dir(buffer: &Path) -> PathBuf {
     buffer.with_file_name("classes")
 }
@@ -17,7 +18,7 @@ pub(crate) fn classes_dir(buffer: &Path) -> PathBuf {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogName {
     pub(super) class: Arc<str>,
-    /// Grows from log to log. It is the time of creation, so a name is not used again.
+    /// Increases with each new log. It is derived from the creation time, so names are not reused.
     pub(super) number: u64,
     pub(super) is_latest: bool,
 }
@@ -29,7 +30,8 @@ impl LogName {
         Some(Self { class: class.into(), number: number.parse().ok()?, is_latest: rest.is_some() })
     }
 
-    /// The logs in `dir`, the oldest of each class first. Finishes removals that were interrupted.
+    /// Lists the logs in `dir`, sorted by class and then oldest first. Also completes interrupted
+    /// deletions.
     pub(super) fn list(dir: &Path) -> Result<Vec<Self>, SegmentError> {
         let mut names = Vec::new();
         for path in spanmq_segment::folders_in(dir)? {
@@ -50,7 +52,7 @@ impl fmt::Display for LogName {
     }
 }
 
-/// Deletes the folder of a log that holds nothing. If that fails, the next start finds it empty.
+/// Deletes the folder of an empty log. A failure is harmless: the next start finds the log empty.
 pub(super) fn delete(dir: &Path) {
     let removed = dir.with_added_extension(REMOVED);
     let deleted = std::fs::rename(dir, &removed).and_then(|()| std::fs::remove_dir_all(&removed));

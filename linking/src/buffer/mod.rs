@@ -1,11 +1,11 @@
-//! Messages that wait for one remote, on this node.
+//! The link buffer: this node's queue of messages for one remote.
 //!
-//! Each traffic class has its own [`Log`], or a few; a link without classes has one (decision 33).
-//! Messages of QoS 1 and 2 are on disk before they are acknowledged, unless the mode is `memory`. QoS 0
-//! stays in memory.
+//! Each traffic class has one or a few [`Log`]s; a link without classes has one (decision 33). QoS
+//! 1 and 2 messages are written to disk before they are acknowledged, unless the mode is `memory`.
+//! QoS 0 messages stay in memory.
 //!
-//! *Limits*: bytes in memory and on disk, age, by the link's `buffer` and `classes`; what is dropped is
-//! counted by reason.
+//! *Limits*: the link's `buffer` and `classes` settings limit the bytes in memory, the bytes on
+//! disk and the message age. Dropped messages are counted by reason.
 
 mod append;
 mod class;
@@ -34,7 +34,7 @@ use spanmq_segment::SegmentError;
 
 use class::Class;
 pub use copied::BufferProgress;
-pub(crate) use fetch::Room;
+pub(crate) use fetch::FetchLimits;
 pub use log::CopiedBatch;
 use log::Log;
 use log_name::LogName;
@@ -42,49 +42,53 @@ pub(crate) use log_name::classes_dir;
 pub(crate) use record::{Append, Appends, Head, is_late};
 pub use stats::BufferStats;
 
-/// Names of removed logs that are remembered, until their copies are released too.
+/// Maximum number of deleted logs whose names are remembered, so that their copies on other nodes
+/// can be released too.
 const FINISHED_MAX: usize = 256;
 
 /// The buffer of one link on this node.
 #[derive(Debug)]
 pub(crate) struct LinkBuffer {
-    /// Of the default class.
+    /// The folder of the default class's log.
     dir: PathBuf,
-    /// Every append is on disk, not only with the operating system (`durability = local-fsync`).
+    /// Whether every append is synced to disk (`durability = local-fsync`).
     fsync: bool,
     config: BufferConfig,
-    /// The default class comes first. A class that was removed stays until its messages are sent.
+    /// The default class comes first. A class removed from the configuration stays until its
+    /// messages are sent.
     classes: Vec<Class>,
     connections: usize,
-    /// Grows when the lanes are reassigned; connections of before get nothing more.
+    /// Incremented when lanes are reassigned to connections. Connections of an older generation can
+    /// no longer fetch messages.
     generation: u64,
     last_log_id: u16,
     finished: VecDeque<LogName>,
-    /// Dropped while a connection had them: when they arrive after all, they count as sent and not as
-    /// dropped.
-    dropped_on_the_way: HashMap<u64, Dropped>,
-    /// Counts the fetches, so that classes of one priority take turns.
+    /// Messages dropped while they were in flight. If one is acknowledged after all, it counts as
+    /// sent instead of dropped.
+    dropped_in_flight: HashMap<u64, Dropped>,
+    /// Fetch counter for the round robin among classes of equal priority.
     turn: u64,
-    /// When the order of sending last changed, in Unix milliseconds.
+    /// When the send order last changed (start, class change or sealed log), in Unix milliseconds.
     reordered_ms: u64,
     pace: Pace,
     drain: Drain,
-    /// Of classes that are gone.
+    /// Accumulated counters of the classes that were removed.
     counted: BufferStats,
 }
 
 /// Why a message was dropped before it expired.
 #[derive(Debug, Clone, Copy)]
 enum Dropped {
-    ForRoom,
+    Evicted,
     Replaced,
 }
 
 impl LinkBuffer {
-    /// Opens the buffer in `dir`, and the classes beside it, and takes back what they held.
+    /// Opens the buffer in `dir` and the class logs next to it, and loads their messages.
     ///
     /// # Errors
-    /// When a folder or a file cannot be used; damage in the middle of a file is named, not cut.
+    /// A folder or file cannot be used. Corruption in the middle of a file is reported as an error;
+    /// the file is not truncated.
     pub(crate) fn open(
         dir: &Path,
         config: BufferConfig,
@@ -99,7 +103,7 @@ impl LinkBuffer {
             generation: 0,
             last_log_id: 0,
             finished: VecDeque::new(),
-            dropped_on_the_way: HashMap::new(),
+            dropped_in_flight: HashMap::new(),
             turn: 0,
             reordered_ms: wall_ms(),
             pace: Pace::default(),
@@ -121,12 +125,12 @@ impl LinkBuffer {
     }
 
     fn open_spool(&mut self, (class, log): (usize, usize)) -> Result<(), SegmentError> {
-        let cache_room = self.cache_room();
-        self.classes[class].logs[log].open(cache_room)
+        let cache_left = self.cache_left();
+        self.classes[class].logs[log].open(cache_left)
     }
 
-    /// In mode `disk`, half of the memory holds copies of what is on disk.
-    fn cache_room(&self) -> u64 {
+    /// Free bytes in the cache of on-disk messages, which gets half of the memory limit.
+    fn cache_left(&self) -> u64 {
         let cached = self.logs().map(Log::cached_bytes).sum();
         (self.config.memory_max_bytes.as_bytes() / 2).saturating_sub(cached)
     }
@@ -139,7 +143,7 @@ impl LinkBuffer {
         self.classes.iter_mut().flat_map(|class| &mut class.logs)
     }
 
-    /// The position of a class, which is added if it is new.
+    /// Returns the index of the named class, adding the class if it is new.
     fn class_named(&mut self, name: &str) -> usize {
         self.classes.iter().position(|class| *class.name == *name).unwrap_or_else(|| {
             self.classes.push(Class { name: name.into(), ..Class::default() });
@@ -147,7 +151,7 @@ impl LinkBuffer {
         })
     }
 
-    /// Returns its position in the class. Its files are made with its first write.
+    /// Adds a log to a class and returns its index there. Its files are created by its first write.
     fn add_log(&mut self, class: usize, name: LogName) -> usize {
         let mut id = self.last_log_id;
         while id == self.last_log_id || self.logs().any(|log| log.id == id) {
@@ -168,17 +172,17 @@ impl LinkBuffer {
         }
     }
 
-    /// Reassigns all lanes to `connections`; everything counts as not fetched. Gives the
-    /// generation that the new connections name.
+    /// Redistributes the lanes over `connections` connections and marks all messages as unfetched.
+    /// Returns the generation that the new connections must pass to `fetch`.
     pub(crate) fn rewind(&mut self, connections: usize) -> u64 {
         self.connections = connections;
         self.logs_mut().for_each(|log| log.queue.rewind(connections));
-        self.dropped_on_the_way.clear();
+        self.dropped_in_flight.clear();
         self.generation += 1;
         self.generation
     }
 
-    /// Limits, policy, mode and classes from now on. What waits stays where it is.
+    /// Applies new limits, overflow policy, mode and classes. Queued messages are not moved.
     pub(crate) fn configure(&mut self, config: BufferConfig) {
         if config.classes != self.config.classes {
             self.reordered_ms = wall_ms();
@@ -190,11 +194,12 @@ impl LinkBuffer {
             && let Err(error) = self.open_spool((0, 0))
         {
             let error = &error as &dyn std::error::Error;
-            tracing::error!(error, dir = %self.dir.display(), "a link buffer cannot go to disk");
+            tracing::error!(error, dir = %self.dir.display(), "a link buffer cannot be switched to disk mode");
         }
     }
 
-    /// The link sends again after an outage. In classes with `live_first`, what waits becomes a backlog.
+    /// Called when the link resumes sending after an outage. Seals the backlog of each `live_first`
+    /// class, so that new messages overtake it.
     pub(crate) fn resumed(&mut self) {
         let now_ms = wall_ms();
         for class in &mut self.classes {
@@ -204,11 +209,12 @@ impl LinkBuffer {
         }
     }
 
-    /// Lets go of files and messages; returns the counters, the messages counted as dropped.
+    /// Closes the files and discards all messages. Returns the final counters, in which the
+    /// discarded messages count as dropped.
     pub(crate) fn close(&mut self) -> BufferStats {
         let stats = self.stats();
         self.generation += 1;
-        // An append that comes late must not make files again.
+        // Switch to memory mode, so that a late append does not recreate the files.
         self.config = BufferConfig { mode: BufferMode::Memory, ..BufferConfig::default() };
         let logs = vec![Log::new(0, None, self.dir.clone(), self.fsync, 1)];
         self.classes = vec![Class { logs, ..Class::default() }];
@@ -225,7 +231,8 @@ impl LinkBuffer {
         BufferStats { drain_s: self.drain_s(0, &total, total.bytes), ..total }
     }
 
-    /// Of a link with classes; the default class comes last. The bytes on the line are not known here.
+    /// Per-class metrics, with the default class last; empty for a link without classes. The
+    /// network byte counts are not known here and are left at zero.
     pub(crate) fn class_metrics(&self) -> Vec<ClassMetrics> {
         let mut classes: Vec<_> = self.classes.iter().filter(|_| self.classes.len() > 1).collect();
         classes.reverse();
@@ -248,13 +255,13 @@ impl LinkBuffer {
         classes.iter().map(metrics).collect()
     }
 
-    /// For messages that leave when `bytes` of `priority` and above have.
+    /// Estimated seconds to send a backlog, given the `bytes` queued at `priority` and above.
     fn drain_s(&self, priority: u8, stats: &BufferStats, bytes: u64) -> Option<u64> {
         let is_backlog = stats.oldest_at_ms.is_some_and(|at| is_late(at, wall_ms()));
         if is_backlog { self.drain.seconds(priority, bytes) } else { Some(0) }
     }
 
-    /// Counters begin anew; gauges stay.
+    /// Resets the counters. Gauges are not affected.
     pub(crate) fn reset(&mut self) {
         self.counted = BufferStats::default();
         for class in &mut self.classes {
@@ -262,16 +269,17 @@ impl LinkBuffer {
         }
     }
 
-    /// Called every second, and at the end: drops what has expired, marks what is done, and removes
-    /// the logs that are finished.
-    pub(crate) fn rest(&mut self) {
+    /// Periodic maintenance, called every second and at shutdown: drops expired messages, writes
+    /// progress marks, and deletes finished logs.
+    pub(crate) fn maintain(&mut self) {
         self.drain.sample(Instant::now());
         if self.classes.len() > 1 {
-            // A class of low priority may not be fetched from for a long time.
+            // Expire messages here too, since a low-priority class may not be fetched for a long
+            // time.
             let (max_age, now_ms) = (&self.config.max_age, wall_ms());
             self.classes.iter_mut().for_each(|class| class.drop_expired(max_age, now_ms));
         }
-        self.logs_mut().for_each(Log::rest);
+        self.logs_mut().for_each(Log::checkpoint);
         for class in self.classes.iter_mut().skip(1) {
             self.finished.extend(class.remove_finished_logs());
         }
@@ -280,9 +288,9 @@ impl LinkBuffer {
         self.classes.extract_if(1.., is_gone).for_each(|class| self.counted.add(&class.counted));
     }
 
-    /// The node stops: whatever is missing of the files at the next start is damage.
+    /// Closes the logs at node shutdown, so that the next start treats missing data as corruption.
     pub(crate) fn finish(&mut self) {
-        self.rest();
+        self.maintain();
         self.logs_mut().for_each(Log::close);
     }
 }

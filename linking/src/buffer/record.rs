@@ -1,4 +1,4 @@
-//! The records of a buffer's log.
+//! The record format of a link buffer's log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,40 +9,41 @@ use spanmq_link_protocol::forward::LATE;
 use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{Queued, Tier};
 
-/// First byte of a record: version 1, a message.
+/// Record type byte: format version 1, message without an expiry time.
 const MESSAGE: u8 = 0x11;
-/// First byte of a record: version 1, a message that expires.
+/// Record type byte: format version 1, message with an expiry time.
 const EXPIRING: u8 = 0x13;
-/// Kind, lane, QoS, wall-clock milliseconds.
+/// Size of the record header: type, lane, QoS, and append time in Unix milliseconds.
 const HEADER_BYTES: usize = 1 + 8 + 1 + 8;
-/// Records written one behind another share memory up to this size: so much may one that stays keep.
+/// Consecutive records share one allocation of about this size. This bounds the memory that one
+/// long-lived record can keep alive.
 const SHARED_BYTES: usize = 4 * 1024;
-/// The end of an [`EXPIRING`] one, in wall-clock milliseconds.
+/// Size of the expiry time (Unix milliseconds) in an [`EXPIRING`] record.
 const END_BYTES: usize = 8;
 
-/// Whether a message that came at `at_ms` is part of a backlog.
+/// Whether a message appended at `at_ms` has been queued long enough to count as backlog.
 pub(crate) fn is_late(at_ms: u64, now_ms: u64) -> bool {
     Duration::from_millis(now_ms.saturating_sub(at_ms)) >= LATE
 }
 
-/// What the buffer has to know of a message.
+/// The record header: the metadata that the buffer needs about a message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Head {
     pub(crate) lane: u64,
     pub(crate) qos: Qos,
-    /// Since when it waits.
+    /// When the message was appended, in Unix milliseconds.
     pub(crate) at_ms: u64,
-    /// When its publisher wants it no more.
+    /// Expiry time from the publisher's Message Expiry Interval, in Unix milliseconds.
     pub(crate) ends_ms: Option<u64>,
 }
 
 impl Head {
-    /// Bytes before the payload.
+    /// The size of the encoded header in bytes.
     fn len(self) -> usize {
         HEADER_BYTES + if self.ends_ms.is_some() { END_BYTES } else { 0 }
     }
 
-    /// What is behind it in its record.
+    /// Returns the payload of `record`, which is everything after this header.
     pub(super) fn payload(self, mut record: Bytes) -> Bytes {
         record.advance(self.len().min(record.len()));
         record
@@ -52,11 +53,11 @@ impl Head {
         is_late(self.at_ms, now_ms)
     }
 
-    pub(super) fn is_over(self, max_age: Option<Duration>, now_ms: u64) -> bool {
+    pub(super) fn is_expired(self, max_age: Option<Duration>, now_ms: u64) -> bool {
         self.ends_ms(max_age).is_some_and(|ends| ends <= now_ms)
     }
 
-    /// When it is too old, by its publisher or by the buffer's `max_age`.
+    /// The effective expiry time: the earlier of the message's own and that from `max_age`.
     pub(super) fn ends_ms(self, max_age: Option<Duration>) -> Option<u64> {
         let is_old = max_age.map(|max| {
             self.at_ms.saturating_add(u64::try_from(max.as_millis()).unwrap_or(u64::MAX))
@@ -89,26 +90,27 @@ impl Head {
     }
 }
 
-/// One message to append, as it lies on the disk: there it needs no copy of its own.
+/// A message to append, already in its on-disk format so that writing it needs no extra copy.
 #[derive(Debug, Clone)]
 pub(crate) struct Append {
     pub(super) head: Head,
     pub(super) record: Bytes,
-    /// None: the default class.
+    /// The traffic class. `None` for the default class.
     pub(super) class: Option<Arc<TrafficClass>>,
 }
 
-/// Messages to append. Neighbours share memory, so they should leave together, too.
+/// Builds a batch of messages to append. Adjacent messages share an allocation, so they should be
+/// ones that also leave the buffer together.
 #[derive(Debug, Default)]
 pub(crate) struct Appends {
     done: Vec<Append>,
-    /// Records that are not in `done` yet, and the end of each.
+    /// Encoded records that are not in `done` yet. `heads` has the end offset of each.
     bytes: Vec<u8>,
     heads: Vec<(Head, Option<Arc<TrafficClass>>, usize)>,
 }
 
 impl Appends {
-    /// `write` appends the payload, which takes about `size_hint` bytes.
+    /// Adds a message. `write` must append its payload, which is about `size_hint` bytes long.
     pub(crate) fn add(
         &mut self,
         head: Head,
@@ -131,7 +133,7 @@ impl Appends {
         }
     }
 
-    /// What is there shares its memory; what follows has its own.
+    /// Moves the pending records into one shared allocation. Later records start a new one.
     pub(crate) fn share(&mut self) {
         let mut shared = Bytes::copy_from_slice(&self.bytes);
         let mut begin = 0;
@@ -153,14 +155,14 @@ impl Appends {
 pub(super) struct Buffered {
     pub(super) head: Head,
     pub(super) size: usize,
-    /// As in the log, also if it is not there. None: read it from the log when it is fetched.
+    /// The encoded record, if it is in memory. `None` means that a fetch reads it from disk.
     pub(super) bytes: Option<Bytes>,
-    /// Its record in the log, if it has one.
+    /// The record number in the log, if the message is on disk.
     pub(super) record: Option<u64>,
 }
 
 impl Buffered {
-    /// None: written by a newer version.
+    /// Parses a record from disk. Returns `None` for a format written by a newer version.
     pub(super) fn read(record: u64, bytes: Bytes) -> Option<Self> {
         let (kind @ (&MESSAGE | &EXPIRING), rest) = bytes.split_first()? else { return None };
         let head = Head::read(*kind, rest)?;

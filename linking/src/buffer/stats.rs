@@ -1,8 +1,8 @@
-//! What a buffer counts.
+//! Statistics of a link buffer.
 
 use spanmq_link_protocol::status::BufferMetrics;
 
-/// Counters by reason and gauges.
+/// A buffer's drop counters by reason, and its size gauges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BufferStats {
     pub dropped_expired: u64,
@@ -13,9 +13,9 @@ pub struct BufferStats {
     pub messages: u64,
     pub bytes: u64,
     pub disk_bytes: u64,
-    /// Unix milliseconds of the oldest message, if any.
+    /// Append time of the oldest queued message, in Unix milliseconds.
     pub oldest_at_ms: Option<u64>,
-    /// Estimated seconds until the messages are sent. None: they are not getting fewer.
+    /// Estimated seconds until the backlog is sent. `None` if the backlog is not shrinking.
     pub drain_s: Option<u64>,
 }
 
@@ -36,7 +36,7 @@ impl BufferStats {
         self.oldest_at_ms = self.oldest_at_ms.into_iter().chain(other.oldest_at_ms).min();
     }
 
-    /// The gauges, as they are reported at this time.
+    /// Returns the gauges in their reported form, with the lag computed as of `now_ms`.
     #[must_use]
     pub fn gauges(&self, now_ms: u64) -> BufferMetrics {
         let Self { messages, bytes, disk_bytes, oldest_at_ms, drain_s, .. } = *self;

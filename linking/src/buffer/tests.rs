@@ -7,7 +7,7 @@ use spanmq_link_protocol::forward::Item;
 use spanmq_link_protocol::message::Qos;
 use spanmq_queue::{Outcome, REJECTED};
 
-/// What a message takes beside its payload.
+/// Per-message overhead in the buffer, in addition to the payload.
 const HEADER_BYTES: u64 = 18;
 
 fn append(lane: u64, text: &str) -> Append {
@@ -30,7 +30,7 @@ pub(super) fn texts(items: &[Item]) -> Vec<String> {
 
 pub(super) fn fetch(buffer: &mut LinkBuffer, queue: usize, count: usize) -> Vec<Item> {
     buffer
-        .fetch(buffer.generation, queue, Room::of(count, usize::MAX), Instant::now())
+        .fetch(buffer.generation, queue, FetchLimits::of(count, usize::MAX), Instant::now())
         .unwrap_or_default()
 }
 
@@ -39,7 +39,7 @@ fn open(dir: &Path, config: BufferConfig) -> LinkBuffer {
 }
 
 #[test]
-fn a_lane_keeps_its_order_on_one_connection() {
+fn messages_of_one_lane_stay_in_order_on_one_connection() {
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append(vec![append(1, "a"), append(2, "b"), append(1, "c")], None);
@@ -48,7 +48,7 @@ fn a_lane_keeps_its_order_on_one_connection() {
 }
 
 #[test]
-fn what_was_not_settled_is_there_after_a_restart_in_order() {
+fn unsettled_messages_survive_a_restart_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let mut buffer = open(&dir, BufferConfig::default());
@@ -60,17 +60,17 @@ fn what_was_not_settled_is_there_after_a_restart_in_order() {
     drop(buffer);
     let mut buffer = open(&dir, BufferConfig::default());
     let items = fetch(&mut buffer, 0, 10);
-    // The settled one comes again until a mark says so; nothing is missing, order is kept.
+    // "a" is redelivered because no progress mark was written. Nothing is lost or reordered.
     assert_eq!(texts(&items), ["a", "b", "c"]);
     items.iter().for_each(|item| buffer.settle(&[(item.seq, false)]));
-    buffer.rest();
+    buffer.maintain();
     drop(buffer);
     let mut buffer = open(&dir, BufferConfig::default());
     assert_eq!(texts(&fetch(&mut buffer, 0, 10)), [""; 0]);
 }
 
 #[test]
-fn each_overflow_policy_does_what_its_name_says() {
+fn full_buffer_drops_or_rejects_according_to_its_overflow_policy() {
     for (overflow, expected, left) in [
         (Overflow::DropOldest, Outcome::Held, vec!["bb"]),
         (Overflow::DropNewest, Outcome::NoSubscribers, vec!["aa"]),
@@ -87,7 +87,7 @@ fn each_overflow_policy_does_what_its_name_says() {
 }
 
 #[test]
-fn dealing_the_lanes_out_again_loses_nothing() {
+fn reassigning_lanes_to_connections_loses_no_message() {
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append((0..9).map(|lane| append(lane, &lane.to_string())).collect(), None);
@@ -102,21 +102,21 @@ fn dealing_the_lanes_out_again_loses_nothing() {
 }
 
 #[test]
-fn connections_of_before_a_deal_get_nothing_more() {
+fn connection_of_an_old_generation_fetches_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     buffer.append(vec![append(0, "a")], None);
     let old = buffer.generation;
     let new = buffer.rewind(1);
-    assert_eq!(buffer.fetch(old, 0, Room::of(10, usize::MAX), Instant::now()), Some(Vec::new()));
+    assert_eq!(buffer.fetch(old, 0, FetchLimits::of(10, usize::MAX), Instant::now()), Some(Vec::new()));
     assert_eq!(
-        texts(&buffer.fetch(new, 0, Room::of(10, usize::MAX), Instant::now()).unwrap()),
+        texts(&buffer.fetch(new, 0, FetchLimits::of(10, usize::MAX), Instant::now()).unwrap()),
         ["a"]
     );
 }
 
 #[test]
-fn a_flood_of_qos_0_pushes_out_no_acknowledged_message() {
+fn qos_0_flood_evicts_no_acknowledged_message() {
     let dir = tempfile::tempdir().unwrap();
     let config = BufferConfig {
         memory_max_bytes: ByteSize::from_bytes(2 * (HEADER_BYTES + 1)),
@@ -132,7 +132,7 @@ fn a_flood_of_qos_0_pushes_out_no_acknowledged_message() {
 }
 
 #[test]
-fn what_was_dropped_on_its_way_and_arrived_counts_once() {
+fn message_evicted_in_flight_but_acked_is_not_counted_as_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let disk_max_bytes = ByteSize::from_bytes(HEADER_BYTES + 1);
     let config = BufferConfig { disk_max_bytes, ..BufferConfig::default() };
@@ -142,13 +142,13 @@ fn what_was_dropped_on_its_way_and_arrived_counts_once() {
     buffer.append(vec![append(0, "b")], None);
     assert_eq!(buffer.stats().dropped_queue_full, 1);
     buffer.settle(&[(first[0].seq, false)]);
-    assert_eq!(buffer.stats().dropped_queue_full, 0, "it was sent after all");
+    assert_eq!(buffer.stats().dropped_queue_full, 0, "the evicted message was acknowledged");
     buffer.append(vec![append(0, "c")], None);
     assert_eq!(buffer.stats().dropped_queue_full, 1);
 }
 
 #[test]
-fn a_buffer_that_moves_to_disk_keeps_messages_over_a_restart() {
+fn messages_appended_after_switch_to_disk_mode_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let memory = BufferConfig { mode: BufferMode::Memory, ..BufferConfig::default() };
@@ -162,7 +162,7 @@ fn a_buffer_that_moves_to_disk_keeps_messages_over_a_restart() {
 }
 
 #[test]
-fn what_is_missing_of_a_buffer_behind_a_clean_stop_is_named_and_not_cut() {
+fn truncated_file_after_clean_shutdown_is_reported_as_corrupt() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let mut buffer = open(&dir, BufferConfig::default());
@@ -179,7 +179,7 @@ fn what_is_missing_of_a_buffer_behind_a_clean_stop_is_named_and_not_cut() {
 }
 
 #[test]
-fn a_message_ends_when_its_publisher_says_so_also_after_a_restart() {
+fn message_expiry_time_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let (config, now) = (BufferConfig::default(), wall_ms());
@@ -191,13 +191,13 @@ fn a_message_ends_when_its_publisher_says_so_also_after_a_restart() {
     let mut buffer = open(&dir, config);
     let items = fetch(&mut buffer, 1, 10);
     assert_eq!(texts(&items), ["over", "lasts"]);
-    let is_over: Vec<bool> =
+    let is_expired: Vec<bool> =
         items.iter().map(|item| item.expires_at.is_some_and(|at| at <= Instant::now())).collect();
-    assert_eq!(is_over, [true, false]);
+    assert_eq!(is_expired, [true, false]);
 }
 
 #[test]
-fn what_has_waited_goes_at_a_pace_and_what_is_new_follows_it() {
+fn backlog_is_sent_at_the_replay_rate_before_new_messages() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("b");
     let head = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms: wall_ms() - 5_000, ends_ms: None };
@@ -207,7 +207,7 @@ fn what_has_waited_goes_at_a_pace_and_what_is_new_follows_it() {
     let mut fetched = |now| {
         let fetch = || {
             buffer
-                .fetch(buffer.generation, 0, Room::of(100, usize::MAX), now)
+                .fetch(buffer.generation, 0, FetchLimits::of(100, usize::MAX), now)
                 .filter(|some| !some.is_empty())
         };
         std::iter::from_fn(fetch).flat_map(|items| texts(&items)).collect::<Vec<_>>()
@@ -223,14 +223,14 @@ fn what_has_waited_goes_at_a_pace_and_what_is_new_follows_it() {
 }
 
 #[test]
-fn what_has_expired_holds_up_nobody() {
+fn expired_messages_bypass_the_replay_rate_limit() {
     let dir = tempfile::tempdir().unwrap();
     let mut buffer = open(&dir.path().join("b"), BufferConfig::default());
     let at_ms = wall_ms() - 5_000;
     let old = Head { lane: 0, qos: Qos::AtLeastOnce, at_ms, ends_ms: Some(at_ms + 1_000) };
     buffer.append(vec![until(old, "old"); 5_000], None);
     buffer.append(vec![append(0, "new")], None);
-    // However long ago the last one left.
+    // The replay rate does not apply to expired messages, so one fetch returns them all.
     let items = fetch(&mut buffer, 0, 10_000);
     assert_eq!((items.len(), texts(&items).pop().as_deref()), (5_001, Some("new")));
 }

@@ -1,8 +1,8 @@
 //! A circuit breaker that the connections of one link on this node share.
 //!
-//! While nobody has got through, one of them tries and the others wait for what comes of it. Else a
-//! thousand links to dead addresses made ten thousand connects a second, and the thread that makes
-//! them was late for all links.
+//! While the server is unreachable, one connection attempts to connect and the others wait for its
+//! result. Otherwise a thousand links to dead addresses would make ten thousand attempts a second,
+//! and delay all links on the shared thread.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -10,22 +10,24 @@ use std::time::{Duration, Instant};
 use spanmq_link_protocol::reason::Reason;
 use tokio::sync::{Mutex, MutexGuard};
 
-/// What one has found holds for the others so long: less than the pause between two attempts.
+/// How long other connections reuse a failed attempt's result. Shorter than the retry delay.
 const FRESH: Duration = Duration::from_millis(700);
 
 /// Whether the server of a link can be reached.
 #[derive(Debug, Default)]
 pub(crate) struct Breaker {
     is_up: AtomicBool,
-    /// When and why the last attempt failed. Who tries holds the lock.
+    /// When and why the last attempt failed. The connection that is making an attempt holds the
+    /// lock.
     last: Mutex<Option<(Instant, Reason)>>,
 }
 
 impl Breaker {
-    /// Waits until this connection may try. None: the server is up, so all may try.
+    /// Waits until this connection may attempt to connect. Returns `None` if the server is up, in
+    /// which case no permit is needed.
     ///
     /// # Errors
-    /// Why another connection has just failed.
+    /// The reason for which another connection's attempt has just failed.
     pub(super) async fn permit(&self) -> Result<Option<Permit<'_>>, Reason> {
         if self.is_up.load(Ordering::Acquire) {
             return Ok(None);
@@ -40,20 +42,20 @@ impl Breaker {
         }
     }
 
-    /// A connection that took no permit did not get through either.
+    /// Marks the server as unreachable, so that further attempts need a permit.
     pub(super) fn trip(&self) {
         self.is_up.store(false, Ordering::Release);
     }
 }
 
-/// The right to try. Dropping it passes it on.
+/// The exclusive right to attempt a connection. Dropping it lets the next waiting connection try.
 pub(super) struct Permit<'a> {
     is_up: &'a AtomicBool,
     last: MutexGuard<'a, Option<(Instant, Reason)>>,
 }
 
 impl Permit<'_> {
-    pub(super) fn got_through(mut self) {
+    pub(super) fn succeeded(mut self) {
         *self.last = None;
         self.is_up.store(true, Ordering::Release);
     }
@@ -69,7 +71,7 @@ mod tests {
     use spanmq_link_protocol::reason::ReasonWord;
 
     #[tokio::test]
-    async fn one_tries_and_the_others_take_its_word() {
+    async fn waiting_connections_share_the_failure_of_one_attempt() {
         let breaker = Breaker::default();
         let permit = breaker.permit().await.unwrap().unwrap();
         let (other, ()) = tokio::join!(breaker.permit(), async {
@@ -79,10 +81,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_gets_through_opens_the_way_for_all_until_one_fails() {
+    async fn successful_attempt_admits_all_connections_until_the_breaker_trips() {
         let breaker = Breaker::default();
         let permit = breaker.permit().await.unwrap().unwrap();
-        let (other, ()) = tokio::join!(breaker.permit(), async { permit.got_through() });
+        let (other, ()) = tokio::join!(breaker.permit(), async { permit.succeeded() });
         assert!(other.unwrap().is_none());
         assert!(breaker.permit().await.unwrap().is_none());
         breaker.trip();
@@ -90,7 +92,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_attempt_that_was_given_up_passes_the_turn_on() {
+    async fn dropped_permit_lets_the_next_connection_try() {
         let breaker = Breaker::default();
         drop(breaker.permit().await.unwrap());
         assert!(breaker.permit().await.unwrap().is_some());

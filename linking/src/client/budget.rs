@@ -1,4 +1,4 @@
-//! What a connection keeps track of when its link has classes or a cap.
+//! Per-connection byte accounting for links that have traffic classes or a cap.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,9 @@ use super::stream::Stream;
 pub(super) struct Budget {
     pub(super) queue: ShortQueue,
     classes: Classes,
-    /// The class that is being written, and the bytes on the line before it.
+    /// The class being written, and the stream's written byte count when that class started.
     writing: Option<(ClassTag, u64)>,
-    /// Bytes of that class before compression.
+    /// Uncompressed bytes written for the current class.
     uncompressed: u64,
 }
 
@@ -29,8 +29,8 @@ impl Budget {
         }
     }
 
-    /// What is written from now on counts for `class`, or for none. Classes share a compression
-    /// context, so the stream is flushed between them.
+    /// Attributes subsequent writes to `class`, or to no class for `None`. Classes share a
+    /// compression context, so the compressor is flushed between them.
     pub(super) fn switch(&mut self, class: Option<ClassTag>, stream: &Stream, meter: &Meter) {
         if self.classes.is_empty() || self.writing.map(|(tag, _)| tag) == class {
             return;

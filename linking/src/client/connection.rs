@@ -1,4 +1,4 @@
-//! An open MQTT connection: its packets, its pings, and how far they have come.
+//! An open MQTT client connection: sends and receives packets, pings, and tracks progress.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -22,10 +22,10 @@ use super::login::Login;
 use super::server::Server;
 use super::stream::Stream;
 
-/// Packets of one batch, so that the other actors of the thread get their turns.
+/// Maximum packets per received batch, so that the thread's other actors are not starved.
 const BATCH_PACKETS_MAX: usize = 1_024;
 
-/// Dropping it closes the socket.
+/// An open MQTT connection to the remote. Dropping it closes the socket.
 pub(crate) struct Connection {
     stream: Stream,
     server: Arc<Server>,
@@ -34,14 +34,16 @@ pub(crate) struct Connection {
     packet_bytes_max: usize,
     aliases: RefCell<Aliases>,
     packets: RefCell<Packets>,
-    /// Packets that were taken. They count as progress, since a reader may pause between them.
+    /// Number of packets returned to the reader. They count as progress for the keep-alive, because
+    /// the reader may pause between buffered packets.
     taken: Cell<u64>,
     liveness: RefCell<Liveness>,
-    /// As the line knows it.
+    /// The byte counts last reported to the link's shared `Line` state.
     traffic: Cell<Traffic>,
-    /// Messages of QoS 0, and the bytes written up to their end.
+    /// Written QoS 0 messages that TCP has not acknowledged yet: (message count, stream end
+    /// offset).
     tracked: RefCell<VecDeque<(usize, u64)>>,
-    /// If the link has classes or a cap.
+    /// Byte accounting, present only if the link has traffic classes or a cap.
     budget: Option<RefCell<Budget>>,
 }
 
@@ -92,10 +94,10 @@ impl Connection {
         }
     }
 
-    /// Waits for bytes, and returns up to `count` packets that they complete; perhaps none. Cancel-safe.
+    /// Waits for input and returns up to `count` complete packets, possibly none. Cancel-safe.
     ///
     /// # Errors
-    /// Why the connection has ended, after all packets that came before.
+    /// The reason why the connection ended. All earlier packets are returned first.
     pub(crate) async fn receive(&self, count: usize) -> Result<Vec<Packet>, Reason> {
         tokio::task::coop::consume_budget().await;
         let mut first = self.next()?;
@@ -131,10 +133,10 @@ impl Connection {
         Ok(packet)
     }
 
-    /// Pings when that is due, and returns whether bytes have moved. To be called at least once a second.
+    /// Sends a ping if one is due, and returns any transfer progress. Call at least once a second.
     ///
     /// # Errors
-    /// Nothing has moved for one and a half keep-alives.
+    /// The connection has made no progress for 1.5 times the keep-alive interval.
     pub(crate) fn check(&self) -> Result<Option<Progress>, Reason> {
         let (now, mut traffic) = (Instant::now(), self.measure());
         traffic.received += self.taken.get();
@@ -151,7 +153,7 @@ impl Connection {
         Ok(verdict.progress)
     }
 
-    /// Brings the line up to date.
+    /// Reads the socket's byte counts and reports the change to the link's shared `Line` state.
     fn measure(&self) -> Traffic {
         self.count_for(None);
         let before = self.traffic.get();
@@ -166,7 +168,7 @@ impl Connection {
         now
     }
 
-    /// Bytes of messages that may be written now.
+    /// The number of message bytes that may be written now.
     pub(crate) fn room(&self) -> usize {
         let Traffic { written, acknowledged, .. } = self.measure();
         let (mut allowed, mut is_full) = (usize::MAX, self.stream.is_full());
@@ -178,7 +180,7 @@ impl Connection {
             let unread_room = budget.borrow_mut().queue.room(now, written);
             let rate_left = self.server.meter.rate_left(now);
             if rate_left == 0 {
-                // Paying for a large message takes time, and is no stall.
+                // Waiting out the rate cap after a large message must not count as a stall.
                 self.server.line.lock().moved(now);
             }
             (allowed, is_full) = (unread_room.min(rate_left), is_full || unread_room == 0);
@@ -186,8 +188,9 @@ impl Connection {
         self.server.line.lock().room(written - acknowledged, is_full).min(allowed)
     }
 
-    /// Bytes of one node that may wait in front of this connection. With a budget they are few, since
-    /// there they can neither be replaced nor overtaken by their own class.
+    /// Maximum bytes that one node may have queued for this connection outside its buffer. The
+    /// limit is low with classes or a cap, because messages queued there can no longer be replaced,
+    /// or overtaken within their class.
     pub(crate) fn unsent_bytes_max(&self) -> usize {
         let Some(portion) = self.with_budget(|budget| budget.queue.portion()) else {
             return UNSENT_BYTES_MAX;
@@ -197,7 +200,7 @@ impl Connection {
         usize::try_from(bytes).map_or(UNSENT_BYTES_MAX, |bytes| bytes.min(UNSENT_BYTES_MAX))
     }
 
-    /// The next packets are messages of this class, up to the next look at the line.
+    /// Attributes the next packets to `class` in the metrics, until traffic is next measured.
     pub(crate) fn count_for(&self, class: Option<ClassTag>) {
         self.with_budget(|budget| budget.switch(class, &self.stream, &self.server.meter));
     }
@@ -206,14 +209,14 @@ impl Connection {
         self.budget.as_ref().map(|budget| call(&mut budget.borrow_mut()))
     }
 
-    /// `count` messages of QoS 0 were written since the last call.
+    /// Records that `count` QoS 0 messages were written since the last call.
     pub(crate) fn track(&self, count: usize) {
         if count > 0 {
             self.tracked.borrow_mut().push_back((count, self.stream.written()));
         }
     }
 
-    /// How many of those TCP has acknowledged since the last call.
+    /// Returns how many tracked QoS 0 messages TCP has acknowledged since the last call.
     pub(crate) fn departed(&self) -> usize {
         let mut tracked = self.tracked.borrow_mut();
         let acknowledged = if tracked.is_empty() { 0 } else { self.measure().acknowledged };
@@ -240,7 +243,7 @@ impl Connection {
         }
     }
 
-    /// A message of an MQTT link.
+    /// Sends a message as an ordinary PUBLISH, for a link with `protocol = mqtt`.
     pub(crate) fn publish(&self, id: Option<NonZeroU16>, record: &MessageRecord) {
         let alias = self.aliases.borrow_mut().of(&record.topic);
         let mut packet = encode::publish(self.variant, id, record, alias);
@@ -253,15 +256,15 @@ impl Connection {
         self.send(packet);
     }
 
-    /// A message or bundle of the link protocol.
+    /// Sends a link protocol PUBLISH, whose payload is one message or a bundle of messages.
     pub(crate) fn forward(&self, topic: &str, id: Option<NonZeroU16>, payload: &[u8]) {
         self.write(&[&encode::forward_head(topic, id, payload.len()), payload]);
     }
 
-    /// A control packet of the link protocol; `answer` is its Response-Topic and Correlation-Data.
+    /// Sends a link protocol control packet. `answer` is its Response-Topic and Correlation-Data.
     ///
     /// # Errors
-    /// It is larger than the remote accepts.
+    /// The packet exceeds the remote's maximum packet size.
     pub(crate) fn control(
         &self,
         topic: &str,
@@ -294,7 +297,7 @@ impl Connection {
         self.with_budget(|budget| budget.queue.pinged(now, written));
     }
 
-    /// Pings that the remote has answered so far, and all that were sent.
+    /// Returns the number of pings answered and the number sent.
     pub(crate) fn pings(&self) -> (u64, u64) {
         self.liveness.borrow().pings()
     }

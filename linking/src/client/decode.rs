@@ -1,8 +1,8 @@
-//! The packets that a link receives.
+//! Decodes the MQTT packets that a link's client receives.
 //!
-//! A persistent session sends a message again until it is acknowledged, so one that cannot be used is
-//! skipped rather than taken for a broken connection. Reason codes are read as plain bytes, because
-//! brokers use more of them than the specification lists.
+//! An unusable message is skipped instead of treated as a connection error, because a persistent
+//! session would redeliver it until it is acknowledged. Reason codes are read as plain bytes,
+//! because brokers use codes that the specification does not list.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -21,26 +21,27 @@ use spanmq_link_protocol::reason::{CLOSED_EARLY, Reason, ReasonWord};
 
 use super::failure;
 
-/// Fixed header, the longest topic, and a packet id.
+/// Maximum size of a PUBLISH's fixed header, topic and packet ID together.
 const PUBLISH_HEAD_BYTES_MAX: usize = 5 + 2 + 65_535 + 2;
 
-/// First byte of a TLS alert, which a TLS listener may answer a plain CONNECT with.
+/// First byte of a TLS alert, which a TLS listener may send in response to a plain-text CONNECT.
 const TLS_ALERT: u8 = 0x15;
 
-/// The acknowledgement of a packet of the remote; the same in both versions.
+/// An encoded acknowledgement for a received packet. It is the same in MQTT 3.1.1 and 5.0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Acknowledgement(pub(super) [u8; 4]);
 
-/// What a CONNACK offers to save bytes, and what else a SpanMQ remote adds to it.
+/// Optional features announced in the remote's CONNACK: topic aliases and SpanMQ extensions.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Offers {
     pub(crate) reads_compact: bool,
     pub(crate) reads_bundles: bool,
-    /// It is a hub, and we are its site.
+    /// The remote is a hub that accepts backlog reports from this cluster, which is one of its
+    /// sites.
     pub(crate) reads_reports: bool,
     pub(super) compresses: bool,
     pub(super) topic_alias_max: u16,
-    /// The ID of its node, and how many nodes it has.
+    /// The ID of the remote node, and the number of nodes in its cluster.
     pub(crate) node: Option<(u64, usize)>,
 }
 
@@ -65,18 +66,18 @@ impl Offers {
 #[derive(Debug)]
 pub(crate) enum Packet {
     ConnAck(Remote, Offers),
-    /// The message, or why it is of no use.
+    /// A received message, or the reason why it is unusable, with the acknowledgement to send.
     Publish(Result<Box<MessageRecord>, Reason>, Option<Acknowledgement>),
-    /// Of a QoS 2 flow that an earlier client with this id has left unfinished.
+    /// PUBREC, PUBREL or PUBCOMP of a QoS 2 flow left unfinished by an earlier client with this ID.
     Leftover(Option<Acknowledgement>),
     PubAck {
         id: NonZeroU16,
         code: u8,
-        /// Of each message of a bundle, where they differ.
+        /// Per-message reason codes for a bundle, present only if they differ.
         codes: Option<String>,
     },
     /// SUBACK or UNSUBACK.
-    Answer {
+    SubAck {
         id: NonZeroU16,
         codes: Vec<u8>,
     },
@@ -86,13 +87,14 @@ pub(crate) enum Packet {
 pub(super) struct Packets {
     pub(super) bytes: BytesMut,
     variant: Variant,
-    /// Stands for the publishers at the remote, whom MQTT does not name.
+    /// The sender ID given to received messages, since MQTT does not name the original publisher.
     from: Arc<str>,
     bytes_max: usize,
-    /// The rest of a message that is too large.
+    /// Bytes of the last returned packet that remain to be discarded. For an oversized message,
+    /// they may not have arrived yet.
     skipping: usize,
-    is_greeted: bool,
-    /// With compression, and the bytes that it has not taken yet.
+    has_connack: bool,
+    /// If compression is on: the decompressor, and the input that it has not consumed yet.
     inflow: Option<(Decompressor, BytesMut)>,
 }
 
@@ -100,7 +102,7 @@ fn not_mqtt(detail: &str) -> Reason {
     Reason::with_detail(ReasonWord::NotMqtt, detail)
 }
 
-/// A variable byte integer and its length; none while it is incomplete.
+/// Parses a Variable Byte Integer into its value and encoded length. `None` if it is incomplete.
 fn varint(bytes: &[u8]) -> Option<(usize, usize)> {
     let used = 1 + bytes.iter().take(4).position(|byte| byte & 0x80 == 0)?;
     let value =
@@ -118,7 +120,7 @@ fn acknowledgement(first: u8, id: NonZeroU16) -> Acknowledgement {
     Acknowledgement([first, 2, high, low])
 }
 
-fn by_library(packet: &[u8]) -> Option<v5::Decoded> {
+fn decode_v5(packet: &[u8]) -> Option<v5::Decoded> {
     v5::Codec::new().decode(&mut BytesMut::copy_from_slice(packet)).ok()?
 }
 
@@ -130,12 +132,12 @@ impl Packets {
             from,
             bytes_max,
             skipping: 0,
-            is_greeted: false,
+            has_connack: false,
             inflow: None,
         }
     }
 
-    /// The next packet that has arrived whole. An error stays, and comes again at the next call.
+    /// Returns the next complete packet. An error is sticky: the next call returns it again.
     pub(super) fn next(&mut self) -> Result<Option<Packet>, Reason> {
         loop {
             let packet = self.next_inflated()?;
@@ -156,14 +158,14 @@ impl Packets {
         }
     }
 
-    /// What follows CONNACK may be compressed.
+    /// Enables decompression for all bytes after the CONNACK.
     pub(super) fn expect_compression(&mut self) {
         self.bytes.advance_to(std::mem::take(&mut self.skipping));
         self.inflow =
             Some((Decompressor::default(), std::mem::replace(&mut self.bytes, BytesMut::new())));
     }
 
-    /// Takes bytes that have arrived.
+    /// Adds received bytes to the input buffer.
     pub(super) fn extend(&mut self, bytes: &[u8]) {
         self.inflow.as_mut().map_or(&mut self.bytes, |(_, unread)| unread).extend_from_slice(bytes);
     }
@@ -178,14 +180,14 @@ impl Packets {
         self.bytes.advance_to(skipped);
         self.skipping -= skipped;
         let Some((&first, rest)) = self.bytes.split_first() else { return Ok(None) };
-        if first == TLS_ALERT && !self.is_greeted {
+        if first == TLS_ALERT && !self.has_connack {
             return Err(Reason::with_detail(ReasonWord::ConnectionLost, CLOSED_EARLY));
         }
-        if self.is_greeted == (first == 0x20) {
+        if self.has_connack == (first == 0x20) {
             return Err(not_mqtt(&format!("a packet begins with 0x{first:02X}")));
         }
         let Some((remaining, used)) = varint(rest) else {
-            return if rest.len() < 4 { Ok(None) } else { Err(not_mqtt("a packet has no length")) };
+            return if rest.len() < 4 { Ok(None) } else { Err(not_mqtt("a packet has an invalid Remaining Length")) };
         };
         let total = 1 + used + remaining;
         let held = if total > self.bytes_max { total.min(PUBLISH_HEAD_BYTES_MAX) } else { total };
@@ -201,17 +203,17 @@ impl Packets {
             }),
             6 => with_id(body).map(|(id, _)| Packet::Leftover(Some(acknowledgement(0x70, id)))),
             9 | 11 => with_id(body).and_then(|(id, rest)| {
-                Some(Packet::Answer { id, codes: self.after_properties(rest)?.to_vec() })
+                Some(Packet::SubAck { id, codes: self.after_properties(rest)?.to_vec() })
             }),
             5 => with_id(body).map(|(id, _)| Packet::Leftover(Some(acknowledgement(0x62, id)))),
             7 => Some(Packet::Leftover(None)),
             13 => Some(Packet::Pong),
-            14 => return Err(farewell(whole, body)),
+            14 => return Err(disconnect_reason(whole, body)),
             _ => None,
         };
         let packet = packet
             .ok_or_else(|| not_mqtt(&format!("a malformed packet of type {}", first >> 4)))?;
-        (self.skipping, self.is_greeted) = (total, true);
+        (self.skipping, self.has_connack) = (total, true);
         Ok(Some(packet))
     }
 
@@ -221,7 +223,7 @@ impl Packets {
     }
 
     fn connack(&self, whole: &[u8], body: &[u8]) -> Result<Packet, Reason> {
-        let ack = match by_library(whole) {
+        let ack = match decode_v5(whole) {
             Some(v5::Decoded::Packet(v5::Packet::ConnectAck(ack), _)) if body.len() > 2 => {
                 Some(ack)
             }
@@ -246,7 +248,7 @@ impl Packets {
                 keepalive_s: ack.server_keepalive_sec,
                 session_expiry_s: ack.session_expiry_interval_secs,
             }),
-            _ => Err(not_mqtt("a CONNACK of another version")),
+            _ => Err(not_mqtt("the CONNACK is for a different MQTT version")),
         };
         Ok(Packet::ConnAck(remote?, offers))
     }
@@ -295,14 +297,14 @@ impl Packets {
 }
 
 fn bundle_codes(whole: &[u8]) -> Option<String> {
-    let v5::Decoded::Packet(v5::Packet::PublishAck(ack), _) = by_library(whole)? else {
+    let v5::Decoded::Packet(v5::Packet::PublishAck(ack), _) = decode_v5(whole)? else {
         return None;
     };
     ack.properties.iter().find(|(name, _)| &**name == CODES).map(|(_, codes)| codes.to_string())
 }
 
 fn properties(whole: &[u8]) -> Option<MessageProperties> {
-    let v5::Decoded::Publish(v5::Publish { properties: given, .. }, ..) = by_library(whole)? else {
+    let v5::Decoded::Publish(v5::Publish { properties: given, .. }, ..) = decode_v5(whole)? else {
         return None;
     };
     Some(MessageProperties {
@@ -319,8 +321,8 @@ fn properties(whole: &[u8]) -> Option<MessageProperties> {
     })
 }
 
-fn farewell(whole: &[u8], body: &[u8]) -> Reason {
-    let text = match by_library(whole) {
+fn disconnect_reason(whole: &[u8], body: &[u8]) -> Reason {
+    let text = match decode_v5(whole) {
         Some(v5::Decoded::Packet(v5::Packet::Disconnect(end), _)) => end.reason_string,
         _ => None,
     };
@@ -331,16 +333,16 @@ fn farewell(whole: &[u8], body: &[u8]) -> Reason {
 mod tests {
     use super::*;
 
-    fn greeted(variant: Variant) -> Packets {
-        Packets { is_greeted: true, ..Packets::new(variant, "remote".into(), 100) }
+    fn after_connack(variant: Variant) -> Packets {
+        Packets { has_connack: true, ..Packets::new(variant, "remote".into(), 100) }
     }
 
     #[test]
-    fn a_message_over_the_limit_is_acknowledged_without_being_held() {
+    fn oversized_message_is_acknowledged_without_being_buffered() {
         let mut bytes = vec![0x32, 0x80, 0x80, 0x40, 0, 1, b't', 0, 7];
         bytes.resize(4 + (1 << 20), b'x');
         bytes.extend([0xD0, 0]);
-        let (mut packets, mut seen) = (greeted(Variant::Plain), Vec::new());
+        let (mut packets, mut seen) = (after_connack(Variant::Plain), Vec::new());
         for piece in bytes.chunks(1_000) {
             packets.bytes.extend_from_slice(piece);
             seen.extend(std::iter::from_fn(|| packets.next().unwrap()));
@@ -356,8 +358,8 @@ mod tests {
     }
 
     #[test]
-    fn a_puback_may_carry_a_code_that_the_specification_does_not_list() {
-        let mut packets = greeted(Variant::V5);
+    fn puback_with_a_nonstandard_reason_code_is_accepted() {
+        let mut packets = after_connack(Variant::V5);
         packets.bytes.extend_from_slice(&[0x40, 3, 0, 1, 0x95]);
         assert!(matches!(packets.next(), Ok(Some(Packet::PubAck { code: 0x95, .. }))));
     }

@@ -1,4 +1,4 @@
-//! The packets that a link sends, in MQTT 5.0 and 3.1.1.
+//! Encodes the packets that a link's client sends, in MQTT 5.0 and 3.1.1.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -13,20 +13,20 @@ use spanmq_link_protocol::mqtt::{Alias, LINK_PROPERTY, Variant};
 
 use super::login::Login;
 
-/// Unacknowledged messages that the remote may send.
+/// Maximum number of unacknowledged messages that the remote may send to this client.
 const RECEIVE_MAXIMUM: Option<NonZeroU16> = NonZeroU16::new(1_024);
 const BRIDGE_BIT: u8 = 0x80;
 
 pub(super) type Encoded = Result<Bytes, EncodeError>;
 
-/// What a subscription is for.
+/// The purpose of a subscription, which determines its QoS and options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// What others publish from now on, as they published it.
+    /// Receive newly published messages, with their retain flag as published.
     Live,
-    /// The stored messages, which the retain flag then tells from live ones.
+    /// Receive the remote's retained messages. The retain flag distinguishes them from live ones.
     Retained,
-    /// The answers to the handshake of the link protocol.
+    /// Receive the responses to the link protocol's handshake.
     Answers,
 }
 
@@ -67,7 +67,7 @@ pub(super) fn connect(variant: Variant, login: &Login, password: Option<String>)
             ..v5::Connect::default()
         })));
     }
-    // [MQTT311-3.1.2-22]
+    // MQTT 3.1.1 allows a password only together with a user name [MQTT311-3.1.2-22].
     let username = username.or_else(|| password.as_ref().map(|_| text("")));
     let connect = v3::Connect {
         clean_session: clean,
@@ -92,7 +92,7 @@ pub(super) fn subscribe(
     purpose: Purpose,
 ) -> Encoded {
     let is_live = purpose == Purpose::Live;
-    // Brokers drop what does not fit into a session's queue, which QoS 0 usually bypasses.
+    // Read retained messages at QoS 0, which usually bypasses the session queue and its size limit.
     let qos = if purpose == Purpose::Retained { QoS::AtMostOnce } else { QoS::AtLeastOnce };
     if variant != Variant::V5 {
         let topic_filters = filters.iter().map(|filter| (text(filter), qos)).collect();
@@ -146,7 +146,7 @@ pub(super) fn publish(
         let publish = v3::Publish { dup: false, retain, qos, topic, packet_id, payload_size };
         return encode(&v3::Codec::new(), v3::Encoded::Publish(publish, payload));
     }
-    // The time in the buffer counts as waiting [MQTT-3.3.2-6].
+    // Subtract the time spent in the buffer from the Message Expiry Interval [MQTT-3.3.2-6].
     let left_s =
         record.ends_ms().map(|ends| ends.saturating_sub(spanmq_clock::wall_ms()).div_ceil(1_000));
     let given = &record.properties;
@@ -170,7 +170,7 @@ pub(super) fn publish(
     encode(&v5::Codec::new(), v5::Encoded::Publish(publish, payload))
 }
 
-/// A PUBLISH of the link protocol's control topics, perhaps with Response-Topic and Correlation-Data.
+/// Encodes a PUBLISH on a link control topic, with optional Response-Topic and Correlation-Data.
 pub(super) fn control(
     topic: &str,
     packet_id: Option<NonZeroU16>,
@@ -194,8 +194,8 @@ pub(super) fn control(
     encode(&v5::Codec::new(), v5::Encoded::Publish(publish, Some(Bytes::copy_from_slice(payload))))
 }
 
-/// A forwarded message up to its payload: a PUBLISH without properties (MQTT 5.0 §3.3). The codec would
-/// copy topic and payload.
+/// Encodes the part of a forwarded PUBLISH that precedes the payload, without properties (MQTT 5.0
+/// §3.3). This bypasses the codec, which would copy the topic and the payload.
 pub(super) fn forward_head(
     topic: &str,
     id: Option<NonZeroU16>,
@@ -209,7 +209,7 @@ pub(super) fn forward_head(
         rest >>= 7;
     }
     head.push(rest as u8);
-    // The name of a cluster is short.
+    // The topic is a fixed prefix plus a cluster name, so its length fits in 16 bits.
     head.extend((topic.len() as u16).to_be_bytes());
     head.extend_from_slice(topic.as_bytes());
     head.extend(id.into_iter().flat_map(|id| id.get().to_be_bytes()));

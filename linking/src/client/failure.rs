@@ -1,10 +1,10 @@
-//! From errors of the system, of TLS and of MQTT to the catalogue of reasons.
+//! Maps OS, TLS and MQTT errors to the reasons shown in a link's status.
 
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_tls::Flaw;
 use std::io;
 
-/// A TCP connection that did not come about.
+/// The reason for a failed TCP connect.
 pub(super) fn tcp(error: &io::Error) -> Reason {
     let word = match error.kind() {
         io::ErrorKind::ConnectionRefused => ReasonWord::ConnectionRefused,
@@ -17,7 +17,8 @@ pub(super) fn tcp(error: &io::Error) -> Reason {
     Reason::with_detail(word, &error.to_string())
 }
 
-/// TLS has failed. With TLS 1.3 the refusal of our certificate comes only after the handshake.
+/// The reason for a TLS error. With TLS 1.3, a client certificate is rejected only after the
+/// handshake.
 pub(super) fn tls(error: &rustls::Error, is_handshaking: bool) -> Reason {
     let word = match tls_word(error) {
         ReasonWord::TlsFailed if !is_handshaking => ReasonWord::ConnectionLost,
@@ -57,7 +58,7 @@ fn tls_word(error: &rustls::Error) -> ReasonWord {
     }
 }
 
-/// CONNACK with a refusal.
+/// The reason for a CONNACK that refuses the connection.
 pub(super) fn connack(code: u8, text: Option<&str>) -> Reason {
     if let Some(word) = text.and_then(ReasonWord::parse).filter(|word| word.is_about_invitation()) {
         return word.into();
@@ -74,7 +75,7 @@ pub(super) fn connack(code: u8, text: Option<&str>) -> Reason {
     Reason::with_detail(word, &detail(code, text))
 }
 
-/// DISCONNECT from the remote.
+/// The reason for a DISCONNECT sent by the remote.
 pub(super) fn disconnected(code: u8, text: Option<&str>) -> Reason {
     let word = match code {
         0x83 => ReasonWord::RemoteProtocolError,
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_port_and_a_bad_certificate_have_words_of_their_own() {
+    fn refused_port_and_bad_certificates_map_to_distinct_reasons() {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         assert_eq!(tcp(&refused).word, ReasonWord::ConnectionRefused);
         let expired = rustls::Error::InvalidCertificate(rustls::CertificateError::Expired);
@@ -112,7 +113,7 @@ mod tests {
 
     // W-4
     #[test]
-    fn a_take_over_is_a_conflict_of_client_ids() {
+    fn session_takeover_is_reported_as_a_client_id_conflict() {
         assert_eq!(disconnected(0x8e, None).word, ReasonWord::ClientIdConflict);
     }
 }

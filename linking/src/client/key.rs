@@ -1,4 +1,4 @@
-//! The certificate that a link shows, with its key.
+//! A link's TLS client certificate and private key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +13,13 @@ use spanmq_tls::{Identity, Source};
 
 use super::secret;
 
-/// A file of the link that cannot be used.
+/// The reason for an unusable certificate or key file.
 pub(super) fn unusable(error: &spanmq_tls::BadFile) -> Reason {
     Reason::of_this_node(ReasonWord::LocalTlsFiles, &error.to_string())
 }
 
-/// Our certificate, if the link has one. It notes whether the remote has asked for any: a server
-/// that then closes without a word did not like the answer.
+/// Supplies the link's client certificate, if it has one, and records whether the server requested
+/// one. If the server then closes without an alert, it has probably rejected the certificate.
 #[derive(Debug)]
 pub(super) struct OwnCertificate {
     key: Option<Arc<CertifiedKey>>,
@@ -28,7 +28,7 @@ pub(super) struct OwnCertificate {
 
 impl OwnCertificate {
     /// # Errors
-    /// The file that cannot be used, and why.
+    /// A certificate or key file is unusable. The reason names the file and the problem.
     pub(super) fn read(ssl: &SslConfig, provider: &CryptoProvider) -> Result<Self, Reason> {
         let key = match (&ssl.certfile, &ssl.keyfile) {
             (Some(certificate), Some(key)) => {
@@ -46,7 +46,7 @@ impl OwnCertificate {
         Ok(Self { key, asked: Arc::default() })
     }
 
-    /// Becomes true when the remote asks for a certificate.
+    /// Returns a flag that is set when the remote requests a client certificate.
     pub(super) fn asked(&self) -> Arc<AtomicBool> {
         self.asked.clone()
     }

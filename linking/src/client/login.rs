@@ -1,4 +1,4 @@
-//! Where a connection goes, and as whom.
+//! The parameters for opening a connection: target, client ID, session options and deadline.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use super::server::Server;
 
 /// Keep-alive of the link protocol (W-5).
 const LINK_KEEPALIVE_S: u16 = 60;
-/// Only answers to handshakes come in on its connections.
+/// Maximum incoming packet size on link protocol connections, which receive only small responses.
 const LINK_PACKET_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone)]
@@ -20,17 +20,17 @@ pub(crate) struct Login {
     pub(super) client_id: String,
     pub(super) is_link_protocol: bool,
     pub(super) keepalive_s: u16,
-    /// 0 asks for a clean session.
+    /// Session Expiry Interval in seconds. 0 requests a clean session.
     pub(super) session_expiry_s: u32,
     pub(super) variants: Vec<Variant>,
     pub(super) packet_bytes_max: usize,
-    /// The position of the address to try first.
-    pub(super) home: Option<usize>,
+    /// The index of the server address to try first.
+    pub(super) preferred: Option<usize>,
     deadline: Option<Instant>,
 }
 
 impl Login {
-    /// The persistent session of an MQTT link.
+    /// Parameters for the persistent session of a link with `protocol = mqtt`.
     pub(crate) fn ordinary(
         link: &Arc<LinkConfig>,
         server: Arc<Server>,
@@ -47,12 +47,12 @@ impl Login {
                 .unwrap_or(u32::MAX),
             variants: options.variants(),
             packet_bytes_max,
-            home: None,
+            preferred: None,
             deadline: None,
         }
     }
 
-    /// One of the connections of the link protocol (W-5).
+    /// Parameters for a connection that uses the link protocol (W-5).
     pub(crate) fn link_protocol(
         link: &Arc<LinkConfig>,
         server: Arc<Server>,
@@ -67,13 +67,13 @@ impl Login {
         }
     }
 
-    /// A remote that derives the client id from the login ignores the suffix, and hands over the link's
-    /// own session.
+    /// Appends `suffix` to the client ID. A remote that derives the client ID from the credentials
+    /// ignores it, so the new connection takes over the link's own session there.
     pub(crate) fn with_suffix(self, suffix: &str) -> Self {
         Self { client_id: self.client_id + suffix, ..self }
     }
 
-    /// Ends the session that it finds.
+    /// Requests a clean session, which discards any existing session of this client ID.
     pub(crate) fn clean(self) -> Self {
         Self { session_expiry_s: 0, ..self }
     }
@@ -83,19 +83,19 @@ impl Login {
         self
     }
 
-    /// Limits all steps together.
+    /// Sets an overall deadline for all connection steps.
     pub(crate) fn within(self, limit: Duration) -> Self {
         Self { deadline: Some(Instant::now() + limit), ..self }
     }
 
-    /// What is left of that limit. Each step that it allows for adds its round trip.
+    /// Time left until the deadline, extended by eight round trips to allow for a slow network.
     pub(crate) fn time_left(&self) -> Duration {
         let grace = *self.server.round_trip.lock() * 8;
         self.deadline
             .map_or(Duration::MAX, |at| (at + grace).saturating_duration_since(Instant::now()))
     }
 
-    /// The client id under which the remote's messages are published here.
+    /// The client ID under which messages from the remote are published in this cluster.
     pub(crate) fn publisher_id(link: &LinkConfig) -> Arc<str> {
         format!("$link/{}", link.name).into()
     }

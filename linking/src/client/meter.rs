@@ -1,4 +1,4 @@
-//! The bytes on the connections that one node has opened for a link, and how many more its cap allows.
+//! Counts the bytes on one link's connections from this node, and tracks how many its cap allows.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,15 +16,15 @@ pub(crate) struct Meter {
     pub(super) received: AtomicU64,
     pub(super) sent_uncompressed: AtomicU64,
     pub(super) received_uncompressed: AtomicU64,
-    /// By class: bytes on the line, and before compression.
+    /// For each traffic class: bytes sent on the network, and bytes before compression.
     classes: Mutex<HashMap<Arc<str>, [u64; 2]>>,
-    /// For the cap, and never reset. Bytes count as written before the socket has taken them.
+    /// Total for the cap, never reset. Includes bytes that the socket has not accepted yet.
     pub(super) written: AtomicU64,
     pub(super) read: AtomicU64,
     pub(crate) throttle: Mutex<Throttle>,
-    /// Names this meter, and says where it stood when the link first had a volume.
+    /// A random ID for this meter, and its byte total when the link first had a volume cap.
     first_capped: OnceLock<Counter>,
-    /// Up to this total, all classes may send.
+    /// The byte total at which the volume cap blocks all non-exempt classes.
     allowed_total: AtomicU64,
 }
 
@@ -70,14 +70,14 @@ impl Meter {
         *counted = [counted[0] + on_line, counted[1] + uncompressed];
     }
 
-    /// Counts bytes that a library has sent over its own connections.
+    /// Counts bytes that a client library, such as Kafka's, sent over its own connections.
     pub(crate) fn count_sent(&self, bytes: u64) {
         for counter in [&self.sent, &self.sent_uncompressed, &self.written] {
             counter.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 
-    /// Adds the bytes of a class to its metrics.
+    /// Fills in the byte counts and the compression ratio of a class's metrics.
     pub(crate) fn complete(&self, class: ClassMetrics) -> ClassMetrics {
         let [line_bytes, uncompressed_bytes] =
             self.classes.lock().get(class.name.as_str()).copied().unwrap_or_default();
@@ -93,25 +93,26 @@ impl Meter {
         self.written() + self.read.load(Ordering::Relaxed)
     }
 
-    /// Bytes that the rate allows now.
+    /// Bytes that the rate cap allows to be sent now.
     pub(crate) fn rate_left(&self, now: Instant) -> usize {
         self.throttle.lock().room(now, self.written())
     }
 
-    /// Bytes in both directions since the first call.
+    /// Returns the bytes sent and received since the first call of this method.
     pub(crate) fn counter(&self) -> Counter {
         let first =
             self.first_capped.get_or_init(|| Counter { run: rand::random(), bytes: self.total() });
         Counter { run: first.run, bytes: self.total() - first.bytes }
     }
 
-    /// Lets all classes send until the [`Self::counter`] has these bytes. None: there is no volume.
+    /// Lets all classes send until [`Self::counter`] reaches `bytes`. `None` removes the volume
+    /// cap.
     pub(crate) fn allow_until(&self, bytes: Option<u64>) {
         let total = bytes.zip(self.first_capped.get()).map(|(bytes, first)| bytes + first.bytes);
         self.allowed_total.store(total.unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// Bytes that the classes may still use which are not exempt.
+    /// Bytes that non-exempt classes may still use under the volume cap.
     pub(crate) fn volume_left(&self) -> usize {
         let left = self.allowed_total.load(Ordering::Relaxed).saturating_sub(self.total());
         usize::try_from(left).unwrap_or(usize::MAX)

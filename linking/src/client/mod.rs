@@ -1,8 +1,8 @@
-//! The MQTT client of all links: 5.0 or 3.1.1, over TCP, TLS or WebSocket. Knows nothing of routes or
-//! buffers. Sinks use only its connections.
+//! The MQTT client used by all links: 5.0 or 3.1.1, over TCP, TLS or WebSocket. It knows nothing of
+//! routes or buffers. Sinks use only its TCP and TLS transport.
 //!
-//! ntex-mqtt gives the codec. Its client session layer is not used, because it matches acknowledgements
-//! in the order of sending (docs/ARCHITECTURE.md).
+//! Only the codec of ntex-mqtt is used. Its client session layer is unsuitable because it matches
+//! acknowledgements in send order (docs/ARCHITECTURE.md).
 
 mod breaker;
 mod budget;
@@ -35,11 +35,11 @@ pub use stages::Stage;
 pub(crate) use stages::{Failed, millis};
 pub(crate) use stream::Stream;
 pub(crate) use tls::check as check_tls;
-pub(crate) use wire::{Connected, Greeting, Task, Wire, check, connect, lose};
+pub(crate) use wire::{Connected, OpenInfo, Task, Wire, check, connect, lose};
 
 use std::num::NonZeroU16;
 
-/// The next packet id after `last` that no unanswered packet has.
+/// Advances `last` to the next packet ID that is not in use, and returns it.
 pub(crate) fn free_id(last: &mut u16, is_used: impl Fn(&NonZeroU16) -> bool) -> NonZeroU16 {
     loop {
         *last = last.wrapping_add(1);

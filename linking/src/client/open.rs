@@ -1,4 +1,5 @@
-//! Opening a connection: DNS, TCP, TLS, WebSocket, and the login in the best MQTT that the remote speaks.
+//! Opens a connection: DNS, TCP, TLS, WebSocket, then CONNECT with the best MQTT version that the
+//! remote supports.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,37 +20,38 @@ use super::stages::{Failed, Stage, Steps};
 use super::stream::Stream;
 use super::{encode, secret, socket, tls, upgrade};
 
-/// How long a step may go without a byte from the remote. Each limit grows by a few round trips.
+/// Idle timeout of each connection step. All timeouts here are extended by a few round trips.
 const STEP_LIMIT: Duration = Duration::from_secs(10);
-/// For the link protocol with several addresses: one silent node must not hold it up for long (C-14).
+/// Step timeout for a link protocol connection with several addresses, so that one unresponsive
+/// node does not delay it for long (C-14).
 const ADDRESS_LIMIT: Duration = Duration::from_secs(4);
-/// For the one connection of an MQTT link. It is short because the system's own retries back off, and
-/// the network may return at any moment.
+/// TCP connect timeout of an MQTT link. It is short because the kernel's SYN retries back off, and
+/// the network may recover at any moment.
 const TCP_LIMIT: Duration = Duration::from_secs(5);
-/// Limits in a row that a step may use while bytes trickle in.
+/// Maximum number of consecutive timeout periods that a step may last while bytes keep arriving.
 const TRICKLES_MAX: u32 = 12;
 
 pub(crate) struct Opened {
     pub(crate) connection: Connection,
     pub(crate) remote: Remote,
     pub(crate) offers: Offers,
-    /// The position of the address in `server`.
+    /// The index of the connected address in the link's `server` setting.
     pub(crate) address: usize,
-    /// From CONNECT to CONNACK.
+    /// The time from CONNECT to CONNACK.
     pub(crate) round_trip: Duration,
     /// Milliseconds that each step took.
     pub(crate) stages: Vec<(Stage, u64)>,
 }
 
-/// Tries each address of the link once.
+/// Opens an MQTT connection, trying each of the link's addresses once.
 ///
 /// # Errors
-/// The failure that got furthest.
+/// All addresses failed. Returns the failure of the attempt that completed the most steps.
 pub(crate) async fn open(login: &Login) -> Result<Opened, Failed> {
     let breaker = &login.server.breaker;
     let mut permit = breaker.permit().await.map_err(|reason| Steps::new().failed(reason))?;
     let mut furthest = Steps::new().failed(ReasonWord::NameNotFound.into());
-    for (position, address) in login.link.server.round(login.home, rand::random()) {
+    for (position, address) in login.link.server.round(login.preferred, rand::random()) {
         match (Attempt { login, address, position }).negotiate(&mut permit).await {
             Ok(opened) => return Ok(opened),
             Err(failed) if failed.done.len() >= furthest.done.len() => furthest = failed,
@@ -66,10 +68,11 @@ pub(crate) async fn open(login: &Login) -> Result<Opened, Failed> {
     Err(furthest)
 }
 
-/// Opens TCP, and TLS if the link has it, to the first address that answers. Also returns the steps.
+/// Connects to the first reachable address over TCP, with TLS if the link enables it. Also returns
+/// the duration of each step.
 ///
 /// # Errors
-/// The failure that got furthest.
+/// All addresses failed. Returns the failure of the attempt that completed the most steps.
 pub(crate) async fn dial(login: &Login) -> Result<(Stream, Vec<(Stage, u64)>), Failed> {
     let mut furthest = Steps::new().failed(ReasonWord::NameNotFound.into());
     for (position, address) in login.link.server.round(None, rand::random()) {
@@ -94,7 +97,7 @@ pub(crate) async fn dial(login: &Login) -> Result<(Stream, Vec<(Stage, u64)>), F
     Err(furthest)
 }
 
-/// The attempts at one address.
+/// The connection attempts to one server address.
 struct Attempt<'a> {
     login: &'a Login,
     address: &'a ServerAddress,
@@ -102,7 +105,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Starts with the best variant each time: the remote may have been upgraded.
+    /// Tries the MQTT variants, always starting with the best, since the remote may have been
+    /// upgraded.
     async fn negotiate(&self, permit: &mut Option<Permit<'_>>) -> Result<Opened, Failed> {
         let mut last = Steps::new().failed(ReasonWord::NotMqtt.into());
         let mut unanswered = Vec::new();
@@ -110,7 +114,8 @@ impl Attempt<'_> {
             last = match self.once(variant, permit).await {
                 Err(failed) => failed,
                 Ok(opened) => {
-                    // An old broker hangs up on what it does not know, but so does one that is starting.
+                    // Retry the better variants that got no CONNACK: an old broker closes on an
+                    // unknown version, but so does a broker that is still starting.
                     for better in unanswered {
                         if let Ok(mut better) = self.once(better, permit).await {
                             better.remote.session_present &= opened.remote.session_present;
@@ -148,10 +153,10 @@ impl Attempt<'_> {
         steps: &mut Steps,
     ) -> Result<Opened, Reason> {
         let Login { link, server, .. } = self.login;
-        // Read at each attempt, so that a changed file counts (C-9).
+        // Read the password on every attempt, so that a changed secret file takes effect (C-9).
         let password = link.password.as_ref().map(secret::read).transpose()?;
         let stream = self.dial(steps).await?;
-        permit.take().into_iter().for_each(Permit::got_through);
+        permit.take().into_iter().for_each(Permit::succeeded);
         let mut asked = Arc::default();
         if link.ssl.enable {
             steps.next(Stage::Tls);
@@ -195,12 +200,13 @@ impl Attempt<'_> {
         Ok(Stream::new(tcp, server.meter.clone()))
     }
 
-    /// Returns what will tell whether the remote has asked for a certificate of ours.
+    /// Performs the TLS handshake. Returns a flag that is set if the remote requests a client
+    /// certificate.
     async fn encrypt(&self, stream: &Stream) -> Result<Arc<AtomicBool>, Reason> {
         let link = self.login.link.clone();
         let name = tls::server_name(&link.ssl, &self.address.host)?;
         let failed = |error: String| Reason::with_detail(ReasonWord::TlsFailed, &error);
-        // Roots of the system and encrypted keys take longer than other links should wait.
+        // Loading system roots and decrypting keys is slow, and must not block the other links.
         let preparing = tokio::task::spawn_blocking(move || tls::client_config(&link.ssl)).await;
         let prepared = preparing.map_err(|error| failed(error.to_string()))??;
         let tls = ClientConnection::new(prepared.config, name);
@@ -209,18 +215,19 @@ impl Attempt<'_> {
         Ok(prepared.asked)
     }
 
-    /// Says more about a connection that ends before CONNACK.
+    /// Refines the reason for a connection that ended before CONNACK.
     fn explain(&self, reason: Reason, variant: Variant, asked: &AtomicBool) -> Reason {
         let Login { link, variants, is_link_protocol, .. } = self.login;
-        // With TLS 1.3 a server looks at our certificate after our half of the handshake, and many close
-        // without the alert that says so. Another broker may close for the MQTT version instead.
+        // A TLS 1.3 server checks the client certificate after the client has finished the
+        // handshake, and many close without an alert. A non-SpanMQ broker may instead be closing
+        // because of the MQTT version.
         let is_certificate = asked.load(Ordering::Acquire)
             && (*is_link_protocol
                 || (link.ssl.certfile.is_none() && variants.last() == Some(&variant)));
         match reason.word {
             ReasonWord::ConnectionLost if is_certificate => Reason::with_detail(
                 ReasonWord::TlsClientCertificate,
-                "it asked for one, and closed the connection before CONNACK",
+                "the remote requested a certificate and closed the connection before CONNACK",
             ),
             ReasonWord::ConnectionLost => Reason::with_detail(reason.word, CLOSED_EARLY),
             _ => reason,
@@ -249,7 +256,7 @@ impl Attempt<'_> {
         })
     }
 
-    /// Gives up a step only when a whole limit has passed without a byte.
+    /// Runs a step, and times out only when a whole timeout period passes without a received byte.
     async fn while_moving<T>(
         &self,
         stream: &Stream,

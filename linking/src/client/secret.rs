@@ -1,13 +1,12 @@
-//! Reading secrets where they are used, so that a changed file counts from the next connection on
-//! (C-9).
+//! Reads secrets at the time of use, so that a changed file applies from the next connection (C-9).
 
 use spanmq_link_protocol::config::Secret;
 use spanmq_link_protocol::reason::{Reason, ReasonWord};
 
-/// The secret itself, from the configuration or the file that it names.
+/// Returns the secret's value, either from the configuration or from the file that it refers to.
 ///
 /// # Errors
-/// When the file cannot be read; the reason names it.
+/// The file cannot be read. The reason includes its path.
 pub(crate) fn read(secret: &Secret) -> Result<String, Reason> {
     let Some(path) = secret.file().map(expand) else { return Ok(secret.reveal().to_owned()) };
     match spanmq_text::read(path.as_ref()) {
@@ -18,7 +17,7 @@ pub(crate) fn read(secret: &Secret) -> Result<String, Reason> {
     }
 }
 
-/// Replaces `${NAME}` by the environment variable, or leaves it as it is when there is none (C-9).
+/// Replaces each `${NAME}` with the environment variable's value, if that variable is set (C-9).
 fn expand(path: &str) -> String {
     let mut out = String::new();
     let mut rest = path;
@@ -44,7 +43,7 @@ mod tests {
 
     // C-9
     #[test]
-    fn a_path_may_name_variables_and_what_is_none_stays() {
+    fn path_expands_set_env_variables_and_keeps_unset_ones() {
         let home = std::env::var("PATH").unwrap();
         assert_eq!(expand("${PATH}/clink"), format!("{home}/clink"));
         for path in ["/run/secrets/clink", "${NO_SUCH_VARIABLE_HERE}/x", "/a${b", ""] {
@@ -53,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_without_the_blanks_at_its_end() {
+    fn secret_file_is_read_without_trailing_whitespace() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("secret");
         std::fs::write(&file, "two words \n\n").unwrap();

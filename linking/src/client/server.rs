@@ -1,4 +1,4 @@
-//! What the connections of one link on this node know of its server.
+//! State about the remote server that one link's connections on this node share.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -14,16 +14,16 @@ use super::meter::Meter;
 pub(crate) struct Server {
     pub(super) breaker: Breaker,
     pub(crate) line: Mutex<Line>,
-    /// The time of the last TCP handshake.
+    /// The duration of the last TCP handshake.
     pub(super) round_trip: Mutex<Duration>,
-    /// A proxy on the way seems to acknowledge bytes long before the remote has them.
+    /// Whether a proxy on the path seems to acknowledge bytes long before the remote receives them.
     pub(super) is_behind_buffer: AtomicBool,
     pub(crate) nodes: Mutex<Nodes>,
     pub(crate) meter: Arc<Meter>,
 }
 
 impl Server {
-    /// Knows nothing, and goes on counting.
+    /// Returns a fresh state that keeps only the byte meter.
     pub(crate) fn renewed(&self) -> Self {
         Self { meter: self.meter.clone(), ..Self::default() }
     }
@@ -35,12 +35,13 @@ impl Server {
     }
 }
 
-/// The remote's nodes, as far as connections have met them.
+/// Information about the remote cluster's nodes, gathered while connecting.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Nodes {
-    /// The ID of the last one, and how many it says there are.
+    /// The ID of the last node connected to, and the cluster size that it reported.
     pub(crate) last: Option<(u64, usize)>,
-    /// One name has several addresses, or has led to several nodes.
+    /// Whether a host name resolves to several addresses, or connections have reached several
+    /// nodes.
     pub(crate) has_alternatives: bool,
 }
 

@@ -10,16 +10,16 @@ use tokio::net::{TcpSocket, TcpStream, lookup_host};
 
 use super::failure;
 
-/// A connection that took as long to open leads far away: that is a round trip.
-const FAR: Duration = Duration::from_millis(20);
+/// Round-trip time from which a path counts as long-distance and uses BBR congestion control.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
 
-/// One address of a name that has several must not use up the time of all.
+/// Connect timeout per IP address when a host has several, so that one cannot use up all the time.
 const EACH_LIMIT: Duration = Duration::from_secs(2);
 
-/// All addresses of a host.
+/// Resolves a host to all its IP addresses.
 ///
 /// # Errors
-/// When it has none.
+/// The lookup fails or returns no address.
 pub(super) async fn resolve(address: &ServerAddress) -> Result<Vec<SocketAddr>, Reason> {
     let none = |detail: String| Reason::with_detail(ReasonWord::NameNotFound, &detail);
     let found = lookup_host((address.host.as_str(), address.port)).await;
@@ -27,11 +27,11 @@ pub(super) async fn resolve(address: &ServerAddress) -> Result<Vec<SocketAddr>, 
     if found.is_empty() { Err(none(format!("{address}: no address"))) } else { Ok(found) }
 }
 
-/// Connects to the first of `targets` that answers: `localhost` is two of them. Each may take
-/// `grace` longer than usual. Also returns the time of the handshake, which is a round trip.
+/// Connects to the first reachable of `targets` (even `localhost` resolves to two). `grace` extends
+/// the timeout of each. Also returns the handshake's duration, which is one round trip.
 ///
 /// # Errors
-/// Why the last one did not.
+/// All targets failed. Returns the reason for the last one.
 pub(super) async fn connect(
     targets: &[SocketAddr],
     opts: Option<&TcpOpts>,
@@ -54,12 +54,13 @@ pub(super) async fn connect(
     Err(last)
 }
 
-/// Each lost packet halves what the usual congestion control sends, and over an ocean it takes minutes to
-/// come back. BBR goes by what arrives instead. Without the right, or the module, all stays as it is.
-fn suit_a_long_way(stream: &TcpStream) {
+/// Switches to BBR congestion control, which follows the delivery rate. Loss-based algorithms halve
+/// their rate on each lost packet and take minutes to recover on intercontinental paths. Has no
+/// effect without the permission or the kernel module.
+fn enable_bbr(stream: &TcpStream) {
     #[cfg(any(target_os = "linux", target_os = "android"))]
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_congestion(b"bbr") {
-        tracing::debug!(%error, "this system has no BBR for links to far away");
+        tracing::debug!(%error, "cannot enable BBR congestion control for a high-latency link");
     }
 }
 
@@ -74,8 +75,8 @@ async fn open(target: SocketAddr, opts: Option<&TcpOpts>) -> io::Result<(TcpStre
     let start = Instant::now();
     let stream = socket.connect(target).await?;
     let round_trip = start.elapsed();
-    if round_trip >= FAR {
-        suit_a_long_way(&stream);
+    if round_trip >= LONG_ROUND_TRIP {
+        enable_bbr(&stream);
     }
     stream.set_nodelay(opts.and_then(|opts| opts.nodelay).unwrap_or(true))?;
     Ok((stream, round_trip))

@@ -4,46 +4,46 @@ use std::time::Instant;
 
 use spanmq_link_protocol::reason::Reason;
 
-/// Steps of an attempt, as the connection test shows them.
+/// The steps of a connection attempt, as reported by the link test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Stage {
-    /// The name of the server.
+    /// Resolving the server's host name.
     Dns,
-    /// The connection.
+    /// Opening the TCP connection.
     Tcp,
-    /// Its encryption.
+    /// The TLS handshake.
     Tls,
     /// The upgrade to WebSocket.
     Websocket,
-    /// The login.
+    /// Sending CONNECT and waiting for CONNACK.
     Connack,
-    /// The subscription to the answers (only in a test of the link).
+    /// Subscribing to the response topic, or to an MQTT link's filters (only in a link test).
     Suback,
-    /// The answer to a handshake (only in a test of the link).
+    /// The link protocol handshake (only in a link test).
     Handshake,
-    /// The answer of an HTTP receiver.
+    /// Sending a request to an HTTP receiver and waiting for its response.
     Request,
-    /// The first answers of Kafka, with SASL if the link has a user.
+    /// The initial exchange with Kafka, including SASL if the link has a user name.
     Login,
-    /// The partitions of a Kafka topic.
+    /// Looking up the partitions of a Kafka topic.
     Topic,
 }
 
 impl Stage {
-    /// Its name in answers.
+    /// The step's name in REST responses.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         self.into()
     }
 }
 
-/// An attempt that did not get through.
+/// A failed connection attempt.
 pub(crate) struct Failed {
     /// Milliseconds that each earlier step took.
     pub(crate) done: Vec<(Stage, u64)>,
-    /// Where it ended, and after how many milliseconds.
+    /// The step that failed. `took_ms` is its duration.
     pub(crate) stage: Stage,
     pub(crate) took_ms: u64,
     pub(crate) reason: Reason,

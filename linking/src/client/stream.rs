@@ -1,6 +1,7 @@
-//! The bytes of one connection, through compression, WebSocket and TLS to TCP, counted where they meet the socket.
+//! The byte stream of one connection, layered as compression, WebSocket, TLS and TCP. Bytes are
+//! counted at the socket.
 //!
-//! Writing never waits. What one turn of the thread has written leaves together, by a task of its own.
+//! Writes never block. A separate task sends everything written in one event loop pass together.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, BufRead as _, Write as _};
@@ -23,26 +24,28 @@ use super::meter::Meter;
 use super::websocket::Frames;
 
 const READ_BYTES: usize = 64 * 1024;
-/// With so many bytes that the socket has not taken, the connection is full.
+/// The connection counts as full when this many bytes are waiting for the socket.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
-/// Memory that an empty output keeps.
+/// Maximum capacity that the output buffer keeps once it is empty.
 const KEPT_BYTES_MAX: usize = 512 * 1024;
 /// How long a closed connection may take to deliver its last bytes.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
-/// If more than this is left then, it is dropped: it would take the line from the next connection.
+/// If more bytes than this are unacknowledged after closing, the connection is reset, so that they
+/// do not take bandwidth from the next connection.
 const LEFT_BYTES_MAX: u64 = 1_024;
 
-/// Dropping it closes the connection.
+/// A byte stream to the remote. Dropping it closes the connection.
 pub(crate) struct Stream(Rc<Socket>);
 
 struct Socket {
     tcp: TcpStream,
     layers: RefCell<Layers>,
-    /// The kernel's count of acknowledged bytes at the start; none if it does not count.
+    /// The kernel's acknowledged-bytes counter at the start. `None` if the kernel does not provide
+    /// one.
     acknowledged_before: Option<u64>,
     received: Cell<u64>,
     counted: Arc<Meter>,
-    /// Bytes that the meter knows as written.
+    /// Written bytes that were already added to the meter.
     metered: Cell<u64>,
     has_output: Notify,
     is_closed: Notify,
@@ -53,17 +56,17 @@ struct Layers {
     compressor: Option<Compressor>,
     frames: Option<Frames>,
     tls: Option<ClientConnection>,
-    /// Written, and not yet compressed, framed or encrypted.
+    /// Output that is not yet compressed, framed or encrypted.
     plain: Vec<u8>,
     unsent: bytes::BytesMut,
-    /// Bytes that the socket has taken.
+    /// Total bytes that the socket has accepted.
     sent: u64,
-    /// Ends the input, after the bytes that came before it.
+    /// An input error, which is returned after the bytes that preceded it have been read.
     failure: Option<Reason>,
 }
 
 impl Layers {
-    /// Passes all output through the layers. Returns the bytes written since the connection was opened.
+    /// Compresses, frames and encrypts the pending output. Returns the total bytes written so far.
     fn seal(&mut self) -> u64 {
         let plain = std::mem::take(&mut self.plain);
         let compressor = self.compressor.as_mut().filter(|_| !plain.is_empty());
@@ -73,7 +76,7 @@ impl Layers {
         match &mut self.tls {
             None => self.unsent.extend_from_slice(&framed),
             Some(tls) => {
-                // Neither fails: the library's buffer has no limit, and ours is memory.
+                // Neither write can fail: the rustls buffer is unlimited, and ours is in memory.
                 let _ = tls.writer().write_all(&framed);
                 let mut out = bytes::BufMut::writer(&mut self.unsent);
                 while tls.wants_write() && tls.write_tls(&mut out).is_ok() {}
@@ -92,7 +95,7 @@ impl Layers {
             }
         };
         let Some(tls) = &mut self.tls else { return pass(bytes) };
-        // Nothing is read behind the remote's close_notify.
+        // `read_tls` returns 0 after the remote's close_notify, which ends the loop.
         while !bytes.is_empty() && tls.read_tls(&mut bytes).map_err(|error| lost(&error))? > 0 {
             let processed = tls.process_new_packets();
             let mut reader = tls.reader();
@@ -113,7 +116,7 @@ fn lost(error: &io::Error) -> Reason {
 
 impl Stream {
     pub(super) fn new(tcp: TcpStream, bytes: Arc<Meter>) -> Self {
-        // A kernel that counts has counted the SYN.
+        // A kernel that supports the counter has already counted the SYN, so 0 means unsupported.
         let counted = spanmq_tcp::counters(&tcp).map(|it| it.acknowledged);
         let socket = Rc::new(Socket {
             acknowledged_before: counted.filter(|bytes| *bytes > 0),
@@ -130,13 +133,14 @@ impl Stream {
     }
 
     /// # Errors
-    /// Why the server is refused or refuses, or that it is gone.
+    /// Either side rejects the TLS handshake, or the connection is lost.
     pub(super) async fn encrypt(&self, mut tls: ClientConnection) -> Result<(), Reason> {
         tls.set_buffer_limit(None);
         self.0.layers.borrow_mut().tls = Some(tls);
         self.0.has_output.notify_one();
         while self.0.layers.borrow().tls.as_ref().is_some_and(|tls| tls.is_handshaking()) {
-            // A server does not speak first, in MQTT or in HTTP.
+            // Discard the input: neither an MQTT nor an HTTP server sends data before the client
+            // does.
             self.read(&mut BytesMut::new()).await.map_err(|reason| match reason.word {
                 ReasonWord::ConnectionLost => Reason::with_detail(
                     ReasonWord::TlsFailed,
@@ -152,14 +156,14 @@ impl Stream {
         self.0.layers.borrow_mut().frames = Some(frames);
     }
 
-    /// For all that is written from now on, which must be whole packets.
+    /// Compresses all subsequent writes, which must consist of whole packets.
     pub(super) fn use_compressor(&self, compressor: Compressor) {
         let mut layers = self.0.layers.borrow_mut();
         layers.seal();
         layers.compressor = Some(compressor);
     }
 
-    /// A connection that is gone says so to its reader.
+    /// Queues bytes for sending. A broken connection is reported by `read`, not here.
     pub(crate) fn write(&self, parts: &[&[u8]]) {
         let layers = &mut *self.0.layers.borrow_mut();
         self.0
@@ -173,7 +177,7 @@ impl Stream {
         self.0.has_output.notify_one();
     }
 
-    /// Waits for bytes, and appends what they yield; perhaps nothing. Cancel-safe.
+    /// Waits for input and appends the decoded bytes, possibly none, to `into`. Cancel-safe.
     pub(crate) async fn read(&self, into: &mut BytesMut) -> Result<(), Reason> {
         let Socket { tcp, layers, received, has_output, .. } = &*self.0;
         layers.borrow().failure.clone().map_or(Ok(()), Err)?;
@@ -194,14 +198,14 @@ impl Stream {
         let layers = &mut *layers.borrow_mut();
         let before = into.len();
         layers.failure = layers.open(&bytes, into).err();
-        // TLS and WebSocket may have something to answer.
+        // TLS or WebSocket may have queued a reply, such as a pong.
         if layers.tls.is_some() || layers.frames.is_some() {
             has_output.notify_one();
         }
         layers.failure.clone().filter(|_| into.len() == before).map_or(Ok(()), Err)
     }
 
-    /// For a reader that inflates nothing.
+    /// Adds to the uncompressed-bytes-received metric, for readers that do not decompress.
     pub(crate) fn count_as_uncompressed(&self, bytes: usize) {
         self.0.counted.received_uncompressed.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -214,17 +218,18 @@ impl Stream {
         self.0.seal(&mut self.0.layers.borrow_mut())
     }
 
-    /// Costs a system call.
+    /// Returns the bytes written, acknowledged by TCP, and received. Costs a system call.
     pub(crate) fn traffic(&self) -> Traffic {
         self.0.traffic()
     }
 
-    /// Whether much more is written than the socket takes.
+    /// Whether too much output is waiting for the socket.
     pub(super) fn is_full(&self) -> bool {
         self.0.layers.borrow().unsent.len() >= UNSENT_BYTES_MAX
     }
 
-    /// What was written is handed to the socket now, so a later connection does not overtake it.
+    /// Closes the connection. Pending output goes to the socket immediately, so that a later
+    /// connection does not overtake it.
     pub(super) fn close(&self) {
         let mut layers = self.0.layers.borrow_mut();
         layers.seal();
@@ -242,14 +247,15 @@ impl Drop for Stream {
 }
 
 impl Socket {
-    /// [`Layers::seal`], which also brings the meter up to date.
+    /// Calls [`Layers::seal`] and adds the newly written bytes to the meter.
     fn seal(&self, layers: &mut Layers) -> u64 {
         let written = layers.seal();
         self.counted.written.fetch_add(written - self.metered.replace(written), Ordering::Relaxed);
         written
     }
 
-    /// Where the kernel does not count, bytes count as acknowledged when it takes them.
+    /// Returns the byte counts. Without kernel support, bytes count as acknowledged as soon as the
+    /// socket accepts them.
     fn traffic(&self) -> Traffic {
         let mut layers = self.layers.borrow_mut();
         let counted = self.acknowledged_before.and_then(|before| {
@@ -259,7 +265,7 @@ impl Socket {
         Traffic { written: self.seal(&mut layers), acknowledged, received: self.received.get() }
     }
 
-    /// Writes what the socket takes. Returns whether that was all.
+    /// Writes as much as the socket accepts. Returns whether all output was written.
     fn send(&self) -> io::Result<bool> {
         let layers = &mut *self.layers.borrow_mut();
         self.seal(layers);
@@ -305,7 +311,8 @@ impl Socket {
         }
     }
 
-    /// Ends our half and reads to the remote's end, since unread input would turn the close into a reset.
+    /// Shuts down the write half and reads until EOF, since unread input would turn the close into
+    /// a TCP reset.
     async fn finish(&self) -> io::Result<()> {
         self.flush().await?;
         socket2::SockRef::from(&self.tcp).shutdown(std::net::Shutdown::Write)?;

@@ -1,5 +1,5 @@
-//! The TLS side of a link (docs/linking.md): files are read at each connection, so that renewed
-//! certificates count from the next one on.
+//! A link's TLS client configuration (docs/linking.md). Its files are read for each new connection,
+//! so that renewed certificates apply from the next one.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -13,7 +13,7 @@ use spanmq_tls::{ServerTrust, Source};
 
 use super::key::{OwnCertificate, unusable};
 
-/// Whether the files can be used; for links that are not stored yet (C-10).
+/// Checks that the TLS files are usable, before a link is stored (C-10).
 ///
 /// # Errors
 /// As [`client_config`].
@@ -21,10 +21,10 @@ pub(crate) fn check(ssl: &SslConfig) -> Result<(), Reason> {
     if ssl.enable { client_config(ssl).map(|_| ()) } else { Ok(()) }
 }
 
-/// What one connection is made with, and what it will tell.
+/// The TLS configuration for one connection, and a flag that its handshake sets.
 pub(super) struct Prepared {
     pub(super) config: Arc<ClientConfig>,
-    /// The remote has asked for a certificate of ours.
+    /// Set when the remote requests a client certificate.
     pub(super) asked: Arc<AtomicBool>,
 }
 
@@ -58,10 +58,10 @@ pub(super) fn client_config(ssl: &SslConfig) -> Result<Prepared, Reason> {
     Ok(Prepared { config: Arc::new(config), asked })
 }
 
-/// The name to ask for and to verify.
+/// The server name to send in SNI and to verify in the certificate.
 ///
 /// # Errors
-/// When it is neither a DNS name nor an address.
+/// The name is neither a valid DNS name nor an IP address.
 pub(super) fn server_name(ssl: &SslConfig, host: &str) -> Result<DnsName<'static>, Reason> {
     let name = match &ssl.server_name_indication {
         ServerName::Name(name) => name.clone(),
@@ -71,7 +71,8 @@ pub(super) fn server_name(ssl: &SslConfig, host: &str) -> Result<DnsName<'static
         .map_err(|error| Reason::with_detail(ReasonWord::TlsNameMismatch, &error.to_string()))
 }
 
-/// `server_name_indication = disable` verifies who signed the certificate, but no name.
+/// Builds the server certificate verifier. With `server_name_indication = disable` it checks the
+/// certificate chain but not the name.
 fn trust(ssl: &SslConfig, provider: &Arc<CryptoProvider>) -> Result<ServerTrust, Reason> {
     if ssl.verify == Verify::None {
         return Ok(ServerTrust::anybody(provider));

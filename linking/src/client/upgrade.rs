@@ -10,7 +10,7 @@ use super::stream::Stream;
 use super::websocket::Frames;
 
 const RESPONSE_BYTES_MAX: usize = 16 << 10;
-/// RFC 6455 §1.3.
+/// The constant from which `Sec-WebSocket-Accept` is computed (RFC 6455 §1.3).
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 pub(super) async fn upgrade(stream: &Stream, host: &str, path: &str) -> Result<(), Reason> {
@@ -29,7 +29,7 @@ pub(super) async fn upgrade(stream: &Stream, host: &str, path: &str) -> Result<(
         })?;
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
-        let parsed = response.parse(&bytes).map_err(|_| refused("the answer is not HTTP"))?;
+        let parsed = response.parse(&bytes).map_err(|_| refused("the response is not HTTP"))?;
         let httparse::Status::Complete(end) = parsed else { continue };
         if response.code != Some(101) {
             return Err(refused(&format!("HTTP status {}", response.code.unwrap_or_default())));

@@ -1,4 +1,4 @@
-//! MQTT over WebSocket (MQTT 5.0 §6) as a client: frames between two buffers.
+//! Client-side framing for MQTT over WebSocket (MQTT 5.0 §6). Works on in-memory buffers.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -8,12 +8,14 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use tungstenite::protocol::{Role, WebSocketConfig};
 use tungstenite::{Error, Message, WebSocket};
 
-/// Servers limit the size of frames, and a packet may span several [MQTT-6.0.0-2].
+/// Size of outgoing frames. Servers limit it, and a packet may span several frames [MQTT-6.0.0-2].
 const SENT_FRAME_BYTES: usize = 32 << 10;
-/// A frame has to be held whole, even if the message in it is too large and gets dropped.
+/// Maximum incoming frame size. A frame is buffered whole, even if its message is then dropped as
+/// oversized.
 const RECEIVED_FRAME_BYTES_MAX: usize = 257 << 20;
 
-/// What the library takes for a socket. Both buffers are emptied by each call.
+/// An in-memory stand-in for the socket that tungstenite expects. `wrap` drains its output, and
+/// `unwrap_into` its input.
 #[derive(Default)]
 struct Buffers {
     received: VecDeque<u8>,
@@ -43,7 +45,7 @@ impl Write for Buffers {
 pub(super) struct Frames(WebSocket<Buffers>);
 
 impl Frames {
-    /// `received`: what has come behind the answer to the upgrade.
+    /// Starts framing. `received` holds any bytes that arrived after the HTTP upgrade response.
     pub(super) fn new(received: &[u8]) -> Self {
         let most = Some(RECEIVED_FRAME_BYTES_MAX);
         let config = WebSocketConfig::default()
@@ -54,7 +56,7 @@ impl Frames {
         Self(WebSocket::from_raw_socket(buffers, Role::Client, Some(config)))
     }
 
-    /// The frames for `bytes`, after any that answer the server's pings.
+    /// Encodes `bytes` as frames, preceded by any pending replies to the server's pings.
     pub(super) fn wrap(&mut self, bytes: &[u8]) -> Vec<u8> {
         // Writing fails only after a close, which the reader reports.
         for part in bytes.chunks(SENT_FRAME_BYTES) {
@@ -73,7 +75,7 @@ impl Frames {
                     return Err(Reason::with_detail(ReasonWord::NotMqtt, "a WebSocket text frame"));
                 }
                 Ok(_) => {}
-                // The end of TCP follows a close frame; the packets before it still count.
+                // After a close frame, keep the packets read so far. The TCP close reports the end.
                 Err(Error::Io(_) | Error::ConnectionClosed) => return Ok(()),
                 Err(error) => {
                     return Err(Reason::with_detail(

@@ -1,4 +1,5 @@
-//! A connection inside an actor: opening, reading, checking, and dropping what comes too late.
+//! Runs a client connection inside an actor: opens, reads and checks it, and discards events from
+//! earlier connections.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -16,10 +17,11 @@ use super::decode::{Offers, Packet};
 use super::login::Login;
 use super::open::{Opened, open};
 
-/// A server that ends connections sooner than this is none to come back to first.
-const HOME_AFTER: Duration = Duration::from_secs(5);
+/// A reconnect tries the previous address first only if its connection was opened at least this
+/// long ago.
+const STABLE_AFTER: Duration = Duration::from_secs(5);
 
-/// Passes the items of a stream to an actor until it is dropped, so that none arrives late.
+/// Feeds a stream's items to an actor. Dropping it aborts the stream, so no stale item arrives.
 pub(crate) struct Task(AbortHandle);
 
 impl Task {
@@ -44,22 +46,23 @@ impl Drop for Task {
 #[derive(Default)]
 pub(crate) struct Wire {
     pub(crate) connection: Option<Rc<Connection>>,
-    /// Opens the connection, then reads it.
+    /// The task that opens the connection, or reads from it once it is open.
     task: Option<Task>,
-    /// The address of the last connection, and since when. The next one goes there first.
-    home: Option<(usize, Instant)>,
+    /// The address index and start time of the last connection. A reconnect tries that address
+    /// first.
+    preferred: Option<(usize, Instant)>,
 }
 
 impl Wire {
-    /// Ends the connection with DISCONNECT, or the attempt to open one.
+    /// Closes the connection with DISCONNECT, or aborts the attempt to open one.
     pub(crate) fn close(&mut self) {
         self.task = None;
         self.connection.take().into_iter().for_each(|connection| connection.disconnect());
     }
 }
 
-/// What the remote has answered the login with, and after how long.
-pub(crate) struct Greeting {
+/// The contents of the remote's CONNACK, and how long it took to arrive.
+pub(crate) struct OpenInfo {
     pub(crate) remote: Remote,
     pub(crate) offers: Offers,
     pub(crate) round_trip: Duration,
@@ -68,14 +71,14 @@ pub(crate) struct Greeting {
 /// An actor with one connection to the remote.
 pub(crate) trait Connected: Actor<Context = Context<Self>> {
     fn wire(&mut self) -> &mut Wire;
-    fn on_open(&mut self, greeting: Greeting, ctx: &mut Context<Self>);
-    /// Packets that came together.
+    fn on_open(&mut self, info: OpenInfo, ctx: &mut Context<Self>);
+    /// Handles a batch of received packets.
     fn on_packets(&mut self, packets: Vec<Packet>, ctx: &mut Context<Self>);
     fn on_progress(&mut self, progress: Progress, ctx: &mut Context<Self>);
-    /// The attempt failed, or the connection is gone.
+    /// Called when the connection attempt fails or the connection is lost.
     fn on_lost(&mut self, reason: Reason, ctx: &mut Context<Self>);
 
-    /// Reads the next packets. An actor that has to wait for something between two reads does it here.
+    /// Returns the stream of received packet batches. Override it to wait between two reads.
     fn read(
         &self,
         connection: Rc<Connection>,
@@ -84,7 +87,7 @@ pub(crate) trait Connected: Actor<Context = Context<Self>> {
     }
 }
 
-/// Opens a new connection once `ready` has ended; an older one is closed.
+/// Closes any existing connection, and opens a new one after `ready` completes.
 pub(crate) fn connect<A: Connected>(
     actor: &mut A,
     ctx: &mut Context<A>,
@@ -93,7 +96,7 @@ pub(crate) fn connect<A: Connected>(
 ) {
     let wire = actor.wire();
     wire.close();
-    login.home = wire.home.filter(|(_, since)| since.elapsed() > HOME_AFTER).map(|(at, _)| at);
+    login.preferred = wire.preferred.filter(|(_, since)| since.elapsed() > STABLE_AFTER).map(|(at, _)| at);
     let opening = stream::once(async move {
         ready.await;
         open(&login).await
@@ -112,19 +115,20 @@ fn opened_now<A: Connected>(actor: &mut A, ctx: &mut Context<A>, opened: Opened)
             Ok(packets) => actor.on_packets(packets, ctx),
             Err(reason) => lose(actor, ctx, reason),
         });
-    let home = Some((address, Instant::now()));
-    *actor.wire() = Wire { connection: Some(connection), task: Some(reading), home };
-    actor.on_open(Greeting { remote, offers, round_trip }, ctx);
+    let preferred = Some((address, Instant::now()));
+    *actor.wire() = Wire { connection: Some(connection), task: Some(reading), preferred };
+    actor.on_open(OpenInfo { remote, offers, round_trip }, ctx);
 }
 
-/// Ends the present connection for `reason`. The actor can still ask it what has departed.
+/// Drops the current connection for `reason`. During `on_lost`, the actor can still query it for
+/// the QoS 0 messages that TCP has acknowledged.
 pub(crate) fn lose<A: Connected>(actor: &mut A, ctx: &mut Context<A>, reason: Reason) {
     actor.wire().task = None;
     actor.on_lost(reason, ctx);
     actor.wire().connection = None;
 }
 
-/// To be called at least once a second.
+/// Runs the connection's keep-alive check. Call at least once a second.
 pub(crate) fn check<A: Connected>(actor: &mut A, ctx: &mut Context<A>) {
     match actor.wire().connection.as_ref().map(|connection| connection.check()) {
         Some(Ok(Some(progress))) => actor.on_progress(progress, ctx),

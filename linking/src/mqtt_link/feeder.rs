@@ -1,5 +1,6 @@
-//! Offers this node's buffer to the runner as a stream, and asks for the results. A message leaves the
-//! buffer only with its result, so the runner holds nothing that could be lost.
+//! Streams this node's buffered messages to the runner (the node with the link's connection), and
+//! polls for their results. A message stays in the buffer until its result is known, so a failure
+//! of the runner loses nothing.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,22 +18,22 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use tokio::sync::Notify;
 
 use super::{CONNECTION, TICK, relay};
-use crate::buffer::{LinkBuffer, Room};
+use crate::buffer::{LinkBuffer, FetchLimits};
 use crate::context::LinkContext;
 use crate::registry::{Wake, Waker};
 
-/// Messages of one offer.
+/// Maximum number of messages in one offer (a batch sent to the runner).
 const OFFER_MESSAGES_MAX: usize = 4_096;
-/// Bytes of the first offer of a stream, without and with a budget.
+/// Byte limit of a stream's first offer: for an ordinary link, and for one with classes or a cap.
 const FIRST_BYTES: [usize; 2] = [64 * 1024, 1024];
-/// The runner's count of the volume is ahead of this node's for this long.
+/// How long the runner's reported remaining volume is used, since this node's own count lags.
 const VOLUME_LAG: Duration = Duration::from_secs(1);
-/// The pause before asking again. It doubles up to [`TICK`] while nothing comes of it.
+/// Initial delay between polls for results. It doubles up to [`TICK`] while there is no progress.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The pause while the replay rate holds messages back.
 const PACED_PAUSE: Duration = Duration::from_millis(10);
 
-/// What the feeder shares with its actor.
+/// State shared between the feeder task and the link's actor.
 #[derive(Default)]
 pub(super) struct Feed {
     pub(super) woken: Arc<AtomicBool>,
@@ -46,9 +47,9 @@ struct Feeder {
     generation: u64,
     stream: u64,
     next: u64,
-    /// What the runner takes with the next offer, and when it has said so.
-    room: (Room, Instant),
-    /// By number in the stream, with the time of the offer.
+    /// The limits that the runner has set for the next offer, and when they were received.
+    room: (FetchLimits, Instant),
+    /// Messages awaiting a result, keyed by their number in the stream, with the time of the offer.
     offered: BTreeMap<u64, (Item, Instant)>,
 }
 
@@ -62,7 +63,7 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
     };
     *state.wakers.write() = vec![Waker { woken: feed.woken.clone(), actor }];
     let generation = buffer.lock().rewind(1);
-    let (stream, room, offered) = (rand::random(), first_room(&context), BTreeMap::new());
+    let (stream, room, offered) = (rand::random(), first_limits(&context), BTreeMap::new());
     let mut feeder = Feeder { context, buffer, generation, stream, next: 0, room, offered };
     let (mut pause, mut was_sending, mut was_open) = (PAUSE_MIN, false, true);
     loop {
@@ -86,7 +87,7 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
         let has_moved = has_offered || !receipt.results.is_empty();
         pause = if has_moved { PAUSE_MIN } else { TICK.min(pause * 2) };
         let (is_open, unsent) = (receipt.is_open, receipt.unsent);
-        // An outage may be over before this node has heard of it.
+        // The receipt can show the end of an outage before this node's link status does.
         if !std::mem::replace(&mut was_open, is_open) && is_open {
             feeder.buffer.lock().resumed();
         }
@@ -104,17 +105,17 @@ pub(super) async fn run(context: Arc<LinkContext>, feed: Rc<Feed>, actor: Recipi
     }
 }
 
-fn first_room(context: &LinkContext) -> (Room, Instant) {
+fn first_limits(context: &LinkContext) -> (FetchLimits, Instant) {
     let bytes = FIRST_BYTES[usize::from(context.link.has_budget())];
-    (Room::of(OFFER_MESSAGES_MAX, bytes), Instant::now())
+    (FetchLimits::of(OFFER_MESSAGES_MAX, bytes), Instant::now())
 }
 
 impl Feeder {
-    /// The next messages. None: there are some, or may be, but they have to wait.
+    /// Fetches the next messages to offer. `None` means that the caller should retry shortly.
     fn fetch(&mut self) -> Option<Vec<Item>> {
-        let (mut room, told_at) = self.room;
+        let (mut room, received_at) = self.room;
         let now = Instant::now();
-        if now >= told_at + VOLUME_LAG {
+        if now >= received_at + VOLUME_LAG {
             room.volume = usize::MAX;
         }
         let mut items = self.context.fetch(&self.buffer, (self.generation, 0), room, now)?;
@@ -123,7 +124,7 @@ impl Feeder {
         if too_large.is_empty() {
             return Some(items);
         }
-        let detail = "an MQTT link sends at most 15 MB";
+        let detail = "an MQTT link cannot send messages larger than 15 MB";
         self.context.warn(Reason::with_detail(ReasonWord::PacketTooLarge, detail));
         self.finish(too_large);
         Some(items).filter(|items| !items.is_empty())
@@ -155,9 +156,9 @@ impl Feeder {
         }
         self.context.state.status.latencies(&latencies);
         let volume = volume.unwrap_or(usize::MAX);
-        self.room = (Room { count: OFFER_MESSAGES_MAX, bytes: room, volume }, Instant::now());
+        self.room = (FetchLimits { count: OFFER_MESSAGES_MAX, bytes: room, volume }, Instant::now());
         if !is_open {
-            self.room = first_room(&self.context);
+            self.room = first_limits(&self.context);
             (self.stream, self.next) = (rand::random(), 0);
             for (number, (item, _)) in std::mem::take(&mut self.offered) {
                 done.push((item.clone(), SendResult::Unconfirmed));
@@ -169,7 +170,7 @@ impl Feeder {
         self.finish(done);
     }
 
-    /// Counts the results, and takes the messages out of the buffer unless they are sent again.
+    /// Counts the results, and removes the messages from the buffer unless they will be retried.
     fn finish(&self, results: Vec<(Item, SendResult)>) {
         let status = &self.context.state.status;
         let (mut counters, mut done, mut codes) =

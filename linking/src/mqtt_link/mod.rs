@@ -1,7 +1,8 @@
 //! A link with `protocol = mqtt`: one actor on every node, one connection for the cluster.
 //!
-//! The actor on the *runner* (the Raft leader) performs what [`Session`] decides. Every node, the
-//! runner too, offers it the messages of its own buffer (`feeder`) and shows its state (`relay`).
+//! The actor on the *runner* (the Raft leader) holds the connection and executes the commands of
+//! [`Session`]. Every node, including the runner, offers it the messages of its own buffer
+//! (`feeder`), and shows the runner's link state in its own status (`relay`).
 
 mod feeder;
 pub(crate) mod probe;
@@ -29,7 +30,7 @@ use spanmq_link_protocol::reason::{Reason, ReasonWord};
 use spanmq_link_protocol::replication::{Phase, ReplicationCounters};
 use tokio::sync::oneshot;
 
-use crate::client::{self, Connected, Connection, Greeting, Packet, Purpose, Task, Wire};
+use crate::client::{self, Connected, Connection, OpenInfo, Packet, Purpose, Task, Wire};
 use crate::context::LinkContext;
 use crate::demand;
 use crate::registry::Wake;
@@ -38,9 +39,9 @@ use feeder::Feed;
 use reader::{Inbound, Reader};
 
 const TICK: Duration = Duration::from_millis(100);
-/// Bytes that one step sends at most, so that the other actors of the thread get their turns.
+/// Maximum bytes sent in one step, so that the thread's other actors are not starved.
 const STEP_BYTES_MAX: usize = 256 * 1024;
-/// Number of the link's one connection on the status.
+/// The number under which the link's only connection appears in its status.
 const CONNECTION: u32 = 1;
 
 pub(crate) struct MqttLink {
@@ -48,10 +49,10 @@ pub(crate) struct MqttLink {
     feed: Rc<Feed>,
     inbound: Rc<Inbound>,
     wire: Wire,
-    /// While this node is the runner.
+    /// The session state, present only while this node is the runner and holds the connection.
     run: Option<Run>,
     shown: Option<(Phase, Option<Reason>)>,
-    /// Of the hub's demand that this node goes by.
+    /// The revision of the hub's demand (its wanted filters) that this node currently applies.
     demand_revision: Option<u64>,
 }
 
@@ -60,10 +61,10 @@ struct Run {
     was_connected: bool,
     recording: Option<Task>,
     _demand: Task,
-    /// Whom to tell when so many pings are answered.
+    /// A waiter to notify once the count of answered pings reaches the given number.
     awaited_ping: Option<(u64, oneshot::Sender<()>)>,
-    /// The remote is a hub that has had no report on this connection yet.
-    owes_report: bool,
+    /// Whether the remote is a hub that has not received a backlog report on this connection yet.
+    is_report_due: bool,
     reporting: Option<Task>,
 }
 
@@ -103,17 +104,17 @@ impl MqttLink {
             _demand: Task::of(
                 demand::follow(context.clone(), demand::all),
                 ctx,
-                |(as_of, news), link, ctx| {
-                    link.step(Event::Wanted(as_of, news), ctx);
+                |(as_of, filters), link, ctx| {
+                    link.step(Event::Wanted(as_of, filters), ctx);
                 },
             ),
             awaited_ping: None,
-            owes_report: false,
+            is_report_due: false,
             reporting: None,
         });
         client::check(self, ctx);
         self.step(Event::Tick, ctx);
-        self.look_at_line(ctx);
+        self.poll_line(ctx);
         if let Some(run) = &self.run {
             self.show(run.machine.phase());
         }
@@ -126,29 +127,31 @@ impl MqttLink {
         }
     }
 
-    /// Tells the machine what has departed, and lets it send what the line takes.
-    fn look_at_line(&mut self, ctx: &mut Context<Self>) {
+    /// Reports TCP-acknowledged messages and the send capacity to the state machine, so that it
+    /// sends more.
+    fn poll_line(&mut self, ctx: &mut Context<Self>) {
         let is_paused = self.context.state.entry.read().paused;
         while let Some(connection) = &self.wire.connection {
             let room = if is_paused { 0 } else { connection.room().min(STEP_BYTES_MAX) };
             let has_sent = self.step(Event::Line { room, departed: connection.departed() }, ctx);
-            // With a budget, the line takes one portion at a time.
+            // With classes or a cap, capacity is granted in small portions, so repeat after a send.
             if !(has_sent && self.context.link.has_budget()) {
                 break;
             }
         }
     }
 
-    /// Returns whether it has sent a message.
+    /// Passes an event to the state machine and executes its commands. Returns whether a message
+    /// was sent.
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) -> bool {
         let Some(run) = &mut self.run else { return false };
         let commands = run.machine.handle(Instant::now(), event);
         let phase = run.machine.phase();
-        // The hub answers a report on a subscription, so that has to stand.
-        if phase.0 == Phase::Online && std::mem::take(&mut run.owes_report) {
+        // The hub replies to a report on a subscribed topic, so wait until the link has subscribed.
+        if phase.0 == Phase::Online && std::mem::take(&mut run.is_report_due) {
             let reports = site::reports(self.context.clone());
             run.reporting = Some(Task::of(reports, ctx, |(topic, report), link, _| {
-                // It is far below every packet limit.
+                // Ignore the size error: a report is far smaller than any packet limit.
                 link.wire
                     .connection
                     .iter()
@@ -172,7 +175,7 @@ impl MqttLink {
         match (command, &self.wire.connection) {
             (Command::Connect, _) => client::connect(self, ctx, self.context.login(), async {}),
             (Command::Close, _) => {
-                (run.awaited_ping, run.reporting, run.owes_report) = (None, None, false);
+                (run.awaited_ping, run.reporting, run.is_report_due) = (None, None, false);
                 self.wire.close();
             }
             (Command::Record(filters), _) => {
@@ -221,7 +224,7 @@ impl MqttLink {
 
     fn show(&mut self, (phase, reason): (Phase, Option<Reason>)) {
         let LinkContext { common, link, state } = &*self.context;
-        let is_news = self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
+        let has_changed = self.shown.as_ref().is_none_or(|(was, why)| (*was, why) != (phase, &reason));
         if let Some(run) = &self.run {
             state.warnings.lock().session =
                 run.machine.report(&common.node, self.inbound.echoes.borrow().are_seen());
@@ -229,7 +232,7 @@ impl MqttLink {
                 "cluster_link_mqtt_state",
                 reason.as_ref().map_or(phase.as_str(), |it| it.word.as_str()),
             );
-            if is_news && common.log_limit.admit(event, &link.name, word).is_some() {
+            if has_changed && common.log_limit.admit(event, &link.name, word).is_some() {
                 tracing::info!(
                     link = link.name,
                     state = phase.as_str(),
@@ -290,9 +293,9 @@ impl Connected for MqttLink {
             .batches()
     }
 
-    fn on_open(&mut self, Greeting { remote, offers, .. }: Greeting, ctx: &mut Context<Self>) {
+    fn on_open(&mut self, OpenInfo { remote, offers, .. }: OpenInfo, ctx: &mut Context<Self>) {
         let Some(run) = &mut self.run else { return };
-        run.owes_report = offers.reads_reports;
+        run.is_report_due = offers.reads_reports;
         self.inbound.intake.borrow_mut().connected(Instant::now(), remote.session_present);
         if !remote.session_present {
             self.context.state.doubts.lock().doubt_remote();
@@ -308,18 +311,18 @@ impl Connected for MqttLink {
         for packet in packets {
             let event = match packet {
                 Packet::PubAck { id, code, .. } => Event::PubAck { id, code },
-                Packet::Answer { id, codes } => Event::Answered { id, codes },
+                Packet::SubAck { id, codes } => Event::Answered { id, codes },
                 Packet::Pong => Event::Pong,
                 _ => continue,
             };
             self.step(event, ctx);
         }
         let (Some(run), Some(connection)) = (&mut self.run, &self.wire.connection) else { return };
-        if let Some((_, tell)) = run.awaited_ping.take_if(|(ping, _)| *ping <= connection.pings().0)
+        if let Some((_, waiter)) = run.awaited_ping.take_if(|(ping, _)| *ping <= connection.pings().0)
         {
-            let _ = tell.send(());
+            let _ = waiter.send(());
         }
-        self.look_at_line(ctx);
+        self.poll_line(ctx);
     }
 
     fn on_progress(&mut self, progress: Progress, ctx: &mut Context<Self>) {
@@ -342,7 +345,7 @@ impl Handler<Wake> for MqttLink {
     }
 }
 
-/// The next messages of a node. Nothing comes back unless this node is the runner.
+/// Offers a node's next messages to the actor. The result is `None` unless this node is the runner.
 #[derive(Message)]
 #[rtype(result = "Option<Receipt>")]
 struct Exchange(Offer);
@@ -353,7 +356,7 @@ impl Handler<Exchange> for MqttLink {
     fn handle(&mut self, Exchange(offer): Exchange, ctx: &mut Context<Self>) -> Option<Receipt> {
         let node = offer.node;
         let mut receipt = self.run.as_mut()?.machine.offer(offer);
-        self.look_at_line(ctx);
+        self.poll_line(ctx);
         let (connection, state) = (self.wire.connection.as_ref(), &self.context.state);
         let has_volume = state.volume.lock().is_some();
         let allowance = Allowance {
@@ -365,7 +368,8 @@ impl Handler<Exchange> for MqttLink {
     }
 }
 
-/// For each local filter, whether its SUBACK may leave: the remote has the subscription, or cannot get it.
+/// Asks, for each local filter, whether its SUBACK may be sent: the link has subscribed at the
+/// remote, or cannot do so.
 #[derive(Message)]
 #[rtype(result = "Vec<bool>")]
 struct Confirm(Vec<String>);
@@ -380,7 +384,7 @@ impl Handler<Confirm> for MqttLink {
             self.run.as_mut().is_none_or(|run| run.machine.confirm(now, asked))
         };
         let confirmed = filters.iter().map(confirm).collect();
-        self.look_at_line(ctx);
+        self.poll_line(ctx);
         MessageResult(confirmed)
     }
 }
@@ -388,19 +392,20 @@ impl Handler<Confirm> for MqttLink {
 impl Handler<Ping> for MqttLink {
     type Result = ();
 
-    fn handle(&mut self, Ping(tell): Ping, _: &mut Context<Self>) {
+    fn handle(&mut self, Ping(waiter): Ping, _: &mut Context<Self>) {
         if let (Some(run), Some(connection)) = (&mut self.run, &self.wire.connection) {
             connection.ping();
-            run.awaited_ping = Some((connection.pings().1, tell));
+            run.awaited_ping = Some((connection.pings().1, waiter));
         }
     }
 }
 
-/// The link has changed, or ends.
+/// Stops the actor because the link was reconfigured, disabled or deleted, or the node is stopping.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Stop {
-    /// Nobody will resume the session, so the remote should not go on queueing for it.
+    /// Whether to end the session at the remote, so that it stops queueing for a client that will
+    /// not return.
     pub(crate) ends_session: bool,
 }
 

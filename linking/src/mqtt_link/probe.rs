@@ -1,4 +1,4 @@
-//! Tests an MQTT link in a session of its own. It publishes nothing.
+//! Tests the configuration of an MQTT link in a separate session, without publishing anything.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -20,8 +20,9 @@ pub(crate) async fn probe(link: Arc<LinkConfig>) -> ProbeReport {
     }
 }
 
-/// The first login resumes, in case the remote hands over the link's own session. A new session is
-/// replaced by a clean one, so that the test leaves nothing behind.
+/// Connects without Clean Start first, in case the remote maps this login to the link's own
+/// session. If the session is new, reconnects with a clean one, so that the test leaves nothing
+/// behind.
 async fn open(login: &Login) -> Result<Opened, Failed> {
     let first = client::open(login).await?;
     if first.remote.session_present {
@@ -37,7 +38,7 @@ async fn examine(
     login: &Login,
 ) -> ProbeReport {
     let (options, began) = (link.mqtt.clone().unwrap_or_default(), Instant::now());
-    // The answer to a clean session says nothing about persistent ones.
+    // The expiry granted to a clean session says nothing about persistent sessions.
     remote.session_expiry_s = None;
     let mut report = ProbeReport {
         done: stages,
@@ -52,7 +53,7 @@ async fn examine(
         Some(objection) => Err(objection),
         None if remote.session_present => {
             let detail =
-                "or an interrupted test left a session there; subscriptions were not tested";
+                "the session may instead be left over from an interrupted test; subscriptions were not tested";
             report.warnings.push(Reason::with_detail(ReasonWord::ClientIdShared, detail));
             connection.disconnect();
             return report;
@@ -74,8 +75,8 @@ async fn subscribe(connection: &Connection, filters: &[String]) -> Result<(), Re
         connection.subscribe(NonZeroU16::MIN, filters, Purpose::Live);
         let codes = loop {
             let mut packets = connection.receive(usize::MAX).await?.into_iter();
-            if let Some(Packet::Answer { codes, .. }) =
-                packets.find(|it| matches!(it, Packet::Answer { .. }))
+            if let Some(Packet::SubAck { codes, .. }) =
+                packets.find(|it| matches!(it, Packet::SubAck { .. }))
             {
                 break codes;
             }

@@ -1,5 +1,5 @@
-//! What arrives on the connection. A batch of messages is held by this cluster before it is
-//! acknowledged and before the next one is read, so the queue is the remote's.
+//! Reads an MQTT link's connection. Each batch of messages is accepted by this cluster before it is
+//! acknowledged and the next one is read, so any backlog stays at the remote.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,10 +19,10 @@ use super::{relay, site};
 use crate::client::{Connection, Packet};
 use crate::context::LinkContext;
 
-/// When to look again whether subscribers have caught up.
+/// Polling interval while waiting for slow subscribers to catch up.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What the readers of a link's connections share with its actor.
+/// Inbound state shared between the link's actor and its successive connection readers.
 pub(super) struct Inbound {
     pub(super) intake: RefCell<Intake>,
     pub(super) echoes: RefCell<Echoes>,
@@ -35,7 +35,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Yields the packets that are not messages.
+    /// Delivers received messages locally, and yields all other packets to the actor.
     pub(super) fn batches(self) -> impl Stream<Item = Result<Vec<Packet>, Reason>> {
         stream::unfold(self, |reader| async { Some((reader.batch().await, reader)) })
     }
@@ -62,7 +62,7 @@ impl Reader {
         acknowledgements.into_iter().for_each(|it| self.connection.acknowledge(it));
         let wait = self.inbound.intake.borrow_mut().delivered(Instant::now(), count);
         if let Some(until) = wait {
-            // At the minimum rate the link goes on, whoever is behind.
+            // The deadline keeps the link at its minimum rate even if subscribers still lag.
             let _ = tokio::time::timeout_at(until.into(), self.until_caught_up()).await;
         }
         Ok(others)
@@ -95,7 +95,8 @@ impl Reader {
         counters.bytes.fetch_add(record.payload.len() as u64, Ordering::Relaxed);
         let mut echoes = self.inbound.echoes.borrow_mut();
         let entered = match variant {
-            // In plain 3.1.1 the flag marks a stored message, replayed because the link has subscribed.
+            // In plain 3.1.1 the retain flag marks an old message, replayed because the link
+            // subscribed.
             Variant::Plain if record.retain => Err(DropCause::Filtered),
             Variant::Bridge if echoes.is_echo(Instant::now(), &record.topic, &record.payload) => {
                 Err(DropCause::Looped)

@@ -1,4 +1,5 @@
-//! The subscriptions that a link's session may have at the remote, as a replicated setting.
+//! Records, as a replicated setting, the subscriptions that a link's session may have at the
+//! remote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ async fn store(context: &LinkContext, filters: &Filters) -> bool {
     context.common.ports.learnt.propose(vec![Command::Cluster(put)]).await.is_ok()
 }
 
-/// Tries for as long as this node is the runner.
+/// Stores the filters, retrying until that succeeds or this node stops being the runner.
 pub(super) async fn write(context: Arc<LinkContext>, filters: Filters) -> Filters {
     while !store(&context, &filters).await {
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -36,7 +37,8 @@ pub(super) async fn write(context: Arc<LinkContext>, filters: Filters) -> Filter
     filters
 }
 
-/// One attempt. If it fails, the record stays for a link that comes back under this name.
+/// Makes one attempt to end the session at the remote. If that fails, the recorded subscriptions
+/// are kept for a later link with the same name.
 pub(super) async fn end_session(context: Arc<LinkContext>) {
     let is_back = || {
         let now = context

@@ -1,4 +1,5 @@
-//! Between the runner and the other nodes: their messages and subscribers, and its state.
+//! Requests between an MQTT link's runner (the node with the connection) and the other nodes:
+//! outbound messages, subscription confirmations, subscriber lag and link state.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,20 +22,20 @@ use crate::ports::LocalPublish;
 use crate::registry::LinkState;
 
 const PHASE_PERIOD: Duration = Duration::from_millis(250);
-/// For requests that are answered at once. A dead connection between nodes ends them sooner.
+/// Timeout for requests that are answered immediately. A broken peer connection fails them sooner.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
-/// For those with messages, which may be large.
+/// Timeout for requests that carry messages, which may be large.
 const OFFER_LIMIT: Duration = Duration::from_secs(600);
-/// With the rest of its offer, a message has to fit into a frame of the cluster port.
+/// Maximum message size, so that a message and the rest of its offer fit in a cluster port frame.
 pub(super) const MESSAGE_BYTES_MAX: usize = 15 << 20;
 
-/// Phase, and the word and detail of its reason.
-type ToldPhase = (Phase, Option<(String, Option<String>)>);
-/// Node, stream, first number, for each message the milliseconds until it expires, and on a link with
-/// classes the class of each.
+/// The link state that the runner reports: its phase, and the word and detail of the reason.
+type ReportedPhase = (Phase, Option<(String, Option<String>)>);
+/// The header of an offer: node ID, stream ID, number of the first message, each message's
+/// milliseconds until expiry, and each message's class (empty if the link has no classes).
 type OfferHead = (u64, u64, u64, Vec<Option<u64>>, Vec<ClassTag>);
 
-/// The side that is asked.
+/// Handles another node's request about an MQTT link, and returns the encoded response.
 pub(crate) async fn answer(
     state: &LinkState,
     publish: &dyn LocalPublish,
@@ -50,15 +51,15 @@ pub(crate) async fn answer(
             json(&publish.is_behind(link).await)
         }
         Kind::Phase => {
-            let (_, (standing, _)) = state.status.view().replication.pop_first()?;
-            let reason = standing.reason.map(|it| (it.word.as_str().to_owned(), it.detail));
-            json(&(standing.state, reason))
+            let (_, (timed, _)) = state.status.view().replication.pop_first()?;
+            let reason = timed.reason.map(|it| (it.word.as_str().to_owned(), it.detail));
+            json(&(timed.state, reason))
         }
         _ => return None,
     })
 }
 
-/// The receipt for messages that have reached no runner.
+/// A receipt that marks messages as unsent because they did not reach a runner.
 fn unsent(first: u64, count: usize) -> Receipt {
     let results = (first..).take(count).map(|number| (number, SendResult::Unsent)).collect();
     Receipt { results, ..Receipt::default() }
@@ -87,7 +88,7 @@ async fn take(
     actor.send(Exchange(offer)).await.ok().flatten().unwrap_or_else(|| unsent(first, count))
 }
 
-/// Serves a node of version 0.2.0, with a stream for each of its batches.
+/// Handles a batch from a version 0.2.0 node, by treating each batch as a separate stream.
 async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResult> {
     let (stream, count) = (rand::random(), payloads.len());
     let (mut results, mut open, mut first) = (vec![SendResult::Unconfirmed; count], count, 0);
@@ -107,7 +108,7 @@ async fn take_batch(state: &LinkState, mut payloads: Vec<Bytes>) -> Vec<SendResu
     results
 }
 
-/// Hands the next messages of this node's stream to the runner.
+/// Sends the next messages of this node's stream to the runner, and returns its receipt.
 pub(super) async fn offer(
     context: &LinkContext,
     stream: u64,
@@ -136,18 +137,18 @@ pub(super) async fn offer(
     }
 }
 
-/// For a runner of version 0.2.0.
+/// Sends messages in the batch format that a version 0.2.0 runner understands.
 async fn offer_batch(context: &LinkContext, runner: u64, first: u64, items: &[Item]) -> Receipt {
     let is_live = |item: &Item| item.expires_at.is_none_or(|at| Instant::now() < at);
     let (live, expired): (Vec<_>, Vec<_>) = (first..).zip(items).partition(|(_, it)| is_live(it));
     let request =
         request(Kind::Batch, &context.link.name, live.iter().map(|(_, item)| &*item.payload));
     let answer = ask(context, runner, request, OFFER_LIMIT).await;
-    let told: Vec<SendResult> = answer.and_then(|answer| parse(&answer)).unwrap_or_default();
+    let reported: Vec<SendResult> = answer.and_then(|answer| parse(&answer)).unwrap_or_default();
     let is_done = |result: &&SendResult| matches!(result, SendResult::Code(_));
-    let is_open = !items.is_empty() && told.iter().filter(is_done).count() == live.len();
+    let is_open = !items.is_empty() && reported.iter().filter(is_done).count() == live.len();
     let expired = expired.into_iter().map(|(number, _)| (number, SendResult::Expired));
-    let results = live.into_iter().map(|(number, _)| number).zip(told).chain(expired).collect();
+    let results = live.into_iter().map(|(number, _)| number).zip(reported).chain(expired).collect();
     Receipt { results, is_open, room: [usize::MAX; PRIORITIES], ..Receipt::default() }
 }
 
@@ -156,7 +157,8 @@ async fn confirm_here(state: &LinkState, filters: Vec<String>) -> Option<Vec<boo
     actor.send(Confirm(filters)).await.ok()
 }
 
-/// For each local filter, whether the remote has the subscription that it needs. None: nobody can tell.
+/// Asks the runner whether the remote has the subscription for each local filter. Returns `None` if
+/// no runner answers.
 pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Option<Vec<bool>> {
     let runner = context.common.ports.cluster.runner()?;
     if runner == context.common.node_id {
@@ -173,7 +175,8 @@ pub(crate) async fn confirm(context: &LinkContext, filters: Vec<String>) -> Opti
     )
 }
 
-/// Whether a subscriber on any node is behind with the link's messages. A slow node counts as not behind.
+/// Whether a subscriber on any node lags behind the link's messages. A node that does not answer in
+/// time counts as not lagging.
 pub(super) async fn is_behind(context: &LinkContext) -> bool {
     let ports = &context.common.ports;
     if ports.publish.is_behind(context.link.name.as_str().into()).await {
@@ -199,7 +202,7 @@ async fn ask(context: &LinkContext, runner: u64, request: Bytes, limit: Duration
     }
 }
 
-/// The state of the link, again and again, while this node is not the runner.
+/// Polls the runner for the link's state. Yields nothing while this node is the runner itself.
 pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Option<Reason>)> {
     stream::unfold(context, |context| async {
         loop {
@@ -208,7 +211,7 @@ pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Op
                 None => (Phase::Disconnected, Some(ReasonWord::NoQuorum.into())),
                 Some(runner) if runner == context.common.node_id => continue,
                 Some(runner) => phase_at(&context, runner).await.unwrap_or_else(|| {
-                    let detail = "waiting for the leader, which runs it";
+                    let detail = "waiting for the leader node, which runs this link";
                     (Phase::Connecting, Some(Reason::with_detail(ReasonWord::Starting, detail)))
                 }),
             };
@@ -220,7 +223,7 @@ pub(super) fn phases(context: Arc<LinkContext>) -> impl Stream<Item = (Phase, Op
 async fn phase_at(context: &LinkContext, runner: u64) -> Option<(Phase, Option<Reason>)> {
     let answer =
         ask(context, runner, request(Kind::Phase, &context.link.name, []), ASK_LIMIT).await?;
-    let (phase, reason): ToldPhase = parse(&answer)?;
+    let (phase, reason): ReportedPhase = parse(&answer)?;
     Some((
         phase,
         reason.and_then(|(word, detail)| Some(Reason { word: ReasonWord::parse(&word)?, detail })),

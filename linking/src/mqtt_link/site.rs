@@ -1,5 +1,5 @@
-//! What the link of a site does besides carrying messages: it reports its backlog, and keeps what the
-//! hub wants in the replicated state, so that every node knows it during an outage.
+//! Extra duties of a site's link to its hub: it reports the site's backlog, and stores the hub's
+//! demand (its wanted filters) in the replicated state, so that every node knows it in an outage.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::context::LinkContext;
 use crate::nodes::{self, Kind};
 use crate::registry::LinkState;
 
-const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const POLL_PERIOD: Duration = Duration::from_secs(2);
 const ASK_LIMIT: Duration = Duration::from_millis(500);
 
-/// What waits on this node. Messages that are merely under way are no backlog.
+/// The link's backlog on this node. It is zero if the buffer holds only recent messages.
 pub(crate) fn backlog(state: &LinkState) -> SiteBacklog {
     let (stats, now_ms) = (state.buffer_stats().unwrap_or_default(), wall_ms());
     let backlog = |at_ms: u64| SiteBacklog {
@@ -29,7 +29,7 @@ pub(crate) fn backlog(state: &LinkState) -> SiteBacklog {
     stats.oldest_at_ms.filter(|at_ms| is_late(*at_ms, now_ms)).map(backlog).unwrap_or_default()
 }
 
-/// The topic and payload of each report on one connection, the first at once.
+/// Yields the topic and payload of each backlog report for one connection, the first immediately.
 pub(super) fn reports(context: Arc<LinkContext>) -> impl Stream<Item = (String, Vec<u8>)> {
     stream::unfold((context, Reporting::default()), |(context, mut reporting)| async {
         let LinkContext { common, link, state } = &*context;
@@ -42,12 +42,13 @@ pub(super) fn reports(context: Arc<LinkContext>) -> impl Stream<Item = (String, 
                     nodes::json(&SiteReport { backlog, on_demand: link.sends_on_demand() });
                 return Some(((topic, report), (context, reporting)));
             }
-            tokio::time::sleep(LOOK_PERIOD).await;
+            tokio::time::sleep(POLL_PERIOD).await;
         }
     })
 }
 
-/// Makes this node go by the stored demand, unless it has the `known` revision. Returns the revision.
+/// Loads the hub's stored demand on this node if its revision differs from `known`. Returns the
+/// current revision.
 pub(super) fn follow_demand(context: &LinkContext, known: Option<u64>) -> Option<u64> {
     let key = context.link.sends_on_demand().then(|| SiteDemand::key(&context.link))?;
     let stored = context.common.ports.cluster.get(|state| state.cluster().setting(&key).cloned());
@@ -59,17 +60,19 @@ pub(super) fn follow_demand(context: &LinkContext, known: Option<u64>) -> Option
     revision
 }
 
-/// Stores what the hub has said. After something unreadable, the site sends everything.
+/// Stores the demand received from the hub. A malformed demand clears the stored one, so that the
+/// site sends all messages.
 ///
 /// # Errors
-/// There is no quorum; the hub says it again on the next connection.
+/// There is no quorum. The hub resends its demand on the next connection.
 pub(super) async fn store_demand(context: &LinkContext, payload: &[u8]) -> Result<(), Reason> {
     let text = std::str::from_utf8(payload).ok().filter(|text| SiteDemand::parse(text).is_some());
     let is_stored = context.common.put_setting(&SiteDemand::key(&context.link), text).await;
     if is_stored { Ok(()) } else { Err(ReasonWord::NoQuorum.into()) }
 }
 
-/// One attempt. If it fails, a later link of this name goes by the old demand until it has connected.
+/// Makes one attempt to delete the stored demand. If that fails, a later link with the same name
+/// uses the old demand until it connects.
 pub(super) async fn forget_demand(context: Arc<LinkContext>) {
     context.common.put_setting(&SiteDemand::key(&context.link), None).await;
 }

@@ -1,4 +1,4 @@
-//! The folders of the links' buffers: opened, tried again and removed beside the actors.
+//! Opens and removes the folders of link buffers on blocking threads, and retries failed opens.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::buffer::{LinkBuffer, classes_dir};
 use crate::registry::LinkState;
 
 impl Reconciler {
-    /// Does something with the folder of a link's buffer beside the actors, which share a thread: a
-    /// busy disk may take many seconds. One thing at a time per link; what is wanted meanwhile is
-    /// seen when it is done.
-    pub(super) fn aside(
+    /// Runs `work` on a blocking thread, because a busy disk could stall the actors' shared thread
+    /// for many seconds. Each link runs one job at a time: further requests are ignored, and the
+    /// link's desired state is checked again when the job finishes.
+    pub(super) fn spawn_job(
         &mut self,
         name: &str,
         work: impl FnOnce() -> Result<Option<LinkBuffer>, SegmentError> + Send + 'static,
@@ -33,10 +33,11 @@ impl Reconciler {
     pub(super) fn open_buffer(&mut self, config: &LinkConfig) {
         let (dir, pool) = (self.buffer_dir(&config.name), config.connections() as usize);
         let (buffer, fsync) = (config.buffer.clone(), self.common.fsync);
-        self.aside(&config.name, move || LinkBuffer::open(&dir, buffer, pool, fsync).map(Some));
+        self.spawn_job(&config.name, move || LinkBuffer::open(&dir, buffer, pool, fsync).map(Some));
     }
 
-    /// Without its buffer a link forwards nothing; it is tried again every second.
+    /// Handles the result of a folder job. If the buffer could not be opened, the link forwards
+    /// nothing, and the open is retried every second.
     pub(super) fn folder_done(
         &mut self,
         name: &str,
@@ -46,7 +47,7 @@ impl Reconciler {
         let state = self.common.registry.get(name);
         let config = self.running.get(name).map(|running| running.config.clone());
         let (Some(state), Some(config)) = (state, config) else {
-            // Disabled or deleted meanwhile.
+            // The link was disabled or deleted while the job ran.
             if matches!(result, Ok(Some(_))) {
                 drop(result);
                 self.remove_folder(name);
@@ -56,13 +57,13 @@ impl Reconciler {
         match result {
             Ok(Some(mut buffer)) => {
                 buffer.configure(config.buffer.clone());
-                // What an earlier run left behind is handed over anew, so that the sums hold.
+                // Count messages recovered from disk as matched, so that the metrics add up.
                 state.status.matched.fetch_add(buffer.stats().messages, Ordering::Relaxed);
                 *state.buffer.write() = Some(Arc::new(Mutex::new(buffer)));
                 state.status.buffer_trouble(None);
                 self.restart_pool(&state, name);
             }
-            // Enabled again while the old one was removed.
+            // The link was re-enabled while its old folder was being removed.
             Ok(None) => self.open_buffer(&config),
             Err(error) => self.buffer_unusable(&state, name, &error),
         }
@@ -78,7 +79,8 @@ impl Reconciler {
         }
     }
 
-    /// Buffers that could not be opened, and those that overflow.
+    /// Runs periodic buffer maintenance, records overflows, and retries buffers that failed to
+    /// open.
     pub(super) fn watch_buffers(&mut self) {
         for name in self.running.keys().cloned().collect::<Vec<_>>() {
             let (Some(running), Some(state)) =
@@ -86,7 +88,7 @@ impl Reconciler {
             else {
                 continue;
             };
-            state.rest_buffer();
+            state.maintain_buffer();
             if let Some(stats) = state.buffer_stats() {
                 state.status.overflowed(stats.dropped_queue_full + stats.rejected);
                 continue;
@@ -96,10 +98,11 @@ impl Reconciler {
         }
     }
 
-    /// Disabling and deleting lose the buffer, as documented (C-15).
+    /// Discards the buffer and its files, as documented for disabling or deleting a link (C-15).
     pub(super) fn drop_buffer(&mut self, state: &LinkState, name: &str) {
         self.common.registry.dropped.lock().insert(name.to_owned());
-        // Actors that still end hold it too: they must not touch the files of a later one.
+        // Stopping actors may still hold the buffer. Close it, so they cannot touch a new one's
+        // files.
         if let Some(buffer) = state.buffer.write().take() {
             state.status.buffer_closed(&buffer.lock().close());
         }
@@ -113,7 +116,7 @@ impl Reconciler {
         if dirs.is_empty() {
             return;
         }
-        self.aside(name, move || {
+        self.spawn_job(name, move || {
             for dir in dirs {
                 if let Err(error) = std::fs::remove_dir_all(&dir) {
                     tracing::warn!(%error, dir = %dir.display(), "an old link buffer cannot be removed");

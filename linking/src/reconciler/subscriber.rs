@@ -1,4 +1,4 @@
-//! The parts of a running link that ask the remote for messages.
+//! The actors and tasks of a running link that subscribe to the remote's messages.
 
 use std::sync::Arc;
 
@@ -16,20 +16,20 @@ use crate::replicator::{self, Replicator};
 
 pub(super) struct Subscriber {
     context: Arc<LinkContext>,
-    actor: Speaker,
-    /// With `retained = sync`.
+    actor: LinkActor,
+    /// The retained sync task, if the link has `retained = sync`.
     comparing: Option<JoinHandle<()>>,
-    /// Lets go of the SUBACKs that wait for the link.
+    /// The task that releases SUBACKs once the remote knows their subscriptions.
     confirming: JoinHandle<()>,
 }
 
 #[derive(Clone)]
-enum Speaker {
+enum LinkActor {
     Link(Addr<Replicator>),
-    /// It sends too: an MQTT link has no pool.
+    /// The actor of an MQTT link. It also sends messages, since such a link has no pool.
     Mqtt(Addr<MqttLink>),
-    /// A sink asks for nothing.
-    Nobody,
+    /// A sink only sends, so it has no subscribing actor.
+    Sink,
 }
 
 impl Subscriber {
@@ -42,15 +42,15 @@ impl Subscriber {
         *state.warnings.lock() = Default::default();
         let actor = if link.mqtt.is_some() {
             state.status.forget_connections_above(0);
-            Speaker::Mqtt(state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone())
+            LinkActor::Mqtt(state.mqtt.write().insert(MqttLink::new(context.clone()).start()).clone())
         } else if link.sink.is_some() {
-            Speaker::Nobody
+            LinkActor::Sink
         } else {
-            Speaker::Link(Replicator::new(context.clone()).start())
+            LinkActor::Link(Replicator::new(context.clone()).start())
         };
         let mqtt = match &actor {
-            Speaker::Mqtt(actor) => Some(actor.clone().recipient()),
-            Speaker::Link(_) | Speaker::Nobody => None,
+            LinkActor::Mqtt(actor) => Some(actor.clone().recipient()),
+            LinkActor::Link(_) | LinkActor::Sink => None,
         };
         let comparing =
             link.syncs_retained.then(|| actix::spawn(crate::retained::run(context.clone(), mqtt)));
@@ -58,13 +58,13 @@ impl Subscriber {
         Self { context, actor, comparing, confirming }
     }
 
-    /// `next` is the configuration that takes its place.
+    /// Stops the actor and its tasks. `next` is the replacing configuration if this is a restart.
     pub(super) fn stop(&self, word: ReasonWord, next: Option<&LinkConfig>) {
         self.comparing.iter().chain([&self.confirming]).for_each(JoinHandle::abort);
         match &self.actor {
-            Speaker::Nobody => {}
-            Speaker::Link(actor) => actor.do_send(replicator::Stop(word)),
-            Speaker::Mqtt(actor) => {
+            LinkActor::Sink => {}
+            LinkActor::Link(actor) => actor.do_send(replicator::Stop(word)),
+            LinkActor::Mqtt(actor) => {
                 let is_other = |next: &LinkConfig| {
                     next.mqtt.is_none() || next.clientid != self.context.link.clientid
                 };
@@ -78,26 +78,26 @@ impl Subscriber {
 
     pub(super) fn has_died(&self) -> bool {
         let lives = match &self.actor {
-            Speaker::Link(actor) => actor.connected(),
-            Speaker::Mqtt(actor) => actor.connected(),
-            Speaker::Nobody => true,
+            LinkActor::Link(actor) => actor.connected(),
+            LinkActor::Mqtt(actor) => actor.connected(),
+            LinkActor::Sink => true,
         };
         !lives || self.comparing.iter().chain([&self.confirming]).any(JoinHandle::is_finished)
     }
 
     pub(super) fn replicator(&self) -> Option<&Addr<Replicator>> {
         match &self.actor {
-            Speaker::Link(actor) => Some(actor),
-            Speaker::Mqtt(_) | Speaker::Nobody => None,
+            LinkActor::Link(actor) => Some(actor),
+            LinkActor::Mqtt(_) | LinkActor::Sink => None,
         }
     }
 }
 
-async fn confirm(context: Arc<LinkContext>, actor: Speaker) {
+async fn confirm(context: Arc<LinkContext>, actor: LinkActor) {
     let confirm = async |subscriptions: Vec<LocalSubscription>| match &actor {
-        Speaker::Link(actor) => actor.send(replicator::Confirm(subscriptions)).await.ok(),
-        Speaker::Nobody => None,
-        Speaker::Mqtt(_) => {
+        LinkActor::Link(actor) => actor.send(replicator::Confirm(subscriptions)).await.ok(),
+        LinkActor::Sink => None,
+        LinkActor::Mqtt(_) => {
             let filters = subscriptions.into_iter().map(|it| it.filter).collect();
             mqtt_link::relay::confirm(&context, filters).await
         }

@@ -1,8 +1,9 @@
 //! One comparison of this cluster's retained messages with the remote's.
 //!
-//! It reads the link's filters, and repairs each value as it comes. Then it asks by name for the local
-//! topics that have not come, because brokers cut long answers short, and some answer no wildcard at all.
-//! Only then does a value count as missing at the remote.
+//! It subscribes to the link's filters, and repairs each value as it arrives. It then subscribes by
+//! exact name to the local topics that were not received, because some brokers truncate long
+//! results and some send no retained messages for wildcards. Only then does a value count as
+//! missing at the remote.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,34 +17,37 @@ use super::reader::{PACED_QUIET, QUIET, Reader, Sink};
 use super::repair::Repairs;
 use crate::context::LinkContext;
 
-/// Counted for each message besides its topic and payload.
+/// Overhead counted for each retained message, in addition to its topic and payload.
 const RECORD_BYTES: u64 = 64;
 
-/// Outlives its connections: after an error, [`Self::run`] goes on where it was.
+/// The state of one comparison. It survives reconnects: after an error, [`Self::run`] resumes it.
 pub(super) struct Comparison {
     context: Arc<LinkContext>,
     scope: Scope,
     plan: ReadPlan,
     repairs: Repairs,
     is_by_name: bool,
-    /// The remote may have lost its values, so those that it does not let us read are sent.
+    /// Whether the remote may have lost its retained messages. If so, local values are also sent
+    /// for topics that the link may not read there.
     is_remote_new: bool,
-    /// The topic of the smallest value that has come, and its size. Asked for behind other names, it
-    /// marks the end of their values.
+    /// The size and topic of the smallest value received. The topic is requested again after a
+    /// group of names, so that its arrival marks the end of their values.
     sentinel: Option<(usize, String)>,
-    /// Filters with wildcards have brought values.
+    /// Whether wildcard subscriptions have returned any retained message.
     answers_wildcards: bool,
-    /// A topic that has come by name only, although it has been at the remote all along.
+    /// A topic that the remote had all along but returned only by exact name, which shows that its
+    /// wildcard results were incomplete.
     left_out: Option<String>,
     is_prompt: bool,
-    /// What this cluster could store at most; more fails the comparison.
+    /// Remaining bytes of this cluster's retained storage limit. Receiving more fails the
+    /// comparison.
     bytes_left: u64,
 }
 
 /// A comparison that has ended early.
 pub(super) struct Interrupted {
     pub(super) reason: Reason,
-    /// The next attempt will ask for less, so it need not wait.
+    /// Whether the next attempt will request less, and can therefore start without the retry delay.
     pub(super) has_adapted: bool,
 }
 
@@ -87,7 +91,7 @@ impl Comparison {
         self.scope == Scope::All
     }
 
-    /// Subscriptions that the remote allows at once.
+    /// The number of simultaneous subscriptions that the remote allows.
     pub(super) fn at_once(&self) -> usize {
         self.plan.at_once
     }
@@ -96,11 +100,11 @@ impl Comparison {
         self.repairs.done
     }
 
-    /// Returns why values may still be missing here.
+    /// Runs or resumes the comparison. Returns a reason if local values may still be missing.
     pub(super) async fn run(&mut self) -> Result<Option<Reason>, Interrupted> {
         self.report(SyncState::Comparing);
         self.repairs.begin();
-        // What was written just before should have reached the other side.
+        // Give recent writes time to reach the other side.
         tokio::time::sleep(super::PERIOD).await;
         let context = self.context.clone();
         let result = match Reader::open(&context).await {
@@ -140,8 +144,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Reads as many filters as may be held, one after the other, so that each has the remote's queue to
-    /// itself. Returns whether there were any.
+    /// Reads as many filters as the subscription limit allows, one at a time, so that each has the
+    /// remote's session queue to itself. Returns false if no filters were left.
     async fn read_filters(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
         let filters = self.plan.next(if reader.is_prompt { 1 } else { usize::MAX });
         let mut cut_short = Vec::new();
@@ -173,13 +177,13 @@ impl Comparison {
         Ok(!filters.is_empty())
     }
 
-    /// Ends the subscriptions, unless the connection is about to end anyway.
+    /// Unsubscribes from all filters, unless the connection is about to close anyway.
     async fn release(&mut self, reader: &mut Reader<'_>) -> Result<(), Reason> {
         let is_last = self.is_by_name && self.plan.next(1).is_empty();
         if reader.held.is_empty() || is_last { Ok(()) } else { reader.unsubscribe_all(self).await }
     }
 
-    /// Returns whether the connection has as many subscriptions as the remote allows.
+    /// Records refused subscriptions. Returns whether the remote's subscription limit was reached.
     fn note_refusals(&mut self, reader: &mut Reader<'_>) -> bool {
         let (granted, refused) = (reader.held.len(), std::mem::take(&mut reader.refused));
         let refusals =
@@ -212,7 +216,7 @@ impl Comparison {
         self.repairs.missing(&names).await
     }
 
-    /// Reads one portion of names. Returns whether there was one.
+    /// Reads the next group of topics by exact name. Returns false if none were left.
     async fn read_names(&mut self, reader: &mut Reader<'_>) -> Result<bool, Reason> {
         let sentinel = self.sentinel.clone().filter(|_| !reader.is_prompt && self.plan.at_once > 1);
         let sentinel = sentinel.map(|(_, topic)| topic);
@@ -226,7 +230,8 @@ impl Comparison {
         let denied_before = self.plan.denied.len();
         let is_over_quota = self.note_refusals(reader);
         let is_open = |it: &Reader<'_>| names.iter().any(|name| it.expected.contains(name));
-        // After a long silence for its wildcards, a remote without any value is not pausing.
+        // Skip the long wait for a rate-limited remote if the wildcard reads already returned
+        // nothing.
         let may_pause = !reader.is_prompt && (self.sentinel.is_some() || !self.is_full());
         if may_pause && !is_over_quota {
             let is_marked = |it: &Reader<'_>| {
@@ -271,7 +276,7 @@ impl Comparison {
             }
             (Some(what), _) | (None, Some(what)) => {
                 let detail =
-                    format!("{count} values have come; the answer for {what} was not whole");
+                    format!("received {count} values; the result for {what} was incomplete");
                 Some(Reason::with_detail(ReasonWord::RetainedSyncIncomplete, &detail))
             }
             (None, None) => None,
@@ -288,13 +293,13 @@ impl Sink for Comparison {
             self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(|| {
                 Reason::with_detail(
                     ReasonWord::BufferFull,
-                    "the remote retains more than this cluster may",
+                    "the remote's retained messages exceed this cluster's limit",
                 )
             })?;
             if self.sentinel.as_ref().is_none_or(|(bytes, _)| value.payload.len() < *bytes) {
                 self.sentinel = Some((value.payload.len(), value.topic.to_string()));
             }
-            // A value that was written here may have reached the remote only just now.
+            // Ignore locally written values, which may have reached the remote only just now.
             let is_evidence = self.is_by_name && self.is_full() && !self.is_prompt;
             if is_evidence
                 && self.left_out.is_none()

@@ -1,5 +1,6 @@
-//! `retained = sync`: the runner compares retained messages with the remote when the link comes up,
-//! after writes from both sides, and every `links.resync_interval`.
+//! Retained sync (`retained = sync`). The runner (the Raft leader) compares retained messages with
+//! the remote when the link comes up, after both sides write to a topic, and every
+//! `links.resync_interval`.
 
 mod compare;
 mod reader;
@@ -22,28 +23,29 @@ use compare::{Comparison, Interrupted};
 
 const PERIOD: Duration = Duration::from_millis(250);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// A message that has been under way for longer is part of a backlog.
+/// A message that has been queued or in transit for this long counts as part of a backlog.
 const LATE_MS: u64 = 1_000;
 
-/// Tells when the remote has answered a ping on the connection of an MQTT link; dropped if that ends first.
+/// Asks an MQTT link's actor to ping the remote. The sender fires on PINGRESP, and is dropped if
+/// the connection ends first.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Ping(pub(crate) oneshot::Sender<()>);
 
-/// The comparisons of one link on this node.
+/// The retained sync state of one link on this node.
 struct Sync {
     context: Arc<LinkContext>,
-    /// Interrupted, or about to begin.
+    /// The comparison that was interrupted or is about to start.
     comparison: Option<Comparison>,
-    /// It repeats the topics that the last one has repaired.
+    /// Whether the comparison is a second pass over the topics that the previous one repaired.
     is_check: bool,
-    /// Subscriptions that the remote allows at once.
+    /// The number of simultaneous subscriptions that the remote allows.
     at_once: usize,
     /// Why the last full comparison may have missed values.
     shortcoming: Option<Reason>,
 }
 
-/// Runs until it is aborted.
+/// Runs retained sync for one link, until the task is aborted.
 pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>) {
     let (mut compared_since, mut compared_at) = (None, Instant::now());
     let at_once = context.link.mqtt.clone().unwrap_or_default().max_subscriptions as usize;
@@ -66,7 +68,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
             continue;
         };
         if trials.reading(since) == Reading::Displaces {
-            refrain(&context, since).await;
+            suspend_sync(&context, since).await;
             continue;
         }
         let is_due =
@@ -75,7 +77,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
         if (compared_since.replace(since) != Some(since) || is_due) && !is_full {
             context.state.doubts.lock().doubt_all();
         }
-        // A comparison downloads every value, which a spent volume does not allow.
+        // A comparison downloads every value, so it also waits while the volume cap is reached.
         if has_backlog(&context) || context.state.used_up_volume().is_some() || !sync.has_work() {
             continue;
         }
@@ -85,7 +87,7 @@ pub(crate) async fn run(context: Arc<LinkContext>, mqtt: Option<Recipient<Ping>>
             Ok(false) => continue,
             Err(reason) => Err(Interrupted { reason, has_adapted: false }),
         };
-        // From its end: on a slow line a comparison may take longer than the interval.
+        // Measure the interval from the end, since a slow comparison may take longer than it.
         compared_at = if is_full { Instant::now() } else { compared_at };
         if let Err(Interrupted { reason, has_adapted }) = compared {
             context.warn(Reason::with_detail(ReasonWord::RetainedSyncFailed, &reason.to_string()));
@@ -122,7 +124,7 @@ impl Sync {
         let shortcoming = match result {
             Ok(shortcoming) => shortcoming,
             Err(interrupted) => {
-                // Going on is no use when the remote retains too much.
+                // Do not resume if the remote's retained messages exceed the local storage limit.
                 let is_final = interrupted.reason.word == ReasonWord::BufferFull;
                 self.comparison = Some(comparison).filter(|_| !is_final);
                 self.show(
@@ -143,7 +145,7 @@ impl Sync {
             self.show(shortcoming);
         }
         let repaired = comparison.into_repaired();
-        // A repair can overtake a live message, so what was repaired is compared once more.
+        // A repair can overtake a live message, so compare the repaired topics once more.
         if !repaired.is_empty() && !std::mem::replace(&mut self.is_check, true) {
             let (link, topics) = (&self.context.link.name, repaired.len());
             tracing::info!(link, topics, "cluster_link_retained_synced");
@@ -167,7 +169,8 @@ impl Sync {
     }
 }
 
-/// False when the link's connection has ended in the trial.
+/// Checks with a trial login that a second connection does not displace an MQTT link's own
+/// connection. Returns false if that connection ended during the trial.
 async fn may_read(
     context: &LinkContext,
     mqtt: Option<&Recipient<Ping>>,
@@ -178,15 +181,15 @@ async fn may_read(
         return Ok(true);
     };
     reader::trial(context).await?;
-    let (tell, told) = oneshot::channel();
-    mqtt.do_send(Ping(tell));
-    let has_survived = told.await.is_ok() && up_since(context) == Some(since);
+    let (sender, pong) = oneshot::channel();
+    mqtt.do_send(Ping(sender));
+    let has_survived = pong.await.is_ok() && up_since(context) == Some(since);
     trials.tried(since, has_survived);
     Ok(has_survived)
 }
 
-/// Says why nothing is compared, for as long as this connection lasts.
-async fn refrain(context: &LinkContext, since: SystemTime) {
+/// Shows a warning that retained messages are not compared, until the current connection ends.
+async fn suspend_sync(context: &LinkContext, since: SystemTime) {
     let reason =
         Reason::with_detail(ReasonWord::ClientIdShared, "retained messages are not compared");
     context.warn(reason.clone());
@@ -197,16 +200,18 @@ async fn refrain(context: &LinkContext, since: SystemTime) {
     context.state.warnings.lock().clear(reason.word);
 }
 
-/// None while the link is down, or another node compares.
+/// When the link came online. `None` if it is down, this node is not the runner, or the cluster's
+/// feature level is too low for retained sync.
 fn up_since(context: &LinkContext) -> Option<SystemTime> {
-    let (_, (standing, _)) = context.state.status.view().replication.pop_first()?;
+    let (_, (timed, _)) = context.state.status.view().replication.pop_first()?;
     let has_stamps =
         || context.common.ports.cluster.get(|state| state.cluster().features() >= CROSSING_LEVEL);
-    (standing.state == Phase::Online && context.is_runner() && has_stamps())
-        .then_some(standing.since)
+    (timed.state == Phase::Online && context.is_runner() && has_stamps())
+        .then_some(timed.since)
 }
 
-/// The remote would show values that waiting messages are about to replace.
+/// Whether the link has a backlog, in which case the remote's retained values may be about to
+/// change.
 fn has_backlog(context: &LinkContext) -> bool {
     context.state.buffer_stats().and_then(|stats| stats.oldest_at_ms).is_some_and(is_late)
 }
@@ -221,7 +226,7 @@ fn crossed(context: &LinkContext, topic: &str, direction: Direction) {
     }
 }
 
-/// An MQTT link has sent this message, which has its remote topic.
+/// Records that an MQTT link has sent `record`, whose topic is in the remote's namespace.
 pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {
     if record.retain
         && let Some(topic) = context.link.prefixes.inward(&record.topic, None)
@@ -230,11 +235,12 @@ pub(crate) fn sent(context: &LinkContext, record: &MessageRecord) {
     }
 }
 
-/// An MQTT link has received this message, which has its local topic.
+/// Records that an MQTT link has received `record`, whose topic is in the local namespace.
 pub(crate) fn received(context: &LinkContext, record: &MessageRecord) {
     if record.retain && context.link.syncs_retained {
         crossed(context, &record.topic, Direction::In);
-        // A hub passes on another site's late write even where it keeps a newer value itself.
+        // Recheck the topic: a hub forwards another site's delayed write even if it has a newer
+        // value.
         if Trail::of(record).and_then(|trail| trail.written_ms).is_some_and(is_late) {
             context.state.doubts.lock().doubt(record.topic.clone());
         }

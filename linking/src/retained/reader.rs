@@ -1,7 +1,8 @@
-//! Reads the remote's retained messages by subscribing to them, in a short session of its own.
+//! Reads the remote's retained messages by subscribing to them in a separate, short-lived session.
 //!
-//! MQTT does not mark the last retained message. An UNSUBSCRIBE serves as a barrier: its answer comes
-//! behind all that the remote has queued, and unlike a ping it has an id, so a lost one shows.
+//! MQTT does not mark the last retained message, so an UNSUBSCRIBE serves as a barrier: its
+//! UNSUBACK follows everything that the remote has queued. Unlike a ping it has a packet ID, so a
+//! lost response can be detected.
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZeroU16;
@@ -15,30 +16,31 @@ use spanmq_link_protocol::retained::READER_SUFFIX;
 use crate::client::{self, Connection, Login, Opened, Packet, Purpose};
 use crate::context::LinkContext;
 
-/// The values count as complete when none has come for this long and for a round trip after it.
+/// The retained messages count as complete when none has arrived for this long plus a round trip.
 pub(super) const QUIET: Duration = Duration::from_millis(300);
-/// The same for a remote that may pace them. EMQX's limiter pauses for up to 10 s.
+/// Replaces `QUIET` for a remote that may rate-limit them. EMQX's limiter pauses for up to 10 s.
 pub(super) const PACED_QUIET: Duration = Duration::from_secs(12);
-/// A barrier is repeated after this long, then after twice as long.
+/// Delay before an unanswered barrier is resent. It doubles after each resend.
 const BARRIER_PAUSE: Duration = Duration::from_secs(2);
-/// How long an answer may take without progress.
+/// Timeout for a SUBACK or UNSUBACK while the connection makes no progress.
 const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 const CHECK_PERIOD: Duration = Duration::from_millis(100);
-/// Nobody subscribes to it.
+/// An unused filter. Unsubscribing from it has no effect other than the UNSUBACK.
 const BARRIER: &str = "spanmq/barrier";
 
 fn login(context: &LinkContext) -> Login {
     context.login().with_suffix(READER_SUFFIX).without_bridge_bit()
 }
 
-/// Logs in and out without touching the session. The next [`Reader`] ends one that this has made.
+/// Connects and disconnects without Clean Start, so that an existing session is preserved. The next
+/// [`Reader`] discards any session that this creates.
 pub(super) async fn trial(context: &LinkContext) -> Result<(), Reason> {
     let opened = client::open(&login(context)).await.map_err(|failed| failed.reason)?;
     opened.connection.disconnect();
     Ok(())
 }
 
-/// Takes retained messages as they come.
+/// Consumes retained messages as they arrive.
 pub(super) trait Sink {
     async fn take(&mut self, values: Vec<MessageRecord>) -> Result<(), Reason>;
 }
@@ -46,21 +48,21 @@ pub(super) trait Sink {
 pub(super) struct Reader<'c> {
     context: &'c LinkContext,
     connection: Connection,
-    /// Whether the remote keeps retained messages at all.
+    /// Whether the remote supports retained messages.
     pub(super) retains: bool,
-    /// The remote is SpanMQ, which sends them without pauses.
+    /// Whether the remote is SpanMQ, which sends retained messages without pauses.
     pub(super) is_prompt: bool,
     /// The filters that the remote has granted.
     pub(super) held: Vec<String>,
-    /// By packet id, those that it has not answered yet.
+    /// The filters of each unacknowledged SUBSCRIBE, by packet ID.
     subscribing: HashMap<NonZeroU16, Vec<String>>,
-    /// Those that it has refused, with the code.
+    /// The filters that the remote has refused, with the reason code.
     pub(super) refused: Vec<(String, u8)>,
-    /// Unanswered UNSUBSCRIBEs, in order.
+    /// Packet IDs of the unacknowledged UNSUBSCRIBEs, in send order.
     barriers: Vec<NonZeroU16>,
-    /// The remote has answered a barrier, and not an earlier one: it drops packets.
+    /// Whether the remote has dropped packets: it acknowledged a barrier but not an earlier one.
     pub(super) has_dropped: bool,
-    /// Topics whose values are waited for.
+    /// Topics whose retained values were requested and have not arrived yet.
     pub(super) expected: BTreeSet<String>,
     last_id: u16,
     asked_at: Instant,
@@ -91,7 +93,7 @@ impl<'c> Reader<'c> {
         })
     }
 
-    /// Filters whose SUBSCRIBE is unanswered.
+    /// The number of filters whose SUBSCRIBE is not acknowledged yet.
     pub(super) fn unanswered(&self) -> usize {
         self.subscribing.values().map(Vec::len).sum()
     }
@@ -109,7 +111,7 @@ impl<'c> Reader<'c> {
         self.barriers.push(id);
     }
 
-    /// Subscribes, and reads what the remote queues in answer.
+    /// Subscribes, and reads the retained messages that the remote queues in response.
     pub(super) async fn subscribe(
         &mut self,
         filters: &[String],
@@ -130,7 +132,7 @@ impl<'c> Reader<'c> {
         self.barrier(sink).await
     }
 
-    /// Reads until every request so far has its answer, or has lost it.
+    /// Sends a barrier, and reads until each earlier request is acknowledged or known to be lost.
     async fn barrier(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
         self.unsubscribe(&[BARRIER.to_owned()]);
         let (asked_at, mut pause) = (self.asked_at, BARRIER_PAUSE);
@@ -147,7 +149,7 @@ impl<'c> Reader<'c> {
         Ok(())
     }
 
-    /// Reads until no value has come for `quiet` and a round trip, or until `is_done`.
+    /// Reads until no value has arrived for `quiet` plus a round trip, or until `is_done` is true.
     pub(super) async fn until_quiet(
         &mut self,
         quiet: Duration,
@@ -169,13 +171,13 @@ impl<'c> Reader<'c> {
         Ok(())
     }
 
-    /// Handles what comes within a moment.
+    /// Waits up to `CHECK_PERIOD` for packets, and handles them.
     async fn receive(&mut self, sink: &mut impl Sink) -> Result<(), Reason> {
         let packets = tokio::time::timeout(CHECK_PERIOD, self.connection.receive(usize::MAX)).await;
         let mut values = Vec::new();
         for packet in packets.unwrap_or(Ok(Vec::new()))? {
             match packet {
-                Packet::Answer { id, codes } => self.answered(id, &codes),
+                Packet::SubAck { id, codes } => self.answered(id, &codes),
                 Packet::Publish(message, acknowledgement) => {
                     acknowledgement.into_iter().for_each(|it| self.connection.acknowledge(it));
                     match message {

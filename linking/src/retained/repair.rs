@@ -1,4 +1,4 @@
-//! Makes a retained message equal on both sides, once it is known what the remote has.
+//! Reconciles the local and the remote retained value of a topic, once the remote's is known.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::client::Login;
 use crate::context::LinkContext;
 use crate::store::Outbound;
 
-/// Topics between two turns of the thread's other tasks.
+/// Number of topics to process before yielding to the thread's other tasks.
 const PORTION: usize = 128;
 
 /// The local value of a topic, or its deletion, with the time of the write.
@@ -24,13 +24,13 @@ struct Ours {
     provenance: Provenance,
 }
 
-/// A local topic, and the remote's value with the time of its write.
+/// A local topic name, with the remote's value for it (if any) and that value's write time.
 type Theirs = (Arc<str>, Option<(MessageRecord, Option<u64>)>);
 
 /// The repairs of one comparison.
 pub(super) struct Repairs {
     context: Arc<LinkContext>,
-    /// The local values before the remote was asked.
+    /// A snapshot of the local retained messages, taken before reading the remote's.
     before: Retained,
     pub(super) remote_retains: bool,
     /// The local topics that were repaired.
@@ -42,12 +42,12 @@ impl Repairs {
         Self { context, before: Retained::default(), remote_retains: true, done: BTreeSet::new() }
     }
 
-    /// To be called before each connection asks the remote.
+    /// Snapshots the local retained messages. Call it before each connection reads the remote's.
     pub(super) fn begin(&mut self) {
         self.before = self.context.common.ports.cluster.get(|state| state.retained().clone());
     }
 
-    /// The local topics where it matters if the remote has no value.
+    /// The local topics that need a repair if the remote has no value for them.
     pub(super) async fn listed(&self) -> BTreeSet<Arc<str>> {
         let (context, before, retains) =
             (self.context.clone(), self.before.clone(), self.remote_retains);
@@ -56,8 +56,8 @@ impl Repairs {
             .unwrap_or_default()
     }
 
-    /// Whether the link receives a topic of the remote; with `only_synced`, also whether the local value
-    /// has come from there.
+    /// Whether the link receives this remote topic. With `only_synced`, the local value must also
+    /// have been received over this link.
     pub(super) fn is_from_remote(&self, topic: &str, only_synced: bool) -> bool {
         let link = &self.context.link;
         let Some(topic) = link.prefixes.inward(topic, Some(&link.topics)) else { return false };
@@ -65,12 +65,12 @@ impl Repairs {
         !only_synced || ours().is_some_and(|ours| ours.provenance == Provenance::ThisLink)
     }
 
-    /// The remote has these values.
+    /// Repairs the topics for which the remote has returned these values.
     pub(super) async fn found(&mut self, values: Vec<MessageRecord>) -> Result<(), Reason> {
         let LinkContext { link, common, .. } = &*self.context;
         let entered = values.into_iter().filter_map(|mut record| {
             let written_ms = Trail::of(&record).and_then(|trail| trail.written_ms);
-            // A value that was written here counts too.
+            // Clear the trail, so that loop detection does not drop a value that originated here.
             Trail::default().put_on(&mut record);
             let topic = match crossing::enter(link, &mut record, &common.registry.signature) {
                 Ok(()) => record.topic.clone(),
@@ -81,7 +81,7 @@ impl Repairs {
         self.repair(entered.collect()).await
     }
 
-    /// The remote has no value for these topics of its own.
+    /// Repairs the topics, given in the remote's namespace, for which the remote has no value.
     pub(super) async fn missing(&mut self, topics: &[String]) -> Result<(), Reason> {
         let local = topics.iter().filter_map(|it| self.context.link.prefixes.inward(it, None));
         self.repair(local.map(|topic| (topic.into(), None)).collect()).await
@@ -89,7 +89,7 @@ impl Repairs {
 
     async fn repair(&mut self, topics: Vec<Theirs>) -> Result<(), Reason> {
         let (context, before) = (&*self.context, &self.before);
-        // A write during the comparison is newer than anything that it has seen.
+        // Skip topics written during the comparison: that write is newer than any compared value.
         let stamp_now =
             |topic: &str| context.common.ports.cluster.get(|now| now.retained().stamp(topic));
         let mut topics =
@@ -188,7 +188,8 @@ fn deletion(context: &LinkContext, topic: &Arc<str>) -> MessageRecord {
     }
 }
 
-/// The remote's value, dated just late enough to replace ours: a later write may be on its way.
+/// Returns the remote's value with a timestamp only just late enough to replace the local one, so
+/// that a later write in transit still wins.
 fn adopted(
     context: &LinkContext,
     topic: &Arc<str>,
@@ -201,7 +202,7 @@ fn adopted(
     record
 }
 
-/// Changes when a message was written, but not when it expires.
+/// Changes a message's timestamp while keeping its absolute expiry time.
 fn redate(record: &mut MessageRecord, at_ms: u64) {
     let left_s = record.ends_ms().map(|ends| ends.saturating_sub(at_ms).div_ceil(1_000));
     record.properties.message_expiry_interval_s =
@@ -220,12 +221,12 @@ async fn give(context: &LinkContext, values: Vec<Ours>) {
         record,
         came_over,
     };
-    let (tell, told) = tokio::sync::oneshot::channel();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     context.common.store.append(
         count,
         Box::new(|all| all.extend(values.into_iter().map(outbound))),
-        Box::new(|kept| drop(tell.send(kept))),
+        Box::new(|kept| drop(sender.send(kept))),
     );
-    // What a full buffer refuses is found again by the next comparison.
-    let _ = told.await;
+    // Ignore the outcomes: the next comparison finds any value that a full buffer has refused.
+    let _ = receiver.await;
 }

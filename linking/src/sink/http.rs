@@ -14,14 +14,15 @@ use crate::probe::ProbeReport;
 
 /// How often a request without a response is checked for progress.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
-/// Files with secrets are read again after this long, and after each failure.
+/// Secret files are re-read after this long, and after each failure.
 const CREDENTIALS_AGE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct HttpSender {
     login: Login,
     http: HttpOptions,
     credentials: Option<(HttpCredentials, Instant)>,
-    /// Only one that has had a response: an unused connection would block a server with a single thread.
+    /// A connection kept for reuse after a response. One that was never used is not kept, because
+    /// it would block a single-threaded server.
     idle: Option<Stream>,
 }
 
@@ -38,7 +39,8 @@ impl HttpSender {
         HttpCredentials::read(&self.login.link, &self.http, client::read_secret)
     }
 
-    /// Also closes the idle connection, which a firewall may have dropped by now.
+    /// Checks the credentials and that the receiver is reachable. Also closes the idle connection,
+    /// which a firewall may have dropped.
     pub(super) async fn check(&mut self) -> Result<(), Reason> {
         self.idle = None;
         self.read_credentials()?;
@@ -60,7 +62,7 @@ impl HttpSender {
             let (body, idle) = (self.http.has_body().then_some(&body[..]), self.idle.take());
             let (stream, response, written) = self.ask(idle, &request, body).await?;
             (verdict, bytes) = (judge(&response, body), written);
-            // A server may refuse a request before it has read all of it.
+            // Reuse only after success: a server may refuse a request without reading all of it.
             self.idle = (response.is_reusable && verdict == Verdict::Delivered).then_some(stream);
         }
         self.credentials =
@@ -80,7 +82,7 @@ impl HttpSender {
         let (method, timeout) = (self.http.method, self.http.timeout.as_duration());
         if let Some(stream) = idle.filter(is_quiet) {
             match exchange(&stream, method, request, body, timeout).await {
-                // The server may close an idle connection just as it is reused.
+                // Retry on a new connection: the server may close an idle one just as it is reused.
                 Err(reason) if reason.word == ReasonWord::ConnectionLost => {}
                 result => return result.map(|(response, written)| (stream, response, written)),
             }
@@ -90,7 +92,8 @@ impl HttpSender {
         Ok((stream, response, written))
     }
 
-    /// Asks with OPTIONS. Many receivers refuse that and take messages, so a status is only a warning.
+    /// Tests the receiver with an OPTIONS request. Many receivers refuse that method but accept
+    /// messages, so an error status other than 400 is at most a warning.
     pub(super) async fn probe(&self) -> ProbeReport {
         let (stream, done) = match client::dial(&self.login).await {
             Ok(dialled) => dialled,
@@ -127,7 +130,8 @@ fn now_s() -> u64 {
     spanmq_clock::wall_ms() / 1_000
 }
 
-/// Bytes on an idle connection must not pass for the next response.
+/// Whether an idle connection is still open and has no stray input, which would be mistaken for the
+/// next response.
 fn is_quiet(stream: &Stream) -> bool {
     let mut input = BytesMut::new();
     stream.read(&mut input).now_or_never().is_none_or(|read| read.is_ok()) && input.is_empty()
@@ -145,7 +149,8 @@ fn judge(response: &Response, request_body: Option<&[u8]>) -> Verdict {
     answer.verdict(now_s())
 }
 
-/// Returns the response and the bytes of the request. A status counts even if its body does not arrive.
+/// Sends a request, and returns the response and the request's size in bytes. A response is
+/// returned even if only its status arrives and its body does not.
 async fn exchange(
     stream: &Stream,
     method: &str,
@@ -180,7 +185,7 @@ async fn exchange(
         } else if moved_at.elapsed() >= timeout {
             break Reason::with_detail(
                 ReasonWord::RequestTimeout,
-                &format!("none within {timeout:.1?}"),
+                &format!("no response within {timeout:.1?}"),
             );
         }
     };

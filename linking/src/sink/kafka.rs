@@ -14,24 +14,26 @@ use super::kafka_security::security;
 use crate::client::{self, Failed, Login, Stage, millis};
 use crate::probe::ProbeReport;
 
-/// Longer than it takes to hand over a batch, which then leaves with a flush.
+/// The producer's linger time. It is longer than enqueueing a batch takes, so that the batch is
+/// sent only by the explicit flush.
 const LINGER: Duration = Duration::from_secs(1);
 /// How long a topic may take to appear, for brokers that create it on first use.
 const TOPIC_LIMIT: Duration = Duration::from_secs(3);
-/// The shortest time between two looks at the partitions.
+/// Minimum interval between two checks for added partitions.
 const PARTITIONS_PERIOD_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct KafkaSender {
     login: Login,
     options: KafkaOptions,
-    /// Replaced after each failure, so that it holds nothing of an earlier batch.
+    /// The Kafka client. It is replaced after each failure, so that no records of an earlier batch
+    /// remain.
     session: Option<Session>,
 }
 
 struct Session {
     kafka: Kafka,
     producer: Producer,
-    /// Written to since `checked_at`.
+    /// The topics written to since `checked_at`.
     topics: HashSet<String>,
     checked_at: Instant,
 }
@@ -41,7 +43,8 @@ impl KafkaSender {
         Self { login, options, session: None }
     }
 
-    /// More could make two batches for one partition, and the second would overtake a first that fails.
+    /// Maximum bytes per batch. A larger one could be split into two for one partition, and the
+    /// second part would overtake a failed first part.
     pub(super) fn bytes_max(&self) -> usize {
         self.options.max_record_bytes.as_bytes() as usize
     }
@@ -69,7 +72,7 @@ impl KafkaSender {
         let mut room = self.bytes_max();
         for event in events {
             let next = match (pending.last(), KafkaRecord::of(&self.options, *event)) {
-                // Nothing may overtake a record that has to be sent again.
+                // Fail all records after a failed one, so that none overtakes its retry.
                 (Some(Err(failed @ Verdict::Failed(..))), _) => Err(failed.clone()),
                 (_, Err(refusal)) => Err(Verdict::Unsendable(refusal)),
                 (_, Ok(record)) if record.framed_bytes() > room => break,
@@ -81,7 +84,7 @@ impl KafkaSender {
             };
             pending.push(next);
         }
-        // Each record has its own result.
+        // Ignore the flush result, since each record's delivery handle reports its own.
         let _ = session.producer.flush().await;
         let mut verdicts = Vec::with_capacity(pending.len());
         for record in pending {
@@ -114,7 +117,8 @@ impl KafkaSender {
         self.options.topic.is_fixed().then(|| self.options.topic.as_text())
     }
 
-    /// The library reads the partitions of a topic again only after an error, so it misses added ones.
+    /// Returns the session, reopening it if a topic's partition count has changed. The library
+    /// refreshes partitions only after an error, so it would miss added ones.
     async fn fresh_session(&mut self) -> Result<Session, Reason> {
         let period = self.login.link.resource_opts.health_check_interval.as_duration();
         if let Some(mut session) = self.session.take() {
@@ -129,7 +133,8 @@ impl KafkaSender {
         self.open().await.map(|(session, _)| session).map_err(|failed| failed.reason)
     }
 
-    /// Whether the brokers answer, and the producer has as many partitions for each topic as they do.
+    /// Whether the brokers respond, and report the same partition counts as the producer has
+    /// cached.
     async fn knows_partitions(
         &self,
         session: &Session,
@@ -150,7 +155,8 @@ impl KafkaSender {
         )
     }
 
-    /// Dials once by itself first, which tells the failures of DNS, TCP and TLS apart.
+    /// Opens a Kafka session. Connects once with our own client first, to distinguish DNS, TCP and
+    /// TLS failures.
     async fn open(&self) -> Result<(Session, Vec<(Stage, u64)>), Failed> {
         let (_, mut done) = client::dial(&self.login).await?;
         let failed =

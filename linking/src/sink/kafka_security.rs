@@ -1,5 +1,5 @@
-//! The TLS and SASL settings of a link, as the Kafka client takes them. Files are read as for any other
-//! link, and handed over as PEM text.
+//! Converts a link's TLS and SASL settings for the Kafka client. Files are read as for any other
+//! link, and passed on as PEM text.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

@@ -1,4 +1,4 @@
-//! What the HTTP sender and the Kafka sender both do.
+//! The common interface of the HTTP and Kafka senders.
 
 use spanmq_link_protocol::config::{Receiver, Sink};
 use spanmq_link_protocol::reason::Reason;
@@ -9,7 +9,7 @@ use super::kafka::KafkaSender;
 use crate::client::Login;
 use crate::probe::ProbeReport;
 
-/// Records that go to Kafka at once. A fetch also ends after 256 KiB.
+/// Maximum records per Kafka batch. A fetch from the buffer is also limited to 256 KiB.
 const KAFKA_BATCH_MAX: usize = 4_096;
 
 pub(super) enum Sender {
@@ -39,7 +39,7 @@ impl Sender {
         }
     }
 
-    /// Sees whether the receiver can be reached, without a message.
+    /// Checks that the receiver is reachable, without sending a message.
     pub(super) async fn check(&mut self) -> Result<(), Reason> {
         match self {
             Self::Http(http) => http.check().await,
@@ -47,7 +47,8 @@ impl Sender {
         }
     }
 
-    /// Returns a verdict for each of as many as fit into a batch, and the bytes that were sent.
+    /// Sends as many events as fit in one batch. Returns a verdict for each of those, and the
+    /// number of bytes sent.
     pub(super) async fn send(&mut self, events: &[Event<'_>]) -> (Vec<Verdict>, usize) {
         let sent = match self {
             Self::Http(http) => http.send(events).await,
