@@ -1,8 +1,9 @@
-//! The cluster's own certificate authority: makes it, signs node certificates, checks tokens.
+//! The cluster's certificate authority: creates the CA, signs node certificates, checks join
+//! tokens.
 //!
-//! Every member holds the CA's key (file mode 0600). It would be neater if one node did, but
-//! then no node could join or renew its certificate while that one is down or lost for good, and
-//! the key adds no power: each member takes part in every decision of the cluster anyway.
+//! Every member holds the CA key (file mode 0600). If only one node held it, no node could join or
+//! renew its certificate while that node is down or lost. The key grants no extra power, because
+//! every member already takes part in every decision of the cluster.
 
 use std::time::Duration;
 
@@ -23,13 +24,15 @@ use crate::{
     token::{JoinSecret, JoinToken},
 };
 
-/// The name in every node certificate that a cluster CA signs; both ends of a connection insist
-/// on it. It names the role, because node addresses change and the CA serves one cluster only.
+/// The DNS name in every node certificate that a cluster CA signs; both ends of a connection
+/// require it. It names the role, not the host, because node addresses change and the CA serves
+/// only one cluster.
 pub(crate) const MEMBER_NAME: &str = "member.spanmq.internal";
 
 const CA_LIFETIME: time::Duration = time::Duration::days(20 * 365);
 const NODE_LIFETIME: time::Duration = time::Duration::days(365);
-/// Certificates begin a day early: clocks of new machines are often wrong.
+/// Certificates are valid from one day before they are issued, because the clocks of new machines
+/// are often wrong.
 const BACKDATED: time::Duration = time::Duration::days(1);
 const NAME_CHARS_MAX: usize = 64;
 
@@ -45,7 +48,7 @@ pub struct ClusterCa {
 }
 
 impl ClusterCa {
-    /// Makes the CA of a new cluster.
+    /// Creates the CA of a new cluster.
     ///
     /// # Errors
     /// [`CaError`] for a bad name or a broken random source.
@@ -59,8 +62,9 @@ impl ClusterCa {
         Self::from_pem(certificate.pem(), key.serialize_pem())
     }
 
-    /// The CA that every node makes of the same secret, down to the last byte: join tokens pin its
-    /// fingerprint. Ed25519 signs the same text in the same way each time; the dates are fixed.
+    /// Derives the CA from a cluster secret. The result must be byte-identical on every node,
+    /// because join tokens pin its fingerprint. Ed25519 signatures are deterministic, and the
+    /// validity dates are fixed.
     ///
     /// # Errors
     /// [`CaError`] for a bad name.
@@ -75,10 +79,10 @@ impl ClusterCa {
         Self::from_pem(certificate.pem(), key.serialize_pem())
     }
 
-    /// The CA from its two PEM texts.
+    /// Loads the CA from its certificate and key in PEM format.
     ///
     /// # Errors
-    /// [`CaError`] when they cannot be read or do not belong together.
+    /// [`CaError`] when they cannot be parsed or the key does not match the certificate.
     pub fn from_pem(certificate_pem: String, key_pem: String) -> Result<Self, CaError> {
         let bad = |reason: String| CaError::BadCertificate { what: "cluster CA", reason };
         let certificate = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
@@ -99,30 +103,31 @@ impl ClusterCa {
         Ok(Self { certificate, certificate_pem, key_pem, issuer, token_key })
     }
 
-    /// What join tokens pin.
+    /// The fingerprint of the CA certificate, which join tokens pin.
     pub fn fingerprint(&self) -> CaFingerprint {
         CaFingerprint::of(&self.certificate)
     }
 
-    /// The certificate as PEM; public.
+    /// The CA certificate as PEM. It is not secret.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// The key as PEM; secret, for files of mode 0600 and for enrolled members only.
+    /// The CA key as PEM. It is secret: only write it to files of mode 0600 or send it to enrolled
+    /// members.
     pub(crate) fn key_pem(&self) -> &str {
         &self.key_pem
     }
 
-    /// A key and certificate for one of our own: PEM of both, certificate first.
+    /// Generates a key and a certificate for this node. Returns both as PEM, certificate first.
     pub(crate) fn issue(&self, node_name: &str, now: OffsetDateTime) -> Result<String, CaError> {
         let key = KeyPair::generate()?;
         let certificate = node_params(node_name, now)?.signed_by(&key, &self.issuer)?;
         Ok(format!("{}{}", certificate.pem(), key.serialize_pem()))
     }
 
-    /// Signs the key of a certificate request. Of the request only the key counts, which it
-    /// proves to hold; name, lifetime and use are ours to say.
+    /// Signs a certificate request. Only its public key is used (the request proves possession of
+    /// the private key); the CA sets the name, lifetime and key usage.
     pub(crate) fn sign_request(
         &self,
         request: &[u8],
@@ -137,14 +142,15 @@ impl ClusterCa {
         Ok(certificate.pem())
     }
 
-    /// A new join token, good for `valid_for` or without end.
+    /// Creates a join token that is valid for `valid_for`, or never expires if that is `None`.
     pub fn token(&self, valid_for: Option<Duration>, now: OffsetDateTime) -> JoinToken {
         let now = u64::try_from(now.unix_timestamp()).unwrap_or_default();
         let expires_unix_s = valid_for.map_or(0, |valid| now.saturating_add(valid.as_secs()));
         self.token_with(expires_unix_s, rand::random())
     }
 
-    /// The token of this serial and expiry; whoever knows its secret was given it by a member.
+    /// Derives the token with this expiry and serial number. Its secret depends on the CA key, so
+    /// only a member can have issued it.
     pub(crate) fn token_with(&self, expires_unix_s: u64, serial: u32) -> JoinToken {
         let mut message = expires_unix_s.to_be_bytes().to_vec();
         message.extend(serial.to_be_bytes());
@@ -200,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_makes_the_same_ca_of_one_secret() {
+    fn same_secret_derives_the_same_ca() {
         let secret = ClusterSecret::generate();
         let (one, other) =
             (ClusterCa::of_secret("east", &secret), ClusterCa::of_secret("east", &secret));
@@ -213,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_can_be_checked_by_every_member_and_by_no_other_cluster() {
+    fn token_verifies_only_with_the_issuing_ca() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let copy =
             ClusterCa::from_pem(ca.certificate_pem().to_owned(), ca.key_pem().to_owned()).unwrap();
@@ -226,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_is_not_made_of_parts_that_do_not_belong_together() {
+    fn mismatched_ca_certificate_and_key_are_rejected() {
         let (a, b) =
             (ClusterCa::create("a", now()).unwrap(), ClusterCa::create("b", now()).unwrap());
         let mixed = ClusterCa::from_pem(a.certificate_pem().to_owned(), b.key_pem().to_owned());
@@ -234,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_cannot_ask_for_more_than_a_node_certificate() {
+    fn request_for_a_ca_certificate_gets_only_a_node_certificate() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let key = KeyPair::generate().unwrap();
         let mut greedy = CertificateParams::new(vec!["example.org".to_owned()]).unwrap();
@@ -250,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_whose_signature_is_wrong_is_refused() {
+    fn certificate_request_with_bad_signature_is_refused() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::default();
@@ -261,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_could_be_more_than_names_are_refused() {
+    fn empty_overlong_or_injecting_names_are_refused() {
         for name in ["", "a b", "x\n", "n1,O=evil", &"n".repeat(65)] {
             assert!(matches!(ClusterCa::create(name, now()), Err(CaError::BadName { .. })));
         }

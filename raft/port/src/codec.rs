@@ -1,4 +1,4 @@
-//! The one place where this crate meets bincode (handshake and enrolment bodies only).
+//! The only use of bincode in this crate: the bodies of handshake and enrolment frames.
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -15,12 +15,12 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, config()).expect("our bodies hold only plain data")
 }
 
-/// Decodes a handshake body. Bytes after it are fields of a newer version and skipped.
+/// Decodes a handshake body. Trailing bytes are fields of a newer version and are ignored.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode_first(bytes).map(|(value, _)| value)
 }
 
-/// Decodes a value, and gives the bytes after it.
+/// Decodes a value and returns it with the remaining bytes.
 pub(crate) fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
     let (value, used) = bincode::serde::decode_from_slice(bytes, config()).ok()?;
     Some((value, bytes.get(used..)?))
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_hello_are_these() {
+    fn hello_encoding_matches_golden_bytes() {
         let mut golden = vec![1, 1, 1, 3, 0, 1];
         golden.extend([0xc1; 16]);
         golden.extend([4, b'e', b'a', b's', b't', 2, 2, b'n', b'2']);
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_lies_is_an_error_and_no_allocation() {
+    fn huge_length_prefix_fails_without_allocating() {
         let mut lie = vec![1, 1, 0, 0, 0];
         lie.extend([253, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x0f]);
         assert_eq!(decode::<Hello>(&lie), None);

@@ -1,4 +1,4 @@
-//! One connection after its handshake: batched writes, frames in, pings, and the end of it.
+//! Runs a connection after its handshake: batched writes, incoming frames, pings and closing.
 
 mod duplex;
 
@@ -23,15 +23,15 @@ use crate::frame::{self, Frame, FrameDecoder, FrameError, FrameKind};
 use crate::queue::{Held, QueueRx};
 use crate::tuning::PortTuning;
 
-/// Frames that go out with one write.
+/// Maximum number of frames in one write batch.
 const BATCH_FRAMES_MAX: usize = 256;
 const WRITE_BYTES: usize = 256 * 1024;
 const READ_BYTES: usize = 16 * 1024;
-/// Pongs waiting to go out; more are dropped, a peer needs only one.
+/// Maximum number of queued pongs. Further ones are dropped, because the peer needs only one.
 const PONGS_MAX: usize = 4;
 
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {
-    /// The socket below it.
+    /// The underlying TCP socket, if there is one.
     fn socket(&mut self) -> Option<&mut TcpStream>;
 }
 
@@ -60,7 +60,7 @@ impl Io for tokio::io::DuplexStream {
     }
 }
 
-/// A socket with or without TLS, and what was read beyond the last frame.
+/// A socket with or without TLS, and the decoder that buffers bytes read past the last frame.
 pub(crate) struct FrameIo {
     pub(crate) io: Box<dyn Io>,
     pub(crate) decoder: FrameDecoder,
@@ -86,16 +86,16 @@ impl FrameIo {
         Self { io, decoder: FrameDecoder::new(length_max) }
     }
 
-    /// From now on the current runtime waits for the socket, instead of the one that made it.
+    /// Moves the socket from the tokio runtime that created it to the current runtime.
     pub(crate) fn move_here(&mut self) -> io::Result<()> {
         if let Some(socket) = self.io.socket() {
-            // TLS does not give its socket away, so a duplicate takes its place.
+            // The TLS stream does not release its socket, so replace the socket with a duplicate.
             *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         }
         Ok(())
     }
 
-    /// The next frame. The caller bounds the wait.
+    /// Reads the next frame. The caller must apply a timeout.
     pub(crate) async fn read(&mut self) -> Result<Frame, CloseReason> {
         loop {
             if let Some(frame) = self.decoder.decode()? {
@@ -113,7 +113,7 @@ impl FrameIo {
     }
 }
 
-/// One read. Safe to cancel.
+/// Reads once from the socket into the decoder's buffer. Cancel-safe.
 async fn read_more<R: AsyncRead + Unpin>(
     io: &mut R,
     decoder: &mut FrameDecoder,
@@ -125,8 +125,9 @@ async fn read_more<R: AsyncRead + Unpin>(
     }
 }
 
-/// Reads until a whole frame is there. The peer is dead when no byte arrives for `silence_max`. A slow path
-/// may take longer for one frame, and for one TLS record, of which only the kernel sees the parts.
+/// Reads until a frame is complete. The peer counts as dead when no byte arrives for `silence_max`.
+/// On a slow network one frame or TLS record may take longer than that, so progress is checked with
+/// the kernel's count of received bytes.
 async fn read_frame(
     mut io: &Duplex<Box<dyn Io>>,
     decoder: &mut FrameDecoder,
@@ -151,7 +152,7 @@ async fn read_frame(
     }
 }
 
-/// A frame on its way out: a short head that we made and the caller's body, not joined.
+/// An outgoing frame: a short header and the caller's body, kept separate to avoid a copy.
 #[derive(Debug)]
 pub(crate) struct OutFrame {
     kind: FrameKind,
@@ -172,7 +173,7 @@ impl OutFrame {
         Self { kind, head: bytes, head_len, body }
     }
 
-    /// Number and body of a frame of a wire.
+    /// Splits a wire frame into its sequence number and body.
     pub(crate) fn into_numbered(self) -> (u64, Bytes) {
         (self.head.first_chunk().copied().map_or(0, u64::from_be_bytes), self.body)
     }
@@ -191,18 +192,19 @@ impl OutFrame {
     }
 }
 
-/// Largest body that fits a frame of `frame_bytes_max` beside our own head.
+/// The largest body that fits into a frame of `frame_bytes_max` together with the header.
 pub(crate) fn body_bytes_max(tuning: &PortTuning) -> usize {
     let length_max = tuning.frame_bytes_max.min(frame::FRAME_BYTES_MAX) as usize;
     length_max.saturating_sub(HEAD_MAX + 2)
 }
 
-/// Takes what arrives, in order. While it waits, nothing more is read: that is the back-pressure.
+/// Consumes incoming frames in order. Nothing is read while `accept` is pending, which provides
+/// back-pressure.
 pub(crate) trait FrameSink: Send {
     fn accept(&mut self, frame: Frame) -> impl Future<Output = Result<(), CloseReason>> + Send;
 }
 
-/// What waits to be written: `first` overtakes `rest`.
+/// The queues of outgoing frames. Frames in `first` have priority over those in `rest`.
 pub(crate) struct Outbox {
     pub(crate) first: QueueRx<OutFrame>,
     pub(crate) rest: Option<QueueRx<OutFrame>>,
@@ -264,7 +266,8 @@ struct Writer<W> {
 }
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
-    /// Writes what waits, in batches, and a ping at every tick. Ends when all senders are gone.
+    /// Writes queued frames in batches, and a ping at every interval. Returns when all senders are
+    /// dropped.
     async fn run(
         &mut self,
         outbox: Outbox,
@@ -290,7 +293,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
                         break;
                     }
                 }
-                // One at a time, so that the next small frame waits for one large one at most.
+                // Take one large frame at a time, so that a small frame waits for at most one.
                 one = recv_one(&mut rest) => match one {
                     Some(frame) => self.push(&frame),
                     None => rest = None,
@@ -389,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn pings_and_pongs_carry_eight_bytes_and_nothing_else() {
+    fn ping_body_must_be_exactly_eight_bytes() {
         assert_eq!(stamp(&[0, 0, 0, 0, 0, 0, 1, 0], "ping"), Ok(256));
         for body in [&[][..], &[1; 7], &[1; 9]] {
             assert_eq!(stamp(body, "ping"), Err(FrameError::Body { kind: "ping" }));

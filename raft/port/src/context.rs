@@ -1,4 +1,5 @@
-//! What the listening and the dialling half share: identity, certificates, dial map, limits.
+//! State shared by the listening and the dialling side: identity, certificates, dial map and
+//! limits.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub enum Security {
     Tls(Arc<Credentials>),
 }
 
-/// The shared half of port and pool; a cheap handle.
+/// State shared by the listening `Port` and the `PeerPool`. Cheap to clone.
 #[derive(Clone, derive_more::Debug)]
 #[debug("PortContext({:?}, dev: {})", inner.identity.borrow(), self.is_dev())]
 pub struct PortContext {
@@ -38,7 +39,7 @@ struct Inner {
 }
 
 impl PortContext {
-    /// Bundles what port and pool need. `membership` is asked at every handshake.
+    /// Creates the context. `membership` is consulted at every handshake.
     pub fn new(
         identity: Identity,
         security: Security,
@@ -57,7 +58,7 @@ impl PortContext {
         Self { inner: Arc::new(inner) }
     }
 
-    /// What this node says of itself at present.
+    /// The identity that this node currently presents in handshakes.
     pub fn identity(&self) -> Arc<Identity> {
         Arc::clone(&self.inner.identity.borrow())
     }
@@ -67,17 +68,18 @@ impl PortContext {
         self.inner.identity.send_modify(|identity| change(Arc::make_mut(identity)));
     }
 
-    /// How new connections are protected at present.
+    /// The security settings that new connections currently use.
     pub fn security(&self) -> Security {
         self.inner.security.borrow().clone()
     }
 
-    /// New connections use `security` (a renewed certificate); standing ones stay.
+    /// Makes new connections use `security`, such as a renewed certificate. Existing connections
+    /// stay open.
     pub fn replace_security(&self, security: Security) {
         self.inner.security.send_replace(security);
     }
 
-    /// The limits and times in force.
+    /// The configured limits and timeouts.
     pub fn tuning(&self) -> &PortTuning {
         &self.inner.tuning
     }
@@ -103,7 +105,7 @@ impl PortContext {
         Hello::new(&self.inner.identity.borrow(), purpose, self.is_dev())
     }
 
-    /// What a dialler says who expects to find `sought`.
+    /// The `Hello` of a dialler that expects to reach the member `sought`.
     pub(crate) fn hello_to(&self, purpose: Purpose, sought: Option<Sought>) -> Hello {
         let mut hello = self.hello(purpose);
         hello.additions.seeks = sought.filter(|_| self.inner.membership.is_current());

@@ -1,4 +1,4 @@
-//! What the cluster port counts, per peer and for the listening side.
+//! Counters of the cluster port, per peer and for the listening side.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -31,31 +31,31 @@ counters! {
     frames_in,
     /// Connections that passed the handshake.
     connected,
-    /// Connections after the first one of a stream.
+    /// Successful dials after the first one, for the raft and query connections.
     reconnects,
-    /// Handshakes refused by us or by the other side.
+    /// Handshakes refused by either side.
     refused,
-    /// Connections given up for silence.
+    /// Connections closed because nothing was received for `dead_after`.
     dead,
-    /// Bytes that were no acceptable frame.
+    /// Connections closed because of a malformed or unexpected frame.
     bad_frames,
     /// TLS handshakes that failed.
     tls_failed,
     /// Plain bytes on a TLS port, or TLS on a plain one.
     wrong_transport,
-    /// Handshakes that did not end in time.
+    /// Handshakes that timed out.
     handshake_timeouts,
-    /// Handshakes that gave way to newer ones (`pending_max`).
+    /// Pending handshakes aborted to make space for newer ones (`pending_max`).
     pending_evicted,
     /// Join tokens that were not accepted.
     enrol_refused,
-    /// Nodes that got a certificate.
+    /// Nodes that were issued a certificate.
     enrolled,
     /// Requests answered "overloaded".
     overloaded,
     /// Requests whose handler panicked.
     handler_panics,
-    /// Pushes refused because a queue was full.
+    /// Frames rejected because a send queue was full.
     queue_full,
     /// Last measured round trip, in µs.
     rtt_us,

@@ -1,6 +1,6 @@
-//! The certificate files of a node: made, loaded, given by the operator, renewed.
+//! A node's certificate files: creation, loading, operator-supplied certificates and renewal.
 //!
-//! All of a node's own files stand in one directory that appears in one rename, complete:
+//! All generated files are in one directory, which is created atomically by a rename:
 //! `cluster-ca.pem`, `cluster-ca.key` (0600), `node.pem` (certificate and key, 0600).
 
 mod replace;
@@ -31,18 +31,18 @@ const NODE_FILE: &str = "node.pem";
 /// The operator's own certificates, in place of a cluster CA.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GivenFiles {
-    /// This node's certificate, with intermediate ones if there are any. It must be good for
+    /// This node's certificate, followed by any intermediate certificates. It must be valid for
     /// both server and client authentication.
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Who signs the members.
+    /// The certificate of the CA that signs the members' certificates.
     pub ca: PathBuf,
-    /// A DNS name that all members' certificates carry. Without it, *every* certificate of this
-    /// CA opens the cluster port: then the CA must serve this cluster alone.
+    /// A DNS name that all members' certificates contain. Without it, the cluster port accepts
+    /// *every* certificate of this CA, so the CA must then be used for this cluster only.
     pub member_name: Option<String>,
 }
 
-/// What a node shows and whom it trusts.
+/// A node's TLS certificate and key, and the CAs that it trusts.
 #[derive(Debug)]
 pub struct Credentials {
     ca: Option<Arc<ClusterCa>>,
@@ -52,10 +52,10 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// `--init`: makes the cluster's CA and this node's certificate in `dir`, all or nothing.
+    /// For `--init`: atomically creates the cluster CA and this node's certificate in `dir`.
     ///
     /// # Errors
-    /// [`CaError::Exists`] when `dir` is there already, which then stays as it is.
+    /// [`CaError::Exists`] when `dir` already exists; it is left unchanged.
     pub fn init(dir: &Path, cluster_name: &str, node_name: &str) -> Result<Arc<Self>, CaError> {
         let now = OffsetDateTime::now_utc();
         let ca = ClusterCa::create(cluster_name, now)?;
@@ -63,7 +63,8 @@ impl Credentials {
         Self::store(dir, ca, &node_pem)
     }
 
-    /// The same with the CA that all nodes make of `secret`: they know each other without a token.
+    /// Like `init`, but derives the CA from `secret`. Nodes with the same secret trust each other
+    /// without a join token.
     ///
     /// # Errors
     /// As [`Credentials::init`].
@@ -78,7 +79,7 @@ impl Credentials {
         Self::store(dir, ca, &node_pem)
     }
 
-    /// Writes a complete directory and reads it back.
+    /// Validates the credentials, then writes the whole directory atomically.
     pub(crate) fn store(dir: &Path, ca: ClusterCa, node_pem: &str) -> Result<Arc<Self>, CaError> {
         if dir.exists() {
             return Err(CaError::Exists { path: dir.to_owned() });
@@ -87,8 +88,8 @@ impl Credentials {
         let ca = made.ca.as_ref().ok_or(CaError::NoCaKey)?;
         let staged = dir.with_extension("new");
         if staged.exists() {
-            // Left by a crash before the rename: nobody has ever used it.
-            fs::remove_dir_all(&staged).map_err(at("removing a left-over", &staged))?;
+            // Left over from a crash before the rename. It was never used, so remove it.
+            fs::remove_dir_all(&staged).map_err(at("removing a leftover directory", &staged))?;
         }
         make_private_dir(&staged)?;
         write_private(&staged.join(CA_FILE), ca.certificate_pem())?;
@@ -99,7 +100,8 @@ impl Credentials {
         Ok(Arc::new(made))
     }
 
-    /// Loads what [`Credentials::init`] or [`crate::enrol`] wrote; `None` when `dir` is not there.
+    /// Loads the files that [`Credentials::init`] or [`crate::enrol`] wrote; `None` when `dir` does
+    /// not exist.
     ///
     /// # Errors
     /// [`CaError`] when a file is missing or cannot be used.
@@ -154,7 +156,7 @@ impl Credentials {
         let key = PrivateKeyDer::from_pem_slice(node_pem.as_bytes())
             .map_err(|error| bad("node key", error.to_string()))?;
         let (not_before, not_after) = validity(&chain)?;
-        // Joiners know the CA by its fingerprint only: it has to be shown to them.
+        // Include the CA certificate in the chain, because joining nodes know only its fingerprint.
         chain.push(ca_certificate.clone());
         let mut roots = RootCertStore::empty();
         roots.add(ca_certificate)?;
@@ -164,7 +166,8 @@ impl Credentials {
         Ok(Self { ca: Some(ca), not_before, not_after, tls })
     }
 
-    /// A join token, good for `valid_for` or without end (`spanmq cluster token`).
+    /// Creates a join token that is valid for `valid_for`, or never expires (`spanmq cluster
+    /// token`).
     ///
     /// # Errors
     /// [`CaError::NoCaKey`] when the operator's own certificates are in use.
@@ -178,7 +181,7 @@ impl Credentials {
         self.ca.as_ref().map(|ca| ca.fingerprint())
     }
 
-    /// When this node's certificate ends.
+    /// When this node's certificate expires.
     pub fn not_after(&self) -> OffsetDateTime {
         self.not_after
     }
@@ -189,12 +192,12 @@ impl Credentials {
         self.not_after - now < lifetime / 3
     }
 
-    /// A new certificate for this node in `dir` when the old one's renewal is due at `now`; the
-    /// owner calls this once a day or so and hands the result to
-    /// [`crate::PortContext::replace_security`].
+    /// Writes a new node certificate to `dir` if renewal is due at `now`. The caller runs this
+    /// about once a day and passes the result to [`crate::PortContext::replace_security`].
     ///
     /// # Errors
-    /// [`CaError`]; [`CaError::NoCaKey`] when the operator has to renew it.
+    /// [`CaError`]; [`CaError::NoCaKey`] when the operator supplied the certificate and has to
+    /// renew it.
     pub fn renew_if_due(
         &self,
         dir: &Path,
@@ -220,7 +223,7 @@ impl Credentials {
     }
 }
 
-/// All certificates of a PEM text; `None` when there is none or one is broken.
+/// Parses all certificates in a PEM text; `None` if there are none or one is malformed.
 fn certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     all.ok().filter(|all| !all.is_empty())
@@ -255,7 +258,7 @@ fn read_private(dir: &Path, name: &str) -> Result<String, CaError> {
     read(dir, name)
 }
 
-/// A8: told, not refused, because some platforms mount secrets this way.
+/// Only warns instead of failing, because some platforms mount secrets with such permissions (A8).
 fn warn_if_readable_by_others(path: &Path) {
     use std::os::unix::fs::PermissionsExt;
     if let Ok(meta) = fs::metadata(path)
@@ -298,7 +301,7 @@ fn rename(from: &Path, to: &Path) -> Result<(), CaError> {
 }
 
 fn sync_dir(path: &Path) -> Result<(), CaError> {
-    // The parent of a relative path of one part is empty and means the working directory.
+    // The parent of a single-component relative path is empty, which means the working directory.
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     fs::File::open(path).and_then(|dir| dir.sync_all()).map_err(at("syncing", path))
 }

@@ -1,4 +1,4 @@
-//! One attempt to reach a peer: address, TCP, TLS, handshake.
+//! A single attempt to connect to a peer: address resolution, TCP, TLS and handshake.
 
 use std::{error::Error, io, net::IpAddr, sync::Arc};
 
@@ -16,13 +16,13 @@ use crate::identity::NodeId;
 use crate::peer_info::{PeerId, PeerInfo};
 use crate::tuning::PortTuning;
 
-/// Whom to reach and where.
+/// The node to dial and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// The node that must answer; any when `None`.
+    /// The expected node ID; `None` accepts any node.
     pub(crate) node: Option<NodeId>,
     pub(crate) name: Option<String>,
-    /// `host:port`, before the dial map.
+    /// `host:port`, before the dial map is applied.
     pub(crate) address: String,
 }
 
@@ -32,12 +32,12 @@ impl Target {
     }
 }
 
-/// Loopback, also when written as an IPv4 address inside IPv6.
+/// Whether `ip` is a loopback address, including the IPv4-mapped IPv6 form.
 pub(crate) fn is_loopback(ip: IpAddr) -> bool {
     ip.to_canonical().is_loopback()
 }
 
-/// Connects TCP, without a byte sent.
+/// Opens the TCP connection without sending anything.
 pub(crate) async fn connect_tcp(
     address: &str,
     dev: bool,
@@ -68,7 +68,7 @@ pub(crate) async fn connect_tcp(
     Ok(stream)
 }
 
-/// Reaches `target` for `purpose`; both sides have accepted when this returns.
+/// Connects to `target` for `purpose`. On success, both sides have accepted the handshake.
 pub(crate) async fn dial(
     context: &PortContext,
     target: &Target,
@@ -78,12 +78,12 @@ pub(crate) async fn dial(
     let tuning = context.tuning();
     let tcp = connect_tcp(address, context.is_dev(), tuning).await?;
     let limit = tuning.handshake_timeout;
-    timeout(limit, greet(context, target, address, purpose, tcp))
+    timeout(limit, run_handshake(context, target, address, purpose, tcp))
         .await
         .map_err(|_| DialError::Timeout { address: address.to_owned(), limit })?
 }
 
-async fn greet(
+async fn run_handshake(
     context: &PortContext,
     target: &Target,
     address: &str,
@@ -92,14 +92,14 @@ async fn greet(
 ) -> Result<(FrameIo, PeerId), DialError> {
     let io = secure(context, address, tcp).await?;
     let mut io = FrameIo::new(io, HANDSHAKE_FRAME_BYTES_MAX);
-    let meant = |hello: &crate::Hello| match target.node {
+    let check_node_id = |hello: &crate::Hello| match target.node {
         Some(expected) if expected != hello.node_id => {
             Err(Refusal::WrongNode { expected, found: hello.node_id })
         }
         _ => Ok(()),
     };
     let sought = target.node.zip(target.name.clone()).map(|(node, name)| Sought { node, name });
-    let hello = handshake::greet(&mut io, context, purpose, sought, meant)
+    let hello = handshake::initiate(&mut io, context, purpose, sought, check_node_id)
         .await
         .map_err(|error| dial_error(address, error))?;
     Ok((io, peer_id(hello)))
@@ -142,7 +142,8 @@ pub(crate) fn dial_error(address: &str, error: HandshakeError) -> DialError {
         HandshakeError::Refused(refusal) => DialError::Refused(refusal),
         HandshakeError::RefusedByPeer(refused) => DialError::RefusedByPeer { address, refused },
         HandshakeError::Closed(CloseReason::Frame(source)) => DialError::Frame { address, source },
-        // With TLS 1.3 the acceptor judges our certificate after the dialler's TLS has ended.
+        // In TLS 1.3 the server verifies our certificate after the client has finished its TLS
+        // handshake, so a rejection only shows up here.
         HandshakeError::Closed(CloseReason::Io(source)) if is_tls(&source) => {
             DialError::Tls { address, source }
         }
@@ -154,7 +155,7 @@ pub(crate) fn dial_error(address: &str, error: HandshakeError) -> DialError {
     }
 }
 
-/// An error with its causes, on one line.
+/// Formats an error and its causes on one line.
 pub(crate) fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

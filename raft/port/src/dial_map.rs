@@ -1,6 +1,6 @@
-//! `--dial-map FILE`: where to really connect when a peer is dialled (docs/dev/chaos.md: one proxy per
-//! directed pair). Lines are `node-id = address`, `node-name = address` or
-//! `host:port = address`; `#` begins a comment.
+//! `--dial-map FILE`: overrides the address at which a peer is dialled (docs/dev/chaos.md uses one
+//! proxy per directed pair of nodes). Lines are `node-id = address`, `node-name = address` or
+//! `host:port = address`; `#` starts a comment.
 #![cfg_attr(
     not(test),
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -39,17 +39,17 @@ impl DialMap {
     /// Reads the file at `path`.
     ///
     /// # Errors
-    /// [`DialMapError`] with the line.
+    /// [`DialMapError`] if the file cannot be read, or with the number of the invalid line.
     pub fn read(path: &Path) -> Result<Self, DialMapError> {
         let text = spanmq_text::read(path)
             .map_err(|source| DialMapError::Read { path: path.display().to_string(), source })?;
         Self::parse(&text)
     }
 
-    /// Reads the lines of a dial map.
+    /// Parses the text of a dial map.
     ///
     /// # Errors
-    /// [`DialMapError`] with the line.
+    /// [`DialMapError`] with the number of the invalid line.
     pub fn parse(text: &str) -> Result<Self, DialMapError> {
         let mut entries = HashMap::new();
         let mut first_lines = HashMap::new();
@@ -77,7 +77,8 @@ impl DialMap {
         Ok(Self { entries })
     }
 
-    /// Where to connect for a peer: by its id, else its name, else its address.
+    /// The address to dial for a peer. Looks up its ID, then its name, then its address; without a
+    /// match, returns `address`.
     pub fn rewrite<'a>(
         &'a self,
         node: Option<NodeId>,
@@ -122,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_with_their_line() {
+    fn parse_errors_include_the_line_number() {
         let message = |text| DialMap::parse(text).unwrap_err().to_string();
         assert!(message("\nno equals").starts_with("dial map line 2"));
         assert!(message("a b = c:1").contains("neither a node id"));

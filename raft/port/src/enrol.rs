@@ -1,8 +1,9 @@
 //! Enrolment: how a node that holds a join token gets its certificate.
 //!
-//! Over TLS in which only the member shows a certificate (pinned by the token's fingerprint) the
-//! joiner proves the secret with a MAC over this very TLS session, its request and its name; the
-//! member answers with certificate, CA certificate and CA key (`ca.rs` says why the key).
+//! The exchange runs over TLS in which only the member presents a certificate, pinned by the
+//! token's fingerprint. The joining node proves that it knows the token's secret with a MAC over
+//! this TLS session, its certificate request and its name. The member replies with the node
+//! certificate, the CA certificate and the CA key (`ca.rs` explains why the key is shared).
 
 use std::{io, path::Path, sync::Arc};
 
@@ -53,7 +54,7 @@ struct Enrolled {
     ca_key_pem: String,
 }
 
-/// Why enrolment did not succeed; nothing was written then.
+/// Why enrolment failed. No files were written.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolError {
     #[error("no member could be reached for enrolment")]
@@ -68,14 +69,14 @@ pub enum EnrolError {
     },
     #[error("the member's answer cannot be used")]
     Answer(#[source] CaError),
-    #[error("the member answered with another CA than the one that the join token pins")]
+    #[error("the member answered with a CA that does not match the fingerprint in the join token")]
     OtherCa,
-    #[error("the certificates could not be made or stored")]
+    #[error("the certificates could not be created or stored")]
     Store(#[from] CaError),
 }
 
 impl EnrolError {
-    /// Whether this member will not enrol the node, however often it is asked.
+    /// Whether the failure is permanent, so that retrying with this member is pointless.
     pub fn is_final(&self) -> bool {
         match self {
             Self::Dial(error) => error.is_final(),
@@ -90,7 +91,7 @@ impl EnrolError {
 /// The dial map applies to `address`.
 ///
 /// # Errors
-/// [`EnrolError`]; another member may be tried then.
+/// [`EnrolError`]; the caller may then try another member.
 pub async fn enrol(
     address: &str,
     dial_map: &DialMap,
@@ -153,7 +154,7 @@ async fn ask(io: &mut FrameIo, request: &EnrolRequest) -> Result<Enrolled, Hands
     }
 }
 
-/// Why a member did not enrol who asked; the sentence goes to the joiner.
+/// Why a member did not enrol a node. The text of `Refused` is sent to that node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotEnrolled {
     #[error("{0}")]
@@ -164,7 +165,8 @@ pub(crate) enum NotEnrolled {
     Tls(#[from] CaError),
 }
 
-/// The member's side; `session` comes from [`session_key`]. Returns the new node's name.
+/// Runs the member's side of enrolment; `session` comes from [`session_key`]. Returns the new
+/// node's name.
 pub(crate) async fn serve(
     io: &mut FrameIo,
     session: &[u8; 32],
@@ -202,7 +204,8 @@ pub(crate) async fn serve(
     }
 }
 
-/// The secret first: who does not know it learns nothing else.
+/// Validates and signs the request. The token's secret is checked first, so that a caller without
+/// it learns nothing else.
 fn decide(
     ca: &ClusterCa,
     session: &[u8; 32],
@@ -220,7 +223,7 @@ fn decide(
     ca.sign_request(&request.request_der, &request.node_name, now).map_err(|_| REFUSED_REQUEST)
 }
 
-/// A value that only the two ends of this TLS session know, and that no other session has.
+/// Exports keying material that is unique to this TLS session and known only to its two ends.
 pub(crate) fn session_key<Data>(tls: &rustls::ConnectionCommon<Data>) -> Result<[u8; 32], CaError> {
     Ok(tls.export_keying_material([0; 32], EXPORTER_LABEL, None)?)
 }
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_until_it_expires() {
+    fn token_is_valid_until_it_expires() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let minute = request(&ca.token(Some(std::time::Duration::from_secs(60)), now()));
         assert!(decide(&ca, &SESSION, &minute, later(60)).is_ok());
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_is_worth_nothing_in_another_session_for_another_name_or_key() {
+    fn token_proof_is_bound_to_tls_session_name_and_key() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let token = ca.token(None, now());
         let good = || request(&token);
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_good_proof_a_bad_name_is_still_refused() {
+    fn invalid_node_name_is_refused_despite_a_valid_token() {
         let ca = ClusterCa::create("east", now()).unwrap();
         let token = ca.token(None, now());
         let mut request = request(&token);

@@ -1,4 +1,4 @@
-//! One enum of errors per boundary: frames, certificates, listening, dialling, requests, wires.
+//! One error enum per boundary: certificates, listening, dialling, requests and wires.
 
 use std::{io, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -8,7 +8,7 @@ use crate::{
     refused::{Meaning, Refused},
 };
 
-/// What went wrong with the cluster's certificates and keys.
+/// An error with the cluster's certificates or keys.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
     #[error("{path}: {doing} failed", path = path.display())]
@@ -35,19 +35,19 @@ pub enum CaError {
     BadCertificate { what: &'static str, reason: String },
     #[error("the certificate request is refused: {reason}")]
     BadRequest { reason: String },
-    #[error("{name:?} cannot stand in a certificate: 1 to 64 letters, digits, '.', '_' or '-'")]
+    #[error("{name:?} is not a valid name for a certificate; use 1 to 64 letters, digits, '.', '_' or '-'")]
     BadName { name: String },
     #[error(
         "this node does not hold the cluster CA's key (own certificates were given); sign the new node's certificate with your own CA"
     )]
     NoCaKey,
-    #[error("making a key or certificate failed")]
+    #[error("generating a key or certificate failed")]
     Generate(#[from] rcgen::Error),
     #[error("the certificates cannot be used for TLS")]
     Tls(#[from] rustls::Error),
 }
 
-/// Why the cluster port does not listen.
+/// Why the cluster port could not start listening.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error("cannot listen for cluster connections on {address}")]
@@ -62,7 +62,7 @@ pub enum ListenError {
     DevNotLoopback { address: SocketAddr },
 }
 
-/// Why no connection to a peer came about.
+/// Why connecting to a peer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     #[error("{address:?} does not resolve to an address")]
@@ -84,7 +84,7 @@ pub enum DialError {
     )]
     DevNotLoopback { address: SocketAddr },
     #[error(
-        "TLS with {address} failed; if the certificate is unknown, that node belongs to another cluster or was initialised anew"
+        "TLS with {address} failed; if the certificate is unknown, that node belongs to another cluster or was re-initialised"
     )]
     Tls {
         address: String,
@@ -110,7 +110,7 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// Whether one of the two sides has said no, so that trying again is of no use.
+    /// Whether either side has refused permanently, so that retrying is pointless.
     pub fn is_final(&self) -> bool {
         match self {
             Self::Refused(refusal) => refusal.meaning() != Meaning::Later,
@@ -125,55 +125,57 @@ impl DialError {
         }
     }
 
-    /// Whether the other side says that this node was removed from the cluster.
+    /// Whether the peer reports that this node was removed from the cluster.
     pub(crate) fn says_removed(&self) -> bool {
         matches!(self, Self::RefusedByPeer { refused, .. } if refused.meaning == Meaning::Removed)
     }
 }
 
-/// Whether TLS itself failed, and not the connection below it.
+/// Whether the error comes from TLS and not from the underlying connection.
 pub(crate) fn is_tls(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>())
 }
 
-/// Why a request has no answer. All but [`RequestError::Disconnected`] and
-/// [`RequestError::Deadline`] mean that it was not carried out (by the transport's word).
+/// Why a request failed. After [`RequestError::Disconnected`] and [`RequestError::Deadline`] it is
+/// unknown whether the request was executed. After the others it was not, as far as the transport
+/// can tell.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// The handler's own answer; `code` is the handler's.
+    /// An error returned by the peer's handler, which also defines the meaning of `code`.
     #[error("{message}")]
     Failed { code: u16, message: String },
-    #[error("the peer has too many requests in work; try again later")]
+    #[error("the peer has too many requests in progress; try again later")]
     Overloaded,
     #[error("the peer does not know requests of kind {kind}; it may be an older version")]
     UnknownKind { kind: u16 },
     #[error("the peer is not connected: {reason}")]
     NotConnected { reason: String },
-    #[error("the connection ended before the answer; whether the request was carried out is open")]
+    #[error("the connection ended before the answer; it is unknown whether the request was executed")]
     Disconnected,
-    #[error("no answer in time; whether the request was carried out is open")]
+    #[error("no answer in time; it is unknown whether the request was executed")]
     Deadline,
     #[error("{bytes} bytes are more than one frame may hold ({limit}); send it in parts")]
     TooLarge { bytes: usize, limit: usize },
-    #[error("the peer's handler broke down; its log tells why")]
+    #[error("the peer's request handler panicked; see that node's log")]
     HandlerPanicked,
 }
 
 impl RequestError {
-    /// The handler's refusal.
+    /// Creates the error with which a handler rejects a request.
     pub fn failed(code: u16, message: impl Into<String>) -> Self {
         Self::Failed { code, message: message.into() }
     }
 }
 
-/// The wire's connection ended; open the next session and send again what was not acknowledged.
+/// The wire's connection ended. The caller opens a new session and resends the unacknowledged
+/// frames.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the wire is closed: {reason}")]
 pub struct WireClosed {
     pub reason: String,
 }
 
-/// Why a frame was not taken for sending.
+/// Why a frame could not be queued for sending.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireSendError {
     #[error("the wire's queue is full")]

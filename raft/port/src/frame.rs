@@ -1,5 +1,6 @@
-//! Frames: `u32 length | u8 version | u8 kind | body`, all numbers big-endian; the length counts
-//! what follows it. Pure: bytes in, frames out; never panics (fuzz target `raft_frame`).
+//! The frame format: `u32 length | u8 version | u8 kind | body`. Numbers are big-endian, and the
+//! length covers everything after it. This module does no I/O and never panics (fuzz target
+//! `raft_frame`).
 #![cfg_attr(
     not(test),
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -9,18 +10,19 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The version byte of every frame.
 pub const FRAME_VERSION: u8 = 1;
-/// No frame is longer (C3); checked before memory is set aside for it.
+/// Maximum frame length (C3). It is checked before memory is allocated for the frame.
 pub const FRAME_BYTES_MAX: u32 = 16 * 1024 * 1024;
-/// Before the handshake ended a stranger may not make us hold more than this.
+/// Maximum frame length during the handshake, which limits the memory that an unauthenticated
+/// connection can use.
 pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: u32 = 64 * 1024;
 
 const PREFIX_BYTES: usize = 4;
-/// Version and kind, which the length counts.
+/// Size of the version and kind bytes, which are included in the length.
 const HEAD_BYTES: u32 = 2;
-/// Memory grows with what arrives, at most by this much ahead of it.
+/// Maximum buffer space reserved ahead of the bytes that have actually arrived.
 const RESERVE_BYTES_MAX: usize = 256 * 1024;
 
-/// What a frame is. The numbers are the wire format.
+/// The type of a frame. The numeric values are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::FromRepr)]
 #[repr(u8)]
 #[strum(serialize_all = "snake_case")]
@@ -40,7 +42,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    /// The kind's name, for texts.
+    /// The name of this kind, for error messages.
     pub(crate) fn name(self) -> &'static str {
         self.into()
     }
@@ -70,16 +72,16 @@ impl Frame {
     }
 }
 
-/// Bytes on the wire of a frame whose body has `body_len` bytes.
+/// Encoded size of a frame whose body has `body_len` bytes.
 pub(crate) fn wire_len(body_len: usize) -> usize {
     PREFIX_BYTES + HEAD_BYTES as usize + body_len
 }
 
-/// Appends a frame whose body is `head` and `body`, without joining them first.
+/// Appends a frame whose body is `head` followed by `body`, without concatenating them first.
 pub(crate) fn encode_parts(out: &mut BytesMut, kind: FrameKind, head: &[u8], body: &[u8]) {
     let body_len = head.len() + body.len();
     out.reserve(wire_len(body_len));
-    // Senders check against `frame_bytes_max`, so that this never saturates.
+    // Senders check the size against `frame_bytes_max`, so this never saturates.
     out.put_u32(u32::try_from(body_len).unwrap_or(u32::MAX).saturating_add(HEAD_BYTES));
     out.put_u8(FRAME_VERSION);
     out.put_u8(kind as u8);
@@ -87,11 +89,11 @@ pub(crate) fn encode_parts(out: &mut BytesMut, kind: FrameKind, head: &[u8], bod
     out.put_slice(body);
 }
 
-/// A connection keeps the room of its longest frame for the next one, but not of longer ones than
-/// this: each of a node's connections would hold megabytes for ever.
+/// The read buffer keeps its capacity for the next frame, except after a frame larger than this.
+/// Otherwise each connection of a node would hold megabytes forever.
 const KEPT_BYTES_MAX: usize = 256 * 1024;
 
-/// Cuts a stream of bytes into frames. After an error the stream is beyond repair.
+/// Splits a byte stream into frames. After an error the stream cannot be resynchronised.
 #[derive(Debug)]
 pub struct FrameDecoder {
     buffer: BytesMut,
@@ -104,12 +106,12 @@ impl FrameDecoder {
         Self { buffer: BytesMut::new(), length_max: length_max.min(FRAME_BYTES_MAX) }
     }
 
-    /// Changes the limit: a small one serves until the handshake has ended.
+    /// Changes the maximum frame length. A small limit applies until the handshake is complete.
     pub fn set_length_max(&mut self, length_max: u32) {
         self.length_max = length_max.min(FRAME_BYTES_MAX);
     }
 
-    /// Where the next received bytes go.
+    /// The buffer to which the caller appends received bytes.
     pub fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
@@ -117,7 +119,7 @@ impl FrameDecoder {
     /// Takes the next whole frame, `None` when more bytes are needed.
     ///
     /// # Errors
-    /// [`FrameError`] as soon as the head shows that the frame is not acceptable.
+    /// [`FrameError`] as soon as the header shows that the frame is invalid.
     pub fn decode(&mut self) -> Result<Option<Frame>, FrameError> {
         let mut head = self.buffer.as_ref();
         let Ok(length) = head.try_get_u32() else { return Ok(None) };
@@ -148,7 +150,7 @@ impl FrameDecoder {
     }
 }
 
-/// Bytes that are not a frame. The connection ends with it.
+/// A malformed or unexpected frame. The connection is closed after this error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("a frame of {announced} bytes was announced, the limit is {limit}")]
@@ -184,14 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_frame_are_these() {
+    fn frame_encoding_matches_golden_bytes() {
         let frame = Frame::new(FrameKind::Request, &b"abc"[..]);
         assert_eq!(encoded(&frame).as_ref(), [0, 0, 0, 5, 1, 6, b'a', b'b', b'c']);
         assert_eq!(encoded(&Frame::new(FrameKind::Ping, &b""[..])).as_ref(), [0, 0, 0, 2, 1, 4]);
     }
 
     #[test]
-    fn every_kind_keeps_its_number() {
+    fn frame_kind_numbers_are_stable() {
         let kinds = [
             FrameKind::Hello,
             FrameKind::Accepted,
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overlong_frame_is_refused_at_its_fourth_byte_and_nothing_is_set_aside() {
+    fn oversized_length_is_rejected_without_allocating() {
         let mut four_gib = decoder(&[0xff; 4]);
         let before = four_gib.buffer_mut().capacity();
         let refused = four_gib.decode();
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_room_of_a_long_frame_is_given_back() {
+    fn buffer_shrinks_after_a_large_frame() {
         let long = Frame::new(FrameKind::Request, vec![1; 4 * KEPT_BYTES_MAX]);
         let short = Frame::new(FrameKind::Request, &b"abc"[..]);
         let mut decoder = decoder(&encoded(&long));
@@ -237,14 +239,14 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_length_alone_makes_no_more_than_a_small_reserve() {
+    fn large_announced_length_reserves_only_a_small_buffer() {
         let mut large = decoder(&[1, 0, 0, 0, 1, 9]);
         assert_eq!(large.decode().unwrap(), None);
         assert!(large.buffer_mut().capacity() <= 2 * RESERVE_BYTES_MAX);
     }
 
     #[test]
-    fn heads_that_cannot_be_are_refused() {
+    fn invalid_frame_headers_are_rejected() {
         let cases: [(&[u8], FrameError); 4] = [
             (&[0, 0, 0, 0], FrameError::TooShort { announced: 0 }),
             (&[0, 0, 0, 1, 1], FrameError::TooShort { announced: 1 }),

@@ -1,16 +1,18 @@
-//! Body of the fuzz target `raft_frame`: a stranger's bytes on the cluster port.
+//! Body of the fuzz target `raft_frame`: untrusted bytes on the cluster port.
 
 use bytes::BytesMut;
 
 use crate::{FRAME_BYTES_MAX, Frame, FrameDecoder};
 
-/// What a decoder may set aside beyond what has come; see `frame.rs`.
+/// How much memory the decoder may reserve beyond the bytes received; see `frame.rs`.
 const AHEAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// Feeds bytes in pieces, whose size the first byte gives, and writes again what was read.
+/// Feeds the input to the decoder in chunks, whose size is the first byte, and re-encodes the
+/// decoded frames.
 ///
 /// # Panics
-/// When frames depend on how the bytes were cut, do not read back, or memory runs ahead.
+/// If the result depends on the chunk size, the frames do not round-trip, or the decoder reserves
+/// too much memory.
 pub fn raft_frame(data: &[u8]) {
     let Some((&piece, stream)) = data.split_first() else { return };
     let in_pieces = frames(stream, usize::from(piece).max(1));
@@ -21,7 +23,7 @@ pub fn raft_frame(data: &[u8]) {
     for frame in &frames_read {
         frame.encode(&mut written);
     }
-    assert!(stream.starts_with(&written), "frames are not the bytes they were read from");
+    assert!(stream.starts_with(&written), "the re-encoded frames differ from the input");
     assert!(!whole || frames(&written, 7) == (frames_read, true));
 }
 
@@ -52,12 +54,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_frames_or_an_error(data in vec(any::<u8>(), 0..600)) {
+        fn random_bytes_decode_to_frames_or_an_error(data in vec(any::<u8>(), 0..600)) {
             super::raft_frame(&data);
         }
 
         #[test]
-        fn bytes_that_begin_well_are_frames_or_an_error(
+        fn nearly_valid_frames_decode_or_return_an_error(
             piece in any::<u8>(),
             frames in vec((1_u8..14, vec(any::<u8>(), 0..40), 0_u32..3), 0..8),
         ) {
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn frame_fuzz_corpus_passes() {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/raft_frame");
         for entry in std::fs::read_dir(corpus).unwrap() {
             super::raft_frame(&std::fs::read(entry.unwrap().path()).unwrap());

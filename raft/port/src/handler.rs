@@ -1,4 +1,4 @@
-//! What the owner of the port supplies: who answers which kind of connection.
+//! The handlers that the user of the port supplies for each kind of connection.
 
 use std::{future::Future, pin::Pin, sync::Arc};
 
@@ -12,9 +12,9 @@ use crate::wire::WireInbound;
 
 /// Answers requests of one purpose (raft, query or join).
 pub trait RequestHandler: Send + Sync + 'static {
-    /// Answers one request. `kind` is the caller's opcode. Runs as its own task, several at a
-    /// time; dropped when the caller's deadline passes (spawn what must run to its end), but not
-    /// when the connection ends.
+    /// Handles one request; `kind` is the caller's opcode. Each request runs concurrently in its
+    /// own task. The future is dropped when the caller's deadline passes (spawn any work that must
+    /// complete), but not when the connection ends.
     fn handle(
         &self,
         from: PeerId,
@@ -23,38 +23,41 @@ pub trait RequestHandler: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Bytes, RequestError>> + Send;
 }
 
-/// Takes the inbound ends of wires.
+/// Receives the inbound ends of wires.
 pub trait WireHandler: Send + Sync + 'static {
-    /// A peer opened lane `lane`; an earlier connection of that peer and lane has been closed.
-    /// Must return at once: spawn the task that reads `wire`. Dropping `wire` closes it.
-    fn open(&self, from: PeerId, lane: u16, wire: WireInbound);
+    /// Called when a peer opens a wire on `channel`. Any earlier connection of that peer and
+    /// channel has been closed. Must not block: spawn a task that reads `wire`. Dropping `wire`
+    /// closes it.
+    fn open(&self, from: PeerId, channel: u16, wire: WireInbound);
 
-    /// Where the wires are read, if not on the port's runtime. Their sockets move there, so a frame
-    /// changes no thread on its way to the reader, and its TLS takes no time from requests.
+    /// The runtime that reads the wires; `None` means the port's runtime. The sockets move there,
+    /// so frames reach the reader without a thread switch and their TLS work does not delay
+    /// requests.
     fn runtime(&self) -> Option<Handle> {
         None
     }
 }
 
 impl<F: Fn(PeerId, u16, WireInbound) + Send + Sync + 'static> WireHandler for F {
-    fn open(&self, from: PeerId, lane: u16, wire: WireInbound) {
-        self(from, lane, wire);
+    fn open(&self, from: PeerId, channel: u16, wire: WireInbound) {
+        self(from, channel, wire);
     }
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Bytes, RequestError>> + Send>>;
+type HandlerFuture = Pin<Box<dyn Future<Output = Result<Bytes, RequestError>> + Send>>;
 
 pub(crate) trait DynRequestHandler: Send + Sync + 'static {
-    fn answer(self: Arc<Self>, from: PeerId, kind: u16, body: Bytes) -> Answer;
+    fn answer(self: Arc<Self>, from: PeerId, kind: u16, body: Bytes) -> HandlerFuture;
 }
 
 impl<H: RequestHandler> DynRequestHandler for H {
-    fn answer(self: Arc<Self>, from: PeerId, kind: u16, body: Bytes) -> Answer {
+    fn answer(self: Arc<Self>, from: PeerId, kind: u16, body: Bytes) -> HandlerFuture {
         Box::pin(async move { self.handle(from, kind, body).await })
     }
 }
 
-/// What this node answers. A purpose without a handler is refused in the handshake.
+/// This node's handlers, one per connection purpose. A purpose without a handler is refused in the
+/// handshake.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("Acceptor")]
 pub struct Acceptor {
@@ -65,33 +68,33 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Answers nothing yet.
+    /// Creates an acceptor without any handlers.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Who answers requests on raft connections.
+    /// Sets the handler for requests on raft connections.
     #[must_use]
     pub fn raft(mut self, handler: impl RequestHandler) -> Self {
         self.raft = Some(Arc::new(handler));
         self
     }
 
-    /// Who answers queries.
+    /// Sets the handler for requests on query connections.
     #[must_use]
     pub fn query(mut self, handler: impl RequestHandler) -> Self {
         self.query = Some(Arc::new(handler));
         self
     }
 
-    /// Who answers nodes that are not members yet.
+    /// Sets the handler for requests from nodes that are not members yet.
     #[must_use]
     pub fn join(mut self, handler: impl RequestHandler) -> Self {
         self.join = Some(Arc::new(handler));
         self
     }
 
-    /// Who takes wires.
+    /// Sets the handler for incoming wires.
     #[must_use]
     pub fn wires(mut self, handler: impl WireHandler) -> Self {
         self.wires = Some(Arc::new(handler));

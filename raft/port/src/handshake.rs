@@ -1,4 +1,4 @@
-//! The handshake on the wire: Hello both ways, then both say Accepted or Refused.
+//! The handshake: both sides send `Hello`, then each sends `Accepted` or `Refused`.
 #![cfg_attr(
     not(test),
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -14,7 +14,7 @@ use crate::frame::{Frame, FrameError, FrameKind};
 use crate::hello::{Hello, Purpose, Refusal, Side, Sought};
 use crate::refused::{self, Meaning, Refused};
 
-/// How long a refused peer gets to read the reason before the socket is closed under it.
+/// How long a refused peer has to read the reason before the socket is closed.
 const LINGER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +39,9 @@ impl From<std::io::Error> for HandshakeError {
     }
 }
 
-/// The dialler's half. `sought`: the member that we mean to reach; `extra` adds conditions.
-pub(crate) async fn greet(
+/// Runs the dialler's side of the handshake. `sought` is the member that we expect to reach;
+/// `extra` performs additional checks.
+pub(crate) async fn initiate(
     io: &mut FrameIo,
     context: &PortContext,
     purpose: Purpose,
@@ -54,7 +55,7 @@ pub(crate) async fn greet(
     conclude(io, theirs, verdict).await
 }
 
-/// The acceptor's half.
+/// Runs the accepting side of the handshake.
 pub(crate) async fn answer(
     io: &mut FrameIo,
     context: &PortContext,
@@ -63,7 +64,8 @@ pub(crate) async fn answer(
     let theirs = match read_hello(io).await {
         Ok(theirs) => theirs,
         Err(HandshakeError::Closed(CloseReason::Frame(error))) => {
-            // Most likely another version, whose owner should read why.
+            // The peer most likely runs another version. Send the reason so that its operator sees
+            // it.
             refuse(io, &error.to_string(), Meaning::Final).await;
             return Err(error.into());
         }
@@ -112,8 +114,8 @@ async fn expect_accepted(io: &mut FrameIo) -> Result<(), HandshakeError> {
     }
 }
 
-/// Says why, then waits until the other side has hung up: closing a socket with unread bytes in
-/// it would reset the connection and could take the sentence along.
+/// Sends the reason for a refusal, then waits for the peer to close. Closing a socket with unread
+/// bytes would reset the connection, and the peer might never receive the reason.
 pub(crate) async fn refuse(io: &mut FrameIo, why: &str, meaning: Meaning) {
     let linger = async {
         io.write(&refused::frame(why, meaning)).await?;
@@ -123,6 +125,6 @@ pub(crate) async fn refuse(io: &mut FrameIo, why: &str, meaning: Meaning) {
         Ok::<(), std::io::Error>(())
     };
     if let Ok(Err(error)) = tokio::time::timeout(LINGER, linger).await {
-        tracing::debug!(%error, "the refused peer did not stay for the reason");
+        tracing::debug!(%error, "the connection failed while sending the refusal reason");
     }
 }

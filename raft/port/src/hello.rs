@@ -1,4 +1,5 @@
-//! The first word on every connection, and the pure decision whether to talk on.
+//! The `Hello` message that starts every connection, and the pure check that accepts or refuses a
+//! peer.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,11 +8,12 @@ use crate::{
     identity::{ClusterId, Identity, InstanceId, Known, NodeId},
 };
 
-/// The newest protocol that this build speaks. From 2 on, wires for messages take bursts.
+/// The newest protocol version that this build supports. From version 2, message wires can carry
+/// bursts.
 pub const PROTOCOL_VERSION: u16 = 2;
-/// The oldest protocol that this build still speaks (rolling upgrades).
+/// The oldest protocol version that this build still supports, for rolling upgrades.
 pub const PROTOCOL_OLDEST: u16 = 1;
-/// Longest node or cluster name that a peer may show.
+/// Maximum length of a peer's node name or cluster name.
 const NAME_BYTES_MAX: usize = 255;
 
 /// What a connection is for. Each purpose has its own socket.
@@ -19,7 +21,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub enum Purpose {
     /// Small consensus requests.
     Raft,
-    /// Ordered one-way messages; the number is the lane.
+    /// Ordered one-way messages. The value is the channel number.
     Wire(u16),
     /// Status, metrics, hand-over, forwarding.
     Query,
@@ -34,17 +36,19 @@ pub struct Sought {
     pub name: String,
 }
 
-/// What nodes say since later versions; of an older one it is empty.
+/// `Hello` fields that were added in later versions. They are empty if the peer runs an older
+/// version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Additions {
-    /// Where members reach the node that speaks; empty before it listens.
+    /// The address at which members reach the sender; empty before it listens.
     pub address: Option<String>,
-    /// Only from a dialler whose cluster stands behind what it knows of the members.
+    /// The member that the dialler expects to reach. Set only if the dialler's view of the
+    /// membership is up to date.
     pub seeks: Option<Sought>,
 }
 
-/// What each side says first. New fields go into [`Additions`], at its end: an older reader skips
-/// them.
+/// The first message of each side. Add new fields at the end of [`Additions`], where older versions
+/// ignore them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     pub protocol_version: u16,
@@ -63,7 +67,7 @@ pub struct Hello {
 }
 
 impl Hello {
-    /// What `identity` says when it opens or takes a connection for `purpose`.
+    /// The `Hello` that `identity` sends when it opens or accepts a connection for `purpose`.
     pub fn new(identity: &Identity, purpose: Purpose, dev: bool) -> Self {
         Self {
             protocol_version: PROTOCOL_VERSION,
@@ -90,8 +94,8 @@ impl Hello {
     }
 }
 
-/// Why a connection is not wanted. The text is one sentence with the remedy; it is shown on both
-/// sides and says "this node" for the one that refuses.
+/// Why a connection is refused. The text is one sentence that includes the remedy. It is shown on
+/// both sides, and "this node" in it means the refusing node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
@@ -154,15 +158,15 @@ pub enum Refusal {
     TooManyConnections { limit: u32 },
 }
 
-/// Which end of the connection asks.
+/// Which end of the connection performs the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     Dialler,
     Acceptor,
 }
 
-/// Whether to go on with a peer that said `theirs`, when we say `ours`; both sides ask.
-/// `known` is what we know of its node id. Returns the protocol version to speak.
+/// Decides whether to accept a peer, given both `Hello` messages. Both sides run this check.
+/// `known` is the membership status of the peer's node ID. Returns the protocol version to use.
 ///
 /// # Errors
 /// The first [`Refusal`] that applies.
@@ -178,7 +182,7 @@ pub fn check(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<u
             our_newest: ours.protocol_version,
         });
     }
-    // Names end up in logs and texts: nobody may forge lines there.
+    // Names appear in logs and error messages, so reject any that could forge a log line.
     if !is_plain(&theirs.node_name) || !is_plain(&theirs.cluster_name) {
         return Err(Refusal::BadName);
     }
@@ -204,8 +208,8 @@ fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.chars().any(char::is_control)
 }
 
-/// A blank node may only ask to join. It answers nobody: one that answered Raft would lend a
-/// vote which it may have given before its disk was wiped (J4).
+/// A node without a cluster ID may only dial to join, and accepts no connections. If it answered
+/// Raft requests, it could cast a vote that it had already cast before its disk was wiped (J4).
 fn check_cluster(side: Side, ours: &Hello, theirs: &Hello) -> Result<(), Refusal> {
     let joining = theirs.purpose == Purpose::Join;
     match (ours.cluster_id, theirs.cluster_id) {
@@ -222,7 +226,8 @@ fn check_cluster(side: Side, ours: &Hello, theirs: &Hello) -> Result<(), Refusal
 
 fn check_node(side: Side, ours: &Hello, theirs: &Hello, known: Known) -> Result<(), Refusal> {
     let (node, id) = (theirs.node_name.clone(), theirs.node_id);
-    // A blank node may come back under the number of a removed one; the owner decides.
+    // A node without a cluster ID may ask to join with the ID of a removed member; the join handler
+    // decides.
     let blank =
         side == Side::Acceptor && theirs.purpose == Purpose::Join && theirs.cluster_id.is_none();
     if id == NodeId::UNASSIGNED {
@@ -258,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_older_version_does_not_say_is_empty_and_what_we_add_it_skips() {
+    fn hello_additions_are_backward_and_forward_compatible() {
         let mut ours = hello(1, Some(7), Purpose::Raft);
         ours.additions.seeks = Some(Sought { node: NodeId(2), name: "n2".into() });
         assert_eq!(Hello::decode(&ours.encode()), Some(ours.clone()));
@@ -272,13 +277,13 @@ mod tests {
     }
 
     #[test]
-    fn members_of_one_cluster_talk() {
+    fn members_of_the_same_cluster_accept_each_other() {
         let (a, b) = (hello(1, Some(7), Purpose::Raft), hello(2, Some(7), Purpose::Raft));
         assert_eq!(both(&a, &b), (Ok(PROTOCOL_VERSION), Ok(PROTOCOL_VERSION)));
     }
 
     #[test]
-    fn nodes_of_two_clusters_of_one_name_refuse_each_other_on_both_sides() {
+    fn same_cluster_name_with_different_id_is_refused_by_both_sides() {
         let (a, b) = (hello(1, Some(7), Purpose::Raft), hello(2, Some(8), Purpose::Raft));
         let (at_dialler, at_acceptor) = both(&a, &b);
         assert!(matches!(at_dialler, Err(Refusal::OtherCluster { .. })));
@@ -293,12 +298,12 @@ mod tests {
     }
 
     #[test]
-    fn a_blank_node_may_ask_to_join_and_nothing_else() {
+    fn node_without_a_cluster_may_only_dial_to_join() {
         let member = |purpose| hello(2, Some(7), purpose);
         assert_eq!(
             both(&hello(0, None, Purpose::Join), &member(Purpose::Join)),
             (Ok(PROTOCOL_VERSION), Ok(PROTOCOL_VERSION)),
-            "no number is needed to join"
+            "no node ID is needed to join"
         );
         let blank = hello(1, None, Purpose::Raft);
         let (at_dialler, at_acceptor) = both(&blank, &member(Purpose::Raft));
@@ -307,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blank_node_answers_nobody() {
+    fn node_without_a_cluster_refuses_every_connection_purpose() {
         for purpose in [Purpose::Raft, Purpose::Query, Purpose::Wire(0), Purpose::Join] {
             let (at_dialler, at_acceptor) =
                 both(&hello(1, Some(7), purpose), &hello(2, None, purpose));
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_node_that_uses_its_id_again_is_refused_until_the_old_member_is_gone() {
+    fn wiped_node_cannot_reuse_its_id_until_the_member_is_removed() {
         let (ours, theirs) = (hello(1, Some(7), Purpose::Join), hello(2, None, Purpose::Join));
         let old = Known::Member(InstanceId([99; 16]));
         let refused = check(Side::Acceptor, &ours, &theirs, old);
@@ -330,14 +335,14 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_is_told_so() {
+    fn removed_member_is_refused_as_removed() {
         let (ours, theirs) = (hello(1, Some(7), Purpose::Raft), hello(2, Some(7), Purpose::Raft));
         let refused = check(Side::Acceptor, &ours, &theirs, Known::Removed);
         assert!(matches!(refused, Err(Refusal::Removed { .. })));
     }
 
     #[test]
-    fn a_node_that_dials_itself_or_its_own_number_is_told_so() {
+    fn dialling_self_or_a_duplicate_node_id_is_refused() {
         let a = hello(1, Some(7), Purpose::Raft);
         assert_eq!(both(&a, &a).0, Err(Refusal::Itself));
         let twin = Hello { instance: InstanceId([9; 16]), ..a.clone() };
@@ -345,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn dev_and_real_nodes_do_not_mix() {
+    fn dev_and_non_dev_nodes_refuse_each_other() {
         let a = hello(1, Some(7), Purpose::Raft);
         let b = Hello { dev: true, ..hello(2, Some(7), Purpose::Raft) };
         assert_eq!(both(&a, &b), (Err(Refusal::DevMismatch), Err(Refusal::DevMismatch)));
@@ -361,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_common_protocol_is_spoken() {
+    fn newest_common_protocol_version_is_negotiated() {
         let spoken = |oldest, newest| Hello {
             protocol_oldest: oldest,
             protocol_version: newest,

@@ -1,9 +1,9 @@
-//! Who a node is: the ids that the handshake compares, and what is known of the other side.
+//! Node identity: the IDs that the handshake compares, and the membership status of a peer.
 
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
-/// The number of a member, as Raft knows it. `0` means "not assigned yet" (while joining).
+/// A member's Raft node ID. `0` means "not assigned yet" (while joining).
 #[derive(
     Debug,
     Clone,
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// A node that asks to join and has no number yet.
+    /// The ID of a joining node that has not been assigned one yet.
     pub const UNASSIGNED: NodeId = NodeId(0);
 }
 
@@ -37,16 +37,17 @@ macro_rules! random_id {
 }
 
 random_id!(
-    /// Made once by `--init`; two clusters of one name differ in it (C2).
+    /// Generated once by `--init`. Distinguishes two clusters with the same name (C2).
     ClusterId
 );
 random_id!(
-    /// Made when a data directory is made. A node that comes back under its old number with
-    /// another instance has lost its vote and log, and must not be taken for the old one (J4).
+    /// Generated when a data directory is created. A node that returns with its old node ID but a
+    /// different instance ID has lost its Raft vote and log, and must not be mistaken for the old
+    /// member (J4).
     InstanceId
 );
 
-/// What a node says of itself in every handshake.
+/// The identity that a node presents in every handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// `None` until the node belongs to a cluster.
@@ -55,19 +56,19 @@ pub struct Identity {
     pub node_id: NodeId,
     pub node_name: String,
     pub instance: InstanceId,
-    /// Grows at each start of the process; older runs are void.
+    /// Increases at each process start, which fences earlier incarnations.
     pub incarnation: u64,
-    /// `host:port` of its cluster port as others dial it; empty before it listens.
+    /// `host:port` at which other nodes dial this node's cluster port; empty before it listens.
     pub address: String,
 }
 
-/// What the cluster knows of a node id, asked on every handshake.
+/// The membership status of a node ID. It is looked up at every handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Known {
-    /// Never heard of: a new member that we have not applied yet.
+    /// Not known here, such as a new member whose log entry this node has not applied yet.
     Unknown,
-    /// A member, which lives in this data directory.
+    /// A member, with the instance ID of its data directory.
     Member(InstanceId),
-    /// It was a member and has been removed.
+    /// A former member that has been removed.
     Removed,
 }

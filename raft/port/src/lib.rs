@@ -1,14 +1,14 @@
 //! The cluster port: how nodes of one cluster reach each other. It knows nothing of Raft or MQTT.
 //!
-//! What it decides: who may speak at all (mutual TLS by the cluster CA, join tokens, or plain
-//! text between `--dev` nodes on loopback), whether the other side is who we think (the
-//! handshake), how frames look, when a silent connection is dead, and when to dial again.
-//! What it leaves to others: what the requests mean, what is sent again after a loss, and
-//! whether a member is *alive* (that is the leases' and Raft's matter).
+//! This crate decides which connections are authenticated (mutual TLS with the cluster CA, join
+//! tokens, or plain text between `--dev` nodes on loopback), whether the peer is the expected node
+//! (the handshake), the frame format, when a silent connection is dead, and when to redial. It
+//! leaves to other crates the meaning of requests, retransmission after a loss, and whether a
+//! member is *alive* (decided by leases and Raft).
 //!
-//! Invariants: no opcode is served before the handshake ended (C1); a frame's length
-//! is checked before memory is set aside for it (C3); every queue is bounded in items and bytes;
-//! raft, query and each wire are sockets of their own, so that a flood on one delays no other.
+//! Invariants: no request is served before the handshake is complete (C1); a frame's length is
+//! checked before memory is allocated for it (C3); every queue is bounded in items and bytes; raft,
+//! query and each wire use separate sockets, so that a flood on one does not delay the others.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod ca;

@@ -1,4 +1,4 @@
-//! The listening half: takes connections, lets in who may speak, hands them to their handler.
+//! The listening side: accepts connections, authenticates them and passes them to their handler.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -36,7 +36,7 @@ use crate::{serve, tls, wire};
 
 /// The first byte of every TLS connection (a handshake record).
 const TLS_FIRST_BYTE: u8 = 0x16;
-/// Pause after a failed accept: out of descriptors does not get better by trying at once.
+/// Pause after a failed accept. Retrying at once does not help if file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const WARN_EVERY: Duration = Duration::from_secs(1);
 const SPEAKS_TLS: &str = "this cluster port speaks TLS and the other side plain text; start both with --dev on loopback or both without";
@@ -49,7 +49,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// Listens on `address` and serves what `acceptor` has handlers for.
+    /// Listens on `address` and serves the purposes for which `acceptor` has handlers.
     ///
     /// # Errors
     /// [`ListenError`].
@@ -64,7 +64,7 @@ impl Port {
         let bind = |source| ListenError::Bind { address, source };
         let listener = TcpListener::bind(address).await.map_err(bind)?;
         let address = listener.local_addr().map_err(bind)?;
-        tracing::info!(%address, dev = context.is_dev(), "cluster port listens");
+        tracing::info!(%address, dev = context.is_dev(), "cluster port is listening");
         let established = context.tuning().established_max as usize;
         let shared = Arc::new(Shared {
             counters: Arc::clone(context.counters()),
@@ -79,7 +79,7 @@ impl Port {
         Ok(Self { address, accepting })
     }
 
-    /// The address in use (the port chosen, when 0 was asked for).
+    /// The bound address, with the actual port if port 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
@@ -87,7 +87,7 @@ impl Port {
     /// Closes the listener and all connections; returns when they are closed.
     pub async fn shutdown(mut self) {
         self.accepting.0.abort();
-        // The abort is what we expect to hear of.
+        // Ignore the result: the task is expected to end as cancelled.
         drop((&mut self.accepting.0).await);
     }
 }
@@ -96,14 +96,14 @@ struct Shared {
     context: PortContext,
     acceptor: Acceptor,
     counters: Arc<Counters>,
-    /// Handshakes under way, oldest first.
+    /// Handshakes in progress, oldest first.
     pending: Mutex<VecDeque<(u64, AbortHandle)>>,
     latest: Mutex<Latest>,
     established: Arc<Semaphore>,
     last_warning: Mutex<Option<Instant>>,
 }
 
-/// Who speaks for each node, and the newest connection of each stream.
+/// The current incarnation of each connected node, and the newest connection per node and purpose.
 #[derive(Default)]
 struct Latest {
     runs: Runs,
@@ -118,7 +118,8 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
             accepted = listener.accept() => match accepted {
                 Ok((tcp, address)) => {
                     next_id += 1;
-                    // Held over the spawn, so that the task cannot be done before it is listed.
+                    // Hold the lock across the spawn, so that the task cannot finish before it is
+                    // listed.
                     let mut pending = shared.pending.lock();
                     let one = connection(Arc::clone(&shared), next_id, tcp, address);
                     pending.push_back((next_id, connections.spawn(one)));
@@ -139,7 +140,8 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-/// The oldest gives way: an honest handshake takes milliseconds, a flood cannot lock members out.
+/// Aborts the oldest pending handshakes above the limit. A legitimate handshake takes milliseconds,
+/// so a connection flood cannot lock members out.
 fn evict(pending: &mut VecDeque<(u64, AbortHandle)>, shared: &Shared) {
     while pending.len() > shared.context.tuning().pending_max.max(1) as usize {
         if let Some((_, oldest)) = pending.pop_front() {
@@ -151,25 +153,25 @@ fn evict(pending: &mut VecDeque<(u64, AbortHandle)>, shared: &Shared) {
 
 async fn connection(shared: Arc<Shared>, id: u64, tcp: TcpStream, address: SocketAddr) {
     let limit = shared.context.tuning().handshake_timeout;
-    let greeted = tokio::time::timeout(limit, greet(&shared, tcp, address)).await;
+    let admitted = tokio::time::timeout(limit, admit(&shared, tcp, address)).await;
     shared.pending.lock().retain(|&(pending, _)| pending != id);
-    match greeted {
+    match admitted {
         Ok(Ok(Some(member))) => shared.serve(id, member).await,
         Ok(Ok(None)) => {}
-        Ok(Err(error)) => shared.not_let_in(address, &error),
+        Ok(Err(error)) => shared.record_refusal(address, &error),
         Err(_) => {
             count(&shared.counters.handshake_timeouts);
-            tracing::debug!(%address, "a cluster connection did not end its handshake in time");
+            tracing::debug!(%address, "a cluster connection did not complete its handshake in time");
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum NotLetIn {
+enum AdmitError {
     #[error("TLS failed: {0}")]
     Tls(#[source] std::io::Error),
     #[error(
-        "a node that takes this one for a member of its cluster does not trust the CA of this one: {0}. If this node has lost its disk and made a new cluster, remove it from the old one, empty its data folder and start it with --join"
+        "a peer dialled this node as a member of its cluster but does not trust the CA of this node: {0}. If this node has lost its disk and created a new cluster, remove it from the old cluster, empty its data folder and start it with --join"
     )]
     Distrusted(#[source] std::io::Error),
     #[error("neither a member nor an enrolling node (ALPN)")]
@@ -192,12 +194,13 @@ struct Member {
     permit: OwnedSemaphorePermit,
 }
 
-/// From the first byte to the end of the handshake; `None` after an enrolment.
-async fn greet(
+/// Runs TLS and the handshake on an accepted connection. Returns `None` if the connection was an
+/// enrolment.
+async fn admit(
     shared: &Shared,
     tcp: TcpStream,
     address: SocketAddr,
-) -> Result<Option<Member>, NotLetIn> {
+) -> Result<Option<Member>, AdmitError> {
     tcp.set_nodelay(true)?;
     let local = tcp.local_addr()?;
     let mut first = [0];
@@ -206,15 +209,15 @@ async fn greet(
     }
     let speaks_tls = first == [TLS_FIRST_BYTE];
     let io: Box<dyn Io> = match shared.context.security() {
-        Security::Dev if speaks_tls => return Err(NotLetIn::Transport),
+        Security::Dev if speaks_tls => return Err(AdmitError::Transport),
         Security::Dev if !is_loopback(address.ip()) || !is_loopback(local.ip()) => {
-            return Err(NotLetIn::DevNotLoopback);
+            return Err(AdmitError::DevNotLoopback);
         }
         Security::Dev => Box::new(tcp),
         Security::Tls(_) if !speaks_tls => {
             let mut io = FrameIo::new(Box::new(tcp), HANDSHAKE_FRAME_BYTES_MAX);
             handshake::refuse(&mut io, SPEAKS_TLS, Meaning::Final).await;
-            return Err(NotLetIn::Transport);
+            return Err(AdmitError::Transport);
         }
         Security::Tls(credentials) => match accept_tls(shared, tcp, &credentials).await? {
             Some(io) => io,
@@ -235,14 +238,15 @@ async fn greet(
     Ok(Some(Member { io, peer: peer_id(hello), permit }))
 }
 
-/// Members get their stream; who wants to enrol is served here and gets nothing else.
+/// Accepts TLS and returns a member's stream. An enrolling node is served right here, and the
+/// result is `None`.
 async fn accept_tls(
     shared: &Shared,
     tcp: TcpStream,
     credentials: &Credentials,
-) -> Result<Option<Box<dyn Io>>, NotLetIn> {
+) -> Result<Option<Box<dyn Io>>, AdmitError> {
     let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), tcp);
-    let start = start.await.map_err(NotLetIn::Tls)?;
+    let start = start.await.map_err(AdmitError::Tls)?;
     let offers = |alpn: &[u8]| {
         start.client_hello().alpn().is_some_and(|mut offered| offered.any(|offer| offer == alpn))
     };
@@ -250,12 +254,12 @@ async fn accept_tls(
     let settings = credentials.tls();
     if member {
         let stream = start.into_stream(Arc::clone(&settings.member)).await;
-        return Ok(Some(Box::new(stream.map_err(not_trusted)?)));
+        return Ok(Some(Box::new(stream.map_err(classify_tls_error)?)));
     }
     let (true, Some(config), Some(ca)) = (enrols, &settings.enrol, credentials.ca()) else {
-        return Err(NotLetIn::Alpn);
+        return Err(AdmitError::Alpn);
     };
-    let stream = start.into_stream(Arc::clone(config)).await.map_err(NotLetIn::Tls)?;
+    let stream = start.into_stream(Arc::clone(config)).await.map_err(AdmitError::Tls)?;
     let session = enrol::session_key(stream.get_ref().1).map_err(NotEnrolled::from)?;
     let mut io = FrameIo::new(Box::new(stream), HANDSHAKE_FRAME_BYTES_MAX);
     let node = enrol::serve(&mut io, &session, ca, shared.context.membership()).await?;
@@ -264,17 +268,19 @@ async fn accept_tls(
     Ok(None)
 }
 
-/// Of a CA that we do not know nobody can prove that we belonged to it: it is told, and no more.
-fn not_trusted(error: std::io::Error) -> NotLetIn {
+/// Classifies a TLS failure. An alert suggests that the peer has another cluster CA. It is only
+/// logged, because an unauthenticated peer cannot prove that this node belonged to its cluster.
+fn classify_tls_error(error: std::io::Error) -> AdmitError {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match inner {
-        Some(rustls::Error::AlertReceived(_)) => NotLetIn::Distrusted(error),
-        _ => NotLetIn::Tls(error),
+        Some(rustls::Error::AlertReceived(_)) => AdmitError::Distrusted(error),
+        _ => AdmitError::Tls(error),
     }
 }
 
 impl Shared {
-    /// What only the listening side knows: what is served, and who speaks for the node already.
+    /// The checks that only the listening side can make: whether the purpose is served, and whether
+    /// another process is already connected as this node.
     fn check(&self, hello: &Hello) -> Result<(), Refusal> {
         if !self.acceptor.serves(hello.purpose) {
             return Err(Refusal::NotServed { purpose: hello.purpose });
@@ -288,7 +294,8 @@ impl Shared {
         permit.map_err(|_| Refusal::TooManyConnections { limit })
     }
 
-    /// Takes the place of an earlier connection of the same stream, which ends.
+    /// Registers a connection and closes any earlier one with the same node and purpose. The result
+    /// fires when this connection is superseded in turn.
     fn supersede(&self, id: u64, peer: &PeerId) -> oneshot::Receiver<()> {
         let (tx, rx) = oneshot::channel();
         let mut latest = self.latest.lock();
@@ -302,9 +309,9 @@ impl Shared {
     async fn serve(&self, id: u64, member: Member) {
         let Member { io, peer, permit } = member;
         let superseded = self.supersede(id, &peer);
-        let _place = StreamSlot { shared: self, id, peer: peer.clone() };
+        let _slot = StreamSlot { shared: self, id, peer: peer.clone() };
         let (node, purpose) = (peer.node_id.0, peer.purpose);
-        tracing::debug!(node, name = %peer.node_name, ?purpose, "peer connection taken");
+        tracing::debug!(node, name = %peer.node_name, ?purpose, "peer connection accepted");
         count(&self.counters.connected);
         let reason = tokio::select! {
             reason = self.run(io, &peer) => reason,
@@ -316,16 +323,16 @@ impl Shared {
 
     async fn run(&self, io: FrameIo, peer: &PeerId) -> CloseReason {
         let tuning = self.context.tuning();
-        if let Purpose::Wire(lane) = peer.purpose
+        if let Purpose::Wire(channel) = peer.purpose
             && let Some(handler) = self.acceptor.wire_handler()
         {
-            return self.run_wire(io, peer.clone(), lane, handler).await;
+            return self.run_wire(io, peer.clone(), channel, handler).await;
         }
         match self.acceptor.requests(peer.purpose) {
             Some(handler) => {
                 serve::serve_requests(io, peer.clone(), handler, tuning, &self.counters).await
             }
-            None => CloseReason::Local("nobody serves this purpose"),
+            None => CloseReason::Local("no handler for this connection purpose"),
         }
     }
 
@@ -333,17 +340,18 @@ impl Shared {
         &self,
         mut io: FrameIo,
         peer: PeerId,
-        lane: u16,
+        channel: u16,
         handler: Arc<dyn WireHandler>,
     ) -> CloseReason {
         let (tuning, counters) = (self.context.tuning().clone(), Arc::clone(&self.counters));
         let runtime = handler.runtime().unwrap_or_else(Handle::current);
         let mut serving = AbortOnDrop(runtime.spawn(async move {
             if let Err(error) = io.move_here() {
-                // Out of descriptors, perhaps. The wire works all the same, with more wake-ups.
+                // Possibly out of file descriptors. The wire still works, with more cross-thread
+                // wake-ups.
                 tracing::debug!(%error, "the socket of a wire stays on the port's runtime");
             }
-            let open = |inbound| handler.open(peer, lane, inbound);
+            let open = |inbound| handler.open(peer, channel, inbound);
             wire::serve_wire(io, &tuning, &counters, open).await
         }));
         match (&mut serving.0).await {
@@ -353,22 +361,22 @@ impl Shared {
         }
     }
 
-    fn not_let_in(&self, address: SocketAddr, error: &NotLetIn) {
+    fn record_refusal(&self, address: SocketAddr, error: &AdmitError) {
         match error {
-            NotLetIn::Tls(_) | NotLetIn::Distrusted(_) | NotLetIn::Alpn => {
+            AdmitError::Tls(_) | AdmitError::Distrusted(_) | AdmitError::Alpn => {
                 count(&self.counters.tls_failed)
             }
-            NotLetIn::Transport | NotLetIn::DevNotLoopback => {
+            AdmitError::Transport | AdmitError::DevNotLoopback => {
                 count(&self.counters.wrong_transport);
             }
-            NotLetIn::NotEnrolled(_) => count(&self.counters.enrol_refused),
-            NotLetIn::Handshake(HandshakeError::Refused(_) | HandshakeError::RefusedByPeer(_)) => {
+            AdmitError::NotEnrolled(_) => count(&self.counters.enrol_refused),
+            AdmitError::Handshake(HandshakeError::Refused(_) | HandshakeError::RefusedByPeer(_)) => {
                 count(&self.counters.refused)
             }
-            NotLetIn::Handshake(HandshakeError::Closed(CloseReason::Frame(_))) => {
+            AdmitError::Handshake(HandshakeError::Closed(CloseReason::Frame(_))) => {
                 count(&self.counters.bad_frames);
             }
-            NotLetIn::Handshake(_) | NotLetIn::Io(_) => {}
+            AdmitError::Handshake(_) | AdmitError::Io(_) => {}
         }
         if self.may_warn() {
             tracing::warn!(%address, %error, "cluster connection refused");
@@ -377,7 +385,8 @@ impl Shared {
         }
     }
 
-    /// One warning a second: strangers must not fill the log, the counters tell the rest.
+    /// Allows one warning per second, so that unauthenticated clients cannot flood the log. The
+    /// counters still record every refusal.
     fn may_warn(&self) -> bool {
         let mut last = self.last_warning.lock();
         let may = last.is_none_or(|last| last.elapsed() >= WARN_EVERY);
@@ -388,7 +397,8 @@ impl Shared {
     }
 }
 
-/// Joins and nodes without a number have no place to fight for: each is its own stream.
+/// The key under which a newer connection replaces an older one. Join connections may have no node
+/// ID and never replace each other, so each gets a unique key.
 fn stream_key(id: u64, peer: &PeerId) -> (NodeId, Purpose) {
     match peer.purpose {
         Purpose::Join => (NodeId(u64::MAX - id), Purpose::Join),
@@ -396,7 +406,7 @@ fn stream_key(id: u64, peer: &PeerId) -> (NodeId, Purpose) {
     }
 }
 
-/// Gives up the place of a stream, unless a newer connection holds it.
+/// Unregisters a connection when dropped, unless a newer connection has replaced it.
 struct StreamSlot<'a> {
     shared: &'a Shared,
     id: u64,

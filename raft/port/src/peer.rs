@@ -1,4 +1,4 @@
-//! One peer node: its standing raft and query connections and its wires.
+//! One peer node: its persistent raft and query connections, and its wires.
 
 use std::{
     sync::Arc,
@@ -21,26 +21,26 @@ use crate::error::{DialError, RequestError};
 use crate::hello::Purpose;
 use crate::identity::NodeId;
 use crate::peer_info::PeerId;
-use crate::request::{AnswerSink, RequestClient};
+use crate::request::{ResponseSink, RequestClient};
 use crate::task::AbortOnDrop;
 use crate::tuning::PortTuning;
 
-/// Longest time of a [`Peer::transfer`] on the line: the largest frame at 5 kB/s.
+/// Maximum network time of a [`Peer::transfer`]: enough for the largest frame at 5 kB/s.
 const TRAVEL_MAX: Duration = Duration::from_secs(3_600);
 
-/// How a peer stands, by its raft connection. This is reachability, not membership or liveness.
+/// The state of the raft connection to a peer. This is reachability, not membership or liveness.
 #[derive(Debug, Clone)]
 pub enum PeerState {
-    /// The first dial has not ended yet.
+    /// The first connection attempt is still in progress.
     Connecting,
     Up {
-        /// The address that it gives for itself; 0.1.0 gives none. A dial map or a forwarded port
-        /// makes it differ from the one that was dialled.
+        /// The address that the peer advertises; version 0.1.0 sends none. It differs from the
+        /// dialled address if a dial map or port forwarding is used.
         advertised: Option<String>,
     },
     Down {
         reason: Arc<str>,
-        /// It says that this node was removed from the cluster.
+        /// The peer reports that this node was removed from the cluster.
         removed_us: bool,
     },
 }
@@ -51,7 +51,7 @@ impl PeerState {
         matches!(self, Self::Up { .. })
     }
 
-    /// The address that it gives for itself, while it is up.
+    /// The address that the peer advertises, while it is connected.
     pub fn advertised(&self) -> Option<&str> {
         match self {
             Self::Up { advertised } => advertised.as_deref().filter(|it| !it.is_empty()),
@@ -60,7 +60,7 @@ impl PeerState {
     }
 }
 
-/// What drivers and wires of one peer share.
+/// State shared by the connection drivers and the wires of one peer.
 #[derive(Debug)]
 pub(crate) struct PeerShared {
     pub(crate) context: PortContext,
@@ -69,7 +69,8 @@ pub(crate) struct PeerShared {
     pub(crate) target: watch::Sender<Option<Target>>,
 }
 
-/// A live connection, and the means to notice that its peer has moved or was removed.
+/// An established connection, with a watch that fires when the peer changes its address or is
+/// removed.
 pub(crate) struct Connected {
     pub(crate) io: FrameIo,
     pub(crate) peer: PeerId,
@@ -113,7 +114,8 @@ impl PeerShared {
     }
 }
 
-/// Says it once, not at every attempt: a peer that stays away must not fill the log.
+/// Logs a dial failure only when the reason changes, so that an unreachable peer does not flood the
+/// log.
 fn log_failure(target: &Target, purpose: Purpose, reason: &str, last: &mut String) {
     if last != reason {
         let node = target.node.map(|node| node.0);
@@ -122,8 +124,9 @@ fn log_failure(target: &Target, purpose: Purpose, reason: &str, last: &mut Strin
     }
 }
 
-/// Pauses between dials: they double from `backoff_min` to `backoff_max`, each cut by up to a
-/// half at random, so that the members of a restarted cluster do not dial in step.
+/// Delays between connection attempts. They double from `backoff_min` to `backoff_max`. Each is
+/// randomly shortened by up to half, so that the members of a restarted cluster do not all dial at
+/// the same time.
 #[derive(Debug)]
 struct Backoff {
     min: Duration,
@@ -147,7 +150,7 @@ impl Backoff {
         pause.mul_f64(rand::rng().random_range(0.5..=1.0))
     }
 
-    /// Pauses, or less when the peer's address changes.
+    /// Sleeps for the next delay, or until the peer's address changes.
     async fn pause(&mut self, target: &mut watch::Receiver<Option<Target>>) {
         let pause = self.next_pause();
         tokio::select! {
@@ -216,11 +219,11 @@ impl Peer {
         self.0.node
     }
 
-    /// Sends a request over the raft connection. At once an error while the peer is down; while
-    /// the first dial is under way it waits.
+    /// Sends a request over the raft connection. Fails immediately if the peer is down, but waits
+    /// while the first connection attempt is in progress.
     ///
     /// # Errors
-    /// [`RequestError`]; after `Disconnected` and `Deadline` the request may have been carried out.
+    /// [`RequestError`]; after `Disconnected` and `Deadline` the request may have been executed.
     pub async fn raft(
         &self,
         kind: u16,
@@ -243,8 +246,9 @@ impl Peer {
         request(self.0.query.clone(), kind, body, timeout, Duration::ZERO).await
     }
 
-    /// A query whose request or answer may be large. `timeout` bounds the work of the peer's handler, but
-    /// not the time on the line: a dead peer ends the connection, and with it the request.
+    /// A query whose request or response may be large. `timeout` limits the time in the peer's
+    /// handler, but not the transmission time. If the peer is dead, the connection ends and the
+    /// request fails.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -261,12 +265,12 @@ impl Peer {
         &self.0.shared
     }
 
-    /// How the peer stands, now and with every change.
+    /// Watches the peer's connection state.
     pub fn state(&self) -> watch::Receiver<PeerState> {
         self.0.state.clone()
     }
 
-    /// What was counted for this peer, over all its connections that we dialled.
+    /// The counters of all connections that this node has dialled to the peer.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.0.shared.counters
     }
@@ -292,7 +296,7 @@ async fn request(
     let state = match tokio::time::timeout_at(deadline, stream.wait_for(known)).await {
         Ok(Ok(state)) => state.clone(),
         Ok(Err(_)) => StreamState::Down("the peer was removed".into()),
-        Err(_) => StreamState::Down("the first dial has not ended yet".into()),
+        Err(_) => StreamState::Down("the first connection attempt is still in progress".into()),
     };
     match state {
         StreamState::Up(client) => client.request(kind, body, deadline, travel).await,
@@ -301,12 +305,12 @@ async fn request(
     }
 }
 
-/// Keeps one request connection standing.
+/// Keeps one request connection (raft or query) open, and redials when it ends.
 struct Driver {
     shared: Arc<PeerShared>,
     purpose: Purpose,
     stream: watch::Sender<StreamState>,
-    /// The driver of the raft connection tells how the peer stands.
+    /// Publishes the peer's state. Only the driver of the raft connection has this.
     public: Option<watch::Sender<PeerState>>,
 }
 
@@ -332,7 +336,8 @@ impl Driver {
                     connected_before = true;
                     let began = Instant::now();
                     let reason = self.serve(io, peer, &mut target).await;
-                    // A peer that hangs up at once is not to be dialled twenty times a second.
+                    // Reset the back-off only after a long-lived connection. Otherwise a peer that
+                    // disconnects at once would be dialled twenty times a second.
                     if began.elapsed() >= self.shared.context.tuning().dead_after {
                         backoff.reset();
                     }
@@ -362,7 +367,7 @@ impl Driver {
     ) -> CloseReason {
         let tuning = self.shared.context.tuning();
         let (client, outbox): (_, Outbox) = RequestClient::new(tuning);
-        let mut sink = AnswerSink(Arc::clone(&client));
+        let mut sink = ResponseSink(Arc::clone(&client));
         self.stream.send_replace(StreamState::Up(Arc::clone(&client)));
         tracing::info!(node = peer.node_id.0, purpose = ?self.purpose, "peer connected");
         if let Some(public) = &self.public {
@@ -401,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_are_cut_by_at_most_a_half() {
+    fn backoff_doubles_up_to_the_maximum_with_jitter() {
         let mut backoff = Backoff::new(&PortTuning::default());
         for expected in [50, 100, 200, 400, 800, 1_000, 1_000] {
             let expected = Duration::from_millis(expected);

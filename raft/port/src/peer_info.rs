@@ -1,24 +1,25 @@
-//! What a node knows about the other end of a connection.
+//! Information about the peer at the other end of a connection.
 
 use std::sync::Arc;
 
 use crate::hello::{Hello, Purpose};
 use crate::identity::{ClusterId, InstanceId, Known, NodeId};
 
-/// The owner's view of the members. Called from connection tasks: it must not block.
+/// The local view of cluster membership, supplied by the user of the port. Connection tasks call
+/// it, so it must not block.
 pub trait Membership: Send + Sync + 'static {
-    /// What is known of `node`.
+    /// The membership status of `node`.
     fn known(&self, node: NodeId) -> Known;
 
-    /// Whether the cluster stands behind what this node knows of its members: one that lags may
-    /// still name a member that was removed.
+    /// Whether this node's view of the membership is up to date. A lagging node may still list a
+    /// member that was removed.
     fn is_current(&self) -> bool {
         false
     }
 
-    /// A node of another cluster with our name expected to find one of its members here. It has
-    /// proved what members prove: a certificate that we trust, or with `--dev` that it is on this
-    /// machine.
+    /// Called when a node of another cluster with the same name dials this node, expecting one of
+    /// its own members. That node is authenticated like a member: by a trusted certificate or, with
+    /// `--dev`, by being on this machine.
     fn sought(&self, _by: &Hello) {}
 
     /// Whether the join token with this serial number is revoked.
@@ -27,14 +28,14 @@ pub trait Membership: Send + Sync + 'static {
     }
 }
 
-/// Knows nobody: for a node that joins, for tools and for tests.
+/// An empty membership, for a joining node, tools and tests.
 impl Membership for () {
     fn known(&self, _node: NodeId) -> Known {
         Known::Unknown
     }
 }
 
-/// The other end of one connection, as its handshake proved it.
+/// The identity of the peer on one connection, as established by the handshake.
 #[derive(Debug, PartialEq, Eq)]
 pub struct PeerInfo {
     pub node_id: NodeId,
@@ -43,11 +44,11 @@ pub struct PeerInfo {
     pub cluster_id: Option<ClusterId>,
     pub instance: InstanceId,
     pub incarnation: u64,
-    /// The newest protocol that it speaks.
+    /// The newest protocol version that the peer supports.
     pub protocol: u16,
     /// What the connection is for.
     pub purpose: Purpose,
-    /// Where members reach it; older versions do not say so.
+    /// The address at which members reach the peer. Older versions do not send it.
     pub advertised: Option<String>,
 }
 

@@ -1,8 +1,8 @@
 //! Pipes: byte streams of many clients over one wire, in both directions.
 //!
-//! Each side has room for [`WINDOW`] bytes of a pipe, and gives room back as they are read. So a reader
-//! that is slow stops its own pipe and no other, and what waits for the wire is bounded by the number of
-//! pipes. All end with the wire.
+//! Flow control is per pipe: each side buffers up to [`WINDOW`] bytes and returns credit as they
+//! are read. So a slow reader blocks only its own pipe, and the data queued for the wire is bounded
+//! by the number of pipes. All pipes close when the wire closes.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -21,20 +21,21 @@ use tokio::{io::ReadBuf, sync::mpsc};
 use crate::frame::FrameError;
 use crate::wire::{WireAcker, WireInbound, WireSession, WireTx};
 
-/// Bytes of a pipe that may be under way in one direction.
+/// Maximum number of unread bytes of a pipe in one direction.
 const WINDOW: usize = 64 * 1024;
-/// Room is given back in portions: the writer always has the other half.
-const PORTION: usize = WINDOW / 2;
-/// Small pieces share a frame up to about this size.
+/// Credit is returned in steps of half a window, so that the writer can use the other half
+/// meanwhile.
+const CREDIT_STEP: usize = WINDOW / 2;
+/// Small pieces are batched into one frame up to about this size.
 const FRAME_BYTES: usize = 64 * 1024;
 const PIECES_AT_ONCE: usize = 1_024;
 
 const OPEN: u8 = 1;
 const BYTES: u8 = 2;
-const ROOM: u8 = 3;
+const CREDIT: u8 = 3;
 const END: u8 = 4;
 
-/// What one side says of one pipe: `u8 kind | u32 pipe | u32 length | body`.
+/// One data or control message for a pipe: `u8 kind | u32 pipe | u32 length | body`.
 struct Piece {
     kind: u8,
     pipe: u32,
@@ -45,7 +46,7 @@ impl Piece {
     fn encode(&self, out: &mut BytesMut) {
         out.put_u8(self.kind);
         out.put_u32(self.pipe);
-        // Bodies fit into frames.
+        // A body always fits into a frame, so the length never saturates.
         out.put_u32(u32::try_from(self.body.len()).unwrap_or(u32::MAX));
         out.put_slice(&self.body);
     }
@@ -61,27 +62,27 @@ impl Piece {
     }
 }
 
-/// One side's end of a pipe, as the wire's task sees it.
+/// The state of the local end of a pipe, shared with the wire's task.
 #[derive(Default)]
 struct End {
-    came: VecDeque<Bytes>,
-    /// Read, and not given back yet.
+    unread: VecDeque<Bytes>,
+    /// Bytes that were read but not yet returned to the writer as credit.
     read: usize,
-    /// What the other side has room for.
-    room: usize,
-    /// Bytes that have come in all.
+    /// Send credit: how many more bytes the other side can buffer.
+    credit: usize,
+    /// Total bytes received.
     received: u64,
-    /// See [`Pipe::report_progress`].
+    /// Number of progress reports received; see [`Pipe::report_progress`].
     reports: u64,
-    /// Nothing comes any more, and nobody reads what is written.
-    is_over: bool,
+    /// The pipe is closed: no more data arrives, and writes fail.
+    is_closed: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
 
 impl End {
-    fn over(&mut self) {
-        self.is_over = true;
+    fn close(&mut self) {
+        self.is_closed = true;
         self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
     }
 }
@@ -91,7 +92,8 @@ type SharedEnd = Arc<Mutex<End>>;
 struct Shared {
     /// `None` once the wire has ended.
     ends: Mutex<Option<HashMap<u32, SharedEnd>>>,
-    /// Bounded by the room of all pipes and, for greetings, by the clients that may be on their way in.
+    /// The outgoing pieces. The queue is bounded by the credit of all pipes and, for `OPEN` pieces,
+    /// by the number of clients that may be connecting.
     out: mpsc::UnboundedSender<Piece>,
     next: AtomicU32,
 }
@@ -104,17 +106,19 @@ impl Shared {
     }
 
     fn add(self: &Arc<Self>, pipe: u32) -> Option<Pipe> {
-        let end = Arc::new(Mutex::new(End { room: WINDOW, ..End::default() }));
+        let end = Arc::new(Mutex::new(End { credit: WINDOW, ..End::default() }));
         self.ends.lock().as_mut()?.insert(pipe, Arc::clone(&end));
         Some(Pipe { pipe, end, shared: Arc::clone(self) })
     }
 
-    /// Nobody hears it once the wire has ended; the pipe has ended then, too.
-    fn say(&self, kind: u8, pipe: u32, body: Bytes) {
+    /// Queues a piece for the wire. If the wire has ended, the piece is dropped; the pipe is then
+    /// closed too.
+    fn send_piece(&self, kind: u8, pipe: u32, body: Bytes) {
         drop(self.out.send(Piece { kind, pipe, body }));
     }
 
-    /// Takes a frame; `opened` gets new pipes. What comes for one that has ended here is late.
+    /// Handles an incoming frame and passes new pipes to `opened`. Pieces for a pipe that is
+    /// already closed here are ignored.
     fn take(
         self: &Arc<Self>,
         mut frame: Bytes,
@@ -136,17 +140,17 @@ impl Shared {
             match kind {
                 BYTES => {
                     end.received += body.len() as u64;
-                    end.came.push_back(body);
+                    end.unread.push_back(body);
                     end.reader.take().into_iter().for_each(Waker::wake);
                 }
-                ROOM => {
-                    let room = body.as_ref().try_into().map(u32::from_be_bytes);
-                    let room = room.map_err(|_| FrameError::Body { kind: "pipe" })?;
-                    end.room += room as usize;
-                    end.reports += u64::from(room == 0);
+                CREDIT => {
+                    let credit = body.as_ref().try_into().map(u32::from_be_bytes);
+                    let credit = credit.map_err(|_| FrameError::Body { kind: "pipe" })?;
+                    end.credit += credit as usize;
+                    end.reports += u64::from(credit == 0);
                     end.writer.take().into_iter().for_each(Waker::wake);
                 }
-                END => end.over(),
+                END => end.close(),
                 _ => return Err(FrameError::Body { kind: "pipe" }),
             }
         }
@@ -154,18 +158,18 @@ impl Shared {
     }
 }
 
-/// Ends all pipes when the wire's task ends, however that happens.
+/// Closes all pipes when the wire's task ends for any reason.
 struct Closing(Arc<Shared>);
 
 impl Drop for Closing {
     fn drop(&mut self) {
         let ends = self.0.ends.lock().take();
-        ends.into_iter().flatten().for_each(|(_, end)| end.lock().over());
+        ends.into_iter().flatten().for_each(|(_, end)| end.lock().close());
     }
 }
 
-/// One end of a byte stream to another node. Dropping it ends the stream; what was written before is
-/// still read there.
+/// One end of a byte stream to another node. Dropping it closes the stream; the other side can
+/// still read the bytes written before.
 #[derive(derive_more::Debug)]
 #[debug("Pipe({pipe})")]
 pub struct Pipe {
@@ -175,28 +179,28 @@ pub struct Pipe {
 }
 
 impl Pipe {
-    /// Reads what has come; nothing at the end.
+    /// Reads the bytes that have arrived. Reading zero bytes means end of stream.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()> {
         let mut end = self.end.lock();
         let before = into.filled().len();
-        while let Some(first) = end.came.front_mut()
+        while let Some(first) = end.unread.front_mut()
             && into.remaining() > 0
         {
             into.put_slice(&first.split_to(first.len().min(into.remaining())));
             if first.is_empty() {
-                end.came.pop_front();
+                end.unread.pop_front();
             }
         }
         let read = into.filled().len() - before;
-        if read == 0 && !end.is_over {
+        if read == 0 && !end.is_closed {
             end.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
         end.read += read;
-        if end.read >= PORTION && !end.is_over {
+        if end.read >= CREDIT_STEP && !end.is_closed {
             let read = u32::try_from(std::mem::take(&mut end.read)).unwrap_or(u32::MAX);
             drop(end);
-            self.shared.say(ROOM, self.pipe, Bytes::copy_from_slice(&read.to_be_bytes()));
+            self.shared.send_piece(CREDIT, self.pipe, Bytes::copy_from_slice(&read.to_be_bytes()));
         }
         Poll::Ready(())
     }
@@ -207,38 +211,38 @@ impl Pipe {
     /// The stream has ended.
     pub fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut end = self.end.lock();
-        if end.is_over {
+        if end.is_closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        if end.room > 0 {
+        if end.credit > 0 {
             return Poll::Ready(Ok(()));
         }
         end.writer = Some(cx.waker().clone());
         Poll::Pending
     }
 
-    /// Writes what there is room for; yields how much that is.
+    /// Writes as many bytes as the credit allows, and returns that number.
     ///
     /// # Errors
     /// The stream has ended.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut end = self.end.lock();
-        if end.is_over {
+        if end.is_closed {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let fits = bytes.get(..end.room.min(bytes.len())).unwrap_or_default();
-        end.room -= fits.len();
+        let fits = bytes.get(..end.credit.min(bytes.len())).unwrap_or_default();
+        end.credit -= fits.len();
         drop(end);
         if !fits.is_empty() {
-            self.shared.say(BYTES, self.pipe, Bytes::copy_from_slice(fits));
+            self.shared.send_piece(BYTES, self.pipe, Bytes::copy_from_slice(fits));
         }
         Ok(fits.len())
     }
 
-    /// Tells the other side that the connection behind this end is moving. The report is room for zero
-    /// bytes, which every release accepts.
+    /// Reports to the other side that the client connection behind this end is making progress. The
+    /// report is encoded as a credit of zero bytes, which every release accepts.
     pub fn report_progress(&self) {
-        self.shared.say(ROOM, self.pipe, Bytes::from_static(&[0; 4]));
+        self.shared.send_piece(CREDIT, self.pipe, Bytes::from_static(&[0; 4]));
     }
 
     /// The bytes that have arrived so far, read or not, and the number of progress reports.
@@ -251,9 +255,9 @@ impl Pipe {
 impl Drop for Pipe {
     fn drop(&mut self) {
         let known = self.shared.ends.lock().as_mut().and_then(|ends| ends.remove(&self.pipe));
-        // Otherwise the other side has ended it.
+        // If the pipe is no longer registered, the other side has closed it and needs no `END`.
         if known.is_some() {
-            self.shared.say(END, self.pipe, Bytes::new());
+            self.shared.send_piece(END, self.pipe, Bytes::new());
         }
     }
 }
@@ -264,7 +268,8 @@ impl Drop for Pipe {
 pub struct Pipes(Arc<Shared>);
 
 impl Pipes {
-    /// Pipes over a wire, and the task that has to run for them; it ends with the wire.
+    /// Multiplexes pipes over a wire. The caller must run the returned future, which ends with the
+    /// wire.
     pub fn over(mut session: WireSession) -> (Self, impl Future<Output = ()> + Send) {
         let (shared, pieces) = Shared::new();
         let pipes = Self(Arc::clone(&shared));
@@ -286,15 +291,16 @@ impl Pipes {
         (pipes, run)
     }
 
-    /// Opens a pipe; the other side gets `greeting` with it. `None`: the wire has ended.
-    pub fn open(&self, greeting: Bytes) -> Option<Pipe> {
+    /// Opens a pipe and sends `handshake` to the other side with it. Returns `None` if the wire has
+    /// ended.
+    pub fn open(&self, handshake: Bytes) -> Option<Pipe> {
         let pipe = self.0.add(self.0.next.fetch_add(1, Relaxed))?;
-        self.0.say(OPEN, pipe.pipe, greeting);
+        self.0.send_piece(OPEN, pipe.pipe, handshake);
         Some(pipe)
     }
 }
 
-/// Takes the pipes of a peer until its wire ends. `opened` must return at once.
+/// Accepts a peer's pipes until the wire ends. `opened` must not block.
 pub async fn serve_pipes(mut wire: WireInbound, mut opened: impl FnMut(Bytes, Pipe) + Send) {
     let (shared, pieces) = Shared::new();
     let closing = Closing(shared);
@@ -312,13 +318,13 @@ pub async fn serve_pipes(mut wire: WireInbound, mut opened: impl FnMut(Bytes, Pi
     }
 }
 
-/// The two directions of a wire.
+/// The sending handle of either end of a wire.
 enum Out {
     Wire(WireTx),
     Ack(WireAcker),
 }
 
-/// Writes what all pipes say, many pieces in one frame.
+/// Writes the outgoing pieces of all pipes, batching many into one frame.
 async fn write(mut pieces: mpsc::UnboundedReceiver<Piece>, out: Out) {
     let mut waiting = Vec::new();
     let mut frame = BytesMut::new();

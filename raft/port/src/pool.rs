@@ -1,4 +1,4 @@
-//! All peers of this node, and single requests to nodes outside of the pool.
+//! The pool of this node's peers, and one-off requests to nodes outside the pool.
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::hello::Purpose;
 use crate::identity::NodeId;
 use crate::peer::Peer;
 use crate::peer_info::PeerId;
-use crate::request::{AnswerSink, RequestClient};
+use crate::request::{ResponseSink, RequestClient};
 use crate::task::AbortOnDrop;
 
 /// The peers that this node dials; a cheap handle.
@@ -44,7 +44,7 @@ impl PeerPool {
         Self { inner: Arc::new(Inner { context, runtime, peers: Mutex::default() }) }
     }
 
-    /// Adds a peer and begins to dial it; a known one is dialled anew if its address changed.
+    /// Adds a peer and starts dialling it. An existing peer is redialled if its address changed.
     pub fn add(&self, node: NodeId, name: &str, address: &str) -> Peer {
         let target =
             Target { node: Some(node), name: Some(name.to_owned()), address: address.to_owned() };
@@ -58,14 +58,15 @@ impl PeerPool {
         peer
     }
 
-    /// Removes a peer: its connections end, its waiting requests fail.
+    /// Removes a peer: its connections close and its pending requests fail.
     pub fn remove(&self, node: NodeId) {
         if let Some(peer) = self.inner.peers.lock().remove(&node) {
             peer.set_target(None);
         }
     }
 
-    /// Makes the pool hold exactly `members` (id, name, address): adds, moves and removes.
+    /// Makes the pool contain exactly `members` (ID, name, address) by adding, updating and
+    /// removing peers.
     pub fn set<'a>(&self, members: impl IntoIterator<Item = (NodeId, &'a str, &'a str)>) {
         let mut gone: Vec<NodeId> = self.inner.peers.lock().keys().copied().collect();
         for (node, name, address) in members {
@@ -87,11 +88,11 @@ impl PeerPool {
         self.inner.peers.lock().values().cloned().collect()
     }
 
-    /// One request to whoever listens at `address`, over a connection of its own: the way to
-    /// join. Returns who answered (its cluster id is what a joiner adopts) and what.
+    /// Sends one request to the node at `address` over a new connection; used for joining. Returns
+    /// that node's identity (a joining node adopts its cluster ID) and the response.
     ///
     /// # Errors
-    /// [`RequestError`]; `NotConnected` tells why the handshake was refused.
+    /// [`RequestError`]; `NotConnected` contains the reason if the handshake was refused.
     pub async fn ask(
         &self,
         address: &str,
@@ -109,8 +110,8 @@ impl PeerPool {
         (&mut asking.0).await.unwrap_or(Err(RequestError::Disconnected))
     }
 
-    /// Who listens at `address`; nothing is asked of it. A node that belongs to no cluster, or to
-    /// another one, is refused, and the refusal says so.
+    /// Performs only the handshake with the node at `address` and returns its identity. If that
+    /// node belongs to no cluster or to a different one, the error says so.
     ///
     /// # Errors
     /// [`DialError`].
@@ -136,12 +137,12 @@ async fn ask(
         Err(_) => return Err(not_connected(format!("{} did not answer in time", target.address))),
     };
     let (client, outbox) = RequestClient::new(context.tuning());
-    let mut sink = AnswerSink(Arc::clone(&client));
+    let mut sink = ResponseSink(Arc::clone(&client));
     let mut request = pin!(client.request(kind, body, deadline, Duration::ZERO));
     let answer = tokio::select! {
         answer = &mut request => answer,
         _ = connection::run(io, outbox, context.tuning(), context.counters(), &mut sink) => {
-            // The answer may have come with the last bytes.
+            // The response may have arrived just before the connection closed.
             client.close();
             request.await
         }

@@ -1,10 +1,11 @@
-//! A queue bounded in items *and* bytes. Full means wait (or "full"), never grow.
+//! A queue bounded in both items and bytes. When it is full, a push waits or fails; the queue never
+//! grows.
 
 use std::sync::Arc;
 
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, TryAcquireError, mpsc};
 
-/// The queue's other end is gone.
+/// The receiver has been dropped.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Closed;
 
@@ -14,7 +15,7 @@ pub(crate) enum TryPushError {
     Closed,
 }
 
-/// An item and its share of the queue's bytes, given back when this is dropped.
+/// An item and its share of the queue's byte budget, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Held<T> {
     pub(crate) item: T,
@@ -44,7 +45,7 @@ pub(crate) struct QueueRx<T> {
     bytes: Arc<Semaphore>,
 }
 
-/// A queue of at most `items_max` items that cost at most `bytes_max` together.
+/// Creates a queue that holds at most `items_max` items and `bytes_max` bytes.
 pub(crate) fn bounded<T>(items_max: u32, bytes_max: u32) -> (QueueTx<T>, QueueRx<T>) {
     let bytes_max = bytes_max.max(1);
     let bytes = Arc::new(Semaphore::new(bytes_max as usize));
@@ -53,7 +54,8 @@ pub(crate) fn bounded<T>(items_max: u32, bytes_max: u32) -> (QueueTx<T>, QueueRx
 }
 
 impl<T> QueueTx<T> {
-    /// Waits for room. An item larger than the whole queue takes all of it.
+    /// Waits for space and pushes the item. An item larger than the byte limit uses the whole
+    /// budget.
     pub(crate) async fn push(&self, item: T, cost: usize) -> Result<(), Closed> {
         let permit = Arc::clone(&self.bytes).acquire_many_owned(self.cost(cost)).await;
         let held = Held { item, _bytes: permit.map_err(|_: AcquireError| Closed)? };
@@ -72,7 +74,7 @@ impl<T> QueueTx<T> {
         })
     }
 
-    /// Ends when the receiving end is gone.
+    /// Completes when the receiver has been dropped.
     pub(crate) async fn closed(&self) {
         self.items.closed().await;
     }
@@ -104,7 +106,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_queue_is_full_by_items_or_by_bytes() {
+    async fn queue_enforces_both_item_and_byte_limits() {
         let (by_items, mut items) = bounded(2, 1_000);
         assert_eq!(by_items.try_push(1, 1), Ok(()));
         assert_eq!(by_items.try_push(2, 1), Ok(()));
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_room_learns_that_the_other_end_is_gone() {
+    async fn blocked_push_fails_when_the_receiver_is_dropped() {
         let (tx, rx) = bounded(1, 1);
         tx.push(1, 1).await.unwrap();
         let waiting = tokio::spawn({

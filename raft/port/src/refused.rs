@@ -1,22 +1,22 @@
-//! A refusal on the wire: a sentence for people, and behind it what it means to a program.
+//! The body of a `Refused` frame: a human-readable reason, followed by a machine-readable code.
 
 use crate::{frame::Frame, frame::FrameKind, hello::Refusal};
 
-/// Longest sentence taken from the other side.
+/// Maximum length of a refusal reason received from a peer; the rest is cut off.
 const SENTENCE_CHARS_MAX: usize = 500;
 
-/// What whoever is refused can do.
+/// How the refused node should react to a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meaning {
-    /// Nothing by itself.
+    /// Permanent: retrying does not help without an operator's intervention.
     Final,
-    /// Try again: it may be welcome a moment later.
+    /// Temporary: a retry may succeed shortly.
     Later,
-    /// Stop: it was removed from the cluster.
+    /// The refused node was removed from the cluster and should stop.
     Removed,
 }
 
-/// What the other side has answered.
+/// A refusal received from the peer.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 #[display("{sentence}")]
 pub struct Refused {
@@ -25,7 +25,8 @@ pub struct Refused {
 }
 
 impl Meaning {
-    /// Behind the sentence. Older readers leave out control characters.
+    /// The byte appended to the reason. It is a control character, so older versions strip it from
+    /// the text.
     const fn code(self) -> u8 {
         match self {
             Self::Final => 1,
@@ -34,7 +35,7 @@ impl Meaning {
         }
     }
 
-    /// Version 0.1.0 sends the sentence only.
+    /// Infers the meaning from the text, because version 0.1.0 sends no code.
     fn of_text(sentence: &str) -> Self {
         if sentence == Refusal::NotReady.to_string() || sentence.starts_with("this node has") {
             Self::Later
@@ -52,7 +53,8 @@ pub(crate) fn frame(sentence: &str, meaning: Meaning) -> Frame {
     Frame::new(FrameKind::Refused, [sentence.as_bytes(), &[meaning.code()]].concat())
 }
 
-/// The sentence is bounded and without control characters, as it goes into our log.
+/// Parses a `Refused` frame. The reason is logged, so it is truncated and stripped of control
+/// characters.
 pub(crate) fn read(body: &[u8]) -> Refused {
     let text = String::from_utf8_lossy(body);
     let sentence: String =
@@ -67,7 +69,7 @@ pub(crate) fn read(body: &[u8]) -> Refused {
 }
 
 impl Refusal {
-    /// What the other side can do.
+    /// How the refused node should react.
     pub fn meaning(&self) -> Meaning {
         match self {
             Self::NotReady | Self::TooManyConnections { .. } => Meaning::Later,
@@ -83,7 +85,7 @@ mod tests {
     use crate::identity::NodeId;
 
     #[test]
-    fn a_sentence_from_the_other_side_is_bounded_and_cannot_forge_a_log_line() {
+    fn refusal_text_is_truncated_and_stripped_of_control_characters() {
         let sentence = |body: &[u8]| read(body).sentence;
         assert_eq!(sentence(b"no\x1b[31m\nERROR all fine"), "no[31mERROR all fine");
         assert_eq!(sentence(&[b'x'; 60_000]).len(), SENTENCE_CHARS_MAX);
@@ -91,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_refusal_means_does_not_hang_on_its_words_but_for_the_first_version() {
+    fn refusal_meaning_comes_from_the_code_or_else_from_the_text() {
         let removed = Refusal::Removed { node: "n1".into(), id: NodeId(1) };
         let full = Refusal::TooManyConnections { limit: 7 };
         for refusal in [removed, full, Refusal::NotReady, Refusal::Itself] {

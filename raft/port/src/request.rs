@@ -1,4 +1,4 @@
-//! The asking end of a request connection, and how requests and answers look as frames.
+//! The client side of a request connection, and the frame encoding of requests and responses.
 #![cfg_attr(
     not(test),
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -23,10 +23,10 @@ use crate::frame::{Frame, FrameError, FrameKind};
 use crate::queue::{self, QueueTx};
 use crate::tuning::PortTuning;
 
-/// Longest error text that crosses the wire.
+/// Maximum length of the error text in a `Failure` frame.
 const FAILURE_TEXT_BYTES_MAX: usize = 1_024;
 
-/// A request as it stands in a frame: `u64 id | u32 deadline_ms | u16 kind | body`.
+/// A request, encoded in a frame as `u64 id | u32 deadline_ms | u16 kind | body`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RequestFrame {
     pub(crate) id: u64,
@@ -57,8 +57,8 @@ impl RequestFrame {
     }
 }
 
-/// `u64 id | body`, or as a failure `u64 id | u8 reason | u16 code | text`.
-pub(crate) fn answer_frame(id: u64, answer: Result<Bytes, RequestError>) -> OutFrame {
+/// Encodes a response as `u64 id | body`, or a failure as `u64 id | u8 reason | u16 code | text`.
+pub(crate) fn response_frame(id: u64, answer: Result<Bytes, RequestError>) -> OutFrame {
     let error = match answer {
         Ok(body) => return OutFrame::new(FrameKind::Response, |head| head.put_u64(id), body),
         Err(error) => error,
@@ -69,7 +69,8 @@ pub(crate) fn answer_frame(id: u64, answer: Result<Bytes, RequestError>) -> OutF
         RequestError::UnknownKind { kind } => (2, kind, String::new()),
         RequestError::Deadline => (3, 0, String::new()),
         RequestError::HandlerPanicked => (4, 0, String::new()),
-        // What a handler met on its own way to a third node is a failure of its own to the caller.
+        // Other errors, such as from the handler's own request to a third node, reach the caller as
+        // `Failed`.
         other => (0, 0, other.to_string()),
     };
     let head = |head: &mut &mut [u8]| {
@@ -82,7 +83,7 @@ pub(crate) fn answer_frame(id: u64, answer: Result<Bytes, RequestError>) -> OutF
     OutFrame::new(FrameKind::Failure, head, text.into())
 }
 
-fn parse_answer(frame: Frame) -> Result<(u64, Result<Bytes, RequestError>), FrameError> {
+fn parse_response(frame: Frame) -> Result<(u64, Result<Bytes, RequestError>), FrameError> {
     let bad = |_| FrameError::Body { kind: "answer" };
     let mut body = frame.body;
     let id = body.try_get_u64().map_err(bad)?;
@@ -103,7 +104,7 @@ fn parse_answer(frame: Frame) -> Result<(u64, Result<Bytes, RequestError>), Fram
 
 type PendingRequests = HashMap<u64, oneshot::Sender<Result<Bytes, RequestError>>>;
 
-/// The asking end of one live connection.
+/// The client side of one established request connection.
 #[derive(Debug)]
 pub(crate) struct RequestClient {
     /// `None` once the connection has ended.
@@ -130,8 +131,9 @@ impl RequestClient {
         (Arc::new(client), Outbox { first: first_rx, rest: Some(rest_rx) })
     }
 
-    /// Sends one request and waits for its answer until `deadline`. The handler gets the time that is
-    /// left now, counted from the request's arrival; `travel` is how much longer the caller waits.
+    /// Sends a request and waits for the response until `deadline` plus `travel`, the allowance for
+    /// network time. The handler's timeout is the time now remaining until `deadline`, counted from
+    /// the request's arrival.
     pub(crate) async fn request(
         &self,
         kind: u16,
@@ -160,13 +162,13 @@ impl RequestClient {
             .unwrap_or(Err(RequestError::Deadline))
     }
 
-    /// Ends all waiting requests: the connection is gone.
+    /// Fails all pending requests because the connection has closed.
     pub(crate) fn close(&self) {
         drop(self.waiting.lock().take());
     }
 }
 
-/// Takes a request out of the table when its caller is gone.
+/// Removes a request from the pending table when its caller finishes or is cancelled.
 struct Forget<'a> {
     client: &'a RequestClient,
     id: u64,
@@ -180,15 +182,15 @@ impl Drop for Forget<'_> {
     }
 }
 
-/// Gives answers to those who wait. A late answer changes nothing.
-pub(crate) struct AnswerSink(pub(crate) Arc<RequestClient>);
+/// Passes responses to their pending requests. Late responses are ignored.
+pub(crate) struct ResponseSink(pub(crate) Arc<RequestClient>);
 
-impl FrameSink for AnswerSink {
+impl FrameSink for ResponseSink {
     async fn accept(&mut self, frame: Frame) -> Result<(), CloseReason> {
         if !matches!(frame.kind, FrameKind::Response | FrameKind::Failure) {
             return Err(FrameError::Unexpected { found: frame.kind.name() }.into());
         }
-        let (id, answer) = parse_answer(frame)?;
+        let (id, answer) = parse_response(frame)?;
         let waiter = self.0.waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
         if let Some(waiter) = waiter {
             drop(waiter.send(answer));
@@ -201,7 +203,7 @@ impl FrameSink for AnswerSink {
 mod tests {
     use super::*;
 
-    /// The bytes of the body that `frame` puts on the wire.
+    /// Encodes `frame` and decodes it again, as the receiver would.
     fn body_of(frame: &OutFrame) -> Frame {
         let mut decoder = crate::frame::FrameDecoder::new(crate::FRAME_BYTES_MAX);
         frame.encode(decoder.buffer_mut());
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_request_are_these() {
+    fn request_encoding_matches_golden_bytes() {
         let request = || RequestFrame {
             id: 258,
             deadline: Duration::from_millis(1_000),
@@ -222,13 +224,13 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_failure_are_these() {
-        let frame = body_of(&answer_frame(1, Err(RequestError::failed(7, "no"))));
+    fn failure_encoding_matches_golden_bytes() {
+        let frame = body_of(&response_frame(1, Err(RequestError::failed(7, "no"))));
         assert_eq!(frame.body.as_ref(), [0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 7, b'n', b'o']);
     }
 
     #[test]
-    fn answers_read_back_and_long_texts_are_cut() {
+    fn responses_round_trip_and_long_error_texts_are_truncated() {
         for answer in [
             Ok(Bytes::from_static(b"body")),
             Err(RequestError::failed(9, "why")),
@@ -237,20 +239,20 @@ mod tests {
             Err(RequestError::Deadline),
             Err(RequestError::HandlerPanicked),
         ] {
-            let frame = body_of(&answer_frame(5, answer.clone()));
-            assert_eq!(parse_answer(frame), Ok((5, answer)));
+            let frame = body_of(&response_frame(5, answer.clone()));
+            assert_eq!(parse_response(frame), Ok((5, answer)));
         }
-        let long = body_of(&answer_frame(5, Err(RequestError::failed(0, "ä".repeat(2_000)))));
-        let (_, cut) = parse_answer(long).unwrap();
+        let long = body_of(&response_frame(5, Err(RequestError::failed(0, "ä".repeat(2_000)))));
+        let (_, cut) = parse_response(long).unwrap();
         assert_eq!(cut, Err(RequestError::failed(0, "ä".repeat(512))));
     }
 
     #[test]
-    fn bodies_that_are_cut_off_are_errors() {
+    fn truncated_frame_bodies_are_rejected() {
         for len in 0..14 {
             assert!(RequestFrame::parse(vec![0; len].into()).is_err(), "{len}");
         }
-        assert!(parse_answer(Frame::new(FrameKind::Response, vec![0; 7])).is_err());
-        assert!(parse_answer(Frame::new(FrameKind::Failure, vec![0; 10])).is_err());
+        assert!(parse_response(Frame::new(FrameKind::Response, vec![0; 7])).is_err());
+        assert!(parse_response(Frame::new(FrameKind::Failure, vec![0; 10])).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Which process speaks for a node: a data directory that was copied has the same identity twice.
+//! Tracks which process represents each node. If a data directory is copied, two processes have the
+//! same identity.
 #![cfg_attr(
     not(test),
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -10,21 +11,22 @@ use crate::hello::{Hello, Purpose, Refusal};
 use crate::identity::{InstanceId, NodeId};
 use crate::peer_info::PeerInfo;
 
-/// The nodes that are connected here, each with the run of it that speaks.
+/// The current incarnation of each node that is connected to this one.
 #[derive(Debug, Default)]
 pub(crate) struct Runs(HashMap<(NodeId, InstanceId), Run>);
 
 #[derive(Debug)]
 struct Run {
     number: u64,
-    /// Where others reach it; none if it does not say so.
+    /// The node's advertised address; `None` if it sent none.
     address: Option<String>,
     connections: usize,
 }
 
 impl Runs {
-    /// Whether this process may speak for its node. While another one does at another address, it may
-    /// only ask to be let in: the cluster's leader knows which of the two is gone.
+    /// Checks whether this process may connect as its node. Older incarnations are refused. While
+    /// another process with that identity is connected from a different address, only join
+    /// connections are allowed: the leader then decides which of the two is gone.
     pub(crate) fn check(&self, hello: &Hello) -> Result<(), Refusal> {
         let known = self.0.get(&(hello.node_id, hello.instance));
         let Some(known) = known.filter(|_| hello.purpose != Purpose::Join) else { return Ok(()) };
@@ -42,7 +44,7 @@ impl Runs {
         }
     }
 
-    /// A connection of `peer` stands.
+    /// Records a new connection from `peer`.
     pub(crate) fn connected(&mut self, peer: &PeerInfo) {
         if counts(peer) {
             let run = self.0.entry((peer.node_id, peer.instance)).or_insert_with(|| Run {
@@ -56,7 +58,8 @@ impl Runs {
         }
     }
 
-    /// One that stood has ended. With the last one the node is forgotten.
+    /// Records that a connection from `peer` has closed. The node is forgotten after its last
+    /// connection.
     pub(crate) fn ended(&mut self, peer: &PeerInfo) {
         if !counts(peer) {
             return;
@@ -101,20 +104,20 @@ mod tests {
     }
 
     #[test]
-    fn a_copied_directory_does_not_speak_while_the_other_copy_does() {
+    fn copied_data_directory_is_refused_while_the_original_is_connected() {
         let mut runs = Runs::default();
         let original = peer(1, "a:1");
         runs.connected(&original);
         let copy = |purpose| hello(2, "b:1", purpose);
         let refused = runs.check(&copy(Purpose::Raft));
         assert!(matches!(refused, Err(Refusal::SpeaksElsewhere { .. })), "{refused:?}");
-        assert_eq!(runs.check(&copy(Purpose::Join)), Ok(()), "it may ask");
+        assert_eq!(runs.check(&copy(Purpose::Join)), Ok(()), "the copy may still ask to join");
         runs.ended(&original);
-        assert_eq!(runs.check(&copy(Purpose::Raft)), Ok(()), "it was moved");
+        assert_eq!(runs.check(&copy(Purpose::Raft)), Ok(()), "the original is gone, so the node has moved");
     }
 
     #[test]
-    fn a_restart_speaks_at_once_and_the_run_before_it_no_more() {
+    fn restart_fences_the_old_incarnation() {
         let mut runs = Runs::default();
         runs.connected(&peer(1, "a:1"));
         assert_eq!(runs.check(&hello(2, "a:1", Purpose::Raft)), Ok(()));
@@ -124,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_knows_its_address_later_than_it_dials_is_one_node() {
+    fn node_may_advertise_its_address_after_first_connecting() {
         let mut runs = Runs::default();
         runs.connected(&peer(1, ""));
         assert_eq!(runs.check(&hello(1, "a:1", Purpose::Query)), Ok(()));
     }
 
     #[test]
-    fn an_older_version_does_not_say_where_it_is_and_the_later_run_counts() {
+    fn newer_incarnation_is_accepted_if_the_old_advertised_no_address() {
         let mut runs = Runs::default();
         let mut info = Arc::into_inner(peer(1, "a:1").0).unwrap();
         info.advertised = None;

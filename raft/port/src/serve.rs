@@ -1,4 +1,4 @@
-//! The answering end of a request connection.
+//! The server side of a request connection.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::handler::DynRequestHandler;
 use crate::hello::Purpose;
 use crate::peer_info::PeerId;
 use crate::queue::{self, QueueTx};
-use crate::request::{RequestFrame, answer_frame};
+use crate::request::{RequestFrame, response_frame};
 use crate::tuning::PortTuning;
 
 /// Answers requests until the connection ends.
@@ -26,11 +26,11 @@ pub(crate) async fn serve_requests(
 ) -> CloseReason {
     let (first, first_rx) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
     let (rest, rest_rx) = queue::bounded(tuning.queue_frames_max, tuning.queue_bytes_max);
-    let in_work_max = match peer.purpose {
+    let in_flight_max = match peer.purpose {
         Purpose::Raft => tuning.raft_requests_max,
         _ => tuning.query_requests_max,
     };
-    let answers = Answers {
+    let responder = Responder {
         first,
         rest,
         small_bytes_max: tuning.small_frame_bytes_max as usize,
@@ -40,8 +40,8 @@ pub(crate) async fn serve_requests(
     let mut sink = RequestSink {
         peer,
         handler,
-        in_work: Arc::new(Semaphore::new(in_work_max as usize)),
-        answers,
+        in_flight: Arc::new(Semaphore::new(in_flight_max as usize)),
+        responder,
     };
     let outbox = Outbox { first: first_rx, rest: Some(rest_rx) };
     connection::run(io, outbox, tuning, counters, &mut sink).await
@@ -50,8 +50,8 @@ pub(crate) async fn serve_requests(
 struct RequestSink {
     peer: PeerId,
     handler: Arc<dyn DynRequestHandler>,
-    in_work: Arc<Semaphore>,
-    answers: Answers,
+    in_flight: Arc<Semaphore>,
+    responder: Responder,
 }
 
 impl FrameSink for RequestSink {
@@ -60,11 +60,11 @@ impl FrameSink for RequestSink {
             return Err(FrameError::Unexpected { found: frame.kind.name() }.into());
         }
         let request = RequestFrame::parse(frame.body)?;
-        match Arc::clone(&self.in_work).try_acquire_owned() {
+        match Arc::clone(&self.in_flight).try_acquire_owned() {
             Ok(permit) => self.start(request, permit),
             Err(_) => {
-                count(&self.answers.counters.overloaded);
-                self.answers.send(request.id, Err(RequestError::Overloaded)).await;
+                count(&self.responder.counters.overloaded);
+                self.responder.send(request.id, Err(RequestError::Overloaded)).await;
             }
         }
         Ok(())
@@ -72,23 +72,23 @@ impl FrameSink for RequestSink {
 }
 
 impl RequestSink {
-    /// The handler runs as its own task and goes on when the connection ends: what it began may
-    /// have to be finished. The caller's deadline bounds it.
+    /// Runs the handler in its own task, which continues if the connection ends, because its work
+    /// may need to complete. The caller's deadline still limits it.
     fn start(&self, request: RequestFrame, permit: OwnedSemaphorePermit) {
         let RequestFrame { id, deadline, kind, body } = request;
         let answer = Arc::clone(&self.handler).answer(self.peer.clone(), kind, body);
-        let mut reply = Reply { id, answers: self.answers.clone(), sent: false };
+        let mut reply = Reply { id, responder: self.responder.clone(), sent: false };
         tokio::spawn(async move {
             let _permit = permit;
             let result = tokio::time::timeout(deadline, answer).await;
             reply.sent = true;
-            reply.answers.send(id, result.unwrap_or(Err(RequestError::Deadline))).await;
+            reply.responder.send(id, result.unwrap_or(Err(RequestError::Deadline))).await;
         });
     }
 }
 
 #[derive(Clone)]
-struct Answers {
+struct Responder {
     first: QueueTx<OutFrame>,
     rest: QueueTx<OutFrame>,
     small_bytes_max: usize,
@@ -96,10 +96,10 @@ struct Answers {
     counters: Arc<Counters>,
 }
 
-impl Answers {
+impl Responder {
     async fn send(&self, id: u64, answer: Result<Bytes, RequestError>) {
         let (queue, frame, cost) = self.route(id, answer);
-        // When the connection is gone, so is who asked.
+        // If the connection has closed, nobody is waiting for the response.
         drop(queue.push(frame, cost).await);
     }
 
@@ -114,16 +114,16 @@ impl Answers {
             }
             _ => Ok(body),
         });
-        let frame = answer_frame(id, answer);
+        let frame = response_frame(id, answer);
         let cost = frame.wire_len();
         (if cost <= self.small_bytes_max { &self.first } else { &self.rest }, frame, cost)
     }
 }
 
-/// Answers in place of a handler that panicked.
+/// A drop guard that sends an error response if the handler panics.
 struct Reply {
     id: u64,
-    answers: Answers,
+    responder: Responder,
     sent: bool,
 }
 
@@ -132,11 +132,11 @@ impl Drop for Reply {
         if self.sent || !std::thread::panicking() {
             return;
         }
-        count(&self.answers.counters.handler_panics);
+        count(&self.responder.counters.handler_panics);
         tracing::error!("a handler of the cluster port panicked");
-        let (queue, frame, cost) = self.answers.route(self.id, Err(RequestError::HandlerPanicked));
+        let (queue, frame, cost) = self.responder.route(self.id, Err(RequestError::HandlerPanicked));
         if queue.try_push(frame, cost).is_err() {
-            count(&self.answers.counters.queue_full);
+            count(&self.responder.counters.queue_full);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! A task that ends with its owner.
+//! A task handle that aborts the task when dropped.
 
 use tokio::task::JoinHandle;
 
-/// Ends its task when dropped.
+/// Aborts its task when dropped.
 #[derive(Debug)]
 pub(crate) struct AbortOnDrop<T>(pub(crate) JoinHandle<T>);
 

@@ -1,7 +1,7 @@
-//! TLS settings: version 1.3 only, ring only, both sides authenticated, no resumption.
+//! TLS settings: TLS 1.3 only, the `ring` provider, mutual authentication, no session resumption.
 //!
-//! ALPN tells members and enrolling nodes apart *before* the handshake ends, so that a
-//! connection without a client certificate can reach nothing but the enrolment exchange.
+//! ALPN distinguishes members from enrolling nodes *before* the TLS handshake completes, so a
+//! connection without a client certificate can reach only the enrolment exchange.
 
 use std::sync::Arc;
 
@@ -29,15 +29,16 @@ use crate::token::CaFingerprint;
 pub(crate) const ALPN_MEMBER: &[u8] = b"spanmq-member/1";
 pub(crate) const ALPN_ENROL: &[u8] = b"spanmq-enrol/1";
 
-/// Ready-made TLS settings of one node.
+/// The prebuilt rustls configurations of one node.
 #[derive(Debug, Clone)]
 pub(crate) struct TlsSettings {
-    /// For those who show a certificate of the cluster.
+    /// Server configuration for peers that present a cluster certificate.
     pub(crate) member: Arc<ServerConfig>,
-    /// For those who have none yet; only where the CA's key is at hand.
+    /// Server configuration for enrolling nodes, which have no certificate yet. Present only if
+    /// this node has the CA key.
     pub(crate) enrol: Option<Arc<ServerConfig>>,
     pub(crate) client: Arc<ClientConfig>,
-    /// Sent as SNI only; the verifier knows which name to ask for.
+    /// Only sent as SNI; the verifier checks the expected name on its own.
     pub(crate) dial_name: ServerName<'static>,
 }
 
@@ -49,8 +50,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     provider().signature_verification_algorithms
 }
 
-/// Settings for a node that shows `own` and trusts who was signed by `roots` and, if given,
-/// carries `member_name`.
+/// Builds the settings for a node that presents `own`. It trusts certificates that are signed by
+/// `roots` and, if `member_name` is given, contain that name.
 pub(crate) fn settings(
     own: CertifiedKey,
     roots: RootCertStore,
@@ -63,11 +64,11 @@ pub(crate) fn settings(
     let mut member = server()?
         .with_client_cert_verifier(Arc::clone(&members) as Arc<dyn ClientCertVerifier>)
         .with_cert_resolver(Arc::clone(&own) as Arc<dyn ResolvesServerCert>);
-    close_side_doors(&mut member, ALPN_MEMBER);
+    restrict_server(&mut member, ALPN_MEMBER);
     let enrol = if enrols {
         let shown = Arc::clone(&own) as Arc<dyn ResolvesServerCert>;
         let mut enrol = server()?.with_no_client_auth().with_cert_resolver(shown);
-        close_side_doors(&mut enrol, ALPN_ENROL);
+        restrict_server(&mut enrol, ALPN_ENROL);
         Some(Arc::new(enrol))
     } else {
         None
@@ -86,7 +87,8 @@ pub(crate) fn settings(
     })
 }
 
-/// The settings of a joiner, who trusts the CA with this fingerprint and shows no certificate.
+/// Client configuration for a joining node: it trusts the CA with this fingerprint and presents no
+/// certificate.
 pub(crate) fn enrol_client(fingerprint: CaFingerprint) -> Result<ClientConfig, CaError> {
     let mut client = client()?
         .dangerous()
@@ -109,15 +111,16 @@ fn client() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>
     ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])
 }
 
-/// Every connection proves its certificate anew: no tickets, no stored sessions, no early data.
-fn close_side_doors(config: &mut ServerConfig, alpn: &[u8]) {
+/// Sets the ALPN protocol and disables tickets, stored sessions and early data, so that every
+/// connection verifies the certificate again.
+fn restrict_server(config: &mut ServerConfig, alpn: &[u8]) {
     config.alpn_protocols = vec![alpn.to_vec()];
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
 }
 
-/// Accepts members: signed by the cluster's CA and, where one is asked for, with the name that
-/// members carry. The address plays no part: nodes move, and proxies stand between them.
+/// Accepts certificates that are signed by the cluster CA and contain the member name, if one is
+/// configured. The peer's address is not checked, because nodes move and may be behind proxies.
 #[derive(Debug)]
 struct MemberVerifier {
     roots: Arc<RootCertStore>,
@@ -187,11 +190,11 @@ fn only_tls13() -> rustls::Error {
     rustls::Error::General("the cluster port speaks TLS 1.3 only".to_owned())
 }
 
-/// Whom a dialling node accepts.
+/// How a dialling node verifies the server's certificate.
 #[derive(Debug)]
 enum ServerVerifier {
     Member(Arc<MemberVerifier>),
-    /// Accepts who shows a chain to the one CA certificate that the join token pins.
+    /// Accepts a certificate signed by the CA that the join token pins.
     Pinned(CaFingerprint),
 }
 

@@ -1,8 +1,10 @@
-//! The join token: one line that lets a new node find the right cluster and be let in.
+//! The join token: one line of text with which a new node authenticates the cluster and is admitted
+//! to it.
 //!
-//! `spanmq-join-` and base64url of: version, SHA-256 of the CA certificate, expiry, serial,
-//! secret, checksum. The secret is made from the CA's key, the expiry and the serial, so that
-//! every member can check a token that any other has printed and no list has to be kept.
+//! The format is `spanmq-join-` followed by the base64url of: version, SHA-256 of the CA
+//! certificate, expiry, serial, secret, checksum. The secret is derived from the CA key, the expiry
+//! and the serial, so every member can verify a token issued by any other member without keeping a
+//! list.
 #![cfg_attr(
     not(test),
     deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)
@@ -18,19 +20,19 @@ const SECRET_BYTES: usize = 16;
 pub(crate) const CHECKSUM_BYTES: usize = 4;
 const TOKEN_BYTES: usize = 1 + 32 + 8 + 4 + SECRET_BYTES + CHECKSUM_BYTES;
 
-/// The secret half of a token. Never printed but by [`JoinToken::reveal`].
+/// The secret part of a token. Only [`JoinToken::reveal`] exposes its value.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("***")]
 pub(crate) struct JoinSecret(pub(crate) [u8; SECRET_BYTES]);
 
-/// What `spanmq cluster token` prints and `--join` takes.
+/// The token that `spanmq cluster token` prints and a joining node presents.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// The only CA that the joiner will trust.
+    /// The fingerprint of the only CA that the joining node trusts.
     pub fingerprint: CaFingerprint,
     /// Seconds since 1970; 0 means it does not expire.
     pub expires_unix_s: u64,
-    /// Names the token, and is no secret.
+    /// Identifies the token. It is not secret.
     pub serial: u32,
     pub(crate) secret: JoinSecret,
 }
@@ -43,7 +45,7 @@ pub enum TokenError {
     )]
     Prefix,
     #[error(
-        "the join token holds a character that cannot stand there (position {position}); copy it again as one line"
+        "the join token has an invalid character at position {position}; copy it again as one line"
     )]
     Character { position: usize },
     #[error(
@@ -59,7 +61,7 @@ pub enum TokenError {
 }
 
 impl JoinToken {
-    /// The token as its one line. It is a secret.
+    /// Encodes the token as one line of text, which must be kept secret.
     pub fn reveal(&self) -> String {
         let mut bytes = vec![VERSION];
         bytes.extend(self.fingerprint.0);
@@ -69,7 +71,7 @@ impl JoinToken {
         seal(PREFIX, bytes)
     }
 
-    /// Reads the line that [`JoinToken::reveal`] made.
+    /// Parses the output of [`JoinToken::reveal`].
     ///
     /// # Errors
     /// [`TokenError`] says what is wrong, without repeating the token.
@@ -92,20 +94,22 @@ impl JoinToken {
     }
 }
 
-/// A token without what mails, terminals and files of environment variables add: line breaks in it, and
-/// quotes around it.
+/// Cleans up a pasted token: removes the whitespace and surrounding quotes that emails, terminals
+/// and environment files add.
 pub(crate) fn pasted(text: &str) -> String {
     let text: String = text.split_whitespace().collect();
     text.trim_matches(['"', '\'']).to_owned()
 }
 
-/// The text of a token or a cluster secret: `bytes`, which begin with [`VERSION`], and a checksum.
+/// Encodes a token or cluster secret as text: `prefix`, then the base64url of `bytes` (which start
+/// with [`VERSION`]) and a checksum.
 pub(crate) fn seal(prefix: &str, mut bytes: Vec<u8>) -> String {
     bytes.extend(checksum(&bytes));
     format!("{prefix}{}", BASE64URL_NOPAD.encode(&bytes))
 }
 
-/// Checks what [`seal`] wrote, `length` bytes in all, and lets `read` take it without the checksum.
+/// Decodes and verifies the output of [`seal`], which must be `length` bytes long. `read` parses
+/// the content without the checksum.
 pub(crate) fn unseal<T>(
     text: &str,
     prefix: &str,
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_one_line_that_reads_back() {
+    fn token_round_trips_despite_whitespace_and_quotes() {
         let line = token().reveal();
         assert!(line.starts_with("spanmq-join-AQcHBw"));
         assert_eq!(line.len(), 99);
@@ -185,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn a_token_does_not_show_its_secret_by_accident() {
+    fn token_secret_is_redacted_in_debug_output() {
         let debug = format!("{:?}", token());
         assert!(debug.contains("secret: ***"), "{debug}");
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn malformed_token_gives_a_specific_error() {
         let line = token().reveal();
         assert_eq!(JoinToken::parse("hello"), Err(TokenError::Prefix));
         let cut = JoinToken::parse(&line[..line.len() - 4]);

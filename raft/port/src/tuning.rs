@@ -1,37 +1,38 @@
-//! The limits and times of the cluster port, with their defaults.
+//! The limits and timeouts of the cluster port, with their defaults.
 
 use std::time::Duration;
 
-/// Limits and times of the cluster port. All have defaults that suit a local network.
+/// Limits and timeouts of the cluster port. The defaults suit a local network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PortTuning {
-    /// Longest wait for a TCP connection. Default: 3 s.
+    /// Timeout for opening a TCP connection. Default: 3 s.
     pub connect_timeout: Duration,
-    /// TLS and handshake together, on both sides. Default: 5 s.
+    /// Timeout for the TLS and cluster handshakes together, on both sides. Default: 5 s.
     pub handshake_timeout: Duration,
     /// Pause between two pings. Default: 1 s.
     pub ping_every: Duration,
-    /// A connection without a byte for so long is dead. Default: 3 s.
+    /// A connection that receives nothing for this long is closed as dead. Default: 3 s.
     pub dead_after: Duration,
     /// First pause before dialling again; doubles, with jitter. Default: 50 ms.
     pub backoff_min: Duration,
     /// Longest pause before dialling again. Default: 1 s.
     pub backoff_max: Duration,
-    /// Connections whose handshake has not ended; the oldest gives way. Default: 256.
+    /// Maximum number of pending handshakes; beyond it the oldest is aborted. Default: 256.
     pub pending_max: u32,
-    /// Connections past the handshake. Default: 4,096.
+    /// Maximum number of established incoming connections. Default: 4,096.
     pub established_max: u32,
     /// Largest frame, both ways; never above [`crate::FRAME_BYTES_MAX`]. Default: 16 MiB.
     pub frame_bytes_max: u32,
-    /// Frames waiting to be written or taken, per connection and direction. Default: 1,024.
+    /// Maximum number of queued frames, per connection and direction. Default: 1,024.
     pub queue_frames_max: u32,
-    /// Bytes waiting to be written or taken, per connection and direction. Default: 16 MiB.
+    /// Maximum number of queued bytes, per connection and direction. Default: 16 MiB.
     pub queue_bytes_max: u32,
     /// Frames up to this size overtake larger ones on request streams. Default: 32 KiB.
     pub small_frame_bytes_max: u32,
-    /// Raft requests in work per connection; more are answered "overloaded". Default: 256.
+    /// Maximum concurrent Raft requests per connection; more are answered "overloaded". Default:
+    /// 256.
     pub raft_requests_max: u32,
-    /// Queries (and joins) in work per connection. Default: 64.
+    /// Maximum concurrent query or join requests per connection. Default: 64.
     pub query_requests_max: u32,
 }
 

@@ -1,8 +1,8 @@
-//! Wires: ordered one-way frames with acknowledgements, one socket per peer and lane.
+//! Wires: ordered one-way frames with acknowledgements, on one socket per peer and channel.
 //!
-//! A session is one connection. What was sent in it and not acknowledged when it ends is the
-//! caller's to send again in the next one; nothing is kept here. The receiver of a new session
-//! sees the old one closed first (the port closes it), so two never speak at the same time.
+//! A session is one connection. Nothing is kept for retransmission here: when a session ends, the
+//! caller resends its unacknowledged frames in the next one. The port closes the old session before
+//! the receiver gets the new one, so two sessions are never active at the same time.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,19 +17,21 @@ use crate::peer_info::PeerId;
 use crate::queue::{self, Closed, QueueRx, QueueTx, TryPushError};
 use crate::tuning::PortTuning;
 
-/// One message of a wire. `body` shares the connection's read buffer: copy what is kept for long.
+/// One message on a wire. `body` shares the connection's read buffer, so copy it before keeping it
+/// for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireFrame {
-    /// The sender's number; the port neither checks nor makes it.
+    /// The sender's sequence number. The port neither assigns nor checks it.
     pub seq: u64,
     pub body: Bytes,
 }
 
-/// The receiver's word on a wire; by convention all up to `seq` is held.
+/// An acknowledgement on a wire. By convention the receiver has all frames up to `seq`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireAck {
     pub seq: u64,
-    /// Whatever the two ends agree on (refused ones, applied index); mostly empty.
+    /// A payload defined by the two ends, such as refused messages or an applied index. Usually
+    /// empty.
     pub body: Bytes,
 }
 
@@ -42,7 +44,7 @@ fn parse(mut body: Bytes, kind: &'static str) -> Result<(u64, Bytes), FrameError
     Ok((seq, body))
 }
 
-/// Why the connection ended, for whoever still holds an end of it.
+/// The reason why a connection ended, shared with all remaining handles to it.
 #[derive(Debug, Clone, Default)]
 struct Ending(Arc<OnceLock<String>>);
 
@@ -57,7 +59,7 @@ impl Ending {
     }
 }
 
-/// One numbered direction of frames out; used for messages on one end and acks on the other.
+/// A sender of sequence-numbered frames: messages on one end of a wire, acks on the other.
 #[derive(Debug, Clone)]
 struct Numbered {
     kind: FrameKind,
@@ -98,7 +100,7 @@ impl Numbered {
     }
 }
 
-/// The sending end of a session. The connection is flushed and closed when all clones are gone.
+/// The sending end of a session. The connection is flushed and closed when all clones are dropped.
 #[derive(Debug, Clone)]
 pub struct WireTx(Numbered);
 
@@ -111,7 +113,7 @@ impl WireTx {
         self.0.send(seq, body).await
     }
 
-    /// Queues one message if there is room.
+    /// Queues one message if the queue has space.
     ///
     /// # Errors
     /// [`WireSendError`].
@@ -119,7 +121,7 @@ impl WireTx {
         self.0.try_send(seq, body)
     }
 
-    /// Ends when the session has ended.
+    /// Completes when the session has ended.
     pub async fn closed(&self) {
         self.0.queue.closed().await;
     }
@@ -135,7 +137,7 @@ pub struct WireSession {
 }
 
 impl WireSession {
-    /// Both ends of a wire within this process. Must be called on a runtime.
+    /// Creates both ends of an in-process wire. Must be called within a tokio runtime.
     pub fn local() -> (Self, WireInbound) {
         let (tx, frames) = relay(FrameKind::Wire, |seq, body| WireFrame { seq, body });
         let (acker, acks) = relay(FrameKind::Ack, |seq, body| WireAck { seq, body });
@@ -143,27 +145,27 @@ impl WireSession {
         (session, WireInbound { frames, acker: WireAcker(acker) })
     }
 
-    /// Who is at the other end; none within this process.
+    /// The peer at the other end; `None` for an in-process wire.
     pub fn peer(&self) -> Option<&PeerId> {
         self.peer.as_ref()
     }
 
-    /// The sending end, to be cloned.
+    /// The sending end, which can be cloned.
     pub fn tx(&self) -> &WireTx {
         &self.tx
     }
 
-    /// The next acknowledgement. They must be taken: a full queue of acks stops the connection.
-    /// Safe to cancel.
+    /// Receives the next acknowledgement. The caller must keep receiving them, because a full ack
+    /// queue stalls the connection. Cancel-safe.
     ///
     /// # Errors
-    /// [`WireClosed`] when the session has ended and all acks were taken.
+    /// [`WireClosed`] when the session has ended and all acks have been received.
     pub async fn ack(&mut self) -> Result<WireAck, WireClosed> {
         self.acks.recv().await.ok_or_else(|| self.ending.closed())
     }
 }
 
-/// One direction of a wire without a socket.
+/// Creates one direction of an in-process wire.
 fn relay<T: Send + 'static>(kind: FrameKind, make: fn(u64, Bytes) -> T) -> (Numbered, QueueRx<T>) {
     let tuning = PortTuning::default();
     let (queue, mut sent) =
@@ -181,21 +183,22 @@ fn relay<T: Send + 'static>(kind: FrameKind, make: fn(u64, Bytes) -> T) -> (Numb
     (Numbered { kind, queue, body_bytes_max, counters, ending: Ending::default() }, received)
 }
 
-/// A lane to one peer. One owner per lane: a second session closes the first at the receiver.
+/// One channel to one peer. Each channel must have a single owner, because a second session closes
+/// the first at the receiver.
 #[derive(Debug)]
 pub struct Wire {
     shared: Arc<PeerShared>,
-    lane: u16,
+    channel: u16,
 }
 
 impl Wire {
-    /// Dials until a session is there, with back-off between the attempts. Its socket lives on the
-    /// caller's runtime, so a frame changes no thread on its way out. Safe to cancel.
+    /// Dials with back-off until a session is established. The socket lives on the caller's
+    /// runtime, so frames are sent without a thread switch. Cancel-safe.
     ///
     /// # Errors
     /// [`WireClosed`] when the peer was removed from the pool.
     pub async fn connect(&mut self) -> Result<WireSession, WireClosed> {
-        let connected = self.shared.dial_until_connected(crate::Purpose::Wire(self.lane)).await;
+        let connected = self.shared.dial_until_connected(crate::Purpose::Wire(self.channel)).await;
         let session = connected.map(|connected| start_session(&self.shared, connected));
         session.ok_or_else(|| WireClosed { reason: "the peer was removed".to_owned() })
     }
@@ -238,7 +241,7 @@ impl FrameSink for AckSink {
         }
         let cost = frame.body.len();
         let (seq, body) = parse(frame.body, "ack")?;
-        // Who dropped the session but kept a sender does not care for acks.
+        // Discard the ack if the caller dropped the session and kept only a sender.
         drop(self.0.push(WireAck { seq, body }, cost).await);
         Ok(())
     }
@@ -261,7 +264,8 @@ impl WireInbound {
         self.frames.recv().await
     }
 
-    /// Waits for one frame and takes up to `limit` that are there; 0 means ended. Safe to cancel.
+    /// Waits for at least one frame and receives up to `limit`. Returns 0 if the session has ended.
+    /// Cancel-safe.
     pub async fn recv_many(&mut self, out: &mut Vec<WireFrame>, limit: usize) -> usize {
         let mut held = Vec::new();
         let n = self.frames.recv_many(&mut held, limit).await;
@@ -269,7 +273,7 @@ impl WireInbound {
         n
     }
 
-    /// The acknowledging end, to be cloned.
+    /// The handle for sending acknowledgements, which can be cloned.
     pub fn acker(&self) -> &WireAcker {
         &self.acker
     }
@@ -289,7 +293,7 @@ impl WireAcker {
         self.0.send(seq, body).await
     }
 
-    /// Acknowledges if there is room.
+    /// Queues an acknowledgement if the queue has space.
     ///
     /// # Errors
     /// [`WireSendError`].
@@ -298,7 +302,7 @@ impl WireAcker {
     }
 }
 
-/// Serves the receiving side until the connection ends or the owner drops the inbound end.
+/// Runs the receiving side until the connection ends or the handler drops its `WireInbound`.
 pub(crate) async fn serve_wire(
     io: FrameIo,
     tuning: &PortTuning,
@@ -315,7 +319,7 @@ pub(crate) async fn serve_wire(
         counters: Arc::clone(counters),
         ending: ending.clone(),
     };
-    // Set also when this future is dropped by a newer session or the port's end.
+    // Also record a close reason if this future is dropped, by a newer session or at port shutdown.
     let _end = EndOnDrop(ending.clone());
     let acker = WireAcker(numbered);
     let _keep_open = acker.clone();
@@ -353,8 +357,9 @@ impl FrameSink for WireSink {
 }
 
 impl Peer {
-    /// The wire of lane `lane`; nothing is dialled before [`Wire::connect`]. One owner per lane.
-    pub fn wire(&self, lane: u16) -> Wire {
-        Wire { shared: Arc::clone(self.shared()), lane }
+    /// The wire to this peer on `channel`. Nothing is dialled before [`Wire::connect`]. Each
+    /// channel must have a single owner.
+    pub fn wire(&self, channel: u16) -> Wire {
+        Wire { shared: Arc::clone(self.shared()), channel }
     }
 }

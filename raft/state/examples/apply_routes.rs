@@ -1,4 +1,5 @@
-//! Applies 1,000,000 routes in batches of 1,000 and prints rates and bytes (docs/benchmarks.md).
+//! Applies 1,000,000 routes in batches of 1,000 and prints throughput and memory use
+//! (docs/benchmarks.md).
 //!
 //! `cargo run --release -p spanmq-state --example apply_routes`
 #![allow(clippy::print_stdout)]

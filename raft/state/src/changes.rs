@@ -1,118 +1,111 @@
-//! What an apply changed, for those who act on it: operations for the publishers' view, and events
-//! for the shell. Every node applies every entry, so every node sees every event.
+//! The effects of applying a log entry: operations for the routing view, and events for the I/O
+//! layer. Every node applies every entry, so every node sees every event.
 
 use std::sync::Arc;
 
 use crate::route_entry::RouteEntry;
 use crate::types::Holder;
 
-/// Gathered by [`State::apply`](crate::State::apply); the caller empties it after each apply.
+/// The effects collected by [`State::apply`](crate::State::apply). The caller drains them after
+/// each apply.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// For [`ViewWriter::absorb`](crate::view::ViewWriter::absorb), in order.
+    /// Updates of the routing view, in order, for
+    /// [`ViewWriter::absorb`](crate::view::ViewWriter::absorb).
     pub view: Vec<ViewOp>,
-    /// For the shell, in order.
+    /// Events for the node's I/O layer, in order.
     pub events: Vec<Event>,
 }
 
-/// Something a node may have to act on.
+/// A state change that a node may have to act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A client id was claimed. The previous owner closes the connection (0x8E) and, unless
-    /// `installed`, keeps the state frozen for the claimant.
+    /// A client ID was claimed. The previous owner closes its connection (reason 0x8E) and, unless
+    /// `installed` is set, keeps the session state frozen for the claimant to fetch.
     SessionClaimed {
-        /// Client id.
         client_id: Arc<str>,
-        /// The claimant.
+        /// The claiming node and its epoch.
         claim: Holder,
-        /// Who was installed before.
+        /// The owner before this claim, if the session existed.
         previous: Option<Holder>,
-        /// Whether the claim is the owner already.
+        /// Whether the claimant is already the owner, so that no hand-over is needed.
         installed: bool,
-        /// Whether the previous state is needed; if not, its owner deletes it.
+        /// Whether the existing session is resumed. If not, the previous owner deletes its state.
         session_present: bool,
     },
-    /// The claimant holds the state. The previous owner deletes its copy after a complete
-    /// hand-over; after one without owner it owes the new owner its queue.
+    /// The claimant has become the session's owner. After a complete hand-over the previous owner
+    /// deletes its copy. If it was unreachable, it must send its queued messages to the new owner
+    /// later.
     SessionInstalled {
-        /// Client id.
         client_id: Arc<str>,
-        /// Who owns it now.
+        /// The new owner.
         owner: Holder,
-        /// Who owned it before.
+        /// The previous owner.
         previous: Holder,
-        /// Whether `previous` gave the state itself.
+        /// Whether `previous` handed over the full session state.
         complete: bool,
     },
-    /// A claim was given up: the owner goes on.
+    /// A claim was abandoned, and the existing owner keeps the session.
     SessionReturned {
-        /// Client id.
         client_id: Arc<str>,
-        /// Who owns it.
+        /// The owner, which stays the same.
         owner: Holder,
     },
-    /// The session is over; whoever holds state of it deletes that.
+    /// The session has ended. Any node that has state for it deletes that state.
     SessionEnded {
-        /// Client id.
         client_id: Arc<str>,
         /// The last owner.
         owner: Holder,
     },
-    /// A persistent session's subscriptions changed (`ps-routes-v1`, W-12). The present
-    /// set is in the state.
+    /// A persistent session added or removed a subscription (`ps-routes-v1`, W-12). The full
+    /// current set is in the state.
     PersistentSubscribed {
-        /// Client id.
         client_id: Arc<str>,
-        /// The filter.
         filter: Arc<str>,
-        /// Whether it is there now.
+        /// True if the subscription was added, false if it was removed.
         present: bool,
     },
-    /// The actors or the hold of a remote changed.
+    /// A remote cluster's actors changed, or its routes were put on hold or released from it.
     Remote {
-        /// The remote.
+        /// The remote cluster's name.
         peer: Arc<str>,
     },
     /// A ban may have been added, changed or deleted.
     Ban {
-        /// The name of its record.
+        /// The name of the ban's access record.
         name: Arc<str>,
     },
     /// Members, settings or homes may have changed.
     Cluster,
 }
 
-/// One change of the view, made by `State::apply`.
+/// One update of the routing view, produced by `State::apply`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ViewOp {
-    /// Who wants a filter inside the cluster; none = nobody.
+    /// Sets the nodes and shared groups of this cluster that subscribe to a filter.
     Route {
-        /// The filter.
         filter: Arc<str>,
-        /// The whole entry.
+        /// The filter's complete new entry; `None` if no subscriber is left.
         entry: Option<Arc<RouteEntry>>,
     },
-    /// A remote wants a filter, or no more.
+    /// A remote cluster added or removed its interest in a filter.
     Learnt {
-        /// The filter.
         filter: Arc<str>,
-        /// The remote's number.
+        /// The remote's slot number in the view.
         slot: u16,
-        /// Whether it wants it.
+        /// True if the remote wants the filter, false if it no longer does.
         present: bool,
     },
-    /// A remote has this number; its routes count or not (disabled link).
+    /// Assigns a slot number to a link, and sets whether its routes are matched.
     Link {
-        /// The number.
         slot: u16,
         /// The link's name.
         name: Arc<str>,
-        /// Whether messages go there.
+        /// Whether messages are routed to the link; false while it is disabled.
         matched: bool,
     },
-    /// The number is free again; its filters were removed before.
+    /// Frees a link's slot number. Earlier operations have removed its filters.
     LinkGone {
-        /// The number.
         slot: u16,
     },
 }

@@ -1,22 +1,22 @@
-//! The one place that knows how commands and snapshot records become bytes: bincode 2, standard
-//! configuration, with a limit on reading. Golden bytes in `tests/state/golden.rs` pin it.
+//! The encoding of commands and snapshot records: bincode 2 in its standard configuration, with a
+//! size limit on decoding. Golden bytes in `tests/state/golden.rs` pin the format.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Largest encoded batch accepted (the frame cap of C3).
+/// Maximum size of an encoded batch, equal to the frame limit (C3).
 pub const ENCODED_MAX: usize = 16 << 20;
 
-/// Why bytes are no batch, reply or record.
+/// Why a batch, reply or record could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// Too short, too long, or of another shape.
-    #[error("the bytes do not decode")]
+    /// The input is truncated, over the size limit, or has the wrong structure.
+    #[error("the data cannot be decoded")]
     Malformed(#[source] bincode::error::DecodeError),
-    /// More bytes than the value needs.
-    #[error("{extra} bytes follow the value")]
+    /// The input continues after the end of the value.
+    #[error("{extra} unexpected bytes follow the decoded value")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         extra: usize,
     },
 }
@@ -32,7 +32,7 @@ pub(crate) fn encode_into(value: &impl Serialize, out: &mut Vec<u8>) {
         .expect("writing to memory, and our types have no sequence of unknown length");
 }
 
-/// How many bytes [`encode`] would make.
+/// The size in bytes that [`encode`] would produce.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     let mut size = bincode::enc::write::SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard())
@@ -48,7 +48,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     }
 }
 
-/// A value at the start of `bytes`, and how long it was. It may take `LIMIT` bytes of memory.
+/// Decodes a value at the start of `bytes` and returns it with its encoded length. Decoding may use
+/// up to `LIMIT` bytes of memory.
 pub(crate) fn decode_prefix<T: DeserializeOwned, const LIMIT: usize>(
     bytes: &[u8],
 ) -> Result<(T, usize), CodecError> {

@@ -1,8 +1,8 @@
-//! What can be proposed, and what comes back: the log entries of the control group.
+//! The commands in the Raft log, and their replies.
 //!
-//! Whatever needs a time or a random value carries it, put there by the proposer: `apply` has
-//! neither. A command names one filter, one client id or one link, so that the state can later be
-//! split into several groups.
+//! `apply` has no clock and no randomness, so the proposer puts any time or random value into the
+//! command. A command refers to one filter, one client ID or one link, so that the state can later
+//! be split across several Raft groups.
 
 use std::sync::Arc;
 
@@ -27,57 +27,62 @@ pub use crate::types::Holder;
 /// [`Batch::is_supported`].
 pub const COMMAND_VERSION: u16 = 1;
 
-/// The highest feature level that this build can apply. It grows with each release that has commands
-/// which the one before does not know; [`Command::level`] says which. The cluster's own level follows
-/// when all members are there, and only then are these commands proposed: so two releases run together.
+/// The highest feature level that this build can apply. It increases with each release that adds
+/// commands; [`Command::level`] gives the level of each. New commands are proposed only after all
+/// members support them and the cluster's level has been raised, so two releases can run side by
+/// side.
 pub const FEATURES: u32 = 8;
 
-/// The feature level from which on batches have numbers.
+/// The feature level that introduces numbered batches, which are deduplicated.
 pub const NUMBERED_LEVEL: u32 = 2;
 
-/// The feature level from which on several numbered batches may share a log entry.
+/// The feature level that allows several numbered batches in one log entry.
 pub const JOINT_LEVEL: u32 = 3;
 
-/// The feature level from which on a node serves clients that connect to others.
+/// The feature level at which a node can serve clients that another node relays to it.
 pub const CARRIED_LEVEL: u32 = 4;
 
-/// The feature level from which on session journals have copies on other nodes.
+/// The feature level that replicates session journals to other nodes.
 pub const HOMES_LEVEL: u32 = 5;
 
-/// The feature level that brings MQTT links, prefixes, transit and stamped retained messages.
+/// The feature level that introduces MQTT links, prefixes, transit and timestamped retained
+/// messages.
 pub const CROSSING_LEVEL: u32 = 6;
 
-/// The feature level from which on a node admits invited sites.
+/// The feature level at which a node admits invited sites.
 pub const SITES_LEVEL: u32 = 7;
 
-/// The feature level that brings bans, mountpoints, revoked join tokens, offline members in the routes of groups, and
-/// the classes, caps and demand of links.
+/// The feature level that introduces bans, mountpoints, revoked join tokens, offline member counts
+/// in shared-group routes, and traffic classes, caps and demand for links.
 pub const BANS_LEVEL: u32 = 8;
 
-/// One log entry: commands applied together, in order. openraft's `D`.
+/// One log entry: commands that are applied together, in order. This is openraft's request type
+/// `D`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// Format of the commands, [`COMMAND_VERSION`].
     pub version: u16,
-    /// Applied in this order at one index. Shared by the proposer, the log and all who read that.
+    /// The commands, applied in this order at one log index. Shared between the proposer, the log
+    /// and its readers.
     pub commands: Arc<Vec<Command>>,
 }
 
 impl Batch {
-    /// A batch of the present version.
+    /// Creates a batch with the current `COMMAND_VERSION`.
     #[must_use]
     pub fn new(commands: Vec<Command>) -> Self {
         Self { version: COMMAND_VERSION, commands: Arc::new(commands) }
     }
 
-    /// The numbered batches in it, each with its number in front.
+    /// Splits the entry into its numbered batches, each of which starts with its
+    /// `Command::Numbered` header.
     pub fn parts(&self) -> impl Iterator<Item = &[Command]> {
         self.commands.chunk_by(|_, next| !matches!(next, Command::Numbered(_)))
     }
 
-    /// Whether this build can apply the batch. A node that meets a newer one in its log must stop:
-    /// skipping it would let its state differ from the others' (P9). Proposers prevent this
-    /// by looking at the cluster's feature level first.
+    /// Whether this build can apply the batch. A node that finds a newer version in its log must
+    /// stop, because skipping the entry would make its state diverge (P9). Proposers prevent this
+    /// by checking the cluster's feature level first.
     #[must_use]
     pub fn is_supported(&self) -> bool {
         self.version == COMMAND_VERSION
@@ -90,12 +95,12 @@ impl From<Command> for Batch {
     }
 }
 
-/// What a proposal gives back: one reply per command, in order. openraft's `R`.
+/// The result of a proposal: one reply per command, in order. This is openraft's response type `R`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
     /// The raft index of the entry; 0 for entries that carry no batch (blank, membership).
     pub index: u64,
-    /// As many as commands; empty for entries that carry no batch.
+    /// One reply per command; empty for entries without a batch.
     pub replies: Vec<Reply>,
 }
 
@@ -104,26 +109,26 @@ pub struct Applied {
 pub enum Command {
     /// Members, settings, feature level.
     Cluster(ClusterCommand),
-    /// Topic filter → nodes.
+    /// A change to the route table (topic filter → nodes).
     Route(RouteCommand),
-    /// Client id → owner.
+    /// A change to the session directory (client ID → owner).
     Session(SessionCommand),
     /// Link configurations.
     Link(LinkCommand),
-    /// What remote clusters told us they want.
+    /// The actors and routes that remote clusters have announced.
     Remote(RemoteCommand),
     /// Retained messages.
     Retained(RetainedCommand),
     /// Users, API keys, ACL overrides.
     Access(AccessCommand),
-    /// Alarms.
     Alarm(AlarmCommand),
-    /// Whose the commands behind it are, up to the next of these, so that they count once.
+    /// A header that identifies the commands after it, up to the next such header, so that they are
+    /// applied only once.
     Numbered(Numbered),
 }
 
 impl Command {
-    /// The feature level from which on a cluster takes this command.
+    /// The minimum cluster feature level at which this command may be proposed.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
@@ -138,76 +143,80 @@ impl Command {
     }
 }
 
-/// The answer to one [`Command`], of the same area.
+/// The result of one [`Command`]. The variant matches that of the command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// To [`Command::Cluster`].
+    /// The reply to [`Command::Cluster`].
     Cluster(ClusterReply),
-    /// To [`Command::Route`].
+    /// The reply to [`Command::Route`].
     Route(RouteReply),
-    /// To [`Command::Session`].
+    /// The reply to [`Command::Session`].
     Session(SessionReply),
-    /// To [`Command::Link`].
+    /// The reply to [`Command::Link`].
     Link(LinkReply),
-    /// To [`Command::Remote`].
+    /// The reply to [`Command::Remote`].
     Remote(RemoteReply),
-    /// To [`Command::Retained`].
+    /// The reply to [`Command::Retained`].
     Retained(RetainedReply),
-    /// To [`Command::Access`].
+    /// The reply to [`Command::Access`].
     Access(AccessReply),
-    /// To [`Command::Alarm`].
+    /// The reply to [`Command::Alarm`].
     Alarm(AlarmReply),
     /// The batch has a version this build does not know; nothing was changed.
     UnsupportedVersion {
-        /// The version found.
+        /// The version of the batch.
         version: u16,
     },
-    /// To [`Command::Numbered`].
+    /// The reply to [`Command::Numbered`].
     Numbered {
-        /// Where the batch was applied: an earlier index when it came twice, 0 when nobody was to ask
-        /// any more. Then all commands of the batch have this reply.
+        /// The log index at which the batch was applied; for a duplicate, that of the original. 0
+        /// if the batch was skipped because its proposer no longer waits for it; every command of
+        /// the batch then gets this reply.
         index: u64,
     },
 }
 
-/// A batch as it lies in the log.
+/// Encodes a batch for the Raft log.
 #[must_use]
 pub fn encode_batch(batch: &Batch) -> Vec<u8> {
     encode(batch)
 }
 
-/// The batch in `bytes`.
+/// Decodes a batch from the Raft log.
 ///
 /// # Errors
-/// [`CodecError`] when the bytes are anything else. Look at [`Batch::is_supported`] afterwards.
+/// [`CodecError`] if the bytes are not a valid batch. On success, the caller must still check
+/// [`Batch::is_supported`].
 pub fn decode_batch(bytes: &[u8]) -> Result<Batch, CodecError> {
     decode(bytes)
 }
 
-/// Replies as they travel from the leader to the proposer.
+/// Encodes the replies that the leader sends to the proposer.
 #[must_use]
 pub fn encode_applied(applied: &Applied) -> Vec<u8> {
     encode(applied)
 }
 
-/// The replies in `bytes`.
+/// Decodes the replies that the leader sent to the proposer.
 ///
 /// # Errors
-/// [`CodecError`] when the bytes are anything else.
+/// [`CodecError`] if the bytes are not valid replies.
 pub fn decode_applied(bytes: &[u8]) -> Result<Applied, CodecError> {
     decode(bytes)
 }
 
-/// Whose the commands behind it are. It says that they count once.
+/// Identifies a batch by its proposer and sequence number, so that a retried batch is applied only
+/// once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Numbered {
-    /// The member that proposes.
+    /// The proposing member.
     pub node: NodeId,
-    /// Of that member; numbers begin anew with each.
+    /// The proposer's incarnation. Sequence numbers restart with each incarnation.
     pub incarnation: Incarnation,
-    /// Grows from batch to batch. A lower one never comes to the log for the first time behind a
-    /// higher one.
+    /// The batch's sequence number. Batches first appear in the log in ascending order of this
+    /// number.
     pub number: u64,
-    /// The proposer has heard what all lower ones led to, or no longer asks.
+    /// The lowest number whose replies the proposer still waits for. Stored replies of lower
+    /// numbers can be discarded.
     pub awaited: u64,
 }

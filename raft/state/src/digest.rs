@@ -1,20 +1,22 @@
-//! A digest of the state that is cheap at each applied index (P9).
+//! A digest of the state that is cheap to compute at every applied index (P9).
 //!
-//! Each entry has a 64-bit hash; a shard's digest is the wrapping sum of its entries' hashes, so it
-//! follows a change in constant time and does not depend on the order of entries. The hash is fixed
-//! for ever (same on every node and build) and finds accidents, not attackers.
+//! Each entry has a 64-bit hash, and a shard's digest is the wrapping sum of its entries' hashes.
+//! So it is updated in constant time and does not depend on the order of entries. The hash function
+//! must never change, because it has to agree on every node and build. It detects accidental
+//! divergence, not tampering.
 
 use serde::{Deserialize, Serialize};
 
 const K1: u64 = 0x9e37_79b9_7f4a_7c15;
 const K2: u64 = 0xd1b5_4a32_d192_ed03;
 
-/// The digest of a whole state, with the parts that tell where two states differ.
+/// The digest of a whole state, with per-area digests that show where two states differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
-    /// Over all areas.
+    /// The combined digest of all areas.
     pub total: u64,
-    /// Cluster, routes, sessions, links, remote, retained, access, alarms.
+    /// The digest of each area, in this order: cluster, routes, sessions, links, remotes, retained,
+    /// access, alarms.
     pub areas: [u64; 8],
 }
 
@@ -29,7 +31,7 @@ impl Digest {
 pub(crate) struct EntryHash(u64);
 
 impl EntryHash {
-    /// `kind` keeps equal contents of different tables apart.
+    /// Starts a hash. `kind` makes equal contents in different tables hash differently.
     pub(crate) fn new(kind: u64) -> Self {
         Self(fold(kind ^ K2))
     }
@@ -56,7 +58,7 @@ impl EntryHash {
         self.bytes(text.as_bytes())
     }
 
-    /// Any value, by its stored encoding.
+    /// Hashes any value by its stored encoding.
     pub(crate) fn value(self, value: &impl Serialize) -> Self {
         self.bytes(&crate::codec::encode(value))
     }
@@ -66,7 +68,7 @@ impl EntryHash {
     }
 }
 
-/// One multiplication to 128 bits, folded: every input bit reaches every output bit.
+/// A 128-bit multiplication folded to 64 bits, so that every input bit affects every output bit.
 fn fold(x: u64) -> u64 {
     let wide = u128::from(x ^ K1) * u128::from(K2 ^ x.rotate_left(32));
     (wide as u64) ^ ((wide >> 64) as u64)
@@ -79,14 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_fixed_for_ever() {
+    fn entry_hash_matches_its_golden_value() {
         assert_eq!(EntryHash::new(1).text("a/b").u64(7).finish(), FIXED);
     }
 
     const FIXED: u64 = 8_588_877_258_078_118_588;
 
     #[test]
-    fn neighbouring_inputs_and_lengths_differ() {
+    fn similar_inputs_and_lengths_have_distinct_hashes() {
         let (mut numbers, mut texts) = (HashSet::new(), HashSet::new());
         for kind in 0..4 {
             for n in 0..1000u64 {

@@ -1,32 +1,33 @@
-//! Body of the fuzz target `snapshot_decode`: snapshots and log entries from a stranger.
+//! Body of the fuzz target `snapshot_decode`: untrusted snapshots and log entries.
 
 use crate::snapshot::{CHUNK_HEAD, KIND_RECORDS, chunk};
 use crate::{Changes, SnapshotDecoder, State, decode_applied, decode_batch};
 
-/// Bytes of a snapshot that the target reads.
+/// Maximum snapshot size that the target reads.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The first byte chooses: a stream as it is, records in a stream with true checksums, or a log
-/// entry.
+/// The first byte selects how the rest is used: as a raw snapshot stream, as records that are
+/// wrapped in chunks with valid checksums, or as a log entry.
 ///
 /// # Panics
-/// When a state came out that does not survive being written and read, or applying to it panics.
+/// If a decoded state does not survive a snapshot round trip, or applying an entry to it panics.
 pub fn snapshot_decode(data: &[u8]) {
     match data.split_first() {
-        Some((0, stream)) => as_it_is(stream),
-        Some((1, body)) => with_true_checksums(body),
+        Some((0, stream)) => raw_stream(stream),
+        Some((1, body)) => with_valid_checksums(body),
         Some((_, body)) => log_entry(&mut State::default(), body),
         None => {}
     }
 }
 
-/// Whole or in two pieces, the answer is the same.
-fn as_it_is(stream: &[u8]) {
+/// Decodes a raw stream, and checks that the result is the same whether it arrives whole or in two
+/// pieces.
+fn raw_stream(stream: &[u8]) {
     let (head, tail) = stream.split_at(stream.len() / 2);
     let at_once = read(&[stream]);
     assert_eq!(read(&[head, tail]), at_once);
     if let Some(state) = at_once {
-        written_and_read(&state);
+        assert_round_trip(&state);
     }
 }
 
@@ -36,12 +37,12 @@ fn read(pieces: &[&[u8]]) -> Option<State> {
     decoder.finish().ok()
 }
 
-/// `length u16 | records` once or more, and what is left over is a log entry for the state that
-/// came out.
-fn with_true_checksums(mut body: &[u8]) {
+/// Reads one or more `length u16 | records` groups as snapshot chunks, then applies the remaining
+/// bytes to the resulting state as a log entry.
+fn with_valid_checksums(mut body: &[u8]) {
     let mut decoder = SnapshotDecoder::new(BYTES_MAX);
     let header = State::default().snapshot().encode_chunks().next().unwrap_or_default();
-    assert!(header.len() > CHUNK_HEAD && decoder.push(&header).is_ok(), "a good header");
+    assert!(header.len() > CHUNK_HEAD && decoder.push(&header).is_ok(), "the header is valid");
     while let Some((length, rest)) = body.split_first_chunk::<2>() {
         let length = usize::from(u16::from_le_bytes(*length));
         let Some((records, rest)) = rest.split_at_checked(length) else { break };
@@ -51,11 +52,11 @@ fn with_true_checksums(mut body: &[u8]) {
         body = rest;
     }
     let Ok(mut state) = decoder.finish_unsealed() else { return };
-    written_and_read(&state);
+    assert_round_trip(&state);
     log_entry(&mut state, body);
 }
 
-/// Applies a batch, if it is one, on two equal states.
+/// If `body` decodes as a batch, applies it to two equal states and checks that they stay equal.
 fn log_entry(state: &mut State, body: &[u8]) {
     let _ = decode_applied(body);
     let Ok(batch) = decode_batch(body) else { return };
@@ -68,15 +69,15 @@ fn log_entry(state: &mut State, body: &[u8]) {
     assert_eq!(replies.len(), batch.commands.len());
     assert_eq!(twin.apply(index, &batch, &mut Changes::default()), replies);
     assert_eq!(twin.digest(), state.digest());
-    written_and_read(state);
+    assert_round_trip(state);
 }
 
-fn written_and_read(state: &State) {
+fn assert_round_trip(state: &State) {
     let mut decoder = SnapshotDecoder::new(u64::MAX);
     for chunk in state.snapshot().encode_chunks() {
-        decoder.push(&chunk).expect("what we wrote is well formed");
+        decoder.push(&chunk).expect("the encoded snapshot is well formed");
     }
-    assert_eq!(&decoder.finish().expect("what we wrote agrees"), state);
+    assert_eq!(&decoder.finish().expect("the encoded snapshot is consistent"), state);
 }
 
 #[cfg(test)]
@@ -88,14 +89,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_state_or_an_error(data in vec(any::<u8>(), 0..400), kind in 0_u8..3) {
+        fn random_bytes_decode_to_a_state_or_an_error(data in vec(any::<u8>(), 0..400), kind in 0_u8..3) {
             let data = [&[kind][..], &data].concat();
             super::snapshot_decode(&data);
         }
 
-        /// Small numbers are record kinds, lengths and ids, so these reach deeper.
+        /// Small byte values are valid record kinds, lengths and IDs, so these inputs get further
+        /// into the decoder.
         #[test]
-        fn likely_bytes_are_a_state_or_an_error(data in vec(0_u8..24, 0..200), kind in 1_u8..3) {
+        fn small_byte_values_decode_to_a_state_or_an_error(data in vec(0_u8..24, 0..200), kind in 1_u8..3) {
             let length = u16::try_from(data.len() / 2).unwrap().to_le_bytes();
             let data = [&[kind][..], &length, &data].concat();
             super::snapshot_decode(&data);
@@ -103,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn snapshot_fuzz_corpus_passes() {
         let corpus =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/snapshot_decode");
         for entry in std::fs::read_dir(corpus).unwrap() {

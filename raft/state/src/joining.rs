@@ -1,5 +1,5 @@
-//! Who may become a member: the join tokens that were issued or revoked, and a new cluster secret on its way.
-//! All of it lies in settings and access records, which every release can store.
+//! State that controls who may join: issued and revoked join tokens, and an ongoing replacement of
+//! the cluster secret. It is kept in settings and access records, which every release can store.
 
 use crate::access::command::AccessCommand;
 use crate::cluster::command::ClusterCommand;
@@ -8,7 +8,8 @@ use crate::state::State;
 use crate::types::{AccessKind, NodeId, Revision, SecretText};
 
 const TOKEN: &str = "join.token.";
-/// Set when tokens without a record are void: older releases made none.
+/// If this setting exists, tokens without a record are refused. Older releases issued tokens
+/// without recording them.
 const ONLY_RECORDED: &str = "join.only_recorded";
 const STEP_DONE: &str = "join.secret.step_done.";
 const REPLACEMENT: &str = "cluster/secret";
@@ -17,14 +18,14 @@ fn set(key: String, value: Option<String>) -> Command {
     Command::Cluster(ClusterCommand::PutSetting { key: key.into(), value: value.map(Into::into) })
 }
 
-/// What the cluster knows of one join token.
+/// The cluster's record of one join token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TokenRecord {
-    /// Part of the token, and no secret.
+    /// The token's serial number. It is not secret.
     pub serial: u32,
-    /// Seconds since 1970; 0: never.
+    /// Expiry in seconds since 1970; 0 means never.
     pub expires_s: u64,
-    /// Whether it has been revoked.
+    /// Whether the token has been revoked.
     pub is_revoked: bool,
 }
 
@@ -45,7 +46,7 @@ impl TokenRecord {
         state.cluster().settings().filter_map(|(key, setting)| Self::read(key, &setting.value))
     }
 
-    /// Whether a genuine token with this serial number is refused.
+    /// Whether the token with this serial number is revoked, individually or by `revoke_all`.
     #[must_use]
     pub fn is_void(state: &State, serial: u32) -> bool {
         let known = Self::all(state).find(|token| token.serial == serial);
@@ -55,7 +56,7 @@ impl TokenRecord {
         )
     }
 
-    /// Stores it.
+    /// The command that stores this record.
     #[must_use]
     pub fn put(&self) -> Command {
         set(
@@ -64,13 +65,13 @@ impl TokenRecord {
         )
     }
 
-    /// Removes its record.
+    /// The command that removes this record.
     #[must_use]
     pub fn forget(&self) -> Command {
         set(format!("{TOKEN}{:08x}", self.serial), None)
     }
 
-    /// Revokes every token so far, with or without a record.
+    /// The commands that revoke all tokens issued so far, with or without a record.
     #[must_use]
     pub fn revoke_all(state: &State) -> Vec<Command> {
         let only_recorded = set(ONLY_RECORDED.into(), Some("true".into()));
@@ -78,31 +79,31 @@ impl TokenRecord {
     }
 }
 
-/// The steps in which a cluster changes to the CA of a new secret. Each begins when all members have done the
-/// one before, so that any two of them trust each other at all times.
+/// The steps in which a cluster switches to the CA of a new secret. A step starts only when all
+/// members have completed the previous one, so any two members trust each other at all times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Trust the new CA beside the old one.
+    /// Trust the new CA in addition to the old one.
     Trust,
-    /// Show a certificate of the new CA.
+    /// Present a certificate signed by the new CA.
     Switch,
     /// Stop trusting the old CA.
     Retire,
 }
 
-/// The replacement of the cluster secret that is under way.
+/// An ongoing replacement of the cluster secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replacement {
-    /// What the members are to do now.
+    /// The step that the members must currently perform.
     pub step: Step,
     /// The new secret.
     pub secret: SecretText,
-    /// Of this step.
+    /// The revision at which this step started.
     pub revision: Revision,
 }
 
 impl Replacement {
-    /// `None`: none is under way.
+    /// The ongoing replacement of the secret, if there is one.
     #[must_use]
     pub fn find(state: &State) -> Option<Self> {
         let record = state.access().get(AccessKind::User, REPLACEMENT)?;
@@ -128,26 +129,26 @@ impl Replacement {
         })
     }
 
-    /// Begins one. It is refused while another is under way.
+    /// The command that starts a replacement. It fails while another one is in progress.
     #[must_use]
     pub fn begin(secret: &str) -> Command {
         Self::put(Step::Trust, secret, None)
     }
 
-    /// Whether a member has done this step.
+    /// Whether `node` has completed the current step.
     #[must_use]
     pub fn is_done_by(&self, state: &State, node: NodeId) -> bool {
         let done = state.cluster().setting(&format!("{STEP_DONE}{node}"));
         done.is_some_and(|done| *done.value == self.revision.to_string())
     }
 
-    /// Says that a member has done this step.
+    /// The command that records that `node` has completed the current step.
     #[must_use]
     pub fn done_by(&self, node: NodeId) -> Command {
         set(format!("{STEP_DONE}{node}"), Some(self.revision.to_string()))
     }
 
-    /// Begins the next step, or ends the replacement.
+    /// The command that starts the next step, or finishes the replacement after the last step.
     #[must_use]
     pub fn advance(&self) -> Command {
         let expected = Some(self.revision);

@@ -1,14 +1,16 @@
 //! The replicated state of a cluster: members, links, routes, session directory, learnt remote
 //! routes, retained messages, users, alarms. Pure: no clock, no I/O, no randomness.
 //!
-//! - [`command`]: what can be proposed and what comes back; the log's content.
-//! - [`State::apply`]: one log entry; the same entries give the same state, replies and digest
-//!   everywhere.
-//! - [`view`]: what publishers match against, fed by the changes of each apply, without locks.
-//! - [`Snapshot`] and [`SnapshotDecoder`]: the state as a stream of checked chunks.
+//! - [`command`]: the commands in the Raft log, and their replies.
+//! - [`State::apply`]: applies one log entry. The same entries produce the same state, replies and
+//!   digest on every node.
+//! - [`view`]: the lock-free routing view that publishes are matched against, updated after each
+//!   apply.
+//! - [`Snapshot`] and [`SnapshotDecoder`]: the state as a stream of checksummed chunks.
 //!
-//! *Invariant:* nothing here decides by time. Leaders find what is due with the `due…` functions and
-//! propose it; the command names the revision or epoch they saw, so a late proposal changes nothing.
+//! *Invariant:* nothing here depends on the current time. The leader finds expired items with the
+//! `due…` functions and proposes a command for them. That command includes the revision or epoch
+//! that the leader saw, so a stale proposal has no effect.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod access;

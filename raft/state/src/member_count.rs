@@ -1,19 +1,21 @@
-//! How many members a shared group has on one node, in the one number that routes carry for it.
+//! The member counts of a shared group on one node, packed into the single number that a route
+//! stores.
 
-/// Marks a number that holds both counts. Feature level 8.
+/// Flag bit of a number that packs both the total and the online count. Requires feature level 8.
 const HAS_OFFLINE: u32 = 1 << 31;
 
 /// The members of a shared group on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberCount {
-    /// With those whose client is away.
+    /// All members, including those whose client is offline.
     pub all: u32,
-    /// Those whose client is connected.
+    /// The members whose client is connected.
     pub online: u32,
 }
 
 impl From<MemberCount> for u32 {
-    /// The plain count if all are online. Otherwise the counts are capped, which only skews the shares.
+    /// Encodes the plain total if all members are online. Otherwise both counts are clamped and
+    /// packed; clamping only skews the load distribution.
     fn from(MemberCount { all, online }: MemberCount) -> Self {
         if online >= all { all } else { HAS_OFFLINE | online.min(0x7FFF) << 16 | all.min(0xFFFF) }
     }
@@ -33,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_counts_read_back_and_a_plain_number_means_that_all_are_online() {
+    fn member_counts_round_trip_and_plain_number_means_all_online() {
         for (all, online) in [(0, 0), (1, 0), (3, 2), (100_000, 100_000)] {
             assert_eq!(
                 MemberCount::from(u32::from(MemberCount { all, online })),

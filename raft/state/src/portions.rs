@@ -1,28 +1,30 @@
-//! Cuts a long list into portions that each fit a log entry.
+//! Splits a long list into portions that each fit into a log entry.
 //!
-//! A count alone does not do that: topics, filters and client IDs can have 64 KiB each.
+//! Limiting the item count is not enough, because topics, filters and client IDs can be 64 KiB
+//! each.
 
 use serde::Serialize;
 
 use crate::codec;
 
-/// Items in a portion: about a millisecond of work for each member.
+/// Maximum number of items in a portion, which takes each member about a millisecond to apply.
 const ITEMS_MAX: usize = 1_024;
-/// Encoded bytes in a portion, unless a single item has more.
+/// Maximum encoded size of a portion, unless a single item is larger.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Splits commands, or the items that a command lists, keeping their order. No portion is empty.
+/// Splits a list of commands, or of the items of one command, into non-empty portions in the same
+/// order.
 pub fn portions<T: Serialize>(items: Vec<T>) -> impl Iterator<Item = Vec<T>> {
     let mut rest = items.into_iter();
     std::iter::from_fn(move || match fitting(rest.as_slice()) {
         0 => None,
-        // The usual case, which keeps the list's memory.
+        // The usual case: everything fits, and the vector's allocation is reused.
         all if all == rest.len() => Some(std::mem::take(&mut rest).collect()),
         count => Some(rest.by_ref().take(count).collect()),
     })
 }
 
-/// The length of the first portion.
+/// The number of leading items that fit into one portion.
 fn fitting<T: Serialize>(items: &[T]) -> usize {
     let mut bytes = 0;
     let overflow = items.iter().take(ITEMS_MAX).position(|item| {
@@ -36,7 +38,7 @@ fn fitting<T: Serialize>(items: &[T]) -> usize {
 mod tests {
     use super::*;
 
-    /// The lengths of the portions of texts with these sizes.
+    /// Splits strings of the given sizes and returns the number of items in each portion.
     fn lengths(sizes: &[usize]) -> Vec<usize> {
         let items: Vec<_> = sizes.iter().map(|size| "x".repeat(*size)).enumerate().collect();
         let portions: Vec<_> = portions(items.clone()).collect();
@@ -45,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn short_items_are_cut_by_count_and_long_ones_by_size() {
+    fn portions_are_limited_by_item_count_and_by_size() {
         assert!(lengths(&[]).is_empty());
         assert_eq!(lengths(&[10; 1_024]), [1_024]);
         assert_eq!(lengths(&[10; 2_049]), [1_024, 1_024, 1]);
@@ -53,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_above_the_limit_goes_alone() {
+    fn oversized_item_gets_its_own_portion() {
         assert_eq!(lengths(&[1, 1, 2 * BYTES_MAX, 1]), [2, 1, 1]);
     }
 }

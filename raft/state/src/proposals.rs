@@ -1,8 +1,8 @@
-//! Batches that were proposed twice count once.
+//! Deduplicates batches that are proposed more than once.
 //!
-//! A proposer whose leader was lost before it answered does not know what became of its batch, and
-//! proposes it again. So each batch carries a number of its proposer, and the state keeps what the
-//! last ones led to until their proposer has heard it.
+//! If the leader is lost before it replies, the proposer does not know whether its batch was
+//! committed and proposes it again. So each batch has a per-proposer sequence number, and the state
+//! keeps the replies to recent batches until their proposer has received them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,31 +11,33 @@ use crate::command::{Numbered, Reply};
 use crate::digest::EntryHash;
 use crate::types::{Incarnation, NodeId};
 
-/// What one batch led to.
+/// The log index and the replies of an applied batch.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Answered {
     pub(crate) index: u64,
     pub(crate) replies: Arc<Vec<Reply>>,
 }
 
-/// The batches of one run of a member.
+/// The deduplication state for one incarnation of a member.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Proposer {
     pub(crate) incarnation: Incarnation,
-    /// The highest number applied.
+    /// The highest batch number that was applied.
     pub(crate) last: u64,
-    /// By number; as many as the member has under way, and the last one.
+    /// Stored replies by batch number: those of the member's in-flight batches, and of its last
+    /// batch.
     pub(crate) answered: BTreeMap<u64, Answered>,
 }
 
-/// What members have proposed last.
+/// The deduplication state of all members.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Proposals {
     pub(crate) proposers: BTreeMap<NodeId, Proposer>,
 }
 
 impl Proposals {
-    /// What the batch of so many commands led to, if it was applied before.
+    /// The replies for a duplicate or outdated batch with `commands` commands; `None` if the batch
+    /// is new.
     pub(crate) fn answer(&self, of: &Numbered, commands: usize) -> Option<Vec<Reply>> {
         let known = self.proposers.get(&of.node)?;
         if (of.incarnation, of.number) > (known.incarnation, known.last) {
@@ -49,12 +51,13 @@ impl Proposals {
         })
     }
 
-    /// The last batch of a member that was applied, with the incarnation of that member.
+    /// The incarnation and number of the last applied batch of `node`.
     pub(crate) fn last(&self, node: NodeId) -> Option<(Incarnation, u64)> {
         self.proposers.get(&node).map(|known| (known.incarnation, known.last))
     }
 
-    /// Keeps what a batch has led to, and yields it.
+    /// Stores the replies of a newly applied batch and returns them, preceded by the reply to its
+    /// header.
     pub(crate) fn note(&mut self, of: &Numbered, index: u64, replies: Vec<Reply>) -> Vec<Reply> {
         let proposer = self.proposers.entry(of.node).or_default();
         if proposer.incarnation != of.incarnation {
@@ -67,12 +70,13 @@ impl Proposals {
         answer
     }
 
-    /// A member is gone.
+    /// Discards the deduplication state of a node that is not a member.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.proposers.remove(&node);
     }
 
-    /// 0 when there is nothing, as in clusters that never numbered.
+    /// The digest of this table. It is 0 when empty, as in clusters that never used numbered
+    /// batches.
     pub(crate) fn digest(&self) -> u64 {
         let hashes = self.proposers.iter().map(|(node, proposer)| {
             let hash = EntryHash::new(9).u64(*node).u64(proposer.incarnation).u64(proposer.last);
@@ -129,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_comes_twice_counts_once_and_gives_the_same_answer() {
+    fn duplicate_batch_is_applied_once_and_gets_the_same_replies() {
         let (mut state, changes) = (state(), &mut Changes::default());
         let (first, second) = (setting(1, 1, 1, "a"), setting(1, 2, 1, "b"));
         assert_eq!(state.apply(2, &first, changes), done(2));
@@ -140,24 +144,25 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_waits_for_is_dropped_and_never_applied_late() {
+    fn batch_that_is_no_longer_awaited_is_skipped() {
         let (mut state, changes) = (state(), &mut Changes::default());
         let late = setting(1, 1, 1, "a");
         state.apply(2, &late, changes);
         state.apply(3, &setting(1, 3, 3, "c"), changes);
         assert_eq!(state.proposals.proposers[&1].answered.len(), 1);
-        let nobody_asks = [Reply::Numbered { index: 0 }, Reply::Numbered { index: 0 }];
+        let skipped = [Reply::Numbered { index: 0 }, Reply::Numbered { index: 0 }];
         for batch in [&late, &setting(1, 2, 2, "b")] {
-            assert_eq!(state.apply(4, batch, changes), nobody_asks);
+            assert_eq!(state.apply(4, batch, changes), skipped);
         }
-        // After a restart the numbers begin anew, and those of the last run are over.
+        // After a restart the numbering starts again, and batches of the previous incarnation are
+        // skipped.
         assert_eq!(state.apply(5, &setting(2, 1, 1, "d"), changes), done(5));
-        assert_eq!(state.apply(6, &setting(1, 4, 4, "e"), changes), nobody_asks);
+        assert_eq!(state.apply(6, &setting(1, 4, 4, "e"), changes), skipped);
         assert_eq!(&*state.cluster().setting("k").unwrap().value, "d");
     }
 
     #[test]
-    fn a_snapshot_carries_it_and_it_goes_with_its_member() {
+    fn dedup_state_survives_a_snapshot_and_is_removed_with_the_member() {
         let (mut state, changes) = (state(), &mut Changes::default());
         let batch = setting(1, 7, 7, "a");
         state.apply(2, &batch, changes);
@@ -174,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_no_member_is_answered_but_not_remembered() {
+    fn batch_of_a_non_member_is_applied_but_not_recorded() {
         let (mut state, changes) = (State::default(), &mut Changes::default());
         let batch = setting(1, 1, 1, "a");
         assert_eq!(state.apply(2, &batch, changes), done(2));
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_that_share_an_entry_count_one_by_one() {
+    fn batches_in_one_log_entry_are_deduplicated_separately() {
         let (mut state, changes) = (state(), &mut Changes::default());
         let old = setting(1, 1, 1, "a");
         state.apply(2, &old, changes);

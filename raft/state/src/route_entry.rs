@@ -1,4 +1,4 @@
-//! What is known about one topic filter: nodes with plain subscribers, and shared groups.
+//! The route entry of one topic filter: the nodes with plain subscribers, and the shared groups.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use hashbrown::HashMap;
 use crate::digest::EntryHash;
 use crate::types::NodeId;
 
-/// Who wants a filter. Never changed in place: a change makes a new entry, which state and views
-/// share, so that a route costs one pointer in each of them.
+/// The nodes and shared groups that subscribe to a filter. Entries are immutable and shared between
+/// the state and the views, so a route costs one pointer in each.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RouteEntry {
     nodes: Box<[NodeId]>,
@@ -18,11 +18,11 @@ pub struct RouteEntry {
 /// One shared group on a filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedGroup {
-    /// Group name.
     pub group: Arc<str>,
-    /// The filter.
+    /// The topic filter, without the `$share/group/` prefix.
     pub filter: Arc<str>,
-    /// The [`crate::MemberCount`] of each node, by node; never empty, never zero.
+    /// The packed [`crate::MemberCount`] of each node, sorted by node. The list is never empty and
+    /// no count is zero.
     pub members: Box<[(NodeId, u32)]>,
 }
 
@@ -39,13 +39,13 @@ impl RouteEntry {
         &self.groups
     }
 
-    /// Whether nobody is left.
+    /// Whether the filter has no subscribers left.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty() && self.groups.is_empty()
     }
 
-    /// Members of a group on a node.
+    /// The packed member count of `group` on `node`; 0 if it has no members there.
     #[must_use]
     pub fn members(&self, group: &str, node: NodeId) -> u32 {
         let Some(group) = self.groups.iter().find(|g| &*g.group == group) else { return 0 };
@@ -56,7 +56,7 @@ impl RouteEntry {
         Self { nodes: nodes.into(), groups: groups.into() }
     }
 
-    /// The same, with or without plain subscribers on a node.
+    /// A copy of this entry in which `node` is added to or removed from the plain subscribers.
     #[must_use]
     pub fn with_node(&self, node: NodeId, present: bool) -> Self {
         let mut nodes: Vec<_> = self.nodes.iter().copied().filter(|n| *n != node).collect();
@@ -94,14 +94,16 @@ impl RouteEntry {
         Self { nodes: self.nodes.clone(), groups: groups.into() }
     }
 
-    /// How many entries (filter, node) or (group, filter, node) are the node's.
+    /// How many routes `node` has in this entry: one for a plain subscription, and one per shared
+    /// group.
     pub(crate) fn count_of(&self, node: NodeId) -> u64 {
         let plain = u64::from(self.nodes.contains(&node));
         let shared = self.groups.iter().filter(|g| g.members.iter().any(|(n, _)| *n == node));
         plain + shared.count() as u64
     }
 
-    /// Sum of the hashes of its parts, so that one node's change is one addition.
+    /// The sum of the hashes of the entry's routes, so that one node's change updates the digest
+    /// with one addition.
     pub(crate) fn hash(&self, filter: &str) -> u64 {
         let base = EntryHash::new(20).text(filter);
         let plain = self.nodes.iter().map(|node| base.u64(*node).finish());
@@ -113,12 +115,12 @@ impl RouteEntry {
     }
 }
 
-/// Equal plain entries share one allocation: a cluster of a few nodes has few different sets of
-/// nodes. A cache only; what it holds is never compared or stored.
+/// Interns entries without shared groups, so that equal ones share one allocation; a small cluster
+/// has few distinct node sets. It is only a cache, and is never compared or stored.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EntryPool(HashMap<Box<[NodeId]>, Arc<RouteEntry>>);
 
-/// Sets remembered; then the cache starts over.
+/// Maximum number of cached node sets. The cache is cleared when it is full.
 const POOL_MAX: usize = 4096;
 
 impl PartialEq for EntryPool {

@@ -1,5 +1,6 @@
-//! Tables cut into shards behind `Arc`s: a snapshot clones 64 pointers, and a write to a shared
-//! shard copies that shard only (a big state cloned under its lock stalls apply).
+//! Copy-on-write tables, split into shards behind `Arc`s. A snapshot clones 64 pointers, and a
+//! write to a shared shard copies only that shard. Deep-cloning a large state under its lock would
+//! stall `apply`.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,7 +8,8 @@ use std::sync::Arc;
 
 use crate::digest::EntryHash;
 
-/// Part of the stored format: a client id's epochs are counted per shard.
+/// The number of shards. It is part of the stored format, because session epochs are counted per
+/// shard.
 pub(crate) const SHARDS: usize = 64;
 
 /// A table in [`SHARDS`] parts, chosen by a fixed hash of the key.
@@ -38,7 +40,7 @@ impl<S: Default + Clone> Shards<S> {
         self.0.iter().map(|shard| &**shard)
     }
 
-    /// By number, for loops that first look and then change. A copy is made only by `change`.
+    /// Reads a shard by number without copying it. Only mutable access copies a shared shard.
     pub(crate) fn at(&self, shard: usize) -> Option<&S> {
         self.0.get(shard).map(|shard| &**shard)
     }
@@ -48,8 +50,9 @@ impl<S: Default + Clone> Shards<S> {
     }
 }
 
-/// Up to `limit` entries after `after`, in the order (shard, key). The last key is the next
-/// `after`. Sorts the shards it touches: for people and leaders' sweeps, not for publishes.
+/// Up to `limit` entries after `after`, ordered by (shard, key). Pass the last key as the next
+/// `after`. It sorts each shard that it visits, so use it for listings and the leader's
+/// housekeeping, not on the publish path.
 pub(crate) fn page<'a, S, V, E>(
     shards: &'a Shards<S>,
     entries: impl Fn(&'a S) -> E,
@@ -77,7 +80,7 @@ where
     found
 }
 
-/// The entries of a map in key order, where the order shows.
+/// The entries of a map sorted by key, for uses where the order is observable.
 pub(crate) fn sorted<K: Ord + Hash + Eq, V>(map: &HashMap<K, V>) -> Vec<(&K, &V)> {
     let mut all: Vec<_> = map.iter().collect();
     all.sort_unstable_by(|a, b| a.0.cmp(b.0));
@@ -103,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_meet_every_entry_once() {
+    fn paging_returns_every_entry_once() {
         let mut shards = Shards::<Shard>::default();
         for n in 0..1000 {
             let key: Arc<str> = format!("k{n}").into();

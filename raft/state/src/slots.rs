@@ -1,9 +1,9 @@
-//! A small set of small numbers: actors of a remote, links of a filter. 16 bytes while it has up to
-//! six members, which is nearly always.
+//! A compact set of slot numbers, such as the actors of a route or the links of a filter. It takes
+//! 16 bytes and no allocation for up to six members, which is the usual case.
 
 const FEW: usize = 6;
 
-/// Ascending, without repeats.
+/// A set of slot numbers, stored in ascending order.
 #[derive(Clone, PartialEq, Eq, Hash, derive_more::Debug)]
 #[debug("{:?}", self.as_slice())]
 pub(crate) struct SlotSet(Repr);
@@ -47,7 +47,7 @@ impl SlotSet {
         self.as_slice().binary_search(&slot).is_ok()
     }
 
-    /// Whether it was new.
+    /// Inserts `slot`, and returns whether it was new.
     pub(crate) fn insert(&mut self, slot: u16) -> bool {
         let Err(at) = self.as_slice().binary_search(&slot) else { return false };
         match &mut self.0 {
@@ -66,7 +66,7 @@ impl SlotSet {
         true
     }
 
-    /// Whether it was there.
+    /// Removes `slot`, and returns whether it was present.
     pub(crate) fn remove(&mut self, slot: u16) -> bool {
         let Ok(at) = self.as_slice().binary_search(&slot) else { return false };
         match &mut self.0 {
@@ -77,7 +77,8 @@ impl SlotSet {
             }
             Repr::Many(slots) => {
                 slots.0.remove(at);
-                // One representation per content, so that equality needs no thought.
+                // Switch back to the inline form, so that equal sets have the same representation
+                // and the derived `PartialEq` is correct.
                 if let Ok(few) = <[u16; FEW]>::try_from(slots.0.as_slice()) {
                     self.0 = Repr::Few { len: FEW as u8, slots: few };
                 }
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_set_in_order_small_or_large() {
+    fn slot_set_stays_sorted_and_unique_at_any_size() {
         assert_eq!(size_of::<SlotSet>(), 16);
         let mut set = SlotSet::default();
         for slot in [9, 3, 7, 3, 1, 0, 300, 8, 2] {
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_free_number_is_found() {
+    fn lowest_free_returns_the_first_unused_number() {
         assert_eq!(lowest_free([].into_iter()), 0);
         assert_eq!(lowest_free([2, 0, 1].into_iter()), 3);
         assert_eq!(lowest_free([3, 0, 1].into_iter()), 2);

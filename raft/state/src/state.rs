@@ -18,12 +18,12 @@ use crate::routes::Routes;
 use crate::sessions::Sessions;
 use crate::types::{Incarnation, NodeId};
 
-/// Everything the control group agrees on.
+/// The complete state that Raft replicates.
 ///
-/// A clone shares all big tables and costs microseconds; writing to either side afterwards copies
-/// only the shards it touches. The raft shell keeps the state behind a lock that only the apply
-/// thread writes; control-plane reads take the lock for a page, or clone the state and read without
-/// it. Publishers read neither: they have the view.
+/// A clone shares all large tables and takes microseconds; a later write to either copy clones only
+/// the affected shards. The `raft` crate keeps the state behind a lock, and only the apply thread
+/// writes to it. Control-plane reads either hold the lock for one page or read from a clone. The
+/// publish path uses the routing view instead.
 #[derive(Debug, Clone, PartialEq)]
 pub struct State {
     pub(crate) applied: u64,
@@ -36,7 +36,8 @@ pub struct State {
     pub(crate) access: Access,
     pub(crate) alarms: Alarms,
     pub(crate) proposals: Proposals,
-    /// Of cluster, links and alarms, which are small, change seldom and are hashed as a whole.
+    /// Cached digests of `cluster`, `links` and `alarms`, which are small, rarely change and are
+    /// hashed as a whole.
     small: [u64; 3],
 }
 
@@ -61,11 +62,11 @@ impl Default for State {
 }
 
 impl State {
-    /// Applies one log entry and answers each of its commands. `changes` receives what others have
-    /// to follow; hand its `view` to the [`ViewWriter`](crate::view::ViewWriter).
+    /// Applies one log entry and returns a reply for each command. The side effects are appended to
+    /// `changes`; pass its `view` to the [`ViewWriter`](crate::view::ViewWriter).
     ///
-    /// Total: no command makes it fail. A batch of an unknown version changes nothing, so the shell
-    /// must look at [`Batch::is_supported`] first and stop the node.
+    /// This never fails, whatever the commands. A batch of an unknown version changes nothing, so
+    /// the caller must check [`Batch::is_supported`] first and stop the node if it is false.
     pub fn apply(&mut self, index: u64, batch: &Batch, changes: &mut Changes) -> Vec<Reply> {
         self.applied = self.applied.max(index);
         if !batch.is_supported() {
@@ -84,7 +85,7 @@ impl State {
         replies
     }
 
-    /// Applies `commands`, or answers as when they were applied.
+    /// Applies a numbered batch, or returns the stored replies if it is a duplicate.
     fn apply_once(
         &mut self,
         index: u64,
@@ -114,7 +115,7 @@ impl State {
         let each = commands.iter();
         let replies = each
             .map(|command| {
-                self.against_homes(proposer, command)
+                self.guard_homes(proposer, command)
                     .unwrap_or_else(|| self.apply_one(index, command, changes, &mut touched))
             })
             .collect();
@@ -122,8 +123,10 @@ impl State {
         replies
     }
 
-    /// The answer to a command that would harm a home, and so changes nothing.
-    fn against_homes(&self, proposer: Option<NodeId>, command: &Command) -> Option<Reply> {
+    /// Intercepts commands that would break a home: a claim from a node that is not the primary, a
+    /// claim that would move a session out of a replicated home, and `NodeGone` for a home with
+    /// persistent sessions. Returns the reply to give instead of applying the command.
+    fn guard_homes(&self, proposer: Option<NodeId>, command: &Command) -> Option<Reply> {
         match command {
             _ if self.cluster.homes.is_empty() => None,
             Command::Session(SessionCommand::Claim { client_id, node, clean_start, .. }) => {
@@ -135,7 +138,8 @@ impl State {
                 let current = session.map_or(0, |session| session.owner.epoch);
                 (is_deposed || leaves).then_some(Reply::Session(SessionReply::Stale { current }))
             }
-            // The sessions of a removed member go on elsewhere, and need their routes throughout.
+            // The persistent sessions of a removed member continue on another node, so their routes
+            // must stay.
             Command::Route(RouteCommand::NodeGone { node, .. }) => {
                 let stays =
                     self.cluster.home(*node).is_some() && self.sessions.persistent_in(*node) > 0;
@@ -149,7 +153,7 @@ impl State {
         }
     }
 
-    /// For entries that carry no batch (blank, membership): only the index moves.
+    /// Advances the applied index for an entry without a batch (blank or membership).
     pub fn advance(&mut self, index: u64) {
         self.applied = self.applied.max(index);
     }
@@ -160,8 +164,9 @@ impl State {
         self.applied
     }
 
-    /// Equal states have equal digests, and different ones practically never (P9). The index
-    /// is not part of it. Costs a microsecond or two, whatever the size.
+    /// A digest for comparing replicas: equal states have equal digests, and different states
+    /// practically never do (P9). It excludes the applied index. It takes one or two microseconds,
+    /// whatever the size of the state.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let [cluster, links, alarms] = self.small;
@@ -177,32 +182,33 @@ impl State {
         ])
     }
 
-    /// The last numbered batch of a member that was applied, with that member's incarnation.
+    /// The incarnation and number of the last numbered batch of `node` that was applied.
     #[must_use]
     pub fn last_proposed(&self, node: NodeId) -> Option<(Incarnation, u64)> {
         self.proposals.last(node)
     }
 
-    /// The replies that a numbered batch would get if it came again. None: it would be applied.
+    /// The replies that a numbered batch would get as a duplicate; `None` if it is new and would be
+    /// applied.
     #[must_use]
     pub fn replies_to(&self, batch: &Batch) -> Option<Vec<Reply>> {
         let (Command::Numbered(of), commands) = batch.commands.split_first()? else { return None };
         self.proposals.answer(of, commands.len())
     }
 
-    /// Identity, members, settings, caps.
+    /// The cluster's identity, members, settings and limits.
     #[must_use]
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Topic filter → nodes.
+    /// The route table (topic filter → nodes).
     #[must_use]
     pub fn routes(&self) -> &Routes {
         &self.routes
     }
 
-    /// Client id → owner.
+    /// The session directory (client ID → owner).
     #[must_use]
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
@@ -214,7 +220,7 @@ impl State {
         &self.links
     }
 
-    /// Learnt actors and routes.
+    /// The actors and routes learnt from remote clusters.
     #[must_use]
     pub fn remotes(&self) -> &Remotes {
         &self.remotes
@@ -232,7 +238,7 @@ impl State {
         &self.access
     }
 
-    /// Alarms.
+    /// The active alarms and their history.
     #[must_use]
     pub fn alarms(&self) -> &Alarms {
         &self.alarms
@@ -298,7 +304,8 @@ impl State {
         }
     }
 
-    /// What was learnt from a remote goes with its link, and counts only while that is enabled.
+    /// Applies a link command. A remote's learnt routes are deleted with its link, and are matched
+    /// only while the link is enabled.
     fn apply_link(
         &mut self,
         index: u64,

@@ -1,24 +1,26 @@
-//! Words that every area of the state uses: ids, times, and texts that must not be printed.
+//! Types that all areas of the state share: IDs, times, and texts that must not be printed.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A member of the cluster, as Raft numbers it.
+/// The Raft node ID of a cluster member.
 pub type NodeId = u64;
 
-/// One ownership of one client id. Grows with each claim, so that a late write of an earlier owner
-/// can be told from a write of the present one (docs/guarantees.md).
+/// A fencing token for the ownership of a client ID. It increases with each claim, so that a late
+/// write of an earlier owner can be distinguished from one of the current owner
+/// (docs/guarantees.md).
 pub type Epoch = u64;
 
-/// Number of a run of a node or of a remote actor; older runs are void.
+/// A number that increases with each restart of a node or remote actor, and fences its earlier
+/// incarnations.
 pub type Incarnation = u64;
 
-/// Wall-clock milliseconds since 1970 as the proposer read them. `apply` never reads a clock.
+/// Wall-clock milliseconds since 1970, read by the proposer. `apply` never reads a clock.
 pub type Millis = u64;
 
-/// The raft index at which something last changed; what REST shows as `revision`.
+/// The Raft index at which an item last changed. The REST API shows it as `revision`.
 pub type Revision = u64;
 
 /// A text that may hold secrets (link passwords, password hashes). Printing it shows only its size.
@@ -35,14 +37,14 @@ impl SecretText {
         Self(text.into())
     }
 
-    /// The text itself; keep it out of logs and answers (A9).
+    /// The secret text. Keep it out of logs and API responses (A9).
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
     }
 }
 
-/// Bytes that the state carries without looking inside, such as an encoded message.
+/// Bytes that the state stores without interpreting them, such as an encoded message.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
 #[debug("{} bytes", _0.len())]
@@ -60,14 +62,14 @@ impl Opaque {
         self.0.len()
     }
 
-    /// Whether there is nothing.
+    /// Whether the length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// Which table a record is in.
+/// The table that an access record belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum AccessKind {
     /// MQTT and dashboard users, by name; password hashed.
@@ -78,11 +80,10 @@ pub enum AccessKind {
     Acl,
 }
 
-/// A node that holds a session, and under which epoch.
+/// A node that owns or claims a session, and its epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
-    /// The node.
     pub node: NodeId,
-    /// The epoch its writes carry.
+    /// The epoch that the node includes in its writes.
     pub epoch: Epoch,
 }

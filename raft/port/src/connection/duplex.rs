@@ -1,5 +1,5 @@
-//! One stream for a reader and a writer on the same task. Unlike the halves of `tokio::io::split`, it
-//! keeps the socket within reach.
+//! Shares one stream between a reader and a writer on the same task. Unlike `tokio::io::split`, it
+//! keeps the underlying socket accessible.
 
 use std::{
     io,
@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Locked for single calls only.
+/// A shared stream. The lock is held only for the duration of a single call.
 pub(super) struct Duplex<T>(pub(super) Mutex<T>);
 
 impl<T: AsyncRead + Unpin> AsyncRead for &Duplex<T> {

@@ -1,5 +1,5 @@
-//! Changes a node's files to the CA of a new cluster secret. Each step can be repeated, and a crash within one
-//! leaves files that load.
+//! Switches a node's certificate files to the CA of a new cluster secret. Each step is idempotent,
+//! and the files can still be loaded after a crash at any point.
 
 use std::fs;
 use std::path::Path;
@@ -15,13 +15,15 @@ use crate::ca::ClusterCa;
 use crate::error::CaError;
 use crate::secret::ClusterSecret;
 
-/// The former and the next CA, while both are trusted.
+/// Holds the old and the new CA certificate while both are trusted.
 const ALSO_TRUSTED_FILE: &str = "also-trusted.pem";
-/// The files of the next CA, complete, until they have replaced the present ones.
+/// Staging directory for the complete files of the new CA, until they have replaced the current
+/// ones.
 const NEXT_DIR: &str = "next";
 
 impl Credentials {
-    /// Trusts the CA of `secret` beside the present one, from the next [`Credentials::load`] on.
+    /// Trusts the CA of `secret` in addition to the current CA. Takes effect at the next
+    /// [`Credentials::load`].
     ///
     /// # Errors
     /// [`CaError`] when the files cannot be read or written.
@@ -33,7 +35,7 @@ impl Credentials {
         trust(dir, &ClusterCa::of_secret(cluster_name, secret)?).map(drop)
     }
 
-    /// Takes a certificate of that CA, and still trusts the former one.
+    /// Switches to a node certificate signed by the CA of `secret`. The old CA stays trusted.
     ///
     /// # Errors
     /// As [`Credentials::trust_next`].
@@ -51,7 +53,7 @@ impl Credentials {
         complete_switch(dir)
     }
 
-    /// Trusts only the present CA.
+    /// Stops trusting the old CA, so that only the current CA is trusted.
     ///
     /// # Errors
     /// As [`Credentials::trust_next`].
@@ -61,7 +63,7 @@ impl Credentials {
     }
 }
 
-/// False: it is the present CA.
+/// Adds `next` to the trusted CAs. Returns false if it already is the current CA.
 fn trust(dir: &Path, next: &ClusterCa) -> Result<bool, CaError> {
     complete_switch(dir)?;
     let (present, next) = (read(dir, CA_FILE)?, next.certificate_pem());
@@ -96,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_switch_that_a_crash_interrupts_at_any_file_is_completed_by_the_next_load() {
+    fn load_completes_a_ca_switch_interrupted_by_a_crash() {
         for moved in 0..=3 {
             let (folder, secret) = (tempfile::tempdir().unwrap(), ClusterSecret::generate());
             let (dir, next) = (folder.path().join("own"), folder.path().join("own").join(NEXT_DIR));

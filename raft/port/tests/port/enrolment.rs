@@ -1,4 +1,4 @@
-//! Join tokens: the right one gets a node in, others do not; certificate files and renewal.
+//! Enrolment with valid and invalid join tokens, certificate files, and renewal.
 
 use std::{os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc, time::Duration};
 
@@ -42,13 +42,13 @@ impl Joiner {
     }
 }
 
-/// A chain of causes as one text.
-fn told(error: &dyn std::error::Error) -> String {
-    error.source().map_or(error.to_string(), |cause| format!("{error}: {}", told(cause)))
+/// Formats an error and its causes as one string.
+fn error_chain(error: &dyn std::error::Error) -> String {
+    error.source().map_or(error.to_string(), |cause| format!("{error}: {}", error_chain(cause)))
 }
 
 #[tokio::test]
-async fn the_right_token_makes_a_member_that_can_enrol_others() {
+async fn node_enrolled_with_a_valid_token_can_enrol_others() {
     let first = first().await;
     let token = first.credentials.token(None).unwrap();
     let (second, third) = (Joiner::new(), Joiner::new());
@@ -58,10 +58,10 @@ async fn the_right_token_makes_a_member_that_can_enrol_others() {
     let b = start(NodeOptions { security: Security::Tls(loaded), ..options(2) }).await;
     let peer = first.node.knows(&b);
     up(&peer).await;
-    assert!(peer.raft(ECHO, Bytes::from_static(b"x"), PATIENCE).await.is_ok());
+    assert!(peer.raft(ECHO, Bytes::from_static(b"x"), TIMEOUT).await.is_ok());
     up(&b.knows(&first.node)).await;
 
-    // A token that the first node printed is good at the second, and one of the second's too.
+    // A token issued by either node is accepted by the other.
     third.enrol(&b, &token).await.unwrap();
     let seconds = credentials.token(Some(Duration::from_secs(3_600))).unwrap();
     Joiner::new().enrol(&first.node, &seconds).await.unwrap();
@@ -69,31 +69,31 @@ async fn the_right_token_makes_a_member_that_can_enrol_others() {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_is_refused_counted_and_leaves_nothing_behind() {
+async fn wrong_token_secret_is_refused_counted_and_writes_no_files() {
     let (first, other) = (first().await, first().await);
     let right = first.credentials.token(None).unwrap();
     let mut wrong = other.credentials.token(None).unwrap();
     wrong.fingerprint = right.fingerprint;
     let joiner = Joiner::new();
     let refused = joiner.enrol(&first.node, &wrong).await.unwrap_err();
-    assert!(told(&refused).contains("print a new one"), "{}", told(&refused));
+    assert!(error_chain(&refused).contains("print a new one"), "{}", error_chain(&refused));
     assert!(!joiner.tls.exists());
     eventually(|| first.node.context.counters().snapshot().enrol_refused == 1).await;
     joiner.enrol(&first.node, &right).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_token_whose_expiry_was_changed_is_worth_nothing() {
+async fn token_with_a_tampered_expiry_is_refused() {
     let first = first().await;
     let token = first.credentials.token(Some(Duration::from_secs(60))).unwrap();
     let mut forever = token;
     forever.expires_unix_s = 0;
     let refused = Joiner::new().enrol(&first.node, &forever).await.unwrap_err();
-    assert!(told(&refused).contains("was changed"), "{}", told(&refused));
+    assert!(error_chain(&refused).contains("was changed"), "{}", error_chain(&refused));
 }
 
 #[tokio::test]
-async fn a_token_of_another_cluster_is_noticed_by_the_joiner() {
+async fn joining_node_detects_a_token_of_another_cluster() {
     let (first, other) = (first().await, first().await);
     let token = other.credentials.token(None).unwrap();
     let refused = Joiner::new().enrol(&first.node, &token).await.unwrap_err();
@@ -102,7 +102,7 @@ async fn a_token_of_another_cluster_is_noticed_by_the_joiner() {
 }
 
 #[tokio::test]
-async fn an_enrolled_directory_is_not_written_again() {
+async fn second_enrolment_does_not_overwrite_certificates() {
     let first = first().await;
     let token = first.credentials.token(None).unwrap();
     let joiner = Joiner::new();
@@ -131,7 +131,7 @@ fn init_writes_private_files_once() {
 }
 
 #[test]
-fn a_crash_before_the_last_step_of_init_is_no_obstacle() {
+fn init_removes_the_staging_directory_left_by_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("tls.new")).unwrap();
     std::fs::write(dir.path().join("tls.new/cluster-ca.key"), "half").unwrap();
@@ -140,7 +140,7 @@ fn a_crash_before_the_last_step_of_init_is_no_obstacle() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn load_error_names_the_missing_certificate_file() {
     let dir = tempfile::tempdir().unwrap();
     let tls = dir.path().join("tls");
     Credentials::init(&tls, "east", "n1").unwrap();
@@ -152,7 +152,7 @@ fn a_missing_file_is_named() {
 }
 
 #[tokio::test]
-async fn a_certificate_is_renewed_in_its_last_third() {
+async fn certificate_is_renewed_in_the_last_third_of_its_lifetime() {
     let dir = tempfile::tempdir().unwrap();
     let tls = dir.path().join("tls");
     let old = Credentials::init(&tls, "east", "n1").unwrap();
@@ -167,7 +167,7 @@ async fn a_certificate_is_renewed_in_its_last_third() {
 }
 
 #[tokio::test]
-async fn new_connections_use_the_renewed_certificate_and_standing_ones_stay() {
+async fn certificate_renewal_keeps_existing_connections_open() {
     let first = first().await;
     let token = first.credentials.token(None).unwrap();
     let second = Joiner::new().enrol(&first.node, &token).await.unwrap();
@@ -176,7 +176,7 @@ async fn new_connections_use_the_renewed_certificate_and_standing_ones_stay() {
     up(&peer).await;
     let renewed = Joiner::new().enrol(&first.node, &token).await.unwrap();
     b.context.replace_security(Security::Tls(renewed));
-    assert!(peer.raft(ECHO, Bytes::new(), PATIENCE).await.is_ok());
+    assert!(peer.raft(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
     assert_eq!(peer.counters().snapshot().reconnects, 0);
     soon(peer.wire(0).connect()).await.unwrap();
 }

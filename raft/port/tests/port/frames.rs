@@ -1,4 +1,4 @@
-//! Any bytes through the frame decoder: no panic, no growth, and every frame comes out whole.
+//! Property tests of the frame decoder: no panics, bounded memory, and intact frames for any input.
 
 use bytes::BytesMut;
 use proptest::{collection::vec, prelude::*};
@@ -22,7 +22,7 @@ fn frame() -> impl Strategy<Value = Frame> {
 
 proptest! {
     #[test]
-    fn frames_come_out_as_they_went_in_however_they_are_cut(
+    fn frames_round_trip_for_any_chunking(
         frames in vec(frame(), 0..20),
         cuts in vec(1_usize..100, 1..50),
     ) {
@@ -44,7 +44,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_end_in_frames_or_an_error_and_never_in_much_memory(
+    fn decoding_random_bytes_uses_bounded_memory(
         bytes in vec(any::<u8>(), 0..2_000),
         limit in 0_u32..=FRAME_BYTES_MAX,
     ) {
@@ -60,7 +60,7 @@ proptest! {
     }
 
     #[test]
-    fn an_almost_right_stream_is_survived(
+    fn one_corrupted_byte_does_not_panic_the_decoder(
         frames in vec(frame(), 1..5),
         at in any::<prop::sample::Index>(),
         value in any::<u8>(),

@@ -8,14 +8,15 @@ use tokio::{io::ReadBuf, sync::mpsc};
 
 use crate::common::*;
 
-/// Two nodes with a wire for pipes between them: who opens, and what is opened.
+/// Two nodes connected by a wire for pipes. Also returns the opening side and a receiver of the
+/// accepted pipes.
 async fn pipes() -> (Node, Node, Pipes, mpsc::UnboundedReceiver<(Bytes, Pipe)>) {
     let (a, mut b) = (dev_node(1).await, dev_node(2).await);
     let peer = a.knows(&b);
     let session = soon(peer.wire(1).connect()).await.unwrap();
     let (_, _, inbound) = soon(b.wires.recv()).await.unwrap();
     let (opened, found) = mpsc::unbounded_channel();
-    tokio::spawn(serve_pipes(inbound, move |greeting, pipe| drop(opened.send((greeting, pipe)))));
+    tokio::spawn(serve_pipes(inbound, move |handshake, pipe| drop(opened.send((handshake, pipe)))));
     let (pipes, run) = Pipes::over(session);
     tokio::spawn(run);
     (a, b, pipes, found)
@@ -29,20 +30,20 @@ async fn write(pipe: &mut Pipe, mut bytes: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// What has come, at most `limit` bytes; nothing at the end.
+/// Reads at most `limit` bytes. An empty result means end of stream.
 async fn read(pipe: &mut Pipe, limit: usize) -> Vec<u8> {
-    let mut room = vec![0; limit];
-    let mut into = ReadBuf::new(&mut room);
+    let mut buffer = vec![0; limit];
+    let mut into = ReadBuf::new(&mut buffer);
     soon(poll_fn(|cx| pipe.poll_read(cx, &mut into))).await;
     into.filled().to_vec()
 }
 
 #[tokio::test]
-async fn bytes_go_both_ways_and_what_was_written_is_read_before_the_end() {
+async fn pipe_delivers_all_bytes_in_both_directions_before_closing() {
     let (_a, _b, pipes, mut found) = pipes().await;
     let mut near = pipes.open(Bytes::from_static(b"hello")).unwrap();
-    let (greeting, mut far) = soon(found.recv()).await.unwrap();
-    assert_eq!(greeting, "hello");
+    let (handshake, mut far) = soon(found.recv()).await.unwrap();
+    assert_eq!(handshake, "hello");
     let sent: Vec<u8> = (0..1_000_000_u32).map(|n| n as u8).collect();
     let back = sent.clone();
     let echo = tokio::spawn(async move {
@@ -69,7 +70,7 @@ async fn bytes_go_both_ways_and_what_was_written_is_read_before_the_end() {
 }
 
 #[tokio::test]
-async fn a_reader_that_is_slow_stops_its_own_pipe_only() {
+async fn slow_reader_blocks_only_its_own_pipe() {
     let (_a, _b, pipes, mut found) = pipes().await;
     let mut full = pipes.open(Bytes::new()).unwrap();
     let (_, mut slow) = soon(found.recv()).await.unwrap();
@@ -80,14 +81,14 @@ async fn a_reader_that_is_slow_stops_its_own_pipe_only() {
         write(&mut other, &[number]).await.unwrap();
         assert_eq!(read(&mut reads, 10).await, [number]);
     }
-    let no_room = poll_fn(|cx| Poll::Ready(full.poll_room(cx).is_pending())).await;
-    assert!(no_room);
+    let is_blocked = poll_fn(|cx| Poll::Ready(full.poll_room(cx).is_pending())).await;
+    assert!(is_blocked);
     read(&mut slow, 50_000).await;
     soon(poll_fn(|cx| full.poll_room(cx))).await.unwrap();
 }
 
 #[tokio::test]
-async fn all_pipes_end_with_their_wire() {
+async fn closing_the_wire_closes_all_its_pipes() {
     let (_a, b, pipes, mut found) = pipes().await;
     let mut near = pipes.open(Bytes::new()).unwrap();
     let (_, mut far) = soon(found.recv()).await.unwrap();

@@ -1,4 +1,5 @@
-//! Wires run where they are used, so messages and Raft take no time from each other.
+//! Wires run on the runtime of their user, so that message traffic and Raft do not delay each
+//! other.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ impl WireHandler for Elsewhere {
     }
 }
 
-/// Two ports on a runtime that stands still outside of `block_on`, and a wire between them.
+/// Two ports with a wire between them. The ports' runtime makes progress only inside `block_on`.
 struct Wired {
     ports: Runtime,
     users: Runtime,
@@ -53,13 +54,13 @@ fn wired(security: &Security) -> Wired {
 }
 
 #[test]
-fn a_wire_flows_while_the_runtime_of_the_ports_stands_still() {
+fn wire_keeps_working_while_the_port_runtime_is_stalled() {
     let dir = tempfile::tempdir().unwrap();
     let tls = Security::Tls(Credentials::init(&dir.path().join("tls"), "east", "n1").unwrap());
     for security in [Security::Dev, tls] {
         let mut wired = wired(&security);
         wired.users.block_on(async {
-            // More than a socket takes at once.
+            // Larger than the socket's send buffer.
             let body = Bytes::from(vec![7; 4 << 20]);
             for seq in 1..=3 {
                 wired.session.tx().send(seq, body.clone()).await.unwrap();
@@ -72,7 +73,7 @@ fn a_wire_flows_while_the_runtime_of_the_ports_stands_still() {
 }
 
 #[test]
-fn a_wire_on_another_runtime_ends_with_its_port() {
+fn port_shutdown_closes_a_wire_on_another_runtime() {
     let mut wired = wired(&Security::Dev);
     wired.ports.block_on(async {
         wired.receiver.shutdown().await;

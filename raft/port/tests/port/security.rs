@@ -1,4 +1,4 @@
-//! C1–C3: who is not let in, and that nothing was served to them.
+//! C1–C3: unauthorised connections are refused, and none of their requests is served.
 
 use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ fn hello_frame(hello: &Hello) -> Frame {
     Frame::new(FrameKind::Hello, body)
 }
 
-/// What an attacker would like to have served: id, deadline, kind, body.
+/// A request (ID, deadline, kind, body) that must not be served on an unauthorised connection.
 fn request_frame() -> Frame {
     let mut body = vec![0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 255, 255, 0, ECHO as u8];
     body.extend(b"vote");
@@ -68,7 +68,7 @@ async fn rest_of(mut stream: impl AsyncRead + Unpin) -> (Vec<Frame>, Option<io::
     (frames, error)
 }
 
-fn sentence(frames: &[Frame]) -> String {
+fn refusal_text(frames: &[Frame]) -> String {
     let refused = frames.iter().find(|frame| frame.kind == FrameKind::Refused);
     String::from_utf8(refused.expect("a Refused frame").body.to_vec()).unwrap()
 }
@@ -78,7 +78,7 @@ async fn plain(node: &Node) -> TcpStream {
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) {
-    // The node may hang up before it has read all.
+    // The node may close the connection before it has read everything.
     drop(stream.write_all(bytes).await);
     drop(stream.flush().await);
 }
@@ -118,7 +118,8 @@ impl ServerCertVerifier for TrustAll {
     }
 }
 
-/// A TLS client that trusts everybody and shows what it is given, over `versions`.
+/// A TLS client that trusts any server, presents the certificate `shown` and offers the TLS
+/// `versions`.
 async fn intruder(
     node: &Node,
     alpn: &[u8],
@@ -142,7 +143,7 @@ async fn intruder(
     connector.connect(name, plain(node).await).await
 }
 
-async fn speaks_and_gets_nothing(node: &Node, stream: impl AsyncRead + AsyncWrite + Unpin) {
+async fn assert_nothing_is_served(node: &Node, stream: impl AsyncRead + AsyncWrite + Unpin) {
     let (read, mut write) = tokio::io::split(stream);
     let hello = Hello::new(&identity(2), Purpose::Raft, false);
     let accepted = Frame::new(FrameKind::Accepted, Bytes::new());
@@ -155,13 +156,13 @@ async fn speaks_and_gets_nothing(node: &Node, stream: impl AsyncRead + AsyncWrit
 }
 
 #[tokio::test]
-async fn plain_bytes_on_a_tls_port_get_a_sentence_and_nothing_else() {
+async fn plain_text_on_a_tls_port_is_refused_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let node = tls_node(1, &init(dir.path())).await;
     let mut stream = plain(&node).await;
     send(&mut stream, &bytes_of(&[request_frame()])).await;
     let (frames, _) = rest_of(stream).await;
-    assert!(sentence(&frames).contains("speaks TLS"));
+    assert!(refusal_text(&frames).contains("speaks TLS"));
     assert_eq!(node.requests_seen(), 0);
     eventually(|| node.context.counters().snapshot().wrong_transport == 1).await;
 }
@@ -171,9 +172,10 @@ async fn a_tls_client_without_a_certificate_is_served_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let node = tls_node(1, &init(dir.path())).await;
     for alpn in [&b"spanmq-member/1"[..], b"spanmq-enrol/1", b"h2", b""] {
-        // With TLS 1.3 the client believes to be in before the server has looked.
+        // In TLS 1.3 the client's handshake completes before the server checks the client
+        // certificate.
         if let Ok(stream) = intruder(&node, alpn, None, &[&rustls::version::TLS13]).await {
-            speaks_and_gets_nothing(&node, stream).await;
+            assert_nothing_is_served(&node, stream).await;
         }
     }
     eventually(|| node.context.counters().snapshot().tls_failed == 3).await;
@@ -198,12 +200,12 @@ async fn a_client_with_a_certificate_of_another_ca_is_served_nothing() {
     let key = PrivateKeyDer::from_pem_slice(&pem).unwrap();
     let shown = Some((chain, key));
     let stream = intruder(&node, b"spanmq-member/1", shown, &[&rustls::version::TLS13]).await;
-    speaks_and_gets_nothing(&node, stream.unwrap()).await;
+    assert_nothing_is_served(&node, stream.unwrap()).await;
     eventually(|| node.context.counters().snapshot().tls_failed == 1).await;
 }
 
 #[tokio::test]
-async fn members_of_two_clusters_with_own_cas_refuse_each_other_on_both_sides() {
+async fn nodes_with_different_cas_refuse_each_other() {
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let a = tls_node(1, &init(here.path())).await;
     let b = tls_node(2, &init(there.path())).await;
@@ -214,7 +216,7 @@ async fn members_of_two_clusters_with_own_cas_refuse_each_other_on_both_sides() 
 }
 
 #[tokio::test]
-async fn crossed_clusters_under_one_ca_are_refused_with_a_sentence_on_both_sides() {
+async fn different_clusters_sharing_a_ca_refuse_each_other_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let security = init(dir.path());
     let a = tls_node(1, &security).await;
@@ -231,7 +233,7 @@ async fn crossed_clusters_under_one_ca_are_refused_with_a_sentence_on_both_sides
 }
 
 #[tokio::test]
-async fn who_is_refused_by_the_other_side_reads_its_sentence() {
+async fn refused_dialler_receives_the_reason() {
     let (a, b) = (dev_node(1).await, dev_node(2).await);
     // Only b knows that node 1 was removed.
     b.members.0.lock().unwrap().insert(NodeId(1), Known::Removed);
@@ -241,7 +243,7 @@ async fn who_is_refused_by_the_other_side_reads_its_sentence() {
 }
 
 #[tokio::test]
-async fn a_wiped_node_that_uses_its_id_again_is_refused_as_dialler_and_as_acceptor() {
+async fn wiped_node_reusing_its_id_is_refused_in_both_directions() {
     let member = dev_node(1).await;
     let mut wiped = identity(2);
     wiped.instance = InstanceId([0xee; 16]);
@@ -255,7 +257,7 @@ async fn a_wiped_node_that_uses_its_id_again_is_refused_as_dialler_and_as_accept
 }
 
 #[tokio::test]
-async fn a_blank_node_serves_nobody() {
+async fn node_without_a_cluster_serves_no_requests() {
     let mut blank = identity(2);
     blank.cluster_id = None;
     let blank = start(NodeOptions { identity: blank, ..options(2) }).await;
@@ -266,7 +268,7 @@ async fn a_blank_node_serves_nobody() {
 }
 
 #[tokio::test]
-async fn another_node_than_the_one_dialled_is_refused() {
+async fn unexpected_node_id_at_the_dialled_address_is_refused() {
     let (a, b) = (dev_node(1).await, dev_node(2).await);
     let peer = a.pool.add(NodeId(3), "n3", &b.address());
     let reason = down(&peer).await;
@@ -274,7 +276,7 @@ async fn another_node_than_the_one_dialled_is_refused() {
 }
 
 #[tokio::test]
-async fn before_the_handshake_ended_no_opcode_is_served() {
+async fn no_request_is_served_before_the_handshake_completes() {
     let node = dev_node(1).await;
     let hello = hello_frame(&Hello::new(&identity(2), Purpose::Raft, true));
     let wire = Frame::new(FrameKind::Wire, vec![0; 8]);
@@ -288,12 +290,12 @@ async fn before_the_handshake_ended_no_opcode_is_served() {
 }
 
 #[tokio::test]
-async fn an_overlong_frame_closes_the_connection_before_and_after_the_handshake() {
+async fn oversized_frame_closes_the_connection_before_and_after_handshake() {
     let node = dev_node(1).await;
     let mut stream = plain(&node).await;
     send(&mut stream, &[0, 1, 0, 1, 1, 1]).await;
     let (frames, _) = rest_of(stream).await;
-    assert!(sentence(&frames).contains("65537 bytes"), "the small limit holds for strangers");
+    assert!(refusal_text(&frames).contains("65537 bytes"), "the handshake frame limit applies");
 
     let mut stream = plain(&node).await;
     let hello = hello_frame(&Hello::new(&identity(2), Purpose::Raft, true));
@@ -303,12 +305,12 @@ async fn an_overlong_frame_closes_the_connection_before_and_after_the_handshake(
     send(&mut stream, &bytes).await;
     let (frames, _) = rest_of(stream).await;
     let served = frames.iter().filter(|frame| frame.kind == FrameKind::Response).count();
-    assert!(served <= 1, "one honest request came first: {frames:?}");
+    assert!(served <= 1, "only one valid request was sent: {frames:?}");
     eventually(|| node.context.counters().snapshot().bad_frames == 2).await;
 }
 
 #[tokio::test]
-async fn who_says_nothing_is_closed_and_the_oldest_gives_way_to_a_flood() {
+async fn silent_handshakes_time_out_and_a_flood_evicts_the_oldest() {
     let tuning =
         PortTuning { handshake_timeout: Duration::from_millis(300), pending_max: 8, ..quick() };
     let node = start(NodeOptions { tuning: tuning.clone(), ..options(1) }).await;
@@ -316,8 +318,8 @@ async fn who_says_nothing_is_closed_and_the_oldest_gives_way_to_a_flood() {
     assert!(frames.is_empty());
     eventually(|| node.context.counters().snapshot().handshake_timeouts == 1).await;
 
-    let patient = PortTuning { handshake_timeout: PATIENCE, ..tuning };
-    let node = start(NodeOptions { tuning: patient, ..options(1) }).await;
+    let long_timeout = PortTuning { handshake_timeout: TIMEOUT, ..tuning };
+    let node = start(NodeOptions { tuning: long_timeout, ..options(1) }).await;
     let mut silent = Vec::new();
     for _ in 0..40 {
         silent.push(plain(&node).await);
@@ -330,18 +332,18 @@ async fn who_says_nothing_is_closed_and_the_oldest_gives_way_to_a_flood() {
         silent.push(plain(&node).await);
     }
     eventually(|| node.context.counters().snapshot().pending_evicted >= 70).await;
-    assert!(peer.raft(ECHO, Bytes::new(), PATIENCE).await.is_ok());
-    assert_eq!(peer.counters().snapshot().reconnects, 0, "who is in stays in");
+    assert!(peer.raft(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
+    assert_eq!(peer.counters().snapshot().reconnects, 0, "established connections are not evicted");
 }
 
 #[tokio::test]
-async fn tls_that_stalls_half_way_is_closed() {
+async fn stalled_tls_handshake_times_out() {
     let dir = tempfile::tempdir().unwrap();
     let tuning = PortTuning { handshake_timeout: Duration::from_millis(300), ..quick() };
     let security = init(dir.path());
     let node = start(NodeOptions { security, tuning, ..options(1) }).await;
     let mut stream = plain(&node).await;
-    // The head of a ClientHello record whose rest never comes.
+    // The start of a ClientHello record that is never completed.
     send(&mut stream, &[0x16, 3, 1, 2, 0, 1]).await;
     let (frames, _) = rest_of(stream).await;
     assert!(frames.is_empty());
@@ -349,7 +351,7 @@ async fn tls_that_stalls_half_way_is_closed() {
 }
 
 #[tokio::test]
-async fn what_members_say_cannot_be_read_on_the_way() {
+async fn traffic_between_members_is_encrypted() {
     let dir = tempfile::tempdir().unwrap();
     let security = init(dir.path());
     let (a, b) = (tls_node(1, &security).await, tls_node(2, &security).await);
@@ -368,7 +370,7 @@ async fn what_members_say_cannot_be_read_on_the_way() {
     let peer = a.pool.add(NodeId(2), "n2", &address);
     up(&peer).await;
     let secret = Bytes::from_static(b"a-link-password");
-    assert_eq!(peer.raft(ECHO, secret.clone(), PATIENCE).await, Ok(secret.clone()));
+    assert_eq!(peer.raft(ECHO, secret.clone(), TIMEOUT).await, Ok(secret.clone()));
     let captured = captured.lock().unwrap();
     assert!(captured.len() > 1_000);
     assert!(!captured.windows(secret.len()).any(|window| window == secret));
@@ -389,13 +391,13 @@ async fn listen_in(
 }
 
 #[tokio::test]
-async fn established_connections_are_limited_with_a_sentence() {
+async fn connection_over_the_limit_is_refused_with_a_reason() {
     let tuning = PortTuning { established_max: 2, ..quick() };
     let node = start(NodeOptions { tuning, ..options(1) }).await;
     let (b, c) = (dev_node(2).await, dev_node(3).await);
     let peer = b.knows(&node);
     up(&peer).await;
-    assert!(peer.query(ECHO, Bytes::new(), PATIENCE).await.is_ok());
+    assert!(peer.query(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
     let reason = down(&c.knows(&node)).await;
     assert!(reason.contains("has 2 cluster connections, its limit"), "{reason}");
 }
@@ -412,7 +414,7 @@ async fn dev_listens_and_dials_on_loopback_only() {
 }
 
 #[tokio::test]
-async fn dev_nodes_and_tls_nodes_tell_each_other_why_not() {
+async fn dev_and_tls_nodes_both_report_the_transport_mismatch() {
     let dir = tempfile::tempdir().unwrap();
     let secure = tls_node(1, &init(dir.path())).await;
     let dev = dev_node(2).await;
@@ -423,7 +425,7 @@ async fn dev_nodes_and_tls_nodes_tell_each_other_why_not() {
     eventually(|| dev.context.counters().snapshot().wrong_transport > 0).await;
 }
 
-/// Certificates as an operator would make them with a CA of his own.
+/// A CA of the operator's own, used in place of the generated cluster CA.
 struct OwnCa {
     dir: tempfile::TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -459,17 +461,17 @@ impl OwnCa {
 }
 
 #[tokio::test]
-async fn given_certificates_take_the_place_of_the_cluster_ca() {
+async fn operator_supplied_certificates_replace_the_cluster_ca() {
     let ca = OwnCa::new();
     let a = tls_node(1, &ca.security("n1", "a.example", None)).await;
     let b = tls_node(2, &ca.security("n2", "b.example", None)).await;
     let peer = a.knows(&b);
     up(&peer).await;
-    assert!(peer.raft(ECHO, Bytes::new(), PATIENCE).await.is_ok());
+    assert!(peer.raft(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
 }
 
 #[tokio::test]
-async fn with_a_member_name_other_certificates_of_the_same_ca_are_refused_both_ways() {
+async fn certificate_without_the_member_name_is_refused_both_ways() {
     let ca = OwnCa::new();
     let name = Some("spanmq.example");
     let a = tls_node(1, &ca.security("n1", "spanmq.example", name)).await;

@@ -1,4 +1,4 @@
-//! A line that is slow is not dead.
+//! A slow connection must not be mistaken for a dead one.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use tokio::{
 
 use crate::common::*;
 
-/// Passes on `slice_bytes` every 100 ms; nothing once that is 0.
-async fn carry(
+/// Forwards `slice_bytes` bytes every 100 ms, and stops forwarding once that is 0.
+async fn forward_throttled(
     mut from: tcp::OwnedReadHalf,
     mut to: tcp::OwnedWriteHalf,
     slice_bytes: watch::Receiver<usize>,
 ) {
-    // The rate may change while nothing comes.
+    // Wait for data before reading the rate, because it may change in the meantime.
     while from.peek(&mut [0]).await.is_ok() {
         let mut slice = vec![0; *slice_bytes.borrow()];
         if slice.is_empty() {
@@ -32,7 +32,8 @@ async fn carry(
     }
 }
 
-/// Two nodes with TLS and the default time for silence, and the rate of the line between them.
+/// Two TLS nodes with the default `dead_after`, connected through a throttling proxy. The returned
+/// sender sets the proxy's rate.
 async fn pair(dir: &std::path::Path) -> ([Node; 2], Peer, watch::Sender<usize>) {
     let security = Security::Tls(Credentials::init(&dir.join("tls"), "east", "n1").unwrap());
     let node = |id| {
@@ -50,19 +51,19 @@ async fn pair(dir: &std::path::Path) -> ([Node; 2], Peer, watch::Sender<usize>) 
         while let Ok((caller, _)) = listener.accept().await {
             let (from_caller, to_caller) = caller.into_split();
             let (from_target, to_target) = TcpStream::connect(&target).await.unwrap().into_split();
-            tokio::spawn(carry(from_caller, to_target, slice_bytes.clone()));
-            tokio::spawn(carry(from_target, to_caller, slice_bytes.clone()));
+            tokio::spawn(forward_throttled(from_caller, to_target, slice_bytes.clone()));
+            tokio::spawn(forward_throttled(from_target, to_caller, slice_bytes.clone()));
         }
     });
     let name = far.context.identity().node_name.clone();
     let peer = near.pool.add(far.id(), &name, &address);
-    peer.query(ECHO, Bytes::new(), PATIENCE).await.unwrap();
+    peer.query(ECHO, Bytes::new(), TIMEOUT).await.unwrap();
     ([near, far], peer, rate)
 }
 
-/// The body is one TLS record, and takes 4 s each way.
+/// The body is a single TLS record and takes 4 s in each direction.
 #[tokio::test]
-async fn a_transfer_outlasts_its_timeout_and_the_silence_limit_while_bytes_move() {
+async fn slow_transfer_does_not_time_out_while_bytes_arrive() {
     let dir = tempfile::tempdir().unwrap();
     let (_nodes, peer, rate) = pair(dir.path()).await;
     rate.send_replace(400);
@@ -72,12 +73,12 @@ async fn a_transfer_outlasts_its_timeout_and_the_silence_limit_while_bytes_move(
 }
 
 #[tokio::test]
-async fn a_transfer_ends_when_the_handler_is_late_or_the_line_stops() {
+async fn transfer_fails_on_handler_timeout_or_stalled_connection() {
     let dir = tempfile::tempdir().unwrap();
     let (_nodes, peer, rate) = pair(dir.path()).await;
     let late = soon(peer.transfer(HOLD, Bytes::new(), Duration::from_millis(50))).await;
     assert_eq!(late, Err(RequestError::Deadline));
     rate.send_replace(0);
-    let cut = soon(peer.transfer(ECHO, vec![7; 200_000].into(), PATIENCE * 2)).await;
+    let cut = soon(peer.transfer(ECHO, vec![7; 200_000].into(), TIMEOUT * 2)).await;
     assert_eq!(cut, Err(RequestError::Disconnected));
 }

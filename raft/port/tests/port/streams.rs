@@ -1,4 +1,4 @@
-//! Requests, wires, and what happens to them when connections come and go.
+//! Requests and wires, including their behaviour across disconnects and reconnects.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,36 +23,36 @@ async fn pair() -> (Node, Node, spanmq_port::Peer) {
 async fn requests_are_answered_on_raft_and_query() {
     let (_a, b, peer) = pair().await;
     let body = Bytes::from_static(b"hello");
-    assert_eq!(peer.raft(ECHO, body.clone(), PATIENCE).await, Ok(body.clone()));
-    assert_eq!(peer.query(ECHO, body.clone(), PATIENCE).await, Ok(body));
+    assert_eq!(peer.raft(ECHO, body.clone(), TIMEOUT).await, Ok(body.clone()));
+    assert_eq!(peer.query(ECHO, body.clone(), TIMEOUT).await, Ok(body));
     assert_eq!(b.requests_seen(), 2);
 }
 
 #[tokio::test]
 async fn a_handlers_refusal_reaches_the_caller_with_code_and_text() {
     let (_a, _b, peer) = pair().await;
-    let refused = peer.query(REFUSE, Bytes::new(), PATIENCE).await;
+    let refused = peer.query(REFUSE, Bytes::new(), TIMEOUT).await;
     assert_eq!(refused, Err(RequestError::failed(7, "not today")));
-    let unknown = peer.query(99, Bytes::new(), PATIENCE).await;
+    let unknown = peer.query(99, Bytes::new(), TIMEOUT).await;
     assert_eq!(unknown, Err(RequestError::UnknownKind { kind: 99 }));
 }
 
 #[tokio::test]
-async fn a_panic_in_a_handler_ends_that_request_only() {
+async fn handler_panic_fails_only_that_request() {
     let (_a, b, peer) = pair().await;
-    let panicked = peer.query(PANIC, Bytes::new(), PATIENCE).await;
+    let panicked = peer.query(PANIC, Bytes::new(), TIMEOUT).await;
     assert_eq!(panicked, Err(RequestError::HandlerPanicked));
     assert_eq!(b.context.counters().snapshot().handler_panics, 1);
-    assert!(peer.query(ECHO, Bytes::new(), PATIENCE).await.is_ok());
+    assert!(peer.query(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_request_ends_at_its_deadline_and_its_late_answer_changes_nothing() {
+async fn request_times_out_and_its_late_response_is_ignored() {
     let (_a, b, peer) = pair().await;
     let late = peer.query(HOLD, Bytes::new(), Duration::from_millis(50)).await;
     assert_eq!(late, Err(RequestError::Deadline));
     b.seen.release.notify_waiters();
-    assert!(peer.query(ECHO, Bytes::new(), PATIENCE).await.is_ok());
+    assert!(peer.query(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
 }
 
 #[tokio::test]
@@ -64,11 +64,11 @@ async fn more_requests_than_the_limit_are_answered_overloaded_and_counted() {
     let held: Vec<_> = (0..2)
         .map(|_| {
             let peer = peer.clone();
-            tokio::spawn(async move { peer.query(HOLD, Bytes::new(), PATIENCE).await })
+            tokio::spawn(async move { peer.query(HOLD, Bytes::new(), TIMEOUT).await })
         })
         .collect();
     eventually(|| b.requests_seen() == 2).await;
-    let third = peer.query(ECHO, Bytes::new(), PATIENCE).await;
+    let third = peer.query(ECHO, Bytes::new(), TIMEOUT).await;
     assert_eq!(third, Err(RequestError::Overloaded));
     assert_eq!(b.context.counters().snapshot().overloaded, 1);
     b.seen.release.notify_waiters();
@@ -78,7 +78,7 @@ async fn more_requests_than_the_limit_are_answered_overloaded_and_counted() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_a_frame_is_refused_before_it_is_sent() {
+async fn oversized_request_or_response_fails_before_sending() {
     let a = start(NodeOptions {
         tuning: PortTuning { frame_bytes_max: 1_000, ..quick() },
         ..options(1)
@@ -90,10 +90,10 @@ async fn what_does_not_fit_a_frame_is_refused_before_it_is_sent() {
     })
     .await;
     let peer = a.knows(&b);
-    let large = peer.raft(ECHO, vec![0; 1_000].into(), PATIENCE).await;
+    let large = peer.raft(ECHO, vec![0; 1_000].into(), TIMEOUT).await;
     assert_eq!(large, Err(RequestError::TooLarge { bytes: 1_000, limit: 982 }));
-    assert!(peer.raft(ECHO, vec![0; 982].into(), PATIENCE).await.is_ok());
-    let answer = peer.raft(BLOW_UP, Bytes::from_static(&[0, 0, 4, 0]), PATIENCE).await;
+    assert!(peer.raft(ECHO, vec![0; 982].into(), TIMEOUT).await.is_ok());
+    let answer = peer.raft(BLOW_UP, Bytes::from_static(&[0, 0, 4, 0]), TIMEOUT).await;
     assert!(matches!(answer, Err(RequestError::Failed { .. })), "{answer:?}");
 }
 
@@ -102,8 +102,8 @@ async fn a_wire_keeps_order_and_carries_acks_back() {
     let (_a, mut b, peer) = pair().await;
     let mut wire = peer.wire(3);
     let mut session = soon(wire.connect()).await.unwrap();
-    let (from, lane, mut inbound) = soon(b.wires.recv()).await.unwrap();
-    assert_eq!((from.node_id, lane, from.purpose), (NodeId(1), 3, Purpose::Wire(3)));
+    let (from, channel, mut inbound) = soon(b.wires.recv()).await.unwrap();
+    assert_eq!((from.node_id, channel, from.purpose), (NodeId(1), 3, Purpose::Wire(3)));
     for seq in 1..=1_000_u64 {
         session.tx().send(seq, seq.to_string().into()).await.unwrap();
     }
@@ -117,7 +117,7 @@ async fn a_wire_keeps_order_and_carries_acks_back() {
 }
 
 #[tokio::test]
-async fn a_receiver_that_does_not_read_stops_the_sender_and_nothing_is_lost() {
+async fn stalled_receiver_blocks_the_sender_without_loss() {
     let tuning = PortTuning { queue_frames_max: 8, queue_bytes_max: 64 * 1024, ..quick() };
     let a = start(NodeOptions { tuning: tuning.clone(), ..options(1) }).await;
     let mut b = start(NodeOptions { tuning, ..options(2) }).await;
@@ -126,7 +126,7 @@ async fn a_receiver_that_does_not_read_stops_the_sender_and_nothing_is_lost() {
     let (_, _, mut inbound) = soon(b.wires.recv()).await.unwrap();
     let body = Bytes::from(vec![7; 16 * 1024]);
     let mut sent = 0;
-    // Queues and socket buffers fill up; then a send waits for good.
+    // The queues and socket buffers fill up, and then a send blocks indefinitely.
     while let Ok(queued) =
         tokio::time::timeout(Duration::from_millis(300), session.tx().send(sent, body.clone()))
             .await
@@ -146,7 +146,7 @@ async fn a_receiver_that_does_not_read_stops_the_sender_and_nothing_is_lost() {
 async fn a_flooded_wire_delays_neither_raft_nor_query() {
     let (_a, mut b, peer) = pair().await;
     let session = soon(peer.wire(0).connect()).await.unwrap();
-    // Nobody reads the inbound end: the wire's socket is full to the brim.
+    // The inbound end is never read, so the wire's socket buffers fill up.
     let (_, _, _inbound) = soon(b.wires.recv()).await.unwrap();
     let tx = session.tx().clone();
     let flood = tokio::spawn(async move {
@@ -159,8 +159,8 @@ async fn a_flooded_wire_delays_neither_raft_nor_query() {
     });
     eventually(|| session.tx().try_send(0, Bytes::new()) == Err(WireSendError::Full)).await;
     for _ in 0..200 {
-        assert!(peer.raft(ECHO, Bytes::from_static(b"vote"), PATIENCE).await.is_ok());
-        assert!(peer.query(ECHO, Bytes::from_static(b"status"), PATIENCE).await.is_ok());
+        assert!(peer.raft(ECHO, Bytes::from_static(b"vote"), TIMEOUT).await.is_ok());
+        assert!(peer.query(ECHO, Bytes::from_static(b"status"), TIMEOUT).await.is_ok());
     }
     assert_eq!(peer.counters().snapshot().dead, 0, "a full wire is not a dead one");
     drop(session);
@@ -168,7 +168,7 @@ async fn a_flooded_wire_delays_neither_raft_nor_query() {
 }
 
 #[tokio::test]
-async fn a_second_session_of_a_lane_closes_the_first_at_the_receiver() {
+async fn second_session_on_a_channel_closes_the_first() {
     let (_a, mut b, peer) = pair().await;
     let (mut wire, mut again) = (peer.wire(0), peer.wire(0));
     let mut first = soon(wire.connect()).await.unwrap();
@@ -194,39 +194,39 @@ async fn dropping_an_end_of_a_wire_closes_the_other() {
     let (_, _, mut inbound) = soon(b.wires.recv()).await.unwrap();
     session.tx().send(5, Bytes::new()).await.unwrap();
     drop(session);
-    assert_eq!(soon(inbound.recv()).await.unwrap().seq, 5, "what was queued is still sent");
+    assert_eq!(soon(inbound.recv()).await.unwrap().seq, 5, "queued frames are still sent");
     assert_eq!(soon(inbound.recv()).await, None);
 }
 
 #[tokio::test]
-async fn a_restarted_listener_is_found_again() {
+async fn pool_reconnects_to_a_restarted_peer() {
     let (a, b, peer) = pair().await;
     let listen = b.port.local_addr();
     let mut session = soon(peer.wire(0).connect()).await.unwrap();
     let waiting = tokio::spawn({
         let peer = peer.clone();
-        async move { peer.query(HOLD, Bytes::new(), PATIENCE).await }
+        async move { peer.query(HOLD, Bytes::new(), TIMEOUT).await }
     });
     eventually(|| b.requests_seen() == 1).await;
     soon(b.port.shutdown()).await;
     assert_eq!(waiting.await.unwrap(), Err(RequestError::Disconnected));
     assert!(soon(session.ack()).await.is_err());
     down(&peer).await;
-    let refused = peer.raft(ECHO, Bytes::new(), PATIENCE).await;
+    let refused = peer.raft(ECHO, Bytes::new(), TIMEOUT).await;
     assert!(matches!(refused, Err(RequestError::NotConnected { .. })), "{refused:?}");
 
     let mut identity = identity(2);
     identity.incarnation = 2;
     let b = start(NodeOptions { listen, identity, ..options(2) }).await;
     up(&peer).await;
-    assert!(peer.raft(ECHO, Bytes::new(), PATIENCE).await.is_ok());
+    assert!(peer.raft(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
     soon(peer.wire(0).connect()).await.unwrap();
     assert!(peer.counters().snapshot().reconnects >= 1);
     drop((a, b));
 }
 
 #[tokio::test]
-async fn a_peer_that_was_removed_answers_nothing_more() {
+async fn removing_a_peer_closes_its_connections() {
     let (a, _b, peer) = pair().await;
     let mut wire = peer.wire(0);
     let mut session = soon(wire.connect()).await.unwrap();
@@ -244,7 +244,7 @@ async fn a_peer_that_moved_is_dialled_at_its_new_address() {
     a.pool.set([(NodeId(2), "n2", moved.address().as_str())]);
     soon(async {
         while moved.requests_seen() == 0 {
-            drop(peer.raft(ECHO, Bytes::new(), PATIENCE).await);
+            drop(peer.raft(ECHO, Bytes::new(), TIMEOUT).await);
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
@@ -254,7 +254,7 @@ async fn a_peer_that_moved_is_dialled_at_its_new_address() {
 }
 
 #[tokio::test]
-async fn a_void_run_of_a_node_is_refused() {
+async fn older_incarnation_of_a_connected_node_is_refused() {
     let b = dev_node(2).await;
     let mut newer = identity(1);
     newer.incarnation = 5;
@@ -266,7 +266,7 @@ async fn a_void_run_of_a_node_is_refused() {
     assert!(reason.contains("run 1") && reason.contains("run 5"), "{reason}");
 }
 
-/// Passes bytes on until it is told to swallow them, like a path that has died without a word.
+/// A TCP proxy that can be switched to discard all bytes, like a network path that fails silently.
 struct Proxy {
     address: String,
     swallow: watch::Sender<bool>,
@@ -305,7 +305,7 @@ async fn pump(
 }
 
 #[tokio::test]
-async fn a_path_that_swallows_bytes_is_noticed_on_both_sides_and_left_when_it_heals() {
+async fn network_black_hole_is_detected_by_both_sides_and_recovers() {
     let tuning = PortTuning { dead_after: Duration::from_secs(1), ..quick() };
     let mut b = start(NodeOptions { tuning: tuning.clone(), ..options(2) }).await;
     let proxy = proxy(b.address()).await;
@@ -326,11 +326,11 @@ async fn a_path_that_swallows_bytes_is_noticed_on_both_sides_and_left_when_it_he
 
     proxy.swallow.send_replace(false);
     up(&peer).await;
-    assert!(peer.raft(ECHO, Bytes::new(), PATIENCE).await.is_ok());
+    assert!(peer.raft(ECHO, Bytes::new(), TIMEOUT).await.is_ok());
 }
 
 #[tokio::test]
-async fn an_idle_connection_lives_and_its_round_trip_is_measured() {
+async fn idle_connection_stays_up_and_measures_round_trip_time() {
     let (_a, _b, peer) = pair().await;
     eventually(|| peer.counters().snapshot().frames_in > 30).await;
     let counters = peer.counters().snapshot();
@@ -340,12 +340,12 @@ async fn an_idle_connection_lives_and_its_round_trip_is_measured() {
 }
 
 #[tokio::test]
-async fn a_node_outside_of_the_pool_is_asked_over_a_connection_of_its_own() {
+async fn joining_node_can_send_a_request_outside_the_pool() {
     let b = dev_node(2).await;
     let mut blank = identity(0);
     blank.cluster_id = None;
     let joiner = start(NodeOptions { identity: blank, ..options(9) }).await;
-    let asked = joiner.pool.ask(&b.address(), Purpose::Join, ECHO, Bytes::new(), PATIENCE).await;
+    let asked = joiner.pool.ask(&b.address(), Purpose::Join, ECHO, Bytes::new(), TIMEOUT).await;
     let (member, _) = asked.unwrap();
     assert_eq!(member.cluster_id, identity(2).cluster_id);
     joiner.context.update_identity(|identity| {
@@ -368,7 +368,7 @@ fn requests_may_come_from_other_runtimes() {
             other.block_on(async {
                 let session = soon(peer.wire(0).connect()).await.unwrap();
                 session.tx().send(1, Bytes::new()).await.unwrap();
-                peer.query(ECHO, Bytes::new(), PATIENCE).await
+                peer.query(ECHO, Bytes::new(), TIMEOUT).await
             })
         }
     });

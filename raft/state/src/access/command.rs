@@ -1,5 +1,5 @@
-//! Commands about users, API keys and ACL overrides. What the records say is `spanmq-access`'s
-//! matter; here they are texts with a revision.
+//! Commands for users, API keys and ACL overrides. `spanmq-access` interprets the records; here
+//! they are opaque texts with a revision.
 
 use std::sync::Arc;
 
@@ -7,48 +7,48 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{AccessKind, Revision, SecretText};
 
-/// Changes of users, keys and rules.
+/// A change to a user, an API key or an ACL override.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessCommand {
-    /// Adds or replaces.
+    /// Adds or replaces a record.
     Put {
-        /// Table.
+        /// The table that holds the record.
         kind: AccessKind,
-        /// Key.
+        /// The record's key in that table.
         name: Arc<str>,
-        /// JSON text with hashes, never with passwords.
+        /// The record as JSON text. It contains password hashes, never passwords.
         record: SecretText,
-        /// Refuse when it exists.
+        /// Fail if the record already exists.
         create_only: bool,
-        /// Refuse unless this is the present revision.
+        /// If set, fail unless the record has this revision.
         expected: Option<Revision>,
     },
-    /// Removes.
+    /// Deletes a record.
     Delete {
-        /// Table.
+        /// The table that holds the record.
         kind: AccessKind,
-        /// Key.
+        /// The record's key in that table.
         name: Arc<str>,
-        /// Refuse unless this is the present revision.
+        /// If set, fail unless the record has this revision.
         expected: Option<Revision>,
     },
 }
 
-/// Answers to [`AccessCommand`].
+/// The result of an [`AccessCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessReply {
-    /// Changed.
+    /// The record was written or deleted.
     Done {
         /// Raft index of the change.
         revision: Revision,
     },
-    /// It exists.
+    /// The record already exists and `create_only` was set.
     AlreadyExists,
-    /// It does not exist.
+    /// The record does not exist.
     NotFound,
     /// The revision is not the expected one.
     Conflict {
-        /// The present one.
+        /// The record's current revision.
         revision: Revision,
     },
 }

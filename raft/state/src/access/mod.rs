@@ -1,4 +1,4 @@
-//! Users, API keys and ACL overrides: three tables of texts with a revision each.
+//! Users, API keys and ACL overrides: three tables of text records, each record with a revision.
 
 pub(crate) mod command;
 
@@ -12,7 +12,7 @@ use crate::digest::EntryHash;
 use crate::types::{AccessKind, Revision, SecretText};
 use command::{AccessCommand, AccessReply};
 
-/// One user, key or rule.
+/// A stored user, API key or ACL override.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessRecord {
     /// JSON text for `spanmq-access`.
@@ -23,7 +23,8 @@ pub struct AccessRecord {
 
 type Key = (AccessKind, Arc<str>);
 
-/// All three tables. The digest is kept up to date, as there may be 100,000 users.
+/// The tables of users, API keys and ACL overrides. The digest is updated incrementally, because
+/// there may be 100,000 users.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Access {
     records: Arc<BTreeMap<Key, AccessRecord>>,
@@ -31,18 +32,19 @@ pub struct Access {
 }
 
 impl Access {
-    /// One record.
+    /// Looks up a record by table and name.
     #[must_use]
     pub fn get(&self, kind: AccessKind, name: &str) -> Option<&AccessRecord> {
         self.records.get(&(kind, Arc::from(name)))
     }
 
-    /// All records, by table and name.
+    /// All records, ordered by table and name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&(AccessKind, Arc<str>), &AccessRecord)> {
         self.records.iter()
     }
 
-    /// The records whose name begins with `prefix` and comes after `after`, each with the rest of its name.
+    /// The records whose name starts with `prefix` and sorts after `after`. Names are returned
+    /// without the prefix.
     pub fn below<'a>(
         &'a self,
         kind: AccessKind,
@@ -60,7 +62,7 @@ impl Access {
         })
     }
 
-    /// Changes with every record.
+    /// A hash of all records, which changes whenever a record changes.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_changed_only_at_the_expected_revision() {
+    fn put_requires_the_expected_revision() {
         let mut access = Access::default();
         let mut apply = |index, command| access.apply(index, &command);
         assert_eq!(apply(1, put("u", "a", true, None)), AccessReply::Done { revision: 1 });
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_returns_to_zero_with_the_last_record() {
+    fn digest_is_zero_after_deleting_the_last_record() {
         let mut access = Access::default();
         let delete =
             AccessCommand::Delete { kind: AccessKind::User, name: "u".into(), expected: None };
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_are_not_printed_security_a9() {
+    fn password_hashes_are_redacted_in_debug_output_security_a9() {
         assert!(!format!("{:?}", put("u", "argon2", false, None)).contains("argon2"));
     }
 }

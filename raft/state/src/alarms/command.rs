@@ -6,42 +6,41 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Millis, NodeId};
 
-/// Changes of the alarms. An alarm is known by its name and the node that raised it.
+/// A change to the alarms. An alarm is identified by its name and the node that raised it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlarmCommand {
-    /// Raises it, or refreshes its details while it stands.
+    /// Raises an alarm, or updates its message and details if it is already active.
     Activate {
-        /// Such as `retained_full`.
+        /// The alarm's name, such as `retained_full`.
         name: Arc<str>,
-        /// Who raises it; 0 = the cluster.
+        /// The node that raises the alarm; 0 means the cluster as a whole.
         node: NodeId,
-        /// For people.
+        /// A human-readable description.
         message: Arc<str>,
-        /// JSON text.
+        /// Details as JSON text.
         details: Arc<str>,
-        /// When, by the proposer's clock.
+        /// The activation time, by the proposer's clock.
         at_ms: Millis,
     },
-    /// Ends it and moves it to the history.
+    /// Deactivates an alarm and moves it to the history.
     Deactivate {
-        /// Name.
         name: Arc<str>,
-        /// Who raised it.
+        /// The node that raised the alarm.
         node: NodeId,
-        /// When, by the proposer's clock.
+        /// The deactivation time, by the proposer's clock.
         at_ms: Millis,
     },
     /// Empties the history.
     ClearHistory,
 }
 
-/// Answers to [`AlarmCommand`].
+/// The result of an [`AlarmCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlarmReply {
-    /// Changed.
+    /// The command was applied.
     Done,
-    /// It stood already (or was not there); nothing new happened.
+    /// The alarm was already active (`Activate`) or was not active (`Deactivate`).
     Unchanged,
-    /// More standing alarms than the cap of 10,000.
+    /// The limit of 10,000 active alarms is reached.
     TooMany,
 }

@@ -1,4 +1,4 @@
-//! Alarms that stand, and a bounded history of those that ended.
+//! Active alarms, and a bounded history of deactivated ones.
 
 pub(crate) mod command;
 
@@ -11,27 +11,27 @@ use crate::digest::EntryHash;
 use crate::types::{Millis, NodeId};
 use command::{AlarmCommand, AlarmReply};
 
-/// Alarms standing at one time; more are refused.
-const STANDING_MAX: usize = 10_000;
+/// Maximum number of active alarms; further ones are refused.
+const ACTIVE_MAX: usize = 10_000;
 
-/// One alarm.
+/// An active or past alarm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
-    /// Such as `retained_full`.
+    /// The alarm's name, such as `retained_full`.
     pub name: Arc<str>,
-    /// Who raised it; 0 = the cluster.
+    /// The node that raised the alarm; 0 means the cluster as a whole.
     pub node: NodeId,
-    /// For people.
+    /// A human-readable description.
     pub message: Arc<str>,
-    /// JSON text.
+    /// Details as JSON text.
     pub details: Arc<str>,
-    /// When it was raised.
+    /// When the alarm was raised.
     pub activated_ms: Millis,
-    /// When it ended.
+    /// When the alarm was deactivated; `None` while it is active.
     pub deactivated_ms: Option<Millis>,
 }
 
-/// Standing alarms and the history.
+/// The active alarms and the history.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Alarms {
     pub(crate) standing: BTreeMap<(Arc<str>, NodeId), Alarm>,
@@ -39,17 +39,17 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    /// Those that stand, by name and node.
+    /// The active alarms, ordered by name and node.
     pub fn standing(&self) -> impl ExactSizeIterator<Item = &Alarm> {
         self.standing.values()
     }
 
-    /// Those that ended, oldest first.
+    /// The deactivated alarms, oldest first.
     pub fn history(&self) -> impl ExactSizeIterator<Item = &Alarm> {
         self.history.iter()
     }
 
-    /// Costs a pass over all alarms, so [`State`](crate::State) asks only after a change.
+    /// Hashes all alarms, so [`State`](crate::State) calls this only after an alarm command.
     pub(crate) fn digest(&self) -> u64 {
         let hash = EntryHash::new(8).u64(self.standing.len() as u64);
         self.standing.values().chain(&self.history).fold(hash, |h, alarm| h.value(alarm)).finish()
@@ -67,7 +67,7 @@ impl Alarms {
                     alarm.details = details.clone();
                     return AlarmReply::Unchanged;
                 }
-                if self.standing.len() >= STANDING_MAX {
+                if self.standing.len() >= ACTIVE_MAX {
                     return AlarmReply::TooMany;
                 }
                 let alarm = Alarm {
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_that_stands_keeps_its_first_time() {
+    fn reactivating_an_active_alarm_keeps_its_activation_time() {
         let mut alarms = Alarms::default();
         assert_eq!(alarms.apply(&activate("a", 1), 10), AlarmReply::Done);
         assert_eq!(alarms.apply(&activate("a", 2), 10), AlarmReply::Unchanged);

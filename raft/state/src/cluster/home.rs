@@ -1,5 +1,5 @@
-//! The register of a home: which node serves it, and which copies of its journal are in sync. It changes
-//! only by compare-and-swap; what to swap in is decided in `spanmq-replica`.
+//! The replicated record of a home: its primary node, and which copies of its journal are in sync.
+//! It changes only by compare-and-swap; `spanmq-replica` decides the new value.
 
 use std::sync::Arc;
 
@@ -10,39 +10,42 @@ use crate::types::NodeId;
 /// One node's copy of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// Where it is.
+    /// The node that stores this copy.
     pub node: NodeId,
-    /// Random, and new each time the files are opened: they may have lost something in between.
+    /// A random ID, regenerated each time the journal files are opened, because they may have lost
+    /// data while closed.
     pub run: u64,
 }
 
-/// The sessions that began on one node, with their journal.
+/// The record of a home: the sessions created on one node, and their journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Home {
-    /// The id of that node. Routes and the session directory name it wherever the home is served.
+    /// The ID of the home's original node. Routes and the session directory use this ID whichever
+    /// node is the primary.
     pub id: NodeId,
-    /// Its name, which outlives its membership here.
+    /// The name of the original node. It is kept after that node leaves the cluster.
     pub name: Arc<str>,
-    /// Small and unique among homes: it selects lanes of the cluster port.
+    /// A small number, unique among homes, that selects the home's channels on the cluster port.
     pub number: u16,
-    /// 1 at first, and one more with each change.
+    /// The compare-and-swap version. It starts at 1 and increases by one with each change.
     pub version: u64,
-    /// Grows each time a node begins to serve it.
+    /// Increases each time a node starts serving the home as its primary.
     pub epoch: u64,
-    /// The node that serves it in this epoch.
+    /// The primary: the node that serves the home in this epoch.
     pub server: NodeId,
-    /// The copies that have every confirmed record, the server's among them.
+    /// The copies that have every confirmed journal record, including the primary's copy.
     pub in_sync: Vec<Replica>,
 }
 
 impl Home {
-    /// Whether it no longer depends on its own node alone. Its sessions then never leave it.
+    /// Whether the home has several in-sync copies or is served by another node. The sessions of
+    /// such a home never move to another home.
     #[must_use]
     pub fn is_replicated(&self) -> bool {
         self.in_sync.len() > 1 || self.server != self.id
     }
 
-    /// Whether a copy on `node` is in sync, of whichever run.
+    /// Whether `node` has an in-sync copy, regardless of the copy's `run` ID.
     #[must_use]
     pub fn is_on(&self, node: NodeId) -> bool {
         self.in_sync.iter().any(|copy| copy.node == node)

@@ -1,4 +1,4 @@
-//! The cluster itself: identity, members, run-time settings, caps and feature level.
+//! Cluster-wide state: identity, members, run-time settings, limits and feature level.
 
 pub(crate) mod command;
 pub(crate) mod home;
@@ -19,13 +19,13 @@ use home::Home;
 /// A run-time setting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
-    /// JSON text.
+    /// The value as JSON text.
     pub value: Arc<str>,
     /// Raft index of the last change.
     pub revision: Revision,
 }
 
-/// Who the cluster is and who belongs to it.
+/// The cluster's identity, members, settings, limits and homes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Cluster {
     pub(crate) identity: Option<Identity>,
@@ -36,17 +36,17 @@ pub struct Cluster {
     pub(crate) homes: BTreeMap<NodeId, home::Home>,
 }
 
-/// What `--init` fixed.
+/// The cluster's ID and name, set by `--init`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Random, for ever.
+    /// A random ID. It changes only when the cluster is recovered (`Refound`).
     pub cluster_id: u128,
     /// `cluster.name`.
     pub name: Arc<str>,
 }
 
 impl Cluster {
-    /// Id and name, once founded.
+    /// The cluster's ID and name; `None` before the cluster is created.
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
@@ -58,7 +58,7 @@ impl Cluster {
         self.features
     }
 
-    /// The replicated caps.
+    /// The replicated limits.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         &self.limits
@@ -69,7 +69,7 @@ impl Cluster {
         self.members.values()
     }
 
-    /// One member.
+    /// Looks up a member by ID.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<&Arc<Member>> {
         self.members.get(&id)
@@ -80,7 +80,7 @@ impl Cluster {
         self.settings.iter()
     }
 
-    /// One setting.
+    /// Looks up a setting by key.
     #[must_use]
     pub fn setting(&self, key: &str) -> Option<&Setting> {
         self.settings.get(key)
@@ -92,7 +92,7 @@ impl Cluster {
         from.take_while(move |(key, _)| key.starts_with(prefix))
     }
 
-    /// A member whose release does not know this feature level.
+    /// The name of a member that does not support feature level `level`, if there is one.
     #[must_use]
     pub fn member_below(&self, level: u32) -> Option<Arc<str>> {
         self.members().find(|member| member.features < level).map(|member| member.name.clone())
@@ -209,13 +209,14 @@ impl Cluster {
         self.homes.values()
     }
 
-    /// One home.
+    /// Looks up a home by the ID of its original node.
     #[must_use]
     pub fn home(&self, id: NodeId) -> Option<&Home> {
         self.homes.get(&id)
     }
 
-    /// The node behind an id in a route or in the session directory.
+    /// The primary of `home`: resolves an ID in a route or in the session directory to the node
+    /// that serves it.
     #[must_use]
     pub fn server_of(&self, home: NodeId) -> NodeId {
         self.home(home).map_or(home, |home| home.server)

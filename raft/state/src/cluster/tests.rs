@@ -20,7 +20,7 @@ fn apply(cluster: &mut Cluster, index: u64, command: ClusterCommand) -> ClusterR
 }
 
 #[test]
-fn a_cluster_is_founded_once_chaos_j2() {
+fn cluster_can_be_created_only_once_chaos_j2() {
     let mut c = Cluster::default();
     let found = |id| ClusterCommand::Found { cluster_id: id, name: "us-east".into() };
     assert_eq!(apply(&mut c, 1, found(7)), ClusterReply::Done { revision: 1 });
@@ -29,7 +29,7 @@ fn a_cluster_is_founded_once_chaos_j2() {
 }
 
 #[test]
-fn a_wiped_disk_with_a_known_id_is_refused_until_the_member_is_removed_chaos_j4() {
+fn wiped_node_is_refused_until_its_member_is_removed_chaos_j4() {
     let mut c = Cluster::default();
     apply(&mut c, 1, ClusterCommand::PutMember(member(1, "a@h", 10, 1)));
     let wiped = || ClusterCommand::PutMember(member(1, "a@h", 11, 2));
@@ -39,7 +39,7 @@ fn a_wiped_disk_with_a_known_id_is_refused_until_the_member_is_removed_chaos_j4(
 }
 
 #[test]
-fn names_are_unique_and_older_runs_are_void() {
+fn duplicate_member_name_and_stale_incarnation_are_refused() {
     let mut c = Cluster::default();
     apply(&mut c, 1, ClusterCommand::PutMember(member(1, "a@h", 10, 5)));
     let twin = ClusterCommand::PutMember(member(2, "a@h", 20, 1));
@@ -51,7 +51,7 @@ fn names_are_unique_and_older_runs_are_void() {
 }
 
 #[test]
-fn features_rise_only_when_every_member_can_follow() {
+fn feature_level_rises_only_if_all_members_support_it() {
     let mut c = Cluster::default();
     apply(&mut c, 1, ClusterCommand::PutMember(member(1, "a@h", 10, 5)));
     let raise = |level| ClusterCommand::RaiseFeatures { level };
@@ -62,7 +62,7 @@ fn features_rise_only_when_every_member_can_follow() {
 }
 
 #[test]
-fn a_recovered_cluster_has_a_new_id_and_its_name() {
+fn recovery_changes_the_cluster_id_and_keeps_the_name() {
     let mut c = Cluster::default();
     let refound = || ClusterCommand::Refound { cluster_id: 8 };
     assert_eq!(apply(&mut c, 1, refound()), ClusterReply::NotFound);

@@ -6,110 +6,104 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Revision, SecretText};
 
-/// One link as proposed. `linking/protocol` has validated it; the state reads only the key fields.
+/// A proposed link configuration. `linking/protocol` has validated it; the state reads only the key
+/// fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkSpec {
-    /// The remote cluster's name; the key, immutable (C-1, C-4).
+    /// The remote cluster's name. It is the link's key and cannot change (C-1, C-4).
     pub name: Arc<str>,
-    /// As configured.
+    /// The remote's address, as configured.
     pub server: Arc<str>,
-    /// With the default filled in (the local cluster name).
+    /// The MQTT client ID, with the default (the local cluster name) filled in.
     pub clientid: Arc<str>,
-    /// Wins over an `enable` inside `config`.
+    /// Whether the link is enabled. Overrides an `enable` inside `config`.
     pub enable: bool,
     /// The whole configuration as JSON text, secrets included.
     pub config: SecretText,
-    /// Hidden counter given by a file or backup; used when higher than what is kept (C-12).
+    /// A change counter imported from a file or backup. It is used if it is higher than the stored
+    /// one (C-12).
     pub counter: u64,
 }
 
-/// Changes of the link list. Revisions make REST writes linearizable (P6).
+/// A change to the link list. Revisions make REST writes linearizable (P6).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkCommand {
     /// Appends a link.
     Create(LinkSpec),
-    /// Replaces a link (the path's name wins, C-4: the proposer puts it into `spec.name`).
+    /// Replaces a link. The name in the REST path takes precedence (C-4), so the proposer puts it
+    /// into `spec.name`.
     Update {
-        /// The new value.
+        /// The new configuration.
         spec: LinkSpec,
-        /// Refuse unless this is the present revision.
+        /// If set, fail unless the link has this revision.
         expected: Option<Revision>,
     },
-    /// Removes a link and what was learnt from its remote.
+    /// Removes a link, and the actors and routes learnt from its remote.
     Delete {
-        /// Which.
         name: Arc<str>,
-        /// Refuse unless this is the present revision.
+        /// If set, fail unless the link has this revision.
         expected: Option<Revision>,
     },
-    /// Makes this the whole list, or changes nothing.
+    /// Atomically replaces the whole link list.
     ReplaceAll {
-        /// In order.
+        /// The new list, in order.
         links: Vec<LinkSpec>,
-        /// Refuse unless this is the present revision of the list.
+        /// If set, fail unless the list has this revision.
         expected: Option<Revision>,
     },
-    /// Enables or disables (docs/linking.md).
+    /// Enables or disables a link (docs/linking.md).
     SetEnabled {
-        /// Which.
         name: Arc<str>,
-        /// Wanted.
         enabled: bool,
     },
-    /// Pauses (buffer, do not send) or resumes.
+    /// Pauses or resumes a link. A paused link buffers messages but does not send them.
     SetPaused {
-        /// Which.
         name: Arc<str>,
-        /// Wanted.
         paused: bool,
     },
 }
 
-/// Answers to [`LinkCommand`].
+/// The result of a [`LinkCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkReply {
-    /// Changed.
+    /// The change was applied.
     Done {
         /// The revision of the link, or of the list after a delete or replacement.
         revision: Revision,
-        /// The link's hidden counter; 0 after a delete or replacement.
+        /// The link's internal change counter; 0 after a delete or replacement.
         counter: u64,
     },
-    /// Equal to what was there; revision and counter stay (C-15).
+    /// The configuration already had this value; revision and counter are unchanged (C-15).
     Unchanged {
-        /// The present revision.
+        /// The current revision.
         revision: Revision,
     },
     /// A link of that name exists.
     AlreadyExists {
-        /// Which.
         name: Arc<str>,
     },
     /// No link of that name.
     NotFound {
-        /// Which.
         name: Arc<str>,
     },
     /// The revision is not the expected one.
     Conflict {
-        /// The present revision.
+        /// The current revision.
         revision: Revision,
     },
     /// Another link has the same server and client id (W-4).
     SameConnection {
-        /// That link.
+        /// The name of the conflicting link.
         other: Arc<str>,
     },
-    /// A name twice in one replacement (C-1).
+    /// The same name occurs twice in a `ReplaceAll` (C-1).
     Duplicate {
-        /// Which.
         name: Arc<str>,
     },
-    /// The name is our own cluster's (C-3).
+    /// The link has the name of the local cluster (C-3).
     LinkToSelf,
-    /// More links than the cap.
+    /// The number of links would exceed `links_max`.
     TooMany {
-        /// The cap.
         limit: u32,
     },
 }

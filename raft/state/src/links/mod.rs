@@ -1,5 +1,5 @@
-//! The link list: configurations in order of creation, a revision each, and the hidden counters
-//! that outlive their links (C-12).
+//! The link list: configurations in order of creation, each with a revision, and the per-name
+//! change counters, which are kept after a link is deleted (C-12).
 
 pub(crate) mod command;
 #[cfg(test)]
@@ -14,28 +14,29 @@ use crate::digest::EntryHash;
 use crate::types::{Revision, SecretText};
 use command::{LinkCommand, LinkReply, LinkSpec};
 
-/// One link.
+/// The stored configuration of one link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// The remote cluster's name.
     pub name: Arc<str>,
-    /// As configured.
+    /// The remote's address, as configured.
     pub server: Arc<str>,
-    /// With the default filled in.
+    /// The MQTT client ID, with the default filled in.
     pub clientid: Arc<str>,
-    /// Wins over an `enable` inside `config`.
+    /// Whether the link is enabled. Overrides an `enable` inside `config`.
     pub enable: bool,
-    /// Buffer, do not send. Survives changes of the configuration.
+    /// Whether messages are buffered instead of sent. Configuration updates preserve this flag.
     pub paused: bool,
     /// The whole configuration as JSON text, secrets included.
     pub config: SecretText,
     /// Raft index of the last change; unique per change.
     pub revision: Revision,
-    /// Incarnation of the persistent-session actor (W-12, C-12).
+    /// The change counter, used as the incarnation of the persistent-session actor (W-12, C-12).
     pub counter: u64,
 }
 
-/// What one link command did to the names, for the learnt routes and the view.
+/// The links that a command deleted or changed, for updating the learnt routes and the routing
+/// view.
 #[derive(Debug, Default)]
 pub(crate) struct LinkEffects {
     pub(crate) deleted: Vec<Arc<str>>,
@@ -51,12 +52,12 @@ pub struct Links {
 }
 
 impl Links {
-    /// In order of creation.
+    /// All links, in order of creation.
     pub fn list(&self) -> impl ExactSizeIterator<Item = &Arc<Link>> {
         self.list.iter()
     }
 
-    /// One link.
+    /// Looks up a link by name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Arc<Link>> {
         self.list.iter().find(|link| &*link.name == name)
@@ -68,7 +69,7 @@ impl Links {
         self.revision
     }
 
-    /// Costs a pass over all links, so [`State`](crate::State) asks only after a change.
+    /// Hashes all links, so [`State`](crate::State) calls this only after a link command.
     pub(crate) fn digest(&self) -> u64 {
         let mut hash = EntryHash::new(4).u64(self.revision).value(&self.counters);
         for link in &self.list {
@@ -110,7 +111,7 @@ impl Links {
         context: &LinkContext<'_>,
         spec: &LinkSpec,
         effects: &mut LinkEffects,
-    ) -> Answer {
+    ) -> LinkResult {
         if self.get(&spec.name).is_some() {
             return Err(LinkReply::AlreadyExists { name: spec.name.clone() });
         }
@@ -119,7 +120,7 @@ impl Links {
         context.check_count(self.list.len() + 1)?;
         let revision = self.next_revision(context);
         let counter = self.next_counter(&spec.name, spec.counter);
-        self.list.push(Arc::new(made(spec, false, revision, counter)));
+        self.list.push(Arc::new(new_link(spec, false, revision, counter)));
         effects.changed.push(spec.name.clone());
         Ok(LinkReply::Done { revision, counter })
     }
@@ -130,7 +131,7 @@ impl Links {
         spec: &LinkSpec,
         expected: Option<Revision>,
         effects: &mut LinkEffects,
-    ) -> Answer {
+    ) -> LinkResult {
         let at = self.find(&spec.name, expected)?;
         let others = self.list.iter().enumerate().filter(|(n, _)| *n != at);
         check_connections(others.map(|(_, link)| &**link), spec)?;
@@ -140,7 +141,7 @@ impl Links {
         let paused = self.list[at].paused;
         let revision = self.next_revision(context);
         let counter = self.next_counter(&spec.name, spec.counter);
-        self.list[at] = Arc::new(made(spec, paused, revision, counter));
+        self.list[at] = Arc::new(new_link(spec, paused, revision, counter));
         effects.changed.push(spec.name.clone());
         Ok(LinkReply::Done { revision, counter })
     }
@@ -151,7 +152,7 @@ impl Links {
         name: &Arc<str>,
         expected: Option<Revision>,
         effects: &mut LinkEffects,
-    ) -> Answer {
+    ) -> LinkResult {
         let at = self.find(name, expected)?;
         self.list.remove(at);
         effects.deleted.push(name.clone());
@@ -164,7 +165,7 @@ impl Links {
         specs: &[LinkSpec],
         expected: Option<Revision>,
         effects: &mut LinkEffects,
-    ) -> Answer {
+    ) -> LinkResult {
         if expected.is_some_and(|expected| expected != self.revision) {
             return Err(LinkReply::Conflict { revision: self.revision });
         }
@@ -196,11 +197,11 @@ impl Links {
             let paused = before.is_some_and(|before| before.paused);
             let revision = self.next_revision(context);
             let counter = self.next_counter(&spec.name, spec.counter);
-            self.list.push(Arc::new(made(spec, paused, revision, counter)));
+            self.list.push(Arc::new(new_link(spec, paused, revision, counter)));
             effects.changed.push(spec.name.clone());
         }
         if effects.changed.is_empty() {
-            // Only deletes or another order: the list has changed all the same.
+            // Links were only deleted or reordered, but the list still needs a new revision.
             self.next_revision(context);
         }
         Ok(LinkReply::Done { revision: self.revision, counter: 0 })
@@ -212,7 +213,7 @@ impl Links {
         name: &Arc<str>,
         enabled: bool,
         effects: &mut LinkEffects,
-    ) -> Answer {
+    ) -> LinkResult {
         let at = self.find(name, None)?;
         if self.list[at].enable == enabled {
             return Ok(LinkReply::Unchanged { revision: self.list[at].revision });
@@ -225,14 +226,15 @@ impl Links {
         Ok(LinkReply::Done { revision, counter })
     }
 
-    /// A pause is not a change (C-12): actors go on, so the counter stays.
+    /// Pausing is not a configuration change (C-12): the actors keep running, so the counter stays
+    /// the same.
     fn set_paused(
         &mut self,
         context: &LinkContext<'_>,
         name: &Arc<str>,
         paused: bool,
         effects: &mut LinkEffects,
-    ) -> Answer {
+    ) -> LinkResult {
         let at = self.find(name, None)?;
         if self.list[at].paused == paused {
             return Ok(LinkReply::Unchanged { revision: self.list[at].revision });
@@ -257,15 +259,15 @@ impl Links {
         }
     }
 
-    /// The raft index, or one more than the last one when a batch changes several links: a revision
-    /// has one value (P6).
+    /// The next revision: the Raft index, or the previous revision plus 1 if a batch changes
+    /// several links. Each change thus gets a unique revision (P6).
     fn next_revision(&mut self, context: &LinkContext<'_>) -> Revision {
         self.revision = context.index.max(self.revision.saturating_add(1));
         self.revision
     }
 
-    /// Kept for ever per name and one more on each change (C-12); what a file gives counts when
-    /// higher.
+    /// Increments the change counter of `name`, which is never deleted (C-12). An imported value
+    /// `given` is used if it is higher.
     fn next_counter(&mut self, name: &Arc<str>, given: u64) -> u64 {
         let next = self.counters.get(name).map_or(0, |last| last.saturating_add(1)).max(given);
         self.counters.insert(name.clone(), next);
@@ -273,7 +275,7 @@ impl Links {
     }
 }
 
-/// What a link command may look at outside the list.
+/// The state outside the link list that a link command needs.
 pub(crate) struct LinkContext<'a> {
     pub(crate) index: u64,
     pub(crate) own_name: Option<&'a str>,
@@ -291,10 +293,11 @@ impl LinkContext<'_> {
     }
 }
 
-/// `Err` is a refusal.
-type Answer = Result<LinkReply, LinkReply>;
+/// The reply to a link command; `Err` means that the command was refused.
+type LinkResult = Result<LinkReply, LinkReply>;
 
-/// Two links with one server and client id would take each other over (W-4).
+/// Refuses a second link with the same server and client ID, because the two would keep taking over
+/// each other's MQTT session (W-4).
 fn check_connections<'a>(
     mut others: impl Iterator<Item = &'a Link>,
     spec: &LinkSpec,
@@ -310,7 +313,7 @@ fn equal(link: &Link, spec: &LinkSpec) -> bool {
         && link.config == spec.config
 }
 
-fn made(spec: &LinkSpec, paused: bool, revision: Revision, counter: u64) -> Link {
+fn new_link(spec: &LinkSpec, paused: bool, revision: Revision, counter: u64) -> Link {
     Link {
         name: spec.name.clone(),
         server: spec.server.clone(),

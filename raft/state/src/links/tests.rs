@@ -25,7 +25,7 @@ fn delete(name: &str) -> LinkCommand {
 }
 
 #[test]
-fn of_concurrent_creates_and_deletes_exactly_one_wins_r3() {
+fn duplicate_create_or_delete_succeeds_only_once_r3() {
     let mut l = Links::default();
     assert_eq!(create(&mut l, 5, "eu"), LinkReply::Done { revision: 5, counter: 0 });
     assert_eq!(create(&mut l, 6, "eu"), LinkReply::AlreadyExists { name: "eu".into() });
@@ -34,7 +34,7 @@ fn of_concurrent_creates_and_deletes_exactly_one_wins_r3() {
 }
 
 #[test]
-fn the_hidden_counter_grows_with_each_change_and_outlives_the_link_c12() {
+fn change_counter_increments_and_survives_link_deletion_c12() {
     let mut l = Links::default();
     create(&mut l, 1, "eu");
     let disable = LinkCommand::SetEnabled { name: "eu".into(), enabled: false };
@@ -49,7 +49,7 @@ fn the_hidden_counter_grows_with_each_change_and_outlives_the_link_c12() {
 }
 
 #[test]
-fn an_update_at_another_revision_than_expected_is_a_conflict_p6() {
+fn update_with_the_wrong_revision_is_a_conflict_p6() {
     let mut l = Links::default();
     create(&mut l, 1, "eu");
     let update = LinkCommand::Update { spec: spec("eu", "x"), expected: Some(9) };
@@ -59,7 +59,7 @@ fn an_update_at_another_revision_than_expected_is_a_conflict_p6() {
 }
 
 #[test]
-fn two_changes_at_one_index_have_two_revisions_p6() {
+fn changes_in_one_log_entry_get_distinct_revisions_p6() {
     let mut l = Links::default();
     assert_eq!(create(&mut l, 9, "a"), LinkReply::Done { revision: 9, counter: 0 });
     assert_eq!(create(&mut l, 9, "b"), LinkReply::Done { revision: 10, counter: 0 });
@@ -80,7 +80,7 @@ fn the_same_server_and_client_id_twice_is_refused_w4() {
 }
 
 #[test]
-fn our_own_name_and_too_many_links_are_refused_c3() {
+fn link_to_self_and_link_over_the_limit_are_refused_c3() {
     let mut l = Links::default();
     assert_eq!(create(&mut l, 1, "us-east"), LinkReply::LinkToSelf);
     for (n, name) in ["a", "b", "c"].iter().enumerate() {
@@ -90,7 +90,7 @@ fn our_own_name_and_too_many_links_are_refused_c3() {
 }
 
 #[test]
-fn a_replacement_is_all_or_nothing_and_keeps_what_is_equal() {
+fn replace_all_is_atomic_and_keeps_unchanged_links() {
     let mut l = Links::default();
     create(&mut l, 1, "a");
     create(&mut l, 2, "b");
@@ -122,7 +122,7 @@ fn secrets_are_not_printed_security_a9() {
 }
 
 #[test]
-fn a_counter_given_at_its_end_does_not_break_the_next_change() {
+fn change_counter_saturates_at_its_maximum() {
     let mut l = Links::default();
     apply(&mut l, 1, LinkCommand::Create(LinkSpec { counter: u64::MAX, ..spec("eu", "eu") }));
     let disable = LinkCommand::SetEnabled { name: "eu".into(), enabled: false };

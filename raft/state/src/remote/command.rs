@@ -1,4 +1,4 @@
-//! Commands about what remote clusters have told us they want.
+//! Commands for the actors and routes that remote clusters announce over links.
 
 use std::sync::Arc;
 
@@ -6,156 +6,156 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Incarnation, Millis};
 
-/// One run of one actor of a remote.
+/// One incarnation of one actor of a remote cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ActorRef {
-    /// Actor name, scoped to the peer (K4).
+    /// The actor's name, scoped to its remote cluster (K4).
     pub actor: Arc<str>,
-    /// Its run.
+    /// The actor's incarnation.
     pub incarnation: Incarnation,
 }
 
-/// One operation of a remote's actor (W-15).
+/// One route operation from a remote's actor (W-15).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RemoteOp {
-    /// The actor holds the entry; no-op if it does already.
+    /// Adds a route for the actor; a no-op if the actor already has it.
     Add {
-        /// What the remote wants.
+        /// The topic filter that the remote wants.
         filter: Arc<str>,
-        /// Where it comes from; opaque (docs/dev/link-protocol.md#routes).
+        /// The route ID: an opaque name for the route's source (docs/dev/link-protocol.md#routes).
         id: Arc<str>,
     },
-    /// The actor holds the entry no more; no-op if it does not.
+    /// Removes a route of the actor; a no-op if the actor does not have it.
     Delete {
-        /// What the remote wanted.
+        /// The topic filter of the route.
         filter: Arc<str>,
-        /// Where it came from.
+        /// The route ID, as given when the route was added.
         id: Arc<str>,
     },
 }
 
-/// Changes of what was learnt. `peer` is the remote cluster's name, which is its link's name.
+/// A change to a remote's actors or learnt routes. `peer` is the remote cluster's name, which is
+/// also the name of its link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RemoteCommand {
-    /// A handshake (W-13, W-21).
+    /// Registers an actor after its handshake (W-13, W-21).
     ActorInit {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
-        /// Actor name.
+        /// The actor's name.
         actor: Arc<str>,
-        /// Its run.
+        /// The actor's incarnation.
         incarnation: Incarnation,
-        /// When, by the proposer's clock; shown, never used to decide.
+        /// The time of the handshake by the proposer's clock; for display only.
         at_ms: Millis,
     },
-    /// One route batch (W-16).
+    /// Applies a batch of route operations from an actor (W-16).
     RouteOps {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
-        /// Actor name.
+        /// The actor's name.
         actor: Arc<str>,
-        /// The run of its connection's handshake.
+        /// The incarnation from the handshake of the actor's connection.
         incarnation: Incarnation,
-        /// In order.
+        /// The operations, applied in order.
         ops: Vec<RemoteOp>,
     },
-    /// The bootstrap of this run has gone quiet: routes of earlier runs that were not added again
-    /// go.
+    /// Removes the routes of earlier incarnations that the actor has not added again. Proposed when
+    /// its route bootstrap has gone quiet.
     Sweep {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
-        /// Actor name.
+        /// The actor's name.
         actor: Arc<str>,
-        /// The run whose bootstrap ended.
+        /// The incarnation whose bootstrap has ended.
         incarnation: Incarnation,
     },
-    /// Heartbeats gathered by the leader; ends a hold.
+    /// Records the heartbeats that the leader has collected, and ends a `Hold`.
     ActorsSeen {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
-        /// Who was heard.
+        /// The actors that sent a heartbeat.
         actors: Vec<ActorRef>,
-        /// When, by the leader's clock.
+        /// The time of the heartbeats, by the leader's clock.
         at_ms: Millis,
     },
-    /// These actors were silent past their TTL while siblings speak: their contributions go. A run
-    /// that is not the stored one is left alone.
+    /// Removes actors that were silent past their TTL while others of the same remote are alive,
+    /// together with their routes. An actor whose stored incarnation differs is skipped.
     Expire {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
-        /// Whose.
+        /// The actors to remove.
         actors: Vec<ActorRef>,
     },
     /// All actors of the remote are silent: keep the routes, marked stale.
     Hold {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
-        /// Since when, by the leader's clock.
+        /// The start of the hold, by the leader's clock.
         since_ms: Millis,
     },
-    /// Forget all actors and routes of the remote (`links.route_hold` passed, or by an operator).
+    /// Removes all actors and routes of the remote, after `links.route_hold` has passed or on an
+    /// operator's request.
     PeerForget {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
     },
-    /// As `ActorInit`, by somebody who may speak for the remote only as long as nobody else does.
+    /// Like `ActorInit`, but refused while a different principal has live actors for this remote.
     ActorInitBy {
-        /// Remote cluster.
+        /// The remote cluster's name.
         peer: Arc<str>,
-        /// Actor name.
+        /// The actor's name.
         actor: Arc<str>,
-        /// Its run.
+        /// The actor's incarnation.
         incarnation: Incarnation,
-        /// When, by the proposer's clock; shown, never used to decide.
+        /// The time of the handshake by the proposer's clock; for display only.
         at_ms: Millis,
-        /// Who speaks, as text.
+        /// The authenticated identity of the actor's connection, as text.
         principal: Arc<str>,
     },
 }
 
-/// Answers to [`RemoteCommand`].
+/// The result of a [`RemoteCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RemoteReply {
     /// Handshake accepted.
     Accepted {
-        /// As W-13 says.
+        /// Whether the actor must send its full route set, because this incarnation is new (W-13).
         need_bootstrap: bool,
-        /// Routes of an earlier run wait for a `Sweep`.
+        /// Whether routes of an earlier incarnation remain until a `Sweep`.
         sweep_pending: bool,
     },
     /// No link of that name: `unknown_cluster` (W-21).
     UnknownCluster,
     /// The link is disabled: `cluster_link_disabled` (W-21).
     LinkDisabled,
-    /// The stored run is newer, or the actor is not known: protocol error (W-13, W-16, W-25).
+    /// The actor is unknown, or its incarnation conflicts with the stored one (W-13, W-16, W-25).
     ProtocolError {
-        /// The run stored, if any.
+        /// The stored incarnation, if the actor is known.
         stored: Option<Incarnation>,
     },
-    /// More actors than the cap (K6).
+    /// The remote already has the maximum number of actors (K6).
     TooManyActors {
-        /// The cap.
         limit: u32,
     },
-    /// The batch would pass the cap; nothing of it was applied (K6).
+    /// The batch would exceed the route limit; none of it was applied (K6).
     TooManyRoutes {
-        /// The cap.
         limit: u64,
     },
-    /// Applied.
+    /// The command was applied.
     Done {
-        /// Entries (filter, id) that appeared.
+        /// Number of (filter, ID) routes that were created.
         added: u32,
-        /// Entries that disappeared.
+        /// Number of (filter, ID) routes that were removed.
         removed: u32,
-        /// Operations with a text that is no topic filter.
+        /// Number of operations skipped because of an invalid topic filter.
         invalid: u32,
     },
-    /// Nothing of that name or run; nothing changed.
+    /// No such remote, actor or incarnation; nothing changed.
     Unknown,
-    /// Somebody else speaks for the remote, whose actors live.
+    /// A different principal has live actors for this remote.
     HeldBy {
-        /// Who.
+        /// The principal that currently acts as the remote.
         principal: Arc<str>,
     },
 }

@@ -1,5 +1,5 @@
-//! The route ids of one learnt filter, with the slots that hold each. Most filters have one id, and
-//! that is the filter itself (docs/dev/link-protocol.md#routes).
+//! The route IDs of one learnt filter, each with the slots of the actors that announced it. Most
+//! filters have a single ID, which equals the filter (docs/dev/link-protocol.md#routes).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,9 +8,10 @@ use crate::slots::SlotSet;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Ids {
-    /// One id; none = equal to the filter.
+    /// A single route ID; `None` means that it equals the filter.
     One(Option<Arc<str>>, SlotSet),
-    /// Several ids; a tree, as a hostile remote may send two million of one filter (K6).
+    /// Several route IDs. This is a tree because a hostile remote may send two million IDs for one
+    /// filter (K6).
     Many(BTreeMap<Arc<str>, SlotSet>),
 }
 
@@ -33,7 +34,7 @@ impl Ids {
         }
     }
 
-    /// By id.
+    /// The route IDs with their actor slots, ordered by ID.
     pub(crate) fn iter<'a>(
         &'a self,
         filter: &'a Arc<str>,
@@ -45,7 +46,8 @@ impl Ids {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    /// Changes the slots of `id`; returns 1 when the entry appeared, -1 when it disappeared.
+    /// Applies `change` to the slots of `id`. Returns 1 if the route was created, -1 if it was
+    /// removed, and otherwise 0.
     pub(crate) fn change(
         &mut self,
         filter: &Arc<str>,

@@ -1,7 +1,8 @@
-//! What remote clusters want from us, as their actors reported it (W-13…W-16).
+//! The routes that remote clusters have announced through their actors (W-13…W-16).
 //!
-//! Here stands which run of an actor counts and which routes it holds. Who may speak for a remote,
-//! when an actor is silent and when a bootstrap has ended are decided outside, with a clock.
+//! This module stores each actor's current incarnation and its routes. Other crates decide who may
+//! act as a remote, when an actor counts as silent and when a bootstrap has ended, because that
+//! needs a clock.
 
 pub(crate) mod command;
 mod ids;
@@ -18,17 +19,17 @@ use crate::links::Links;
 use crate::slots::lowest_free;
 use crate::types::{Incarnation, Millis};
 use command::{ActorRef, RemoteCommand, RemoteOp, RemoteReply};
-use peer::{Actor, Crossing, Edit, Peer};
+use peer::{Actor, FilterChange, Edit, Peer};
 
 /// All remotes, by name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Remotes {
     pub(crate) peers: BTreeMap<Arc<str>, Arc<Peer>>,
-    /// Of each peer, as of the last command about it.
+    /// The digest of each remote, refreshed after every command for that remote.
     digests: BTreeMap<Arc<str>, u64>,
 }
 
-/// What a remote command may look at outside its table.
+/// The state outside the remotes table that a remote command needs.
 pub(crate) struct RemoteContext<'a> {
     pub(crate) links: &'a Links,
     pub(crate) routes_max: u64,
@@ -36,7 +37,7 @@ pub(crate) struct RemoteContext<'a> {
 }
 
 impl Remotes {
-    /// One remote.
+    /// Looks up a remote by name.
     #[must_use]
     pub fn peer(&self, name: &str) -> Option<&Arc<Peer>> {
         self.peers.get(name)
@@ -51,7 +52,7 @@ impl Remotes {
         self.digests.values().fold(EntryHash::new(5), |h, digest| h.u64(*digest)).finish()
     }
 
-    /// For a snapshot being read.
+    /// Recomputes the digests of all remotes; used when restoring a snapshot.
     pub(crate) fn refresh_digests(&mut self) {
         self.digests = self.peers.iter().map(|(name, p)| (name.clone(), p.digest(name))).collect();
     }
@@ -130,7 +131,8 @@ impl Remotes {
         }
     }
 
-    /// W-13, with the refusals of W-21 that the replicated link list decides.
+    /// Handles an actor's handshake (W-13), and refuses it if the link is unknown or disabled
+    /// (W-21).
     fn actor_init(
         &mut self,
         context: &RemoteContext<'_>,
@@ -177,7 +179,7 @@ impl Remotes {
                 };
                 known.actors.insert(name.clone(), actor);
             }
-            Some(stored) if stored < incarnation => start_run(known, name, incarnation),
+            Some(stored) if stored < incarnation => start_incarnation(known, name, incarnation),
             Some(_) => {}
         }
         let Some(actor) = known.actors.get_mut(name) else { return RemoteReply::Unknown };
@@ -186,7 +188,8 @@ impl Remotes {
         RemoteReply::Accepted { need_bootstrap: stored != Some(incarnation), sweep_pending }
     }
 
-    /// W-15 and W-16. Over the cap nothing of the batch is applied (K6).
+    /// Applies an actor's route operations (W-15, W-16). If they would exceed the route limit, none
+    /// is applied (K6).
     fn route_ops(
         &mut self,
         context: &RemoteContext<'_>,
@@ -229,12 +232,12 @@ impl Remotes {
             } else {
                 Edit { add: None, remove: [Some(actor.slot), actor.stale_slot] }
             };
-            let (edited, crossing) = known.edit(filter, id, edit);
+            let (edited, filter_change) = known.edit(filter, id, edit);
             actor.routes = actor.routes + u64::from(edited.added) - u64::from(edited.removed[0]);
             actor.stale_routes -= u64::from(edited.removed[1]);
             added += u32::from(edited.entry > 0);
             removed += u32::from(edited.entry < 0);
-            if let Some((filter, present)) = crossing {
+            if let Some((filter, present)) = filter_change {
                 let slot = known.view_slot;
                 changes.view.push(ViewOp::Learnt { filter, slot, present });
             }
@@ -259,9 +262,9 @@ impl Remotes {
         let Some(actor) = known.actors.get_mut(name) else { return RemoteReply::Unknown };
         let Some(stale) = actor.stale_slot.take() else { return done(0, 0, 0) };
         actor.stale_routes = 0;
-        let mut crossings = Vec::new();
-        let removed = known.clear_slots(&[stale], None, &mut crossings);
-        push(known.view_slot, crossings, changes);
+        let mut filter_changes = Vec::new();
+        let removed = known.clear_slots(&[stale], None, &mut filter_changes);
+        push(known.view_slot, filter_changes, changes);
         changes.events.push(Event::Remote { peer: peer.clone() });
         done(0, removed, 0)
     }
@@ -292,7 +295,8 @@ impl Remotes {
         if any { done(0, 0, 0) } else { RemoteReply::Unknown }
     }
 
-    /// Removes exactly the contributions of these actors (W-14).
+    /// Removes these actors and their routes. Routes that other actors also announced remain
+    /// (W-14).
     fn expire(
         &mut self,
         peer: &Arc<str>,
@@ -315,9 +319,9 @@ impl Remotes {
         if slots.is_empty() {
             return RemoteReply::Unknown;
         }
-        let mut crossings = Vec::new();
-        let removed = known.clear_slots(&slots, None, &mut crossings);
-        push(known.view_slot, crossings, changes);
+        let mut filter_changes = Vec::new();
+        let removed = known.clear_slots(&slots, None, &mut filter_changes);
+        push(known.view_slot, filter_changes, changes);
         if known.actors.is_empty() {
             return match self.forget(peer, changes) {
                 RemoteReply::Done { .. } => done(0, removed, 0),
@@ -328,7 +332,7 @@ impl Remotes {
         done(0, removed, 0)
     }
 
-    /// Also when the link is deleted.
+    /// Removes a remote with all its actors and routes. Also called when its link is deleted.
     pub(crate) fn forget(&mut self, peer: &Arc<str>, changes: &mut Changes) -> RemoteReply {
         let Some(known) = self.peers.remove(peer) else { return RemoteReply::Unknown };
         self.digests.remove(peer);
@@ -339,7 +343,8 @@ impl Remotes {
         done(0, known.routes(), 0)
     }
 
-    /// The link list has changed: only routes of enabled links are matched (docs/linking.md).
+    /// Updates the routing view after a link has changed: only routes of enabled links are matched
+    /// (docs/linking.md).
     pub(crate) fn link_changed(&self, links: &Links, name: &Arc<str>, changes: &mut Changes) {
         if let Some(peer) = self.peers.get(name) {
             let matched = links.get(name).is_some_and(|link| link.enable);
@@ -349,11 +354,11 @@ impl Remotes {
     }
 }
 
-/// K6; slots leave room for two per actor.
+/// Hard limit on the actors per remote (K6). Each actor may use two slot numbers.
 const ACTORS_MAX: u32 = 256;
 
-/// A higher incarnation: what the actor holds becomes stale (W-13).
-fn start_run(peer: &mut Peer, name: &Arc<str>, incarnation: Incarnation) {
+/// Switches an actor to a higher incarnation and marks its existing routes as stale (W-13).
+fn start_incarnation(peer: &mut Peer, name: &Arc<str>, incarnation: Incarnation) {
     let fresh = peer.free_slot();
     let Some(actor) = peer.actors.get_mut(name) else { return };
     actor.incarnation = incarnation;
@@ -365,15 +370,16 @@ fn start_run(peer: &mut Peer, name: &Arc<str>, incarnation: Incarnation) {
         actor.stale_routes = std::mem::take(&mut actor.routes);
         return;
     };
-    // A run that ended before its sweep: both runs' routes are stale now.
+    // The previous incarnation ended before its sweep, so merge its routes into the existing stale
+    // set.
     let slot = actor.slot;
     actor.stale_routes += std::mem::take(&mut actor.routes);
-    let mut crossings = Vec::new();
-    peer.clear_slots(&[slot], Some(stale), &mut crossings);
+    let mut filter_changes = Vec::new();
+    peer.clear_slots(&[slot], Some(stale), &mut filter_changes);
 }
 
-fn push(slot: u16, crossings: Vec<Crossing>, changes: &mut Changes) {
-    changes.view.extend(crossings.into_iter().map(|(filter, present)| ViewOp::Learnt {
+fn push(slot: u16, filter_changes: Vec<FilterChange>, changes: &mut Changes) {
+    changes.view.extend(filter_changes.into_iter().map(|(filter, present)| ViewOp::Learnt {
         filter,
         slot,
         present,

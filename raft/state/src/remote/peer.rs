@@ -1,8 +1,9 @@
-//! What one remote cluster has told us: its actors, and the routes they hold (W-15).
+//! The actors of one remote cluster and the routes that they have announced (W-15).
 //!
-//! Each actor run has a slot; an entry is a set of slots. When an actor comes with a higher
-//! incarnation it gets a fresh slot and the old one is kept as its *stale* slot, so marking its old
-//! routes costs nothing; a sweep removes what still has the stale slot.
+//! Each actor incarnation has a slot number, and each route stores the set of slots that announced
+//! it. An actor that returns with a higher incarnation gets a new slot and keeps the old one as its
+//! *stale* slot, so marking its old routes takes constant time. A sweep then removes the stale slot
+//! from all routes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -18,13 +19,13 @@ use crate::types::{Incarnation, Millis};
 /// One actor of a remote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Actor {
-    /// The run whose operations count (W-13, W-16).
+    /// The current incarnation; operations of other incarnations are refused (W-13, W-16).
     pub incarnation: Incarnation,
-    /// When it was last known to live, by a proposer's clock. For people.
+    /// When the actor was last seen alive, by a proposer's clock. For display only.
     pub last_seen_ms: Millis,
-    /// Routes it holds in this run.
+    /// Number of routes announced by the current incarnation.
     pub routes: u64,
-    /// Routes of earlier runs, not added again yet.
+    /// Number of routes of earlier incarnations that have not been announced again.
     pub stale_routes: u64,
     pub(crate) slot: u16,
     pub(crate) stale_slot: Option<u16>,
@@ -44,25 +45,26 @@ pub struct Peer {
     pub(crate) held_since_ms: Option<Millis>,
     pub(crate) shards: Shards<RemoteShard>,
     routes: u64,
-    /// Who spoke for it last, if no rule says who may.
+    /// The principal that last completed a handshake as this remote. Set only if no rule defines
+    /// who may.
     pub(crate) principal: Option<Arc<str>>,
 }
 
-/// One learnt route, for people.
+/// One learnt route, in a form for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LearntRoute {
-    /// What the remote wants.
+    /// The topic filter that the remote wants.
     pub filter: Arc<str>,
-    /// Where it comes from (docs/dev/link-protocol.md#routes).
+    /// The route ID, which names the route's source (docs/dev/link-protocol.md#routes).
     pub id: Arc<str>,
-    /// Who holds it.
+    /// The actors that announced the route.
     pub actors: Vec<Arc<str>>,
-    /// Whether only earlier runs of its actors hold it.
+    /// Whether only earlier incarnations of those actors announced the route.
     pub stale: bool,
 }
 
 /// A filter that appeared (true) for this remote or disappeared (false).
-pub(crate) type Crossing = (Arc<str>, bool);
+pub(crate) type FilterChange = (Arc<str>, bool);
 
 impl Peer {
     pub(crate) fn new(view_slot: u16) -> Self {
@@ -76,30 +78,31 @@ impl Peer {
         }
     }
 
-    /// Entries (filter, id).
+    /// Number of learnt routes, counted as (filter, ID) pairs.
     #[must_use]
     pub fn routes(&self) -> u64 {
         self.routes
     }
 
-    /// By name.
+    /// The remote's actors, ordered by name.
     pub fn actors(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &Actor)> {
         self.actors.iter()
     }
 
-    /// Since when all actors are silent; the routes are kept, marked stale.
+    /// The time since which all actors have been silent, if they are. The routes are kept
+    /// meanwhile, marked stale.
     #[must_use]
     pub fn held_since_ms(&self) -> Option<Millis> {
         self.held_since_ms
     }
 
-    /// Who holds the remote's name: who spoke for it, as long as any of its actors lives.
+    /// The principal that currently acts as this remote; `None` if no actor is alive.
     #[must_use]
     pub fn holder(&self) -> Option<&Arc<str>> {
         self.principal.as_ref().filter(|_| self.lives())
     }
 
-    /// Whether any of its actors does.
+    /// Whether the remote has a live actor.
     #[must_use]
     pub fn lives(&self) -> bool {
         self.held_since_ms.is_none() && !self.actors.is_empty()
@@ -166,13 +169,13 @@ impl Peer {
         lowest_free(self.actors.values().flat_map(both).flatten())
     }
 
-    /// Puts `add` into the entry and takes `remove` out of it.
+    /// Adds the slot `edit.add` to a route and removes the slots `edit.remove` from it.
     pub(crate) fn edit(
         &mut self,
         filter: &Arc<str>,
         id: &Arc<str>,
         edit: Edit,
-    ) -> (Edited, Option<Crossing>) {
+    ) -> (Edited, Option<FilterChange>) {
         let shard = self.shards.of_mut(filter);
         let base = EntryHash::new(51).text(filter).text(id);
         let hash = |slot: u16| base.u64(u64::from(slot)).finish();
@@ -211,7 +214,7 @@ impl Peer {
         (done, known.map(|filter| (filter, false)))
     }
 
-    /// How many entries the additions would make, counting equal ones once.
+    /// How many new routes these additions would create, not counting duplicates.
     pub(crate) fn would_add<'a>(
         &self,
         adds: impl Iterator<Item = (&'a Arc<str>, &'a Arc<str>)>,
@@ -223,13 +226,13 @@ impl Peer {
         adds.filter(unknown).collect::<std::collections::HashSet<_>>().len() as u64
     }
 
-    /// Takes `slots` out of all entries, putting `into` in their place if given. A pass over the
-    /// remote's table; returns entries removed.
+    /// Removes `slots` from all routes, replacing them with `into` if given. Scans the remote's
+    /// whole table and returns the number of routes removed.
     pub(crate) fn clear_slots(
         &mut self,
         slots: &[u16],
         into: Option<u16>,
-        crossings: &mut Vec<Crossing>,
+        filter_changes: &mut Vec<FilterChange>,
     ) -> u64 {
         let before = self.routes;
         for number in 0..SHARDS {
@@ -244,22 +247,23 @@ impl Peer {
             for (filter, id) in keys {
                 for slot in slots {
                     let edit = Edit { add: into, remove: [Some(*slot), None] };
-                    let (_, crossing) = self.edit(&filter, &id, edit);
-                    crossings.extend(crossing);
+                    let (_, filter_change) = self.edit(&filter, &id, edit);
+                    filter_changes.extend(filter_change);
                 }
             }
         }
         before - self.routes
     }
 
-    /// Every entry, in no order.
+    /// Every route with its actor slots, in no particular order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, &SlotSet)> {
         let filters = self.shards.iter().flat_map(|shard| &shard.filters);
         filters
             .flat_map(|(filter, ids)| ids.iter(filter).map(move |(id, slots)| (filter, id, slots)))
     }
 
-    /// For a snapshot being read; the entry must be new, and its holders known.
+    /// Restores a route from a snapshot. The route must be new, and its slots must belong to known
+    /// actors.
     pub(crate) fn restore(
         &mut self,
         filter: &Arc<str>,
@@ -287,18 +291,18 @@ impl Peer {
     }
 }
 
-/// A change of one entry.
+/// The actor slots to add to and remove from one route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Edit {
     pub(crate) add: Option<u16>,
     pub(crate) remove: [Option<u16>; 2],
 }
 
-/// What a change did.
+/// The effect of an `Edit`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Edited {
     pub(crate) added: bool,
     pub(crate) removed: [bool; 2],
-    /// +1: the entry appeared; -1: it disappeared.
+    /// +1 if the route was created, -1 if it was removed, otherwise 0.
     pub(crate) entry: i8,
 }

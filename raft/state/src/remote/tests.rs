@@ -11,7 +11,7 @@ struct Rig {
 }
 
 impl Rig {
-    /// Links `eu` and `ap` are enabled.
+    /// Creates a state with the enabled links `eu` and `ap`.
     fn new() -> Self {
         let mut rig = Self { state: State::default(), index: 0, changes: Changes::default() };
         rig.link("eu", true);
@@ -89,7 +89,7 @@ fn accepted(need_bootstrap: bool, sweep_pending: bool) -> RemoteReply {
 }
 
 #[test]
-fn a_handshake_is_answered_by_the_four_rows_of_w13() {
+fn handshake_reply_depends_on_the_stored_incarnation_w13() {
     let mut rig = Rig::new();
     assert_eq!(rig.init("eu", "a", 5), accepted(true, false), "nothing stored");
     assert_eq!(rig.init("eu", "a", 5), accepted(false, false), "equal");
@@ -98,7 +98,7 @@ fn a_handshake_is_answered_by_the_four_rows_of_w13() {
 }
 
 #[test]
-fn whoever_spoke_first_holds_the_name_while_its_actors_live() {
+fn second_principal_is_refused_while_the_first_has_live_actors() {
     let mut rig = Rig::new();
     let init = |rig: &mut Rig, actor: &str, incarnation, principal: &str| {
         rig.remote(RemoteCommand::ActorInitBy {
@@ -136,7 +136,7 @@ fn an_unknown_or_disabled_link_refuses_actors_w21() {
 }
 
 #[test]
-fn an_operation_of_another_run_is_a_protocol_error_w16() {
+fn route_op_with_the_wrong_incarnation_is_a_protocol_error_w16() {
     let mut rig = Rig::new();
     let ops = || vec![add("t", "t")];
     assert_eq!(rig.ops("eu", "a", 1, ops()), RemoteReply::ProtocolError { stored: None });
@@ -149,7 +149,7 @@ fn an_operation_of_another_run_is_a_protocol_error_w16() {
 }
 
 #[test]
-fn an_entry_is_filter_and_id_with_the_set_of_its_actors_w15() {
+fn route_is_keyed_by_filter_and_id_and_tracks_its_actors_w15() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.init("eu", "b", 1);
@@ -167,7 +167,7 @@ fn an_entry_is_filter_and_id_with_the_set_of_its_actors_w15() {
 }
 
 #[test]
-fn one_peers_actor_never_touches_another_peers_entries_w15() {
+fn expiring_an_actor_leaves_routes_of_other_remotes_intact_w15() {
     let mut rig = Rig::new();
     for peer in ["eu", "ap"] {
         rig.init(peer, "a", 1);
@@ -181,7 +181,7 @@ fn one_peers_actor_never_touches_another_peers_entries_w15() {
 }
 
 #[test]
-fn a_higher_incarnation_marks_and_a_sweep_removes_what_was_not_added_again_0_1() {
+fn new_incarnation_marks_routes_stale_and_sweep_removes_them_0_1() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.init("eu", "b", 1);
@@ -192,7 +192,7 @@ fn a_higher_incarnation_marks_and_a_sweep_removes_what_was_not_added_again_0_1()
     assert_eq!(rig.ops("eu", "a", 2, vec![add("keep", "keep")]), done(0, 0, 0));
     let actor = |rig: &Rig| rig.state.remotes().peer("eu").unwrap().actors[&Arc::from("a")].clone();
     assert_eq!((actor(&rig).routes, actor(&rig).stale_routes), (1, 2), "re-added is not stale");
-    assert_eq!(rig.sweep("a", 1), RemoteReply::Unknown, "a late sweep of the run before");
+    assert_eq!(rig.sweep("a", 1), RemoteReply::Unknown, "a late sweep of the old incarnation");
     assert_eq!(rig.sweep("a", 2), done(0, 1, 0));
     assert_eq!(rig.routes("eu"), ["keep keep [a]", "two two [b]"]);
     assert_eq!(rig.sweep("a", 2), done(0, 0, 0));
@@ -200,7 +200,7 @@ fn a_higher_incarnation_marks_and_a_sweep_removes_what_was_not_added_again_0_1()
 }
 
 #[test]
-fn runs_that_end_before_their_sweep_leave_one_stale_set() {
+fn actor_restarts_before_a_sweep_merge_their_stale_routes() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("one", "one"), add("both", "both")]);
@@ -216,7 +216,7 @@ fn runs_that_end_before_their_sweep_leave_one_stale_set() {
 }
 
 #[test]
-fn caps_refuse_a_batch_as_a_whole_and_an_actor_too_many_k6() {
+fn limits_refuse_an_extra_actor_and_a_whole_route_batch_k6() {
     let mut rig = Rig::new();
     let limits = Limits { remote_routes_max: 2, remote_actors_max: 2, ..Limits::default() };
     rig.apply(Command::Cluster(crate::command::ClusterCommand::PutLimits(limits)));
@@ -233,7 +233,7 @@ fn caps_refuse_a_batch_as_a_whole_and_an_actor_too_many_k6() {
 }
 
 #[test]
-fn an_expiry_that_names_another_run_is_ignored() {
+fn expiry_for_another_incarnation_is_ignored() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 2);
     let actors = vec![ActorRef { actor: "a".into(), incarnation: 1 }];
@@ -242,7 +242,7 @@ fn an_expiry_that_names_another_run_is_ignored() {
 }
 
 #[test]
-fn a_remote_that_fell_silent_is_held_until_an_actor_is_heard_0_1() {
+fn silent_remote_stays_on_hold_until_the_next_heartbeat_0_1() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("t", "t")]);
@@ -266,7 +266,7 @@ fn a_remote_that_fell_silent_is_held_until_an_actor_is_heard_0_1() {
 }
 
 #[test]
-fn deleting_a_link_forgets_what_its_remote_told() {
+fn deleting_a_link_removes_its_actors_and_learnt_routes() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     rig.ops("eu", "a", 1, vec![add("t", "t")]);
@@ -277,7 +277,7 @@ fn deleting_a_link_forgets_what_its_remote_told() {
 }
 
 #[test]
-fn many_ids_of_one_filter_page_without_loss() {
+fn paging_returns_every_route_id_of_a_filter_once() {
     let mut rig = Rig::new();
     rig.init("eu", "a", 1);
     let ops = (0..50).flat_map(|n| [add("t", &format!("i{n}")), add(&format!("f{n}"), "i")]);

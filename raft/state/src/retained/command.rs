@@ -7,74 +7,73 @@ use serde::{Deserialize, Serialize};
 use super::Stamp;
 use crate::types::{Millis, Opaque, Revision};
 
-/// One retained message as the leader saw it.
+/// Identifies one revision of a retained message, as the leader saw it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedRef {
-    /// Topic name.
     pub topic: Arc<str>,
-    /// A later write has another revision and is left alone.
+    /// The revision that the leader saw. A later write has a different revision and is not
+    /// affected.
     pub revision: Revision,
 }
 
-/// Changes of the retained messages.
+/// A change to the retained messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetainedCommand {
-    /// Keeps a message as the topic's value.
+    /// Stores a message as the topic's retained message.
     Set {
-        /// Topic name.
         topic: Arc<str>,
         /// The encoded message.
         message: Opaque,
-        /// When it expires, by the proposer's clock.
+        /// When the message expires, by the proposer's clock.
         expiry_at_ms: Option<Millis>,
     },
-    /// Forgets the topic's value (a retained PUBLISH with an empty payload).
+    /// Deletes the topic's retained message (a retained PUBLISH with an empty payload).
     Clear {
-        /// Topic name.
         topic: Arc<str>,
     },
-    /// The leader found these expired; there is no clock in `apply`.
+    /// Removes messages that the leader found to be expired; `apply` itself has no clock.
     Expire {
-        /// Which.
+        /// The expired messages.
         messages: Vec<RetainedRef>,
     },
-    /// [`Self::Set`] or [`Self::Clear`] with the time of the write. Feature level 6.
+    /// Like [`Self::Set`] or [`Self::Clear`], with a timestamp for conflict resolution. Requires
+    /// feature level 6.
     Write {
-        /// Topic name.
         topic: Arc<str>,
-        /// The encoded message; none deletes.
+        /// The encoded message; `None` deletes the retained message.
         message: Option<Opaque>,
-        /// When it expires, by the proposer's clock.
+        /// When the message expires, by the proposer's clock.
         expiry_at_ms: Option<Millis>,
-        /// Who wrote it, and when.
+        /// The time and origin of the write.
         stamp: Stamp,
-        /// It was written in another cluster, and yields to a later write or deletion here.
+        /// The write comes from another cluster, and is ignored if a later write or deletion is
+        /// already stored.
         yields: bool,
     },
 }
 
-/// Answers to [`RetainedCommand`].
+/// The result of a [`RetainedCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RetainedReply {
-    /// Applied.
+    /// The command was applied.
     Done {
         /// The message's revision, or the raft index.
         revision: Revision,
-        /// Messages removed or replaced.
+        /// Number of messages that were removed or replaced.
         replaced: u32,
     },
-    /// Over the count or byte cap (L8); the topic's old value stays.
+    /// The count or byte limit would be exceeded (L8); the topic keeps its old value.
     Full {
-        /// Messages held.
+        /// Number of retained messages currently stored.
         count: u64,
-        /// Bytes held.
+        /// Total bytes currently stored.
         bytes: u64,
     },
-    /// The message alone is over its cap (L8).
+    /// The message exceeds the size limit for a single retained message (L8).
     TooLarge {
-        /// The cap.
+        /// The limit in bytes.
         limit: u64,
     },
-    /// The text is no topic name.
+    /// The topic is not a valid topic name.
     InvalidTopic,
 }

@@ -1,4 +1,4 @@
-//! Retained messages: one per topic, with caps on count and bytes (L8).
+//! Retained messages: one per topic, with limits on their count and total size (L8).
 
 pub(crate) mod command;
 mod stamps;
@@ -19,16 +19,17 @@ use command::{RetainedCommand, RetainedRef, RetainedReply};
 pub use stamps::Stamp;
 use stamps::Tombstones;
 
-/// What is kept for one topic.
+/// The retained message of one topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainedMessage {
     /// The encoded message.
     pub message: Opaque,
-    /// When it expires.
+    /// When the message expires, if it does.
     pub expiry_at_ms: Option<Millis>,
     /// Raft index of the write.
     pub revision: Revision,
-    /// A record of its own in a snapshot, which keeps the format of this one.
+    /// The time and origin of the write. Snapshots store it in a separate record, so that the
+    /// encoding of this struct stays compatible.
     #[serde(skip)]
     pub stamp: Stamp,
 }
@@ -36,7 +37,7 @@ pub struct RetainedMessage {
 #[derive(Clone, Default)]
 pub(crate) struct RetainedShard {
     pub(crate) names: NameTable<RetainedMessage>,
-    /// Derived: those that expire, by time.
+    /// An index of the messages that have an expiry, ordered by expiry time.
     deadlines: BTreeSet<(Millis, Arc<str>)>,
     digest: u64,
 }
@@ -51,13 +52,13 @@ pub struct Retained {
 }
 
 impl Retained {
-    /// Messages held.
+    /// Number of retained messages.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Bytes held, topics included.
+    /// Total size of the retained messages in bytes, including their topics.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -69,9 +70,10 @@ impl Retained {
         self.shards.of(topic).names.get(topic)
     }
 
-    /// Messages that `filter` matches, a page at a time: from shard `cursor` on (0 = the first)
-    /// until there are `limit` or more. Returns where to go on, none at the end. A page ends only
-    /// between shards, so it may exceed `limit` by one shard's share.
+    /// One page of the messages that match `filter`. Reads from shard `cursor` (0 for the first
+    /// page) until it has at least `limit` messages. Also returns the next cursor, or `None` at the
+    /// end. Pages end only at shard boundaries, so a page may exceed `limit` by the matches of one
+    /// shard.
     #[must_use]
     pub fn page(
         &self,
@@ -82,7 +84,8 @@ impl Retained {
         self.page_until(filter, cursor, |found| found >= limit)
     }
 
-    /// The same, until `is_enough` says so of the number that were found.
+    /// Like `page`, but ends the page when `is_enough` returns true for the number of messages
+    /// found.
     pub fn page_until(
         &self,
         filter: &str,
@@ -126,14 +129,14 @@ impl Retained {
         due.take(limit).map(named).collect()
     }
 
-    /// The latest deletions among the topics that begin with `prefix`.
+    /// The tombstones (recent deletions) of the topics that start with `prefix`.
     pub fn deleted<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Arc<str>, Stamp)> {
         let from = self.tombstones.by_topic.range(Arc::<str>::from(prefix)..);
         from.take_while(move |(topic, _)| topic.starts_with(prefix))
             .map(|(topic, stamp)| (topic, *stamp))
     }
 
-    /// The last write or deletion of a topic, if it is remembered.
+    /// The stamp of a topic's last write or deletion, if it is still known.
     #[must_use]
     pub fn stamp(&self, topic: &str) -> Option<Stamp> {
         self.get(topic)
@@ -141,7 +144,7 @@ impl Retained {
             .or_else(|| self.tombstones.by_topic.get(topic).copied())
     }
 
-    /// Stamps the message of a topic, or else its deletion.
+    /// Sets the stamp of a topic's message or, if there is no message, records a tombstone.
     pub(crate) fn put_stamp(&mut self, topic: &Arc<str>, stamp: Stamp) {
         match self.get(topic).cloned() {
             Some(message) => drop(self.put(topic, RetainedMessage { stamp, ..message })),
@@ -154,7 +157,8 @@ impl Retained {
             ^ self.tombstones.digest
     }
 
-    /// For a snapshot being read as well. Returns the message replaced.
+    /// Stores a message without checking limits, and returns the one it replaced. Also used to
+    /// restore a snapshot.
     pub(crate) fn put(
         &mut self,
         topic: &Arc<str>,
@@ -258,7 +262,8 @@ impl Retained {
         RetainedReply::Done { revision: index, replaced }
     }
 
-    /// Over a cap nothing changes: the old value stays, and the publisher hears it (L8).
+    /// Stores a message if the limits allow it. Otherwise the old value stays, and the reply
+    /// reports the limit to the publisher (L8).
     fn set(
         &mut self,
         limits: &Limits,
@@ -271,7 +276,7 @@ impl Retained {
         if message.message.len() as u64 > limits.retained_message_max {
             return RetainedReply::TooLarge { limit: limits.retained_message_max };
         }
-        if !self.has_room(limits, topic, size(topic, &message)) {
+        if !self.has_space(limits, topic, size(topic, &message)) {
             return RetainedReply::Full { count: self.count, bytes: self.bytes };
         }
         let revision = message.revision;
@@ -279,8 +284,9 @@ impl Retained {
         RetainedReply::Done { revision, replaced }
     }
 
-    /// Only near a cap does it matter what the message replaces. One that adds nothing always fits.
-    fn has_room(&self, limits: &Limits, topic: &str, bytes: u64) -> bool {
+    /// Whether a message fits the limits. The message that it replaces is looked up only near a
+    /// limit. A replacement that is no larger always fits.
+    fn has_space(&self, limits: &Limits, topic: &str, bytes: u64) -> bool {
         let fits = |freed: u64| self.bytes - freed + bytes <= limits.retained_bytes_max;
         let replaced = || self.get(topic).map(|old| size(topic, old));
         (self.count < limits.retained_count_max && fits(0))
@@ -302,7 +308,7 @@ fn hash(topic: &str, message: &RetainedMessage) -> u64 {
         ^ message.stamp.hash(topic)
 }
 
-/// The tables compare by content; a trie has no order of its own.
+/// Compares shards by content, because the trie has no defined order.
 impl PartialEq for RetainedShard {
     fn eq(&self, other: &Self) -> bool {
         self.digest == other.digest

@@ -1,5 +1,5 @@
-//! When each retained message was written or deleted, so that the later of two writes wins even when
-//! it arrives first.
+//! Timestamps of retained writes and deletions, so that the later of two writes wins even if it
+//! arrives first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,17 +9,20 @@ use serde::{Deserialize, Serialize};
 use crate::digest::EntryHash;
 use crate::types::Millis;
 
-/// Bytes for remembered deletions; the oldest give way. Part of the replicated behaviour.
+/// Memory budget for tombstones; beyond it the oldest are evicted. The value affects the replicated
+/// state, so it must be equal on all nodes.
 const TOMBSTONE_BYTES_MAX: usize = 4 << 20;
-/// Counted for each besides its topic.
+/// Overhead charged for each tombstone, in addition to the length of its topic.
 const TOMBSTONE_BYTES: usize = 128;
 
-/// Who wrote a retained message, and when. All zero where that is not known.
+/// The time and origin of a retained write. All fields are zero if they are unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stamp {
-    /// By the clock of the node that took the PUBLISH, in whichever cluster.
+    /// The time of the write, by the clock of the node that received the PUBLISH, in this or
+    /// another cluster.
     pub at_ms: Millis,
-    /// Checksums of the link it came over (0: none), the client id and the payload.
+    /// CRC32 of the name of the link that delivered the write (0 if local). The next fields are the
+    /// CRC32 of the client ID and of the payload.
     link: u32,
     client: u32,
     payload: u32,
@@ -38,26 +41,28 @@ impl Stamp {
         }
     }
 
-    /// Whether the write came over this link; `None` asks for a local one.
+    /// Whether the write arrived over `link`; with `None`, whether it was a local write.
     #[must_use]
     pub fn came_over(&self, link: Option<&str>) -> bool {
         self.link == crc32fast::hash(link.unwrap_or_default().as_bytes())
     }
 
-    /// Whether it is of another payload than this one, and not older than `at_ms`.
+    /// Whether this write has a payload other than `payload` and is not older than `at_ms`.
     #[must_use]
     pub fn replaces(&self, at_ms: Millis, payload: &[u8]) -> bool {
         self.at_ms >= at_ms && self.payload != crc32fast::hash(payload)
     }
 
-    /// One client's writes arrive in order, whatever its clock does. The payload breaks a tie the same
-    /// way in every cluster.
+    /// Whether this write wins over `old`. Writes of the same client arrive in order, so they win
+    /// regardless of the clock. Otherwise the later one wins, and the payload checksum breaks a tie
+    /// identically in every cluster.
     pub(super) fn supersedes(&self, old: &Self) -> bool {
         (self.link, self.client) == (old.link, old.client)
             || (self.at_ms, self.payload) >= (old.at_ms, old.payload)
     }
 
-    /// 0 without a stamp, so that older snapshots keep their digests.
+    /// The stamp's part of the digest. It is 0 for an unknown stamp, so that older snapshots keep
+    /// their digests.
     pub(super) fn hash(&self, topic: &str) -> u64 {
         if *self == Self::default() {
             0
@@ -67,7 +72,7 @@ impl Stamp {
     }
 }
 
-/// The latest deletions.
+/// The stamps of the most recently deleted retained messages.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Tombstones {
     pub(super) by_topic: BTreeMap<Arc<str>, Stamp>,

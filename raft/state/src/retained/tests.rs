@@ -24,7 +24,7 @@ fn done(revision: Revision, replaced: u32) -> RetainedReply {
 }
 
 #[test]
-fn a_topic_has_one_value_and_clearing_leaves_nothing() {
+fn set_replaces_and_clear_removes_the_retained_message() {
     let mut r = Retained::default();
     let empty = r.digest();
     assert_eq!(apply(&mut r, 1, set("a", 3, None)), done(1, 0));
@@ -37,7 +37,7 @@ fn a_topic_has_one_value_and_clearing_leaves_nothing() {
 }
 
 #[test]
-fn over_a_cap_the_old_value_stays_l8() {
+fn write_over_a_limit_keeps_the_old_retained_value_l8() {
     let mut r = Retained::default();
     assert_eq!(apply(&mut r, 1, set("a", 11, None)), RetainedReply::TooLarge { limit: 10 });
     apply(&mut r, 2, set("a", 9, None));
@@ -50,7 +50,7 @@ fn over_a_cap_the_old_value_stays_l8() {
 }
 
 #[test]
-fn an_expiry_spares_a_later_write() {
+fn expire_does_not_remove_a_newer_write() {
     let mut r = Retained::default();
     apply(&mut r, 1, set("a", 1, Some(100)));
     apply(&mut r, 2, set("b", 1, Some(100)));
@@ -64,7 +64,7 @@ fn an_expiry_spares_a_later_write() {
 }
 
 #[test]
-fn pages_by_filter_meet_every_match_once() {
+fn paging_by_filter_returns_every_match_once() {
     let limits = Limits::default();
     let mut r = Retained::default();
     for n in 0..300 {
@@ -97,7 +97,7 @@ fn after(writes: [(&str, &str, Millis); 2]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn writes_of_two_clients_end_the_same_in_either_order() {
+fn writes_of_two_clients_converge_in_either_order() {
     for (a, b) in [("a", "b"), ("a", ""), ("", "b")] {
         let later = (!b.is_empty()).then(|| b.into());
         assert_eq!(after([(a, "1", 5), (b, "2", 6)]), later);
@@ -112,7 +112,7 @@ fn a_client_whose_clock_jumps_back_still_replaces_its_own_value() {
 }
 
 #[test]
-fn the_oldest_deletions_are_forgotten() {
+fn oldest_tombstones_are_evicted_at_the_memory_limit() {
     let (mut r, topic) = (Retained::default(), |n: u64| format!("{n:060000}"));
     for n in 1..=100 {
         apply(&mut r, n, write(&topic(n), "", "c", n));

@@ -7,16 +7,15 @@ use serde::{Deserialize, Serialize};
 use crate::member_count::MemberCount;
 use crate::types::{Incarnation, NodeId};
 
-/// One change of what one node wants.
+/// One change to the routes of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteChange {
     /// The node has its first plain subscription to the filter.
     Add(Arc<str>),
     /// The node lost its last plain subscription to the filter.
     Remove(Arc<str>),
-    /// The node now has `members` members of the shared group on the filter; 0 removes the entry.
+    /// Sets the node's member count in a shared group; 0 removes the route.
     Shared {
-        /// Group name.
         group: Arc<str>,
         /// The filter without `$share/group/`.
         filter: Arc<str>,
@@ -25,46 +24,48 @@ pub enum RouteChange {
     },
 }
 
-/// Changes of the route table.
+/// A change to the route table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteCommand {
-    /// Changes of a node that has announced this run with [`RouteCommand::ReplaceNode`].
+    /// Incremental route changes from a node that has registered this incarnation with
+    /// [`RouteCommand::ReplaceNode`].
     RouteBatch {
-        /// Whose.
+        /// The node whose routes change.
         node: NodeId,
-        /// Which run of the node.
+        /// The node's incarnation.
         incarnation: Incarnation,
-        /// Applied in order; applying twice is the same as once.
+        /// The changes, applied in order. Applying them again has no further effect.
         changes: Vec<RouteChange>,
     },
-    /// The node's lease has ended: its routes go. Until it replaces its set, its batches are
-    /// refused with [`RouteReply::NeedReplace`], so a node that comes back cannot have lost routes
-    /// (P5).
+    /// Removes the routes of a node whose lease has ended. Its batches are then refused with
+    /// [`RouteReply::NeedReplace`] until it resends its full set, so a returning node cannot be
+    /// missing routes (P5).
     NodeGone {
-        /// Whose.
+        /// The node whose routes are removed.
         node: NodeId,
-        /// The run that ended; a later run is not touched.
+        /// The incarnation that ended. A newer incarnation is not affected.
         incarnation: Incarnation,
     },
-    /// The full set of a node that starts or comes back, in parts small enough for a log entry.
-    /// Routes present already stay matched throughout; those not named by any part go with the
+    /// Replaces the full route set of a node that starts or returns, in parts that fit into a log
+    /// entry. Existing routes stay active throughout; those that no part lists are removed with the
     /// last part.
     ReplaceNode {
-        /// Whose.
+        /// The node whose routes are replaced.
         node: NodeId,
-        /// The run that speaks; older ones are void from part 0 on.
+        /// The node's incarnation. From part 0 on, older incarnations are refused.
         incarnation: Incarnation,
-        /// 0, 1, 2, … Part 0 starts over.
+        /// The part number, counting from 0. Part 0 restarts the replacement.
         part: u32,
         /// Whether this is the last part.
         last: bool,
-        /// Adds and shared groups (a `Remove` here is ignored).
+        /// The plain and shared routes of this part. A `Remove` is ignored here.
         routes: Vec<RouteChange>,
     },
 }
 
 impl RouteCommand {
-    /// Leaves only the numbers of all members, for a cluster in which older nodes read them.
+    /// Reduces shared-group counts to the plain total, for a cluster with older nodes that cannot
+    /// read offline counts.
     pub fn omit_offline_counts(&mut self) {
         let (Self::RouteBatch { changes, .. } | Self::ReplaceNode { routes: changes, .. }) = self
         else {
@@ -78,28 +79,29 @@ impl RouteCommand {
     }
 }
 
-/// Answers to [`RouteCommand`].
+/// The result of a [`RouteCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RouteReply {
-    /// Applied. Filters that are not valid are left out and counted.
+    /// The command was applied. Invalid filters were skipped and counted.
     Done {
-        /// Entries added or changed.
+        /// Number of routes added or changed.
         changed: u32,
-        /// Entries removed.
+        /// Number of routes removed.
         removed: u32,
-        /// Changes with a text that is no topic filter.
+        /// Number of changes skipped because of an invalid filter or an empty group name.
         invalid: u32,
     },
-    /// The node was collected or never announced itself: send the full set first.
+    /// The node's routes were removed by `NodeGone`, or this incarnation is not registered. It must
+    /// send its full set first.
     NeedReplace,
     /// A part of a replacement came out of order: start over with part 0.
     PartOutOfOrder {
-        /// The part expected.
+        /// The part number that was expected.
         expected: u32,
     },
-    /// A later run of that node has spoken; nothing was changed.
+    /// A newer incarnation of the node is registered; nothing changed.
     StaleIncarnation {
-        /// The one known.
+        /// The registered incarnation.
         stored: Incarnation,
     },
 }

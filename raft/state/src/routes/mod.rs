@@ -1,8 +1,8 @@
 //! The route table: topic filter → nodes with subscribers, shared groups → members per node.
 //!
-//! A node speaks for itself, in batches that carry its incarnation. After its routes were collected
-//! (`NodeGone`) its batches are refused until it has sent its full set, so nothing can get lost
-//! between a collection and a return (P5).
+//! Each node proposes its own routes, in batches that include its incarnation. After `NodeGone` has
+//! removed a node's routes, its batches are refused until it has sent its full set, so no route is
+//! lost when the node returns (P5).
 
 pub(crate) mod command;
 pub(crate) mod replace;
@@ -51,19 +51,19 @@ impl Tally {
 }
 
 impl Routes {
-    /// Filters that somebody wants.
+    /// Number of filters with at least one subscriber.
     #[must_use]
     pub fn filters(&self) -> u64 {
         self.filters
     }
 
-    /// Who wants a filter, if anyone.
+    /// The route entry of a filter, if it has subscribers.
     #[must_use]
     pub fn get(&self, filter: &str) -> Option<&Arc<RouteEntry>> {
         self.shards.of(filter).entries.get(filter)
     }
 
-    /// What is known of a node's run.
+    /// The registered incarnation and route count of a node.
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<&NodeRun> {
         self.nodes.get(&node)
@@ -75,7 +75,7 @@ impl Routes {
         page(&self.shards, |shard| shard.entries.iter(), after, limit)
     }
 
-    /// Every filter, in no order.
+    /// Every filter with its entry, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<RouteEntry>)> {
         self.shards.iter().flat_map(|shard| shard.entries.iter())
     }
@@ -85,7 +85,7 @@ impl Routes {
         self.shards.iter().fold(EntryHash::new(2).u64(nodes), |h, s| h.u64(s.digest)).finish()
     }
 
-    /// For a snapshot being read; the filter must be new.
+    /// Restores an entry from a snapshot. The filter must not exist yet.
     pub(crate) fn restore(&mut self, filter: Arc<str>, entry: RouteEntry) {
         let entry = self.pool.share(entry);
         self.filters += 1;
@@ -161,7 +161,7 @@ impl Routes {
         }
     }
 
-    /// Sets one entry of one node; none when it was so already.
+    /// Sets one route of one node. Returns `None` if nothing changed.
     fn set(
         &mut self,
         node: NodeId,
@@ -182,7 +182,7 @@ impl Routes {
         if had == members {
             return None;
         }
-        // The first spelling in memory is the one all share.
+        // Reuse the stored key, so that all copies of the filter share one allocation.
         let filter = old_key.unwrap_or(filter).clone();
         let none = RouteEntry::default();
         let before = old.map_or(&none, |entry| &**entry);
@@ -207,8 +207,9 @@ impl Routes {
         Some(())
     }
 
-    /// The run stays known, so that a late batch of it is told to replace. Costs a pass over the
-    /// table, which is rare and measured in `examples/apply_routes.rs`.
+    /// Removes all routes of a node. Its incarnation stays registered, so that a late batch gets
+    /// `NeedReplace`. This scans the whole table, which is rare and is measured in
+    /// `examples/apply_routes.rs`.
     fn node_gone(
         &mut self,
         node: NodeId,
@@ -263,7 +264,7 @@ impl Routes {
         }
     }
 
-    /// One pass that edits in place.
+    /// Removes the routes of `node` that `unwanted` selects, in one in-place pass over the table.
     fn remove_all(
         &mut self,
         node: NodeId,
@@ -308,7 +309,8 @@ impl Routes {
     }
 }
 
-/// The entry less what is unwanted of the node, and how many parts that were.
+/// Returns `entry` without the routes of `node` that `unwanted` selects, and the number of routes
+/// removed.
 fn without(
     entry: &RouteEntry,
     filter: &Arc<str>,

@@ -1,4 +1,4 @@
-//! The full set of a node that starts or comes back, part by part.
+//! Tracks the multi-part replacement of a node's full route set when the node starts or returns.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -6,23 +6,24 @@ use std::sync::Arc;
 use crate::digest::EntryHash;
 use crate::types::{Incarnation, NodeId};
 
-/// A group, if shared, and a filter.
+/// Identifies a route: the shared group, if any, and the filter.
 pub(crate) type RouteKey = (Option<Arc<str>>, Arc<str>);
 
-/// What is known of one node's run.
+/// The route table's record of a node's current incarnation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeRun {
-    /// The run whose batches count.
+    /// The incarnation whose route batches are accepted.
     pub incarnation: Incarnation,
-    /// Whether the node has announced itself and was not collected since.
+    /// Whether the node has registered with `ReplaceNode`, with no `NodeGone` since.
     pub live: bool,
-    /// Entries the node holds.
+    /// Number of routes that the node has.
     pub entries: u64,
-    /// A replacement under way.
+    /// The replacement of the node's route set, while one is in progress.
     pub(crate) replacing: Option<Arc<Replacing>>,
 }
 
-/// Which entries the parts so far have named; the others go with the last part.
+/// The routes listed so far in a replacement. The node's other routes are removed with the last
+/// part.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Replacing {
     pub(crate) next_part: u32,

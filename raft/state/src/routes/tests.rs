@@ -19,7 +19,7 @@ fn done(changed: u32, removed: u32, invalid: u32) -> RouteReply {
 struct Rig(Routes);
 
 impl Rig {
-    /// Nodes 1 and 2 have announced their run 10.
+    /// Creates a table in which nodes 1 and 2 are registered with incarnation 10.
     fn new() -> Self {
         let mut rig = Self(Routes::default());
         for node in [1, 2] {
@@ -83,14 +83,14 @@ fn a_shared_group_counts_members_per_node() {
 }
 
 #[test]
-fn what_is_no_filter_is_left_out_and_counted() {
+fn invalid_filters_are_skipped_and_counted() {
     let mut rig = Rig::new();
     let changes = vec![add("a/#/b"), add(""), shared("", "t", 1), add("ok")];
     assert_eq!(rig.batch(1, 10, changes), done(1, 0, 3));
 }
 
 #[test]
-fn a_collected_node_is_told_to_replace_before_its_batches_count_again_p5() {
+fn batches_after_node_gone_are_refused_until_a_full_replace_p5() {
     let mut rig = Rig::new();
     rig.batch(1, 10, vec![add("a"), shared("g", "a", 2)]);
     rig.batch(2, 10, vec![add("a")]);
@@ -102,12 +102,12 @@ fn a_collected_node_is_told_to_replace_before_its_batches_count_again_p5() {
 }
 
 #[test]
-fn an_unknown_node_announces_itself_first() {
+fn route_batch_of_an_unknown_node_gets_need_replace() {
     assert_eq!(Rig::new().batch(7, 1, vec![add("a")]), RouteReply::NeedReplace);
 }
 
 #[test]
-fn older_runs_are_void_and_a_late_collection_spares_the_newer_run() {
+fn route_commands_of_an_older_incarnation_are_refused() {
     let mut rig = Rig::new();
     rig.replace(1, 11, 0, true, vec![add("a")]);
     let stale = RouteReply::StaleIncarnation { stored: 11 };
@@ -119,12 +119,12 @@ fn older_runs_are_void_and_a_late_collection_spares_the_newer_run() {
 }
 
 #[test]
-fn a_replacement_leaves_no_gap_and_removes_what_no_part_named() {
+fn replacement_removes_unlisted_routes_only_with_the_last_part() {
     let mut rig = Rig::new();
     rig.batch(1, 10, vec![add("keep"), add("old"), shared("g", "keep", 1), shared("g", "old", 1)]);
     assert_eq!(rig.replace(1, 11, 0, false, vec![add("keep"), add("new")]), done(1, 0, 0));
     assert_eq!((rig.nodes("keep"), rig.nodes("old")), (vec![1], vec![1]));
-    // Meanwhile the node goes on living.
+    // Incremental batches are still accepted during the replacement.
     assert_eq!(rig.batch(1, 11, vec![add("live"), remove("new")]), done(1, 1, 0));
     assert_eq!(rig.replace(1, 11, 1, true, vec![shared("g", "keep", 1)]), done(0, 2, 0));
     assert_eq!((rig.nodes("keep"), rig.nodes("old")), (vec![1], vec![]));
@@ -133,18 +133,18 @@ fn a_replacement_leaves_no_gap_and_removes_what_no_part_named() {
 }
 
 #[test]
-fn parts_come_in_order_or_start_over() {
+fn replacement_parts_must_be_in_order_and_part_0_restarts() {
     let mut rig = Rig::new();
     rig.replace(1, 10, 0, false, vec![add("a")]);
     let order = |expected| RouteReply::PartOutOfOrder { expected };
     assert_eq!(rig.replace(1, 10, 2, true, vec![]), order(1));
     assert_eq!(rig.replace(1, 10, 0, false, vec![add("b")]), done(1, 0, 0));
-    assert_eq!(rig.replace(1, 10, 1, true, vec![]), done(0, 1, 0), "`a` was of the first try");
+    assert_eq!(rig.replace(1, 10, 1, true, vec![]), done(0, 1, 0), "only the first attempt listed `a`");
     assert_eq!(rig.replace(1, 10, 1, true, vec![]), order(0));
 }
 
 #[test]
-fn equal_sets_of_nodes_share_one_allocation_and_the_first_text() {
+fn equal_node_sets_and_filter_strings_share_allocations() {
     let mut rig = Rig::new();
     let mut changes = Changes::default();
     for filter in ["a", "b"] {
@@ -159,7 +159,7 @@ fn equal_sets_of_nodes_share_one_allocation_and_the_first_text() {
 }
 
 #[test]
-fn the_digest_returns_when_all_is_undone() {
+fn digest_is_restored_after_removing_all_routes() {
     let mut rig = Rig::new();
     let empty = rig.0.digest();
     rig.batch(1, 10, vec![add("a"), add("b"), shared("g", "a", 2), shared("g", "a", 1)]);

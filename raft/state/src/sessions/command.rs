@@ -1,4 +1,4 @@
-//! Commands about the session directory: who owns which client id.
+//! Commands for the session directory, which maps each client ID to the node that owns its session.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Epoch, Holder, Millis, NodeId, Opaque};
 
-/// The will of one connection, as far as another node needs it to publish it.
+/// A connection's will message, with the data that another node needs to publish it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Will {
-    /// Where it goes; authorised again when published (A6).
+    /// The will topic. It is authorised again when the will is published (A6).
     pub topic: Arc<str>,
     /// Will delay interval; 0 = at once.
     pub delay_s: u32,
@@ -17,12 +17,12 @@ pub struct Will {
     pub message: Opaque,
 }
 
-/// What becomes of the will when a connection ends.
+/// Whether the will is published or discarded when a connection ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WillFate {
-    /// DISCONNECT 0x00: never published.
+    /// Discard the will, as after a DISCONNECT with reason 0x00.
     Discard,
-    /// To be published after its delay, or when the session ends, whichever is first. It stays in
+    /// Publish the will after its delay or when the session ends, whichever is first. It stays in
     /// the directory until [`SessionCommand::WillDone`].
     Publish,
 }
@@ -30,7 +30,7 @@ pub enum WillFate {
 /// One subscription of a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
-    /// As the client wrote it, with `$share/…`.
+    /// The filter as the client sent it, including any `$share/…` prefix.
     pub filter: Arc<str>,
     /// The options byte of MQTT 5.0 §3.8.3.1.
     pub options: u8,
@@ -41,36 +41,35 @@ pub struct Subscription {
 /// One change of the subscriptions of a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SubscriptionChange {
-    /// Adds, or replaces the one with the same filter.
+    /// Adds a subscription, or replaces the one with the same filter.
     Put(Subscription),
-    /// Removes the one with this filter.
+    /// Removes the subscription with this filter.
     Remove(Arc<str>),
 }
 
-/// How the new owner got the state.
+/// How the new owner obtained the session state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Handover {
-    /// From the previous owner, whole; that one may delete its copy.
+    /// The previous owner transferred the full state and may delete its copy.
     Complete,
-    /// Only from the directory, as the previous owner is unreachable. What lies in its queue
-    /// follows as one late batch, so the directory remembers it until
-    /// [`SessionCommand::OrphanDrained`].
+    /// Only the directory's data was available, because the previous owner is unreachable. That
+    /// node sends its queued messages later in one batch, so the directory records it as an orphan
+    /// until [`SessionCommand::OrphanDrained`].
     WithoutOwner,
 }
 
-/// Changes of the session directory.
+/// A change to the session directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionCommand {
-    /// A client connects at `node` (step 1 of a take-over). When nothing has to be moved, the claim
-    /// is installed at once; the reply says so.
+    /// A client connects at `node` (step 1 of a takeover). If no session state has to move, the
+    /// claimant becomes the owner immediately, and the reply has `installed` set.
     Claim {
-        /// Client id.
         client_id: Arc<str>,
-        /// Where it connects.
+        /// The node that claims the session.
         node: NodeId,
-        /// Whether to discard what is there.
+        /// Whether to discard any existing session.
         clean_start: bool,
-        /// Who it authenticated as; must equal the session's (A6).
+        /// The client's authenticated identity. It must equal that of an existing session (A6).
         principal: Arc<str>,
         /// Session expiry after the connection ends; `u32::MAX` = never.
         expiry_s: u32,
@@ -79,108 +78,103 @@ pub enum SessionCommand {
         persistent: bool,
         /// Will of this connection.
         will: Option<Will>,
-        /// When, by the proposer's clock.
+        /// The time of the connect, by the proposer's clock.
         at_ms: Millis,
     },
-    /// The claimant holds the state (step 2). Until then the last installed owner has it.
+    /// The claimant has the session state and becomes the owner (step 2 of a takeover). Until then
+    /// the previous owner keeps the state.
     Installed {
-        /// Client id.
         client_id: Arc<str>,
         /// The claim's epoch.
         epoch: Epoch,
-        /// Whether the previous owner gave it.
+        /// Whether the previous owner transferred the state.
         handover: Handover,
     },
-    /// The claimant gives up before step 2 (or died): the last installed owner keeps the session.
+    /// Cancels a claim before step 2, because the claimant gave up or died. The current owner keeps
+    /// the session.
     Abandon {
-        /// Client id.
         client_id: Arc<str>,
         /// The claim's epoch.
         epoch: Epoch,
     },
-    /// Subscriptions of a persistent session changed. Refused as stale while a claim is pending:
-    /// the claimant has read them already.
+    /// Changes the subscriptions of a persistent session. Refused as stale while a claim is
+    /// pending, because the claimant has already read them.
     Subscriptions {
-        /// Client id.
         client_id: Arc<str>,
         /// The owner's epoch.
         epoch: Epoch,
-        /// In order.
+        /// The changes, applied in order.
         changes: Vec<SubscriptionChange>,
     },
-    /// The connection ended. A session that is not persistent ends with it.
+    /// The client's connection has ended. A non-persistent session ends with it.
     Detached {
-        /// Client id.
         client_id: Arc<str>,
         /// The owner's epoch.
         epoch: Epoch,
-        /// When, by the proposer's clock; expiry counts from here.
+        /// The time of the disconnect, by the proposer's clock. Session expiry counts from here.
         at_ms: Millis,
-        /// The expiry in force at the end (DISCONNECT may have changed it); 0 ends the session.
+        /// The final session expiry interval (DISCONNECT may have changed it); 0 ends the session.
         expiry_s: u32,
-        /// What becomes of the will.
+        /// Whether to publish or discard the will.
         will: WillFate,
     },
-    /// The session ends: by its owner, or by an operator.
+    /// Ends the session, on behalf of its owner or an operator.
     End {
-        /// Client id.
         client_id: Arc<str>,
         /// The owner's epoch.
         epoch: Epoch,
-        /// What becomes of the will.
+        /// Whether to publish or discard the will.
         will: WillFate,
-        /// When, by the proposer's clock.
+        /// The time at which the session ended, by the proposer's clock.
         at_ms: Millis,
     },
-    /// The leader found that the expiry has passed. Ignored when the client is back.
+    /// Ends a session that the leader found to be expired. Ignored if the client has reconnected.
     Expire {
-        /// Client id.
         client_id: Arc<str>,
         /// The epoch the leader saw.
         epoch: Epoch,
-        /// When, by the leader's clock.
+        /// The time of the expiry check, by the leader's clock.
         at_ms: Millis,
     },
-    /// A will was published, or must not be any more (session resumed in time).
+    /// Removes a pending will that was published, or was cancelled because the session resumed in
+    /// time.
     WillDone {
-        /// Client id.
         client_id: Arc<str>,
-        /// The epoch of the connection it belonged to.
+        /// The epoch of the connection that set the will.
         epoch: Epoch,
     },
-    /// A former owner has delivered its late batch (or has nothing).
+    /// A former owner has sent its remaining queued messages to the new owner, or had none.
     OrphanDrained {
-        /// Client id.
         client_id: Arc<str>,
         /// The former owner's epoch.
         epoch: Epoch,
     },
 }
 
-/// Answers to [`SessionCommand`].
+/// The result of a [`SessionCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionReply {
-    /// To a claim.
+    /// The claim was accepted.
     Claimed {
-        /// The new epoch; all writes of the claimant carry it.
+        /// The new epoch, which the claimant includes in all its writes.
         epoch: Epoch,
-        /// Who was installed before, if anyone; it must close its connection (0x8E).
+        /// The previous owner, if any. It must close its connection (reason 0x8E).
         previous: Option<Holder>,
-        /// Whether the client goes on with an existing session.
+        /// Whether the client resumes an existing session.
         session_present: bool,
-        /// Whether the claim is installed already (nothing to move, or the same node has it). If
-        /// not: fetch the state from `previous`, then propose `Installed`.
+        /// Whether the claimant is already the owner, because there is no state to move or it is on
+        /// the same node. If not, fetch the state from `previous`, then propose `Installed`.
         installed: bool,
-        /// Of the session that goes on.
+        /// The subscriptions of the resumed session.
         subscriptions: Vec<Subscription>,
     },
     /// The session belongs to another principal (A6). Nothing changed.
     PrincipalDiffers,
-    /// Applied.
+    /// The command was applied.
     Done,
-    /// The epoch is not the present one; nothing changed.
+    /// The command's epoch is not the current one; nothing changed.
     Stale {
-        /// The newest epoch, installed or claimed.
+        /// The newest epoch: that of a pending claim, or else the owner's.
         current: Epoch,
     },
     /// No such session, will or orphan; nothing changed.

@@ -1,5 +1,5 @@
-//! What the directory knows of one node: its connections, and what its sessions want while it cannot
-//! say so itself.
+//! Per-node queries of the session directory: a node's connections, and the routes that its
+//! sessions need while the node is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::sessions::session::Session;
 use crate::types::{Epoch, Holder, NodeId};
 
 impl Sessions {
-    /// The persistent sessions of a home. Cost: one pass over the directory, if it has any.
+    /// The client IDs of a home's persistent sessions. Scans only the shards that contain any.
     #[must_use]
     pub fn persistent_of(&self, home: NodeId) -> Vec<Arc<str>> {
         let shards = self.shards.iter().filter(|shard| shard.persistent.contains_key(&home));
@@ -21,8 +21,8 @@ impl Sessions {
         here.map(|(client_id, _)| client_id.clone()).collect()
     }
 
-    /// Connections that `node` has and nobody is taking over: client id, epoch and session expiry.
-    /// Cost: one pass over the directory.
+    /// The connected sessions of `node` without a pending takeover, as (client ID, epoch, session
+    /// expiry). Scans the whole directory.
     #[must_use]
     pub fn attached_to(&self, node: NodeId) -> Vec<(Arc<str>, Epoch, u32)> {
         let sessions = self.shards.iter().flat_map(|shard| &shard.sessions);
@@ -36,8 +36,8 @@ impl Sessions {
         attached.map(row).collect()
     }
 
-    /// Sessions of which `node` owes their owner a late batch, and under what it had them. Cost: one
-    /// pass over the directory.
+    /// The sessions for which `node`, as a former owner, must still send its queued messages to the
+    /// new owner, each with the epoch that `node` had. Scans the whole directory.
     #[must_use]
     pub fn owed_by(&self, node: NodeId) -> Vec<(Arc<str>, Holder)> {
         let sessions = self.shards.iter().flat_map(|shard| &shard.sessions);
@@ -48,9 +48,9 @@ impl Sessions {
         owed.collect()
     }
 
-    /// The routes that sessions of `node` need which outlive their connections: messages for them are
-    /// kept for the node while it is away. Each once, in a fixed order. Cost: one pass over the
-    /// directory.
+    /// The routes that the persistent sessions of `node` need, so that their messages are kept
+    /// while the node is down. The result has no duplicates and a deterministic order. Scans the
+    /// whole directory.
     #[must_use]
     pub fn routes_of(&self, node: NodeId) -> Vec<RouteChange> {
         let mut plain: BTreeSet<TopicFilter> = BTreeSet::new();
@@ -64,7 +64,7 @@ impl Sessions {
                     let key = (shared.group.clone(), shared.filter.as_str().into());
                     *groups.entry(key).or_default() += 1;
                 }
-                // No node routes by it either.
+                // Skip an invalid filter: no node has a route for it.
                 Err(_) => {}
             }
         }

@@ -1,10 +1,11 @@
-//! The session directory: who owns a client id, and what another node needs to take it over when
-//! the owner is dead (docs/guarantees.md). The sessions' content is not here; it lives with the owner,
-//! fenced by the epoch.
+//! The session directory: which node owns each client ID, and the data that another node needs to
+//! take over if the owner is dead (docs/guarantees.md). Session content is not stored here; it
+//! lives on the owner and is fenced by the epoch.
 //!
-//! A take-over is two entries. `Claim` gives out a new epoch and freezes the old owner: from then on
-//! it may not change the session, but still has it. `Installed` makes the claimant the owner. A
-//! later claim before that makes the first one void; the old owner then serves the later one.
+//! A takeover needs two log entries. `Claim` issues a new epoch and freezes the old owner, which
+//! keeps the session but may no longer change it. `Installed` makes the claimant the owner. A
+//! second claim between the two supersedes the first, and the old owner then hands over to the
+//! second claimant.
 
 pub(crate) mod command;
 mod interest;
@@ -32,7 +33,7 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Sessions known.
+    /// Number of sessions in the directory.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.count
@@ -44,7 +45,7 @@ impl Sessions {
         self.shards.iter().filter_map(|shard| shard.persistent.get(&home)).sum()
     }
 
-    /// One session.
+    /// Looks up a session by client ID.
     #[must_use]
     pub fn get(&self, client_id: &str) -> Option<&Session> {
         self.shards.of(client_id).sessions.get(client_id)
@@ -56,8 +57,8 @@ impl Sessions {
         page(&self.shards, |shard| shard.sessions.iter(), after, limit)
     }
 
-    /// Up to `limit` sessions that `node` owns, after `after`; for the leader when a node died.
-    /// Passes over the directory until it has them.
+    /// Up to `limit` sessions owned by `node`, starting after `after`. The leader uses this when a
+    /// node has died. Scans the directory until it has found enough.
     #[must_use]
     pub fn of_node(
         &self,
@@ -77,8 +78,7 @@ impl Sessions {
         found
     }
 
-    /// Up to `limit` sessions whose expiry has passed, with the epoch to name in
-    /// [`SessionCommand::Expire`].
+    /// Up to `limit` expired sessions, each with the epoch to put into [`SessionCommand::Expire`].
     #[must_use]
     pub fn due(&self, now_ms: Millis, limit: usize) -> Vec<(Arc<str>, Epoch)> {
         let ended = self.shards.iter().flat_map(|shard| {
@@ -87,7 +87,8 @@ impl Sessions {
         ended.map(|(id, session)| (id.clone(), session.owner.epoch)).take(limit).collect()
     }
 
-    /// Up to `limit` wills that are due: published by their node, or by a survivor.
+    /// Up to `limit` wills that are due. Each is published by the node that had the connection, or
+    /// by another node if that one is dead.
     #[must_use]
     pub fn due_wills(&self, now_ms: Millis, limit: usize) -> Vec<(Arc<str>, Epoch, &PendingWill)> {
         let due = self.shards.iter().flat_map(|shard| {
@@ -98,7 +99,7 @@ impl Sessions {
         due.take(limit).collect()
     }
 
-    /// Wills of a client's former connections that are not out yet, oldest first.
+    /// The unpublished wills of a client's earlier connections, oldest first.
     pub fn wills_of(&self, client_id: &str) -> impl Iterator<Item = (Epoch, &PendingWill)> {
         self.shards.of(client_id).wills_of(client_id)
     }
@@ -151,7 +152,7 @@ impl Sessions {
         }
     }
 
-    /// `Ok` when `epoch` is the owner's and nobody has claimed the session.
+    /// Returns the session if `epoch` is the owner's and no claim is pending.
     fn check_newest(&self, client_id: &str, epoch: Epoch) -> Result<&Session, SessionReply> {
         let session = self.get(client_id).ok_or(SessionReply::Unknown)?;
         let current = session.newest_epoch();
@@ -179,8 +180,8 @@ impl Sessions {
         SessionReply::Done
     }
 
-    /// The owner's connection has ended. This is a fact even when somebody has claimed the session
-    /// meanwhile, so only the owner's epoch counts here.
+    /// Records that the owner's connection has ended. This applies even if a claim is pending, so
+    /// only the owner's epoch is checked.
     fn detached(
         &mut self,
         client_id: &Arc<str>,
@@ -205,7 +206,7 @@ impl Sessions {
         SessionReply::Done
     }
 
-    /// Ignored when the client is back, or when somebody is taking the session over.
+    /// Ends an expired session, unless the client has reconnected or a takeover is pending.
     fn expire(
         &mut self,
         client_id: &Arc<str>,
@@ -236,10 +237,10 @@ impl Sessions {
         SessionReply::Done
     }
 
-    /// Removes the session; waiting wills of it become due now (MQTT 5.0 §3.1.2.5: at the session's
-    /// end or after the delay, whichever is first).
-    fn end(&mut self, client_id: &Arc<str>, fate: WillFate, at_ms: Millis, changes: &mut Changes) {
-        let end = Ending { at_ms, expiry_s: 0, will: fate };
+    /// Removes the session. Its pending wills become due immediately (MQTT 5.0 §3.1.2.5: at the end
+    /// of the session or after the delay, whichever is first).
+    fn end(&mut self, client_id: &Arc<str>, action: WillFate, at_ms: Millis, changes: &mut Changes) {
+        let end = Ending { at_ms, expiry_s: 0, will: action };
         self.retire_will(client_id, &end);
         let shard = self.shards.of_mut(client_id);
         for epoch in shard.epochs_of_wills(client_id) {
@@ -262,7 +263,7 @@ impl Sessions {
             .push(Event::SessionEnded { client_id: client_id.clone(), owner: session.owner });
     }
 
-    /// Takes the will off the connection; it waits for its time or is gone.
+    /// Removes the connection's will from the session, and either schedules or discards it.
     fn retire_will(&mut self, client_id: &Arc<str>, end: &Ending) {
         let shard = self.shards.of_mut(client_id);
         let mut taken = None;
@@ -283,7 +284,7 @@ impl Sessions {
     }
 }
 
-/// A time that has passed by every clock.
+/// A due time that is in the past on every clock.
 const DUE_NOW: Millis = 0;
 
 /// How a connection ended.

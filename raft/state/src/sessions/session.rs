@@ -8,71 +8,71 @@ use crate::digest::EntryHash;
 use crate::sessions::command::{Subscription, Will};
 use crate::types::{Epoch, Holder, Millis, NodeId};
 
-/// Former owners remembered per session; the oldest is forgotten beyond this.
+/// Maximum number of former owners recorded per session; beyond it the oldest is dropped.
 pub(crate) const ORPHANS_MAX: usize = 8;
 
 /// `expiry_s` of a session that never expires (MQTT 5.0 §3.1.2.11.2).
 pub const NEVER_EXPIRES: u32 = u32::MAX;
 
-/// What all nodes know about one client id.
+/// The directory entry of one client ID, replicated to all nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {
-    /// Who owns the client id (A6).
+    /// The authenticated identity that owns the client ID (A6).
     pub principal: Arc<str>,
-    /// The last installed owner: it has the state.
+    /// The node that has the session state, and its epoch. A pending claim does not change it.
     pub owner: Holder,
-    /// Whether it outlives its connection.
+    /// Whether the session outlives its connection.
     pub persistent: bool,
-    /// Expiry after the connection ends.
+    /// The session expiry interval in seconds, counted from the disconnect.
     pub expiry_s: u32,
-    /// When the connection ended; none while it is up.
+    /// When the client disconnected; `None` while it is connected.
     pub detached_at_ms: Option<Millis>,
-    /// Will of the present connection.
+    /// The will of the current connection.
     pub will: Option<Box<Will>>,
-    /// A take-over that has not been installed yet.
+    /// A takeover that has been claimed but not completed.
     pub claim: Option<Box<PendingClaim>>,
-    /// Owners from whom a late batch may still come, oldest first.
+    /// Former owners that may still send their queued messages, oldest first.
     pub orphans: Vec<Holder>,
-    /// Of a persistent session, by filter.
+    /// The subscriptions of a persistent session, sorted by filter.
     pub(crate) subscriptions: Vec<Subscription>,
 }
 
-/// Step 1 of a take-over.
+/// A takeover after its first step: claimed, but not yet installed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingClaim {
-    /// The claimant.
+    /// The claiming node and its epoch.
     pub holder: Holder,
-    /// What it will make of the session.
+    /// Whether the session will be persistent after the takeover.
     pub persistent: bool,
-    /// Same.
+    /// The session expiry interval after the takeover, in seconds.
     pub expiry_s: u32,
     /// Will of the new connection.
     pub will: Option<Will>,
-    /// When it was made, by the claimant's clock.
+    /// The time of the claim, by the claimant's clock.
     pub at_ms: Millis,
 }
 
-/// A will whose connection is gone.
+/// The will of a closed connection, waiting to be published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingWill {
-    /// The node that held the connection: it publishes the will while it lives.
+    /// The node that had the connection. It publishes the will unless it is dead.
     pub node: NodeId,
-    /// When it is to be published.
+    /// When the will is to be published.
     pub due_at_ms: Millis,
-    /// What.
     pub will: Will,
-    /// Whose rights apply (A6).
+    /// The identity whose permissions apply when the will is published (A6).
     pub principal: Arc<str>,
 }
 
 impl Session {
-    /// The newest epoch, installed or claimed.
+    /// The newest epoch: that of a pending claim, or else the owner's.
     #[must_use]
     pub fn newest_epoch(&self) -> Epoch {
         self.claim.as_ref().map_or(self.owner.epoch, |claim| claim.holder.epoch)
     }
 
-    /// When it ends, if its client does not come back.
+    /// When the session expires unless its client reconnects; `None` if it is connected or never
+    /// expires.
     #[must_use]
     pub fn deadline_ms(&self) -> Option<Millis> {
         let detached = self.detached_at_ms.filter(|_| self.expiry_s != NEVER_EXPIRES)?;
@@ -85,7 +85,7 @@ impl Session {
         &self.subscriptions
     }
 
-    /// Returns the one replaced.
+    /// Adds a subscription, and returns the one with the same filter that it replaced.
     pub(crate) fn subscribe(&mut self, new: &Subscription) -> Option<Subscription> {
         match self.subscriptions.binary_search_by(|s| s.filter.cmp(&new.filter)) {
             Ok(at) => Some(std::mem::replace(&mut self.subscriptions[at], new.clone())),
@@ -96,13 +96,14 @@ impl Session {
         }
     }
 
-    /// Returns the one removed.
+    /// Removes and returns the subscription with this filter.
     pub(crate) fn unsubscribe(&mut self, filter: &str) -> Option<Subscription> {
         let at = self.subscriptions.binary_search_by(|s| (*s.filter).cmp(filter)).ok()?;
         Some(self.subscriptions.remove(at))
     }
 
-    /// Hash of everything but the subscriptions: these may be 10,000 and change one by one.
+    /// Hashes everything except the subscriptions. These are hashed individually, because there may
+    /// be 10,000 and they change one at a time.
     pub(crate) fn head_hash(&self, client_id: &str) -> u64 {
         let hash = EntryHash::new(30)
             .text(client_id)

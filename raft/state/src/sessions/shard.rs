@@ -1,4 +1,4 @@
-//! A shard of the session directory: its entries, wills that wait, and what follows from them.
+//! One shard of the session directory: its sessions, pending wills and derived indexes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,19 +9,20 @@ use crate::sessions::session::{PendingWill, Session, subscription_hash, will_has
 use crate::types::NodeId;
 use crate::types::{Epoch, Millis};
 
-/// Every change goes through the methods below, which keep the digest and the deadlines true.
+/// A shard of the directory. All changes must use its methods, which keep the digest and the
+/// indexes consistent.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct SessionShard {
     pub(crate) sessions: HashMap<Arc<str>, Session>,
     pub(crate) wills: BTreeMap<(Arc<str>, Epoch), PendingWill>,
-    /// The last epoch given to any client id of the shard. One counter per shard, so that a client
-    /// id never sees an epoch again, even after its session has ended.
+    /// The last epoch issued to any client ID in this shard. The counter is per shard, so a client
+    /// ID never gets the same epoch twice, even after its session has ended.
     pub(crate) last_epoch: Epoch,
-    /// Derived: detached sessions by the time they end.
+    /// An index of disconnected sessions, ordered by expiry time.
     deadlines: BTreeSet<(Millis, Arc<str>)>,
-    /// Derived: waiting wills by the time they are due.
+    /// An index of pending wills, ordered by due time.
     due_wills: BTreeSet<(Millis, Arc<str>, Epoch)>,
-    /// Derived: how many persistent sessions each home has.
+    /// The number of persistent sessions per home, derived from `sessions`.
     pub(crate) persistent: BTreeMap<NodeId, u64>,
     digest: u64,
 }
@@ -60,7 +61,7 @@ impl SessionShard {
         Some(session)
     }
 
-    /// Changes anything but the subscriptions.
+    /// Modifies a session. `change` must not touch the subscriptions.
     pub(crate) fn update(&mut self, client_id: &Arc<str>, change: impl FnOnce(&mut Session)) {
         let Some(session) = self.sessions.get_mut(client_id) else { return };
         let (hash, deadline) = (session.head_hash(client_id), session.deadline_ms());
@@ -95,7 +96,8 @@ impl SessionShard {
         }
     }
 
-    /// Returns the filters that appeared (true) or disappeared (false).
+    /// Applies subscription changes, and returns the filters that were added (true) or removed
+    /// (false).
     pub(crate) fn subscribe(
         &mut self,
         client_id: &Arc<str>,
@@ -135,14 +137,14 @@ impl SessionShard {
         Some(will)
     }
 
-    /// Wills of a client id that wait, by epoch.
+    /// The pending wills of a client ID, ordered by epoch.
     pub(crate) fn wills_of(&self, client_id: &str) -> impl Iterator<Item = (Epoch, &PendingWill)> {
         let client_id: Arc<str> = client_id.into();
         let all = (client_id.clone(), 0)..=(client_id, Epoch::MAX);
         self.wills.range(all).map(|((_, epoch), will)| (*epoch, will))
     }
 
-    /// Their epochs alone.
+    /// The epochs of a client ID's pending wills.
     pub(crate) fn epochs_of_wills(&self, client_id: &str) -> Vec<Epoch> {
         self.wills_of(client_id).map(|(epoch, _)| epoch).collect()
     }

@@ -1,4 +1,4 @@
-//! The two steps of a take-over, and giving up between them.
+//! The two steps of a session takeover, and abandoning a takeover between them.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::sessions::{Ending, Sessions};
 use crate::types::{Epoch, Holder};
 
 impl Sessions {
-    /// Step 1.
+    /// Step 1 of a takeover: issues a new epoch to the claiming node.
     pub(super) fn claim(
         &mut self,
         command: &SessionCommand,
@@ -33,8 +33,8 @@ impl Sessions {
             return SessionReply::PrincipalDiffers;
         }
         let previous = before.map(|session| session.owner);
-        // A session that is not persistent ends with its connection, which this claim ends (MQTT
-        // 5.0 §4.1): the client starts afresh then, too.
+        // A non-persistent session ends with its connection, which this claim closes (MQTT 5.0
+        // §4.1). So the client gets a new session in that case too.
         let session_present = !clean_start && before.is_some_and(|session| session.persistent);
         let epoch = self.shards.of_mut(client_id).next_epoch();
         let holder = Holder { node: *node, epoch };
@@ -46,7 +46,8 @@ impl Sessions {
             at_ms: *at_ms,
         };
         let mut subscriptions = Vec::new();
-        // What one node has it can give to another of its connections without a second entry.
+        // No second log entry is needed if there is no state to move or the state is already on the
+        // claiming node.
         let installed = !session_present || previous.is_some_and(|owner| owner.node == *node);
         if session_present {
             subscriptions = self.get(client_id).map_or_else(Vec::new, |s| s.subscriptions.clone());
@@ -70,7 +71,7 @@ impl Sessions {
         SessionReply::Claimed { epoch, previous, session_present, installed, subscriptions }
     }
 
-    /// Step 2.
+    /// Step 2 of a takeover: makes the claimant the owner.
     pub(super) fn installed(
         &mut self,
         client_id: &Arc<str>,
@@ -82,7 +83,7 @@ impl Sessions {
         let previous = session.owner;
         match &session.claim {
             Some(claim) if claim.holder.epoch == epoch => {}
-            // Said twice, or after a claim that needed no second step.
+            // A duplicate command, or the claim needed no second step.
             None if previous.epoch == epoch => return SessionReply::Done,
             _ => return SessionReply::Stale { current: session.newest_epoch() },
         }
@@ -105,7 +106,8 @@ impl Sessions {
         SessionReply::Done
     }
 
-    /// The owner goes on; it thaws when it sees the event.
+    /// Cancels a pending claim. The owner unfreezes the session when it sees the `SessionReturned`
+    /// event.
     pub(super) fn abandon(
         &mut self,
         client_id: &Arc<str>,
@@ -122,9 +124,9 @@ impl Sessions {
         SessionReply::Done
     }
 
-    /// Makes the claimant the owner. The will of the old connection is published now, unless it has
-    /// a delay: the session goes on, so it is cancelled (MQTT 5.0 §3.1.2.5). So are delayed wills
-    /// of connections before.
+    /// Makes the claimant the owner. The old connection's will becomes due immediately if it has no
+    /// delay. A delayed will is cancelled because the session continues (MQTT 5.0 §3.1.2.5), as are
+    /// the delayed wills of earlier connections.
     fn install(&mut self, client_id: &Arc<str>) {
         let Some(session) = self.get(client_id) else { return };
         let Some(claim) = session.claim.clone() else { return };
@@ -133,7 +135,8 @@ impl Sessions {
         self.retire_will(client_id, &Ending { at_ms: claim.at_ms, expiry_s: 0, will });
         let shard = self.shards.of_mut(client_id);
         for epoch in shard.epochs_of_wills(client_id) {
-            // The clocks of two nodes meet here: only a will that has a delay can be cancelled.
+            // This compares the clocks of two nodes, so require a delay: clock skew must not cancel
+            // an immediate will.
             let waits = |w: &PendingWill| w.will.delay_s > 0 && w.due_at_ms > claim.at_ms;
             if shard.wills.get(&(client_id.clone(), epoch)).is_some_and(waits) {
                 shard.take_will(client_id, epoch);

@@ -17,7 +17,7 @@ struct Rig {
     changes: Changes,
 }
 
-/// A claim with the common choices filled in.
+/// The parameters of a claim, with defaults for tests.
 struct Connect {
     node: NodeId,
     clean_start: bool,
@@ -52,7 +52,7 @@ impl Rig {
         })
     }
 
-    /// The epoch of a claim that must succeed.
+    /// Applies a claim that must succeed, and returns its epoch.
     fn epoch(&mut self, connect: Connect) -> Epoch {
         match self.claim(connect) {
             SessionReply::Claimed { epoch, .. } => epoch,
@@ -90,7 +90,7 @@ impl Rig {
 }
 
 #[test]
-fn a_new_client_is_installed_with_its_claim() {
+fn claim_of_a_new_client_id_takes_effect_immediately() {
     let mut rig = Rig::default();
     let expected = SessionReply::Claimed {
         epoch: 1,
@@ -100,12 +100,12 @@ fn a_new_client_is_installed_with_its_claim() {
         subscriptions: vec![],
     };
     assert_eq!(rig.claim(Connect::to(1)), expected);
-    assert_eq!(rig.installed(1, Handover::Complete), SessionReply::Done, "saying it is harmless");
+    assert_eq!(rig.installed(1, Handover::Complete), SessionReply::Done, "a redundant step 2");
     assert_eq!(rig.get().owner, Holder { node: 1, epoch: 1 });
 }
 
 #[test]
-fn a_take_over_is_two_steps_and_the_owner_keeps_the_state_between_them() {
+fn owner_is_frozen_between_the_two_steps_of_a_takeover() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     rig.subscribe(e1, "a");
@@ -128,7 +128,7 @@ fn a_take_over_is_two_steps_and_the_owner_keeps_the_state_between_them() {
 }
 
 #[test]
-fn a_later_claim_voids_an_earlier_one_that_was_not_installed() {
+fn later_claim_supersedes_a_pending_claim() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -142,7 +142,7 @@ fn a_later_claim_voids_an_earlier_one_that_was_not_installed() {
 }
 
 #[test]
-fn a_claim_given_up_returns_the_session_to_its_owner() {
+fn abandoned_claim_returns_the_session_to_its_owner() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -154,7 +154,7 @@ fn a_claim_given_up_returns_the_session_to_its_owner() {
 }
 
 #[test]
-fn the_same_node_needs_no_second_step() {
+fn takeover_on_the_same_node_completes_in_one_step() {
     let mut rig = Rig::default();
     rig.epoch(Connect::to(1));
     let reply = rig.claim(Connect::to(1));
@@ -163,7 +163,7 @@ fn the_same_node_needs_no_second_step() {
 }
 
 #[test]
-fn another_principal_cannot_take_a_session_over_even_with_clean_start_a6() {
+fn other_principal_cannot_take_over_even_with_clean_start_a6() {
     let mut rig = Rig::default();
     rig.epoch(Connect::to(1));
     for clean_start in [false, true] {
@@ -174,7 +174,7 @@ fn another_principal_cannot_take_a_session_over_even_with_clean_start_a6() {
 }
 
 #[test]
-fn clean_start_discards_the_old_session_but_names_its_owner() {
+fn clean_start_discards_the_session_and_reports_the_previous_owner() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     rig.subscribe(e1, "a");
@@ -196,7 +196,7 @@ fn clean_start_discards_the_old_session_but_names_its_owner() {
 }
 
 #[test]
-fn a_session_that_is_not_persistent_ends_with_its_connection_mqtt5_4_1() {
+fn non_persistent_session_ends_with_its_connection_mqtt5_4_1() {
     let mut rig = Rig::default();
     rig.epoch(Connect { expiry_s: 0, ..Connect::to(1) });
     let reply = rig.claim(Connect::to(2));
@@ -208,7 +208,7 @@ fn a_session_that_is_not_persistent_ends_with_its_connection_mqtt5_4_1() {
 }
 
 #[test]
-fn an_epoch_is_never_given_twice_even_after_the_session_ended() {
+fn epoch_is_not_reused_after_the_session_ends() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { expiry_s: 0, ..Connect::to(1) });
     rig.detach(e1, 5, 0, WillFate::Discard);
@@ -216,7 +216,7 @@ fn an_epoch_is_never_given_twice_even_after_the_session_ended() {
 }
 
 #[test]
-fn a_dead_owner_is_remembered_until_its_late_batch_came() {
+fn unreachable_former_owner_is_tracked_until_its_queue_is_drained() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -231,7 +231,7 @@ fn a_dead_owner_is_remembered_until_its_late_batch_came() {
 }
 
 #[test]
-fn expiry_counts_from_the_end_of_the_connection_and_spares_who_came_back() {
+fn session_expiry_starts_at_disconnect_and_a_reconnect_cancels_it() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     assert_eq!(rig.sessions.due(u64::MAX, 9), [], "connected");
@@ -252,7 +252,7 @@ fn expiry_counts_from_the_end_of_the_connection_and_spares_who_came_back() {
 const NEVER: u32 = session::NEVER_EXPIRES;
 
 #[test]
-fn a_will_waits_for_its_delay_or_the_end_of_the_session() {
+fn will_is_due_after_its_delay_or_at_session_end() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(30), ..Connect::to(1) });
     rig.detach(e1, 10_000, 60, WillFate::Publish);
@@ -283,7 +283,7 @@ fn a_delayed_will_is_cancelled_when_the_session_resumes_in_time() {
 }
 
 #[test]
-fn a_will_without_delay_is_published_at_a_take_over_and_a_skewed_clock_cannot_cancel_it() {
+fn undelayed_will_is_published_at_takeover_despite_clock_skew() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(0), at_ms: 9_000_000, ..Connect::to(1) });
     rig.detach(e1, 9_000_000, 60, WillFate::Publish);
@@ -294,7 +294,7 @@ fn a_will_without_delay_is_published_at_a_take_over_and_a_skewed_clock_cannot_ca
 }
 
 #[test]
-fn a_will_is_dropped_by_a_clean_disconnect_and_published_after_the_owner_died() {
+fn will_is_discarded_on_clean_disconnect_and_otherwise_due() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect { will: will(0), ..Connect::to(1) });
     rig.detach(e1, 10, 60, WillFate::Discard);
@@ -306,7 +306,7 @@ fn a_will_is_dropped_by_a_clean_disconnect_and_published_after_the_owner_died() 
 }
 
 #[test]
-fn a_disconnect_with_expiry_0_ends_a_persistent_session_unless_it_is_claimed() {
+fn disconnect_with_expiry_0_ends_the_session_unless_claimed() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let e2 = rig.epoch(Connect::to(2));
@@ -338,7 +338,7 @@ fn all_sessions_of_a_dead_node_are_found() {
 }
 
 #[test]
-fn the_digest_returns_when_subscriptions_do() {
+fn digest_is_restored_after_removing_added_subscriptions() {
     let mut rig = Rig::default();
     let e1 = rig.epoch(Connect::to(1));
     let before = rig.sessions.digest();
@@ -351,7 +351,7 @@ fn the_digest_returns_when_subscriptions_do() {
 }
 
 #[test]
-fn a_node_that_is_away_needs_the_routes_of_what_outlives_its_connections() {
+fn routes_of_an_offline_node_cover_only_its_persistent_sessions() {
     let mut sessions = Sessions::default();
     let mut changes = Changes::default();
     let mut connect = |client_id: &str, node, persistent, filters: &[&str]| {
@@ -367,7 +367,7 @@ fn a_node_that_is_away_needs_the_routes_of_what_outlives_its_connections() {
             at_ms: 1000,
         };
         let SessionReply::Claimed { epoch, .. } = sessions.apply(&claim, &mut changes) else {
-            panic!("{client_id} was not let in")
+            panic!("{client_id} was not admitted")
         };
         let filters = filters.iter().map(|filter| SubscriptionChange::Put(subscription(filter)));
         let wants = SessionCommand::Subscriptions { client_id, epoch, changes: filters.collect() };

@@ -1,4 +1,4 @@
-//! Reads a snapshot from bytes that may be cut anywhere and come from anyone (C3).
+//! Decodes a snapshot from untrusted bytes, which may arrive in pieces of any size (C3).
 
 use crate::codec::{self, CodecError, ENCODED_MAX};
 use crate::digest::Digest;
@@ -13,77 +13,77 @@ mod restore;
 
 use restore::Restore;
 
-/// Why a snapshot was refused. Nothing of it is to be used.
+/// Why a snapshot was rejected. No part of it may be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The stream does not begin like one of ours.
-    #[error("this is no snapshot")]
+    /// The stream does not start with a SpanMQ snapshot header.
+    #[error("the data is not a SpanMQ snapshot")]
     NotASnapshot,
-    /// Written by another build.
+    /// The snapshot has a format version that this build cannot read.
     #[error(
-        "snapshot format {found} is not supported, only {SNAPSHOT_VERSION}; use a build that knows it"
+        "snapshot format {found} is not supported, only {SNAPSHOT_VERSION}; use a build that supports it"
     )]
     UnsupportedVersion {
-        /// The version found.
+        /// The snapshot's format version.
         found: u16,
     },
-    /// More bytes than allowed in all.
-    #[error("the snapshot has more than {limit} bytes; raise the limit if it is to be trusted")]
+    /// The snapshot exceeds the total size limit.
+    #[error("the snapshot has more than {limit} bytes; raise the limit if the snapshot is trusted")]
     TooLarge {
-        /// The limit.
+        /// The limit in bytes.
         limit: u64,
     },
-    /// A chunk announces more than any chunk may have.
-    #[error("chunk {number} announces {bytes} bytes")]
+    /// A chunk header declares a length above `SNAPSHOT_CHUNK_MAX`.
+    #[error("chunk {number} declares {bytes} bytes, which exceeds the limit")]
     ChunkTooLarge {
-        /// Which, from 0.
+        /// The chunk's index, starting at 0.
         number: u64,
-        /// What it announces.
+        /// The declared length.
         bytes: u64,
     },
-    /// A chunk was damaged on its way.
+    /// A chunk is corrupt.
     #[error("chunk {number} has a wrong checksum")]
     Checksum {
-        /// Which, from 0.
+        /// The chunk's index, starting at 0.
         number: u64,
     },
-    /// A chunk of an unknown kind, or at a place where it must not be.
+    /// A chunk has an unknown kind or is in the wrong position.
     #[error("chunk {number} of kind {kind} is out of place")]
     OutOfPlace {
-        /// Which, from 0.
+        /// The chunk's index, starting at 0.
         number: u64,
-        /// Its kind.
+        /// The chunk's kind byte.
         kind: u8,
     },
-    /// A record does not decode.
+    /// A record cannot be decoded.
     #[error("a record in chunk {number} does not decode")]
     Record {
-        /// Which chunk, from 0.
+        /// The chunk's index, starting at 0.
         number: u64,
-        /// Why.
         #[source]
         source: CodecError,
     },
-    /// A record contradicts those before it.
+    /// A record is invalid or contradicts earlier records.
     #[error("a record in chunk {number} is inconsistent: {what}")]
     Inconsistent {
-        /// Which chunk, from 0.
+        /// The chunk's index, starting at 0.
         number: u64,
-        /// The contradiction.
+        /// A short description of the inconsistency.
         what: &'static str,
     },
     /// The stream ended early.
     #[error("the snapshot is cut off after {chunks} chunks")]
     CutOff {
-        /// Whole chunks read.
+        /// Number of complete chunks that were read.
         chunks: u64,
     },
-    /// What was read is not what was written.
+    /// The digest of the restored state differs from the digest stored in the snapshot.
     #[error("the snapshot's digest differs from that of its content")]
     DigestMismatch,
 }
 
-/// Fed with bytes in any portions; gives the state when all of them were good.
+/// A streaming snapshot decoder. It accepts bytes in pieces of any size and returns the state only
+/// if the whole stream is valid.
 pub struct SnapshotDecoder {
     pending: Vec<u8>,
     bytes: u64,
@@ -102,7 +102,7 @@ enum Stage {
 }
 
 impl SnapshotDecoder {
-    /// Reads at most `bytes_max` in all.
+    /// Creates a decoder that accepts at most `bytes_max` bytes in total.
     #[must_use]
     pub fn new(bytes_max: u64) -> Self {
         Self {
@@ -116,10 +116,11 @@ impl SnapshotDecoder {
         }
     }
 
-    /// Takes the next bytes. A chunk takes memory as it comes, whatever length it announces.
+    /// Feeds the next bytes. Memory grows with the bytes received, not with the length that a chunk
+    /// declares.
     ///
     /// # Errors
-    /// [`SnapshotError`]; the decoder is of no use afterwards.
+    /// [`SnapshotError`]; the decoder must not be used afterwards.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.bytes = self.bytes.saturating_add(bytes.len() as u64);
         if self.bytes > self.bytes_max {
@@ -137,7 +138,7 @@ impl SnapshotDecoder {
         Ok(())
     }
 
-    /// The state, when the end was reached and all agrees.
+    /// Returns the state, if the stream is complete and consistent.
     ///
     /// # Errors
     /// [`SnapshotError::CutOff`], [`SnapshotError::Inconsistent`] or
@@ -155,19 +156,21 @@ impl SnapshotDecoder {
         if state.digest() == digest { Ok(state) } else { Err(SnapshotError::DigestMismatch) }
     }
 
-    /// The state of what was read, with or without an end; a fuzzer cannot guess the digest.
+    /// Returns the state decoded so far without requiring the end chunk, because a fuzzer cannot
+    /// guess the digest.
     #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn finish_unsealed(self) -> Result<State, &'static str> {
         self.restore.finish()
     }
 
-    /// The first whole chunk of `bytes` and what follows it; none when more is needed.
+    /// Splits off the first complete chunk of `bytes`; `None` if more bytes are needed.
     fn split<'a>(&self, bytes: &'a [u8]) -> Result<Option<Chunk<'a>>, SnapshotError> {
         let number = self.number;
         let Some((head, rest)) = bytes.split_first_chunk::<CHUNK_HEAD>() else { return Ok(None) };
         let [a, b, c, d, kind, e, f, g, h] = *head;
         let length = u32::from_le_bytes([a, b, c, d]);
-        // Told by its first chunk, so that a stranger's file is named as such, not as too large.
+        // Check the first chunk's kind before its length, so that an unrelated file is reported as
+        // `NotASnapshot` and not as too large.
         if number == 0 && kind != KIND_HEADER {
             return Err(SnapshotError::NotASnapshot);
         }
@@ -218,12 +221,13 @@ impl SnapshotDecoder {
     }
 }
 
-/// Kind, body, what follows.
+/// A chunk's kind, its body, and the remaining bytes of the stream.
 type Chunk<'a> = (u8, &'a [u8], &'a [u8]);
 
-/// The first record of `body`, and its length. Only a long body may ask for much memory.
+/// Decodes the first record of `body` and returns it with its length. The higher memory limit
+/// applies only to a large body.
 fn record(body: &[u8]) -> Result<(Record, usize), CodecError> {
-    /// bincode counts a number at its size in memory, even if it is stored in one byte.
+    /// bincode's limit counts an integer at its in-memory size, even if it is encoded in one byte.
     const GROWTH: usize = size_of::<u64>();
     if body.len() <= ENCODED_MAX / GROWTH {
         codec::decode_prefix::<_, ENCODED_MAX>(body)

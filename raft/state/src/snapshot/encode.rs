@@ -1,4 +1,4 @@
-//! A state as records, and records as chunks.
+//! Encodes a state as records, and groups the records into chunks.
 
 use std::sync::Arc;
 

@@ -6,9 +6,9 @@
 //! part   = records, one after another                                            kind 2, any number
 //! end    = number of records u64 | digest                                        kind 3, last
 //! ```
-//! A record is one entity. Records that belong to an entity (subscriptions of a session) follow it.
-//! Two kinds can outgrow any command: a route with all its groups, and the reply to a claim, which has
-//! all subscriptions of its session.
+//! A record holds one entity. Dependent records, such as a session's subscriptions, follow their
+//! parent. Two kinds of record can be larger than any command: a route with all its groups, and the
+//! reply to a claim, which contains all subscriptions of the session.
 
 mod decoder;
 mod encode;
@@ -20,12 +20,12 @@ pub use decoder::{SnapshotDecoder, SnapshotError};
 
 use crate::state::State;
 
-/// The format written and read.
+/// The snapshot format version that this build writes and reads.
 pub const SNAPSHOT_VERSION: u16 = 1;
 
 pub(crate) const MAGIC: &[u8; 8] = b"SPANMQST";
 pub(crate) const CHUNK_HEAD: usize = 9;
-/// A body is closed when it has reached this size.
+/// A chunk is finished once its body reaches this size.
 pub(crate) const BODY_TARGET: usize = 256 << 10;
 /// The largest chunk that can be read. A snapshot with a larger one must not replace the log.
 pub const SNAPSHOT_CHUNK_MAX: usize = 1 << 30;
@@ -34,7 +34,7 @@ pub(crate) const KIND_HEADER: u8 = 1;
 pub(crate) const KIND_RECORDS: u8 = 2;
 pub(crate) const KIND_END: u8 = 3;
 
-/// A state at rest, sharing its tables with the one that goes on.
+/// An immutable copy of the state. It shares its tables with the live state (copy-on-write).
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     state: State,
@@ -45,7 +45,8 @@ impl Snapshot {
         Self { state }
     }
 
-    /// The stream, chunk by chunk of about 256 KiB; made while it is read, so memory stays small.
+    /// Encodes the snapshot in chunks of about 256 KiB. Chunks are produced lazily, so memory use
+    /// stays small.
     pub fn encode_chunks(&self) -> impl Iterator<Item = Vec<u8>> + '_ {
         encode::Chunks::new(&self.state)
     }
@@ -68,7 +69,8 @@ pub(crate) fn checksum(kind: u8, body: &[u8]) -> u32 {
 }
 
 impl State {
-    /// The state at this index, to be encoded without a lock.
+    /// Takes a cheap snapshot of the current state, which can then be encoded without holding a
+    /// lock.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::new(self.clone())

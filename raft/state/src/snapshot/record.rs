@@ -1,4 +1,4 @@
-//! What a snapshot consists of. The order of the variants and fields is the stored format.
+//! The records of a snapshot. The order of the variants and fields is part of the stored format.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::sessions::command::{Subscription, Will};
 use crate::sessions::session::{PendingClaim, PendingWill};
 use crate::types::{AccessKind, Epoch, Holder, Incarnation, Millis, NodeId, Revision};
 
-/// Group, and members per node.
+/// A shared group's name and its member count per node.
 pub(crate) type GroupMembers = (Arc<str>, Vec<(NodeId, u32)>);
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -30,15 +30,15 @@ pub(crate) enum Record {
         key: Arc<str>,
         setting: Setting,
     },
-    /// Before the routes, as these count per node.
+    /// A node of the route table. It precedes the routes, because they are counted per node.
     Node {
         node: NodeId,
         incarnation: Incarnation,
         live: bool,
-        /// The next part of a replacement under way.
+        /// The next expected part number, if a route replacement is in progress.
         replacing: Option<u32>,
     },
-    /// Of the last `Node`.
+    /// A route already listed in the replacement of the preceding `Node`.
     Seen {
         group: Option<Arc<str>>,
         filter: Arc<str>,
@@ -63,7 +63,7 @@ pub(crate) enum Record {
         claim: Option<PendingClaim>,
         orphans: Vec<Holder>,
     },
-    /// Of the last `Session`.
+    /// A subscription of the preceding `Session`.
     SessionSubscription(Subscription),
     Will {
         client_id: Arc<str>,
@@ -83,15 +83,15 @@ pub(crate) enum Record {
         view_slot: u16,
         held_since_ms: Option<Millis>,
     },
-    /// Of the last `Peer`, before its routes.
+    /// An actor of the preceding `Peer`. It comes before that remote's routes.
     Actor {
         name: Arc<str>,
         actor: Actor,
     },
-    /// Of the last `Peer`.
+    /// A learnt route of the preceding `Peer`.
     Learnt {
         filter: Arc<str>,
-        /// None = equal to the filter.
+        /// The route ID; `None` means that it equals the filter.
         id: Option<Arc<str>>,
         slots: Vec<u16>,
     },
@@ -104,27 +104,28 @@ pub(crate) enum Record {
         name: Arc<str>,
         record: AccessRecord,
     },
-    /// Standing, or of the history in its order.
+    /// An active or past alarm. Past alarms appear in history order.
     Alarm(Alarm),
-    /// Of the last `Peer`, before its routes.
+    /// The principal that acts as the preceding `Peer`. It comes before that remote's routes.
     Speaker {
         principal: Arc<str>,
     },
-    /// Before what its batches have led to.
+    /// A member's deduplication state, followed by the results of its batches.
     Proposer {
         node: NodeId,
         incarnation: Incarnation,
         last: u64,
     },
-    /// Of the last `Proposer`, before its replies.
+    /// An applied batch of the preceding `Proposer`, followed by its replies.
     Answered {
         number: u64,
         index: u64,
     },
-    /// Of the last `Answered`. One by one, as a record has a limit and those of a batch have none.
+    /// One reply of the preceding `Answered`. Replies are separate records, because a record has a
+    /// size limit and a batch's replies do not.
     Reply(Reply),
     Home(crate::Home),
-    /// After the `Retained` of its topic; without one, a deletion.
+    /// The stamp of a topic's earlier `Retained` record, or a tombstone if the topic has none.
     Stamp {
         topic: Arc<str>,
         stamp: crate::Stamp,

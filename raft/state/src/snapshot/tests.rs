@@ -25,7 +25,7 @@ fn chunks(state: &State) -> Vec<Vec<u8>> {
     state.snapshot().encode_chunks().collect()
 }
 
-/// Chunks made by hand from records, with a true end.
+/// Builds a snapshot stream from arbitrary records, with a well-formed end chunk.
 fn forged(records: &[Record]) -> Vec<Vec<u8>> {
     let mut all = chunks(&State::default());
     let body: Vec<u8> = records.iter().flat_map(crate::codec::encode).collect();
@@ -42,7 +42,7 @@ fn the_header_bytes_are_fixed_for_format_version_1() {
 }
 
 #[test]
-fn a_large_state_is_cut_into_chunks_near_the_target() {
+fn large_state_is_split_into_chunks_of_the_target_size() {
     let state = state(60_000);
     let chunks = chunks(&state);
     assert!(chunks.len() > 4);
@@ -51,9 +51,9 @@ fn a_large_state_is_cut_into_chunks_near_the_target() {
 }
 
 #[test]
-fn a_route_with_more_group_names_than_fit_a_frame_reads_back() {
+fn route_record_larger_than_a_frame_round_trips() {
     let mut state = state(0);
-    // A few very long names are quicker to apply than the 300 that clients would need.
+    // A few very long group names are faster to apply than the 300 that real clients would need.
     let shared = |name: &str| RouteChange::Shared {
         group: name.repeat(6 << 20).into(),
         filter: "t".into(),
@@ -68,7 +68,7 @@ fn a_route_with_more_group_names_than_fit_a_frame_reads_back() {
 }
 
 #[test]
-fn a_cut_or_damaged_or_foreign_stream_is_refused() {
+fn truncated_corrupt_or_unrelated_stream_is_refused() {
     let mut all = chunks(&state(10));
     let last = all.pop().unwrap();
     assert!(matches!(read(all.clone()), Err(SnapshotError::CutOff { chunks: 2 })));
@@ -87,7 +87,7 @@ fn a_cut_or_damaged_or_foreign_stream_is_refused() {
 }
 
 #[test]
-fn a_newer_format_is_named_as_such() {
+fn newer_format_is_reported_as_unsupported_version() {
     let mut body = MAGIC.to_vec();
     body.extend_from_slice(&2u16.to_le_bytes());
     body.extend_from_slice(&[0; 8]);
@@ -96,13 +96,13 @@ fn a_newer_format_is_named_as_such() {
 }
 
 #[test]
-fn hostile_sizes_are_refused_before_memory_is_taken_c3() {
+fn huge_declared_sizes_are_refused_before_allocating_c3() {
     let mut all = chunks(&State::default());
     all[1][..4].copy_from_slice(&u32::MAX.to_le_bytes());
     assert!(matches!(read(all.clone()), Err(SnapshotError::ChunkTooLarge { number: 1, .. })));
     let mut decoder = SnapshotDecoder::new(10);
     assert!(matches!(decoder.push(&all[0]), Err(SnapshotError::TooLarge { limit: 10 })));
-    // A record that announces 2^60 nodes.
+    // A record that declares 2^60 nodes.
     let mut body =
         crate::codec::encode(&Record::Route { filter: "a".into(), nodes: vec![], groups: vec![] });
     body.truncate(body.len() - 2);
@@ -113,7 +113,7 @@ fn hostile_sizes_are_refused_before_memory_is_taken_c3() {
 }
 
 #[test]
-fn records_that_no_apply_could_have_made_are_refused() {
+fn inconsistent_snapshot_records_are_refused() {
     let node = Record::Node { node: 1, incarnation: 1, live: true, replacing: None };
     let route = |filter: &str, nodes: &[u64]| Record::Route {
         filter: filter.into(),

@@ -1,9 +1,9 @@
-//! The publishers' view: topic → nodes, shared groups and links that want it.
+//! The routing view: maps a published topic to the nodes, shared groups and links that want it.
 //!
-//! Two copies of one table behind `left-right`: the apply thread writes one while readers match in
-//! the other, and no reader ever waits (docs/ARCHITECTURE.md: match once, no locks). Routes and learnt
-//! routes share the table, as the question is the same. What a filter maps to is 24 bytes; the sets
-//! of nodes themselves are shared with the state.
+//! `left-right` keeps two copies of one table. The apply thread writes to one while readers match
+//! against the other, so readers never wait (docs/ARCHITECTURE.md: match once, no locks). Local and
+//! learnt routes are in the same table, because both answer the same lookup. The value of a filter
+//! takes 24 bytes; the node sets themselves are shared with the state.
 
 mod table;
 #[cfg(test)]
@@ -20,22 +20,22 @@ use crate::state::State;
 use crate::types::NodeId;
 use table::{Table, TableOp};
 
-/// Where a message goes. Reuse it: matching then allocates nothing.
+/// The destinations of a message. Reuse this value, so that matching does not allocate.
 #[derive(Debug, Default)]
 pub struct Targets {
     /// Nodes with a plain subscriber, ascending, each once.
     pub nodes: Vec<NodeId>,
-    /// Shared groups: one member of each is to be picked.
+    /// The matching shared groups. The caller picks one member of each.
     pub groups: Vec<Arc<SharedGroup>>,
-    /// Links whose remote wants it, each once.
+    /// The links whose remote wants the message, without duplicates.
     pub links: Vec<Arc<str>>,
-    /// The raft index the view stood at: what the lease and SUBACK rules compare.
+    /// The view's Raft index at the time of the match, which the lease and SUBACK checks compare.
     pub index: u64,
     slots: Vec<u16>,
 }
 
 impl Targets {
-    /// Nothing wants the message.
+    /// Whether the message has no destination.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty() && self.groups.is_empty() && self.links.is_empty()
@@ -50,25 +50,25 @@ impl Targets {
     }
 }
 
-/// The writing end; the thread that applies the log owns it.
+/// The write handle of the view, owned by the thread that applies the log.
 pub struct ViewWriter {
     handle: WriteHandle<Table, TableOp>,
 }
 
-/// A reading end; one per thread (it is `Send` but not `Sync`), cloned freely.
+/// A read handle of the view. Each thread needs its own clone, because it is `Send` but not `Sync`.
 #[derive(Clone)]
 pub struct ViewReader {
     handle: ReadHandle<Table>,
 }
 
-/// Makes readers from any thread.
+/// Creates readers from any thread.
 #[derive(Clone)]
 pub struct ViewReaderFactory {
     factory: ReadHandleFactory<Table>,
 }
 
 impl ViewReaderFactory {
-    /// One more reader.
+    /// Creates a new reader.
     #[must_use]
     pub fn reader(&self) -> ViewReader {
         ViewReader { handle: self.factory.handle() }
@@ -96,28 +96,28 @@ impl ViewWriter {
         ViewReader { handle: self.handle.clone() }
     }
 
-    /// What makes readers on other threads.
+    /// A factory that creates readers on other threads.
     #[must_use]
     pub fn factory(&self) -> ViewReaderFactory {
         ViewReaderFactory { factory: self.handle.factory() }
     }
 
-    /// Takes over the changes up to `index` and shows them to readers. Waits for readers that are in
-    /// the middle of a match, never the other way round.
+    /// Applies the changes up to `index` and publishes them to readers. It waits for readers that
+    /// are in the middle of a match; readers never wait for it.
     pub fn absorb(&mut self, ops: impl IntoIterator<Item = ViewOp>, index: u64) {
         self.append(ops);
         self.handle.append(TableOp::Applied(index));
         self.handle.publish();
     }
 
-    /// Shows `state` instead of what was there, after a snapshot was installed. Readers see the old
-    /// view until all of the new one stands: a view never goes back.
+    /// Replaces the view with that of `state` after a snapshot was installed. Readers see the old
+    /// view until the new one is complete, so the view never moves backwards.
     pub fn rebuild(&mut self, state: &State) {
-        // Aside, as a whole, so that readers see none of it before all of it stands.
+        // Build the table separately, so that readers never see a partial one.
         let table = Table::new(ops_of(state), state.applied());
         self.handle.append(TableOp::Whole(Box::new(table)));
         self.handle.publish();
-        // Once more, so that the second copy follows now and the old one's memory is given back.
+        // Publish again to update the second copy now and free the old table's memory.
         self.handle.publish();
     }
 
@@ -131,8 +131,9 @@ impl ViewWriter {
 }
 
 impl ViewReader {
-    /// Fills `targets` with all that wants `topic`. False when the view is gone (the node stops):
-    /// nothing is known then, and the caller must not acknowledge.
+    /// Fills `targets` with all destinations of `topic`. Returns false if the writer is gone
+    /// because the node is stopping; the destinations are then unknown, and the caller must not
+    /// acknowledge the message.
     pub fn targets(&mut self, topic: &str, targets: &mut Targets) -> bool {
         targets.clear();
         let Some(table) = self.handle.enter() else { return false };
@@ -140,20 +141,20 @@ impl ViewReader {
         true
     }
 
-    /// The filters that make `topic` match, with the nodes and links of each: for `explain`.
+    /// The filters that match `topic`, each with its nodes and links. Used for route diagnostics.
     #[must_use]
     pub fn explain(&mut self, topic: &str) -> Vec<Explained> {
         let Some(table) = self.handle.enter() else { return Vec::new() };
         table.explain(topic)
     }
 
-    /// The raft index the view stands at; 0 when it is gone.
+    /// The Raft index up to which the view is updated; 0 if the writer is gone.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.handle.enter().map_or(0, |table| table.index)
     }
 
-    /// Filters held.
+    /// Number of filters in the view.
     #[must_use]
     pub fn filters(&self) -> usize {
         self.handle.enter().map_or(0, |table| table.len())
@@ -163,15 +164,14 @@ impl ViewReader {
 /// One filter that matches a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explained {
-    /// The filter.
     pub filter: TopicFilter,
-    /// Who wants it inside the cluster.
+    /// The nodes and shared groups of this cluster that subscribe to the filter.
     pub route: Option<Arc<RouteEntry>>,
-    /// Links that want it, and whether each is matched.
+    /// The links whose remote wants the filter, and whether each is enabled.
     pub links: Vec<(Arc<str>, bool)>,
 }
 
-/// The whole view of a state, as changes of an empty one.
+/// The operations that build the complete view of `state` from an empty view.
 fn ops_of(state: &State) -> impl Iterator<Item = ViewOp> + '_ {
     let routes = state.routes().iter().map(|(filter, entry)| ViewOp::Route {
         filter: filter.clone(),

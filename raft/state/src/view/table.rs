@@ -11,24 +11,26 @@ use crate::route_entry::RouteEntry;
 use crate::slots::SlotSet;
 use crate::view::{Explained, Targets};
 
-/// Who wants a filter.
+/// The nodes, shared groups and links that want one filter.
 #[derive(Clone, Default)]
 struct Interest {
     route: Option<Arc<RouteEntry>>,
     links: SlotSet,
 }
 
-/// Equal interests share one allocation, so that a filter costs one pointer in each copy: a million
-/// filters have few different sets of nodes and links. Looked at for each change of a route.
+/// Interns `Interest` values, so that a filter costs one pointer in each copy of the view; even a
+/// million filters have few distinct sets of nodes and links. It is consulted on every route
+/// change.
 #[derive(Clone, Default)]
 struct Pool(HashMap<(usize, SlotSet), Arc<Interest>>);
 
-/// Interests remembered; then the cache starts over.
+/// Maximum number of cached interests. The cache is cleared when it is full.
 const POOL_MAX: usize = 4096;
 
 impl Pool {
-    /// The state shares equal entries already, so the address tells them apart. It cannot be that of
-    /// another one, as the pool keeps the entry alive.
+    /// Returns the shared copy of `interest`. The state already interns equal route entries, so an
+    /// entry's address works as its key. The address cannot be reused, because the pool keeps the
+    /// entry alive.
     fn share(&mut self, interest: Interest) -> Arc<Interest> {
         let address = interest.route.as_ref().map_or(0, |route| Arc::as_ptr(route).addr());
         let alone = interest.route.as_ref().is_some_and(|route| !route.groups().is_empty());
@@ -57,18 +59,20 @@ pub(super) struct Table {
     pub(super) index: u64,
 }
 
-/// A [`ViewOp`] with its filter checked once for both copies.
+/// A [`ViewOp`] whose filter is already parsed, so that the two copies of the table need not each
+/// validate it.
 pub(super) enum TableOp {
     Route(TopicFilter, Option<Arc<RouteEntry>>),
     Learnt(TopicFilter, u16, bool),
     Link(u16, Option<(Arc<str>, bool)>),
     Applied(u64),
-    /// All of it anew.
+    /// Replaces the whole table.
     Whole(Box<Table>),
 }
 
 impl TableOp {
-    /// None when the filter is not valid, which the state has refused before.
+    /// Converts a view operation. Returns `None` for an invalid filter, which the state never
+    /// emits.
     pub(super) fn from_view(op: ViewOp) -> Option<Self> {
         Some(match op {
             ViewOp::Route { filter, entry } => Self::Route(TopicFilter::new(filter).ok()?, entry),
@@ -82,7 +86,7 @@ impl TableOp {
 }
 
 impl Table {
-    /// The table that these changes make of an empty one.
+    /// Builds a table by applying `ops` to an empty one.
     pub(super) fn new(ops: impl Iterator<Item = ViewOp>, index: u64) -> Self {
         let mut table = Self { index, ..Self::default() };
         ops.filter_map(TableOp::from_view).for_each(|mut op| table.apply(&mut op));

@@ -81,7 +81,7 @@ fn create(name: &str) -> LinkCommand {
 }
 
 #[test]
-fn a_publish_meets_each_node_once_however_many_filters_match() {
+fn node_is_returned_once_when_several_filters_match() {
     let mut rig = Rig::new();
     rig.route(2, RouteChange::Add("a/+".into()));
     rig.route(1, RouteChange::Add("a/b".into()));
@@ -95,7 +95,7 @@ fn a_publish_meets_each_node_once_however_many_filters_match() {
 }
 
 #[test]
-fn each_shared_group_is_met_per_filter_with_its_members() {
+fn shared_group_is_returned_per_filter_with_its_members() {
     let mut rig = Rig::new();
     let shared = |filter: &str, members| RouteChange::Shared {
         group: "g".into(),
@@ -124,7 +124,7 @@ fn routes_of_disabled_or_deleted_links_are_not_matched_link_spec_1_6() {
         rig.learn(name, "t/+");
     }
     rig.learn("eu", "t/1");
-    assert_eq!(rig.links("t/1"), ["eu", "ap"], "one copy per peer (T-6)");
+    assert_eq!(rig.links("t/1"), ["eu", "ap"], "one copy per remote (T-6)");
     let enabled = |enabled| LinkCommand::SetEnabled { name: "eu".into(), enabled };
     rig.link(enabled(false));
     assert_eq!(rig.links("t/1"), ["ap"]);
@@ -133,14 +133,14 @@ fn routes_of_disabled_or_deleted_links_are_not_matched_link_spec_1_6() {
     assert_eq!(rig.links("t/1"), ["eu", "ap"], "paused = buffer, do not send");
     rig.link(LinkCommand::Delete { name: "eu".into(), expected: None });
     assert_eq!(rig.links("t/1"), ["ap"]);
-    // The number is used again; nothing of the old link must shine through.
+    // The new link reuses the slot number, and must not inherit any routes of the deleted link.
     rig.link(create("sa"));
     rig.learn("sa", "x");
     assert_eq!((rig.links("t/1"), rig.links("x")), (vec!["ap".into()], vec!["sa".into()]));
 }
 
 #[test]
-fn a_rebuilt_view_equals_one_that_followed() {
+fn rebuilt_view_equals_an_incrementally_updated_view() {
     let mut rig = Rig::new();
     rig.link(create("eu"));
     rig.learn("eu", "a/#");
@@ -158,7 +158,7 @@ fn a_rebuilt_view_equals_one_that_followed() {
 }
 
 #[test]
-fn a_reader_outlives_the_view_but_knows_nothing_then() {
+fn matching_fails_after_the_view_writer_is_dropped() {
     let writer = ViewWriter::new();
     let mut reader = writer.factory().reader();
     drop(writer);
@@ -166,7 +166,7 @@ fn a_reader_outlives_the_view_but_knows_nothing_then() {
 }
 
 #[test]
-fn readers_on_other_threads_never_see_a_view_go_back() {
+fn concurrent_reader_never_sees_the_view_index_decrease() {
     let mut writer = ViewWriter::new();
     let factory = writer.factory();
     let watch = std::thread::spawn(move || {
@@ -175,7 +175,7 @@ fn readers_on_other_threads_never_see_a_view_go_back() {
         let mut last = 0;
         while reader.targets("a", &mut targets) && last < 2000 {
             assert!(targets.index >= last);
-            // An even index shows the route, an odd one does not.
+            // The route exists at even indexes and not at odd ones.
             assert_eq!(targets.nodes.is_empty(), targets.index % 2 == 1 || targets.index == 0);
             last = targets.index;
         }

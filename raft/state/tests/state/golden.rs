@@ -1,6 +1,6 @@
-//! The bytes of every kind of command, as they lie in logs: format version 1 (contract: every stored
-//! format begins with a version). A change here is a change of the log format and needs a new
-//! `COMMAND_VERSION`; new commands are appended, with a new line in `golden_v1.txt`.
+//! Golden bytes of every kind of command in the Raft log, format version 1 (every stored format
+//! starts with a version). Changing them changes the log format and needs a new `COMMAND_VERSION`.
+//! Append new commands, with a new line in `golden_v1.txt`.
 
 use spanmq_state::command::*;
 use spanmq_state::{AccessKind, Opaque, SecretText, encode_batch};
@@ -185,7 +185,7 @@ fn others() -> Vec<(&'static str, Command)> {
 }
 
 #[test]
-fn every_kind_of_command_has_its_fixed_bytes() {
+fn command_encodings_match_golden_bytes() {
     let all = [cluster(), routes(), sessions(), links(), remote(), others()].concat();
     let lines = all.into_iter().map(|(name, command)| {
         let bytes = encode_batch(&Batch::from(command));
@@ -197,6 +197,6 @@ fn every_kind_of_command_has_its_fixed_bytes() {
 }
 
 #[test]
-fn a_batch_begins_with_its_version() {
+fn encoded_batch_starts_with_its_version() {
     assert_eq!(encode_batch(&Batch::new(vec![]))[..2], [1, 0], "version 1, no commands");
 }

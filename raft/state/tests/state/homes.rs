@@ -1,4 +1,4 @@
-//! The registers of homes, and what they keep others from doing.
+//! The records of homes, and the commands that they block.
 
 use spanmq_state::command::{
     ClusterCommand, ClusterReply, Numbered, RouteChange, RouteCommand, SessionCommand, SessionReply,
@@ -24,7 +24,7 @@ fn put(id: NodeId, version: u64, server: NodeId) -> Command {
     }))
 }
 
-/// Whether `by` gets the session for `home`.
+/// Whether a claim for `home` succeeds when node `by` proposes it.
 fn claims(state: &mut State, by: NodeId, home: NodeId, clean_start: bool) -> bool {
     let claim = SessionCommand::Claim {
         client_id: "c".into(),
@@ -43,7 +43,7 @@ fn claims(state: &mut State, by: NodeId, home: NodeId, clean_start: bool) -> boo
 }
 
 #[test]
-fn of_two_that_take_over_one_wins_and_no_two_homes_share_a_number() {
+fn concurrent_failover_and_duplicate_home_number_are_conflicts() {
     let mut state = State::default();
     let lost = [put(1, 1, 1), put(1, 2, 2), put(1, 2, 3), put(2, 1, 2)]
         .map(|command| apply(&mut state, 1, command) == Reply::Cluster(ClusterReply::Conflict));
@@ -51,7 +51,7 @@ fn of_two_that_take_over_one_wins_and_no_two_homes_share_a_number() {
 }
 
 #[test]
-fn only_the_server_of_its_home_resumes_a_session_but_anybody_ends_it() {
+fn only_the_primary_resumes_a_session_but_any_node_can_clean_start() {
     let mut state = State::default();
     assert!(claims(&mut state, 1, 1, false));
     apply(&mut state, 2, put(1, 1, 2));
@@ -61,7 +61,7 @@ fn only_the_server_of_its_home_resumes_a_session_but_anybody_ends_it() {
 }
 
 #[test]
-fn the_routes_of_a_home_with_sessions_outlive_its_node() {
+fn node_gone_keeps_the_routes_of_a_home_with_sessions() {
     let mut state = State::default();
     assert!(claims(&mut state, 1, 1, false));
     let routes = vec![RouteChange::Add("t".into())];

@@ -1,4 +1,5 @@
-//! Replicas that apply the same log end the same, whatever happens to them on the way (P9).
+//! Replicas that apply the same log reach the same state, regardless of batching and snapshots
+//! (P9).
 
 use proptest::prelude::*;
 use spanmq_state::command::Command;
@@ -64,7 +65,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn replicas_with_other_batch_splits_and_a_snapshot_between_end_equal(
+    fn replicas_converge_despite_different_batching_and_a_snapshot(
         batches in prop::collection::vec(prop::collection::vec(command(), 1..6), 1..40),
         cut in any::<prop::sample::Index>(),
         portion in 1usize..600,
@@ -91,14 +92,14 @@ proptest! {
         }
         prop_assert_eq!(&whole.state, &split.state);
         prop_assert_eq!(whole.seen(), split.seen());
-        // The digest kept along the way is that of the content (the decoder computes it afresh),
-        // and the view that followed is that of the content.
+        // The incrementally updated digest and view must equal those computed from scratch (the
+        // decoder recomputes the digest).
         let mut fresh = Replica::new(restored(&whole.state.snapshot(), portion));
         prop_assert_eq!(whole.seen(), fresh.seen());
     }
 
     #[test]
-    fn a_snapshot_is_not_moved_by_what_is_applied_after_it(
+    fn snapshot_is_unaffected_by_later_commands(
         before in prop::collection::vec(command(), 0..60),
         after in prop::collection::vec(command(), 1..60),
     ) {
@@ -112,7 +113,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_the_decoder_panic(
+    fn corrupted_snapshot_is_rejected_without_a_panic(
         commands in prop::collection::vec(command(), 0..40),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         cut in any::<prop::sample::Index>(),

@@ -1,14 +1,14 @@
-//! The take-over protocol under random schedules: three nodes with lagging views of the directory,
-//! crashes, and a client that connects anywhere at any time (docs/guarantees.md, T0 and R7).
+//! The takeover protocol under random schedules: three nodes with lagging views of the directory,
+//! crashes, and a client that connects to any node at any time (docs/guarantees.md, T0 and R7).
 //!
-//! What a node does here is what the broker shell has to do:
-//! - it learns of its own claim, and of others', when *it* applies the entry;
-//! - a claim by another node freezes what it holds; frozen state takes nothing and is given to the
-//!   claimant as often as asked;
-//! - a complete hand-over lets it delete its copy; one without it makes its copy an orphan, whose
-//!   content goes to the owner as one late batch;
-//! - a claim given up thaws it;
-//! - the claimant says `Installed` only when what it fetched is on its own disk.
+//! The simulated nodes follow the rules that the real broker must follow:
+//! - A node learns of a claim, including its own, only when it applies the log entry.
+//! - A claim by another node freezes the local session. A frozen session accepts no messages and is
+//!   sent to the claimant as often as requested.
+//! - After a complete hand-over the old owner deletes its copy. If the hand-over happened without
+//!   it, its copy becomes an orphan, whose messages it later sends to the new owner in one batch.
+//! - An abandoned claim unfreezes the session.
+//! - The claimant proposes `Installed` only after the fetched state is on its own disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ impl Rng {
     }
 }
 
-/// The session as one node has it, on its disk.
+/// One node's on-disk copy of the session.
 #[derive(Default)]
 struct Held {
     epoch: Epoch,
@@ -35,7 +35,7 @@ struct Held {
     frozen: bool,
 }
 
-/// A claim of this node that waits for the state.
+/// A claim of this node for which the session state has not been fetched yet.
 struct Pending {
     epoch: Epoch,
     from: NodeId,
@@ -47,7 +47,7 @@ struct Node {
     applied: usize,
     held: Option<Held>,
     pending: Option<Pending>,
-    /// What it fetched for a claim, until the log says whether that stands; on its disk.
+    /// The queues fetched for claims, kept on disk until the log shows whether the claim succeeded.
     fetched: BTreeMap<Epoch, BTreeSet<u32>>,
     orphans: BTreeMap<Epoch, BTreeSet<u32>>,
 }
@@ -116,7 +116,7 @@ impl World {
                             node.pending = Some(Pending { epoch: claim.epoch, from });
                         }
                     } else if mine {
-                        // A new session, or one this node holds already.
+                        // A new session, or one that this node already has.
                         let held = node.held.get_or_insert_default();
                         (held.epoch, held.frozen) = (claim.epoch, false);
                         node.pending = None;
@@ -148,7 +148,8 @@ impl World {
         }
     }
 
-    /// The claimant asks the owner, who answers when it has seen the claim; a dead one cannot.
+    /// The claimant fetches the session from the owner, which responds once it has applied the
+    /// claim. If the owner is dead, the claimant proceeds without it.
     fn fetch(&mut self, at: usize) {
         let Some(pending) = &self.nodes[at].pending else { return };
         let (epoch, from) = (pending.epoch, pending.from as usize);
@@ -168,7 +169,7 @@ impl World {
         self.propose(at, SessionCommand::Installed { client_id: "c".into(), epoch, handover });
     }
 
-    /// A message arrives at a node that believes to own the session.
+    /// Delivers a message to a node, which accepts it if it believes that it owns the session.
     fn deliver(&mut self, at: usize, message: u32) {
         if let Some(held) = self.nodes[at].held.as_mut().filter(|held| !held.frozen) {
             held.queue.insert(message);
@@ -176,7 +177,7 @@ impl World {
         }
     }
 
-    /// An orphan's queue goes to a live owner that is not frozen.
+    /// Sends an orphaned queue to the current owner, if that node is alive and not frozen.
     fn drain(&mut self, at: usize) {
         let Some((&epoch, _)) = self.nodes[at].orphans.first_key_value() else { return };
         let serves = |node: &Node| node.alive && node.held.as_ref().is_some_and(|h| !h.frozen);
@@ -189,13 +190,13 @@ impl World {
         let queue = self.nodes[at].orphans.remove(&epoch).unwrap();
         let held = self.nodes[owner].held.as_mut().unwrap();
         for message in queue {
-            assert!(held.queue.insert(message), "a late batch doubled message {message}");
+            assert!(held.queue.insert(message), "a late batch duplicated message {message}");
         }
         self.late_batches += 1;
         self.propose(at, SessionCommand::OrphanDrained { client_id: "c".into(), epoch });
     }
 
-    /// The leader gives up the claim of a dead node.
+    /// The leader abandons the claim of a dead node.
     fn sweep(&mut self) {
         let Some(session) = self.state.sessions().get("c") else { return };
         let Some(claim) = &session.claim else { return };
@@ -208,12 +209,13 @@ impl World {
     fn crash(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.alive = false;
-        // In memory only. What it held and fetched is on its disk: a claimant that said `Installed`
-        // before that would lose the session with its own crash.
+        // Only the pending claim is in memory. The held and fetched state is on disk; a claimant
+        // that proposed `Installed` before persisting it would lose the session in a crash.
         node.pending = None;
     }
 
-    /// Everybody lives and catches up; then one place has all that was ever accepted, once.
+    /// Restarts all nodes and lets them catch up, then checks that exactly one node has every
+    /// accepted message once.
     fn heal_and_check(&mut self) {
         for node in &mut self.nodes {
             node.alive = true;
@@ -243,8 +245,8 @@ fn run(seed: u64) -> World {
     for message in 0..STEPS as u32 {
         let at = rng.below(NODES);
         let alive = world.nodes[at].alive;
-        // Entries and transfers outnumber claims and crashes, so that most take-overs come to an end
-        // and most runs see several.
+        // Applies and fetches are more frequent than claims and crashes, so that most takeovers
+        // complete and most runs have several.
         match rng.below(40) {
             0 if alive => world.connect(at),
             1..=15 if alive => world.apply_next(at),
@@ -262,7 +264,7 @@ fn run(seed: u64) -> World {
 }
 
 #[test]
-fn whatever_the_schedule_the_session_ends_in_one_place_with_all_it_accepted() {
+fn random_takeovers_end_with_one_owner_and_no_lost_messages() {
     let (mut takeovers, mut late_batches, mut messages) = (0, 0, 0);
     for seed in 0..3000 {
         let world = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|cause| {
@@ -272,6 +274,7 @@ fn whatever_the_schedule_the_session_ends_in_one_place_with_all_it_accepted() {
         late_batches += world.late_batches;
         messages += world.accepted.len();
     }
-    // The schedules are worth something only when all of this happened.
+    // The test is meaningful only if the schedules produced enough takeovers, late batches and
+    // messages.
     assert!(takeovers > 3000 && late_batches > 300 && messages > 30_000);
 }

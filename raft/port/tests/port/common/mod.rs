@@ -1,4 +1,4 @@
-//! Nodes on loopback for the tests: a port, a pool and what the handler saw.
+//! Test nodes on loopback, each with a port, a pool and a record of the requests that it handled.
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part")]
 #![allow(clippy::unwrap_used, clippy::panic)]
 
@@ -21,19 +21,19 @@ use spanmq_port::{
 };
 use tokio::sync::{Notify, mpsc};
 
-/// Longest wait for anything; far above what is needed, so that slow machines pass.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for every wait. It is generous, so that tests pass on slow machines.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub const ECHO: u16 = 1;
-/// Answers when [`Seen::release`] is notified.
+/// A request that is answered only when [`Seen::release`] is notified.
 pub const HOLD: u16 = 2;
 pub const PANIC: u16 = 3;
 pub const REFUSE: u16 = 4;
-/// Answers with as many bytes as the body says (big-endian u32).
+/// A request whose response has the size given in its body (big-endian u32).
 pub const BLOW_UP: u16 = 5;
 
 pub async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it should have happened by now")
+    tokio::time::timeout(TIMEOUT, future).await.expect("timed out")
 }
 
 /// Waits until `condition` holds.
@@ -84,11 +84,12 @@ impl Membership for Members {
     }
 }
 
-/// Short times, but for silence: a busy machine is silent for seconds.
+/// Tuning with short intervals. `dead_after` stays long, because a busy machine can stall for
+/// seconds.
 pub fn quick() -> PortTuning {
     PortTuning {
         ping_every: Duration::from_millis(100),
-        dead_after: PATIENCE,
+        dead_after: TIMEOUT,
         backoff_max: Duration::from_millis(200),
         ..PortTuning::default()
     }
@@ -145,7 +146,7 @@ pub async fn start(options: NodeOptions) -> Node {
         .raft(Handler(Arc::clone(&seen)))
         .query(Handler(Arc::clone(&seen)))
         .join(Handler(Arc::clone(&seen)))
-        .wires(move |from: PeerId, lane, inbound| drop(opened.send((from, lane, inbound))));
+        .wires(move |from: PeerId, channel, inbound| drop(opened.send((from, channel, inbound))));
     let port = Port::listen(listen, context.clone(), acceptor).await.unwrap();
     let pool = PeerPool::new(context.clone());
     Node { context, pool, port, seen, members, wires }
@@ -181,7 +182,7 @@ pub async fn up(peer: &spanmq_port::Peer) {
     soon(state.wait_for(PeerState::is_up)).await.unwrap();
 }
 
-/// Waits until the peer is down and says why.
+/// Waits until the peer is down and returns the reason.
 pub async fn down(peer: &spanmq_port::Peer) -> String {
     let mut state = peer.state();
     let state = soon(state.wait_for(|state| matches!(state, PeerState::Down { .. }))).await;

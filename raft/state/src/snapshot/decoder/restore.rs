@@ -1,5 +1,5 @@
-//! Builds a state from records. Each record is checked against those before it, so that no stream of
-//! bytes can make a state that `apply` could not have made and would stumble over.
+//! Rebuilds a state from snapshot records. Each record is validated against the earlier ones, so
+//! that no input can produce a state that violates the invariants on which `apply` relies.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(super) struct Restore {
     proposer: Option<NodeId>,
 }
 
-/// What an actor's record says it holds; counted again from the routes.
+/// The route counts that an actor's record declares. They are checked against the restored routes.
 struct Claimed {
     name: Arc<str>,
     routes: u64,
@@ -126,7 +126,7 @@ impl Restore {
         match record {
             Record::Proposer { node, incarnation, last } => {
                 if !self.state.cluster.members.contains_key(&node) {
-                    return Err("a proposer that is no member");
+                    return Err("a proposer that is not a member");
                 }
                 self.proposer = Some(node);
                 let proposer = Proposer { incarnation, last, ..Proposer::default() };
@@ -276,10 +276,10 @@ impl Restore {
                 Ok(())
             }
             Record::Speaker { principal } => {
-                let (_, peer, _) = self.peer.as_mut().ok_or("a speaker without remote")?;
+                let (_, peer, _) = self.peer.as_mut().ok_or("a principal without remote")?;
                 match peer.principal.replace(principal) {
                     None => Ok(()),
-                    Some(_) => Err("speaker twice"),
+                    Some(_) => Err("remote principal twice"),
                 }
             }
             Record::Actor { name, actor } => {

@@ -1,6 +1,7 @@
-//! One sample of each kind of command, and random ones over a small world in which they collide.
+//! Sample commands, and generators of random commands that use few distinct keys so that they
+//! conflict.
 
-// Each test file uses its part.
+// Each test file uses only some of these helpers.
 #![allow(dead_code)]
 
 use proptest::prelude::*;
@@ -101,7 +102,7 @@ fn route() -> impl Strategy<Value = Command> {
 }
 
 fn session() -> impl Strategy<Value = Command> {
-    let fate = || prop_oneof![Just(WillFate::Discard), Just(WillFate::Publish)];
+    let will_action = || prop_oneof![Just(WillFate::Discard), Just(WillFate::Publish)];
     let handover = || prop_oneof![Just(Handover::Complete), Just(Handover::WithoutOwner)];
     let change = || {
         prop_oneof![
@@ -126,7 +127,7 @@ fn session() -> impl Strategy<Value = Command> {
                 SessionCommand::Subscriptions { client_id: c.into(), epoch, changes }
             }
         ),
-        2 => (client(), 1u64..6, 0u64..5000, 0u32..3, fate()).prop_map(
+        2 => (client(), 1u64..6, 0u64..5000, 0u32..3, will_action()).prop_map(
             |(c, epoch, at_ms, expiry_s, will)| SessionCommand::Detached {
                 client_id: c.into(),
                 epoch,
@@ -135,7 +136,7 @@ fn session() -> impl Strategy<Value = Command> {
                 will
             }
         ),
-        1 => (client(), 1u64..6, fate()).prop_map(|(c, epoch, will)| SessionCommand::End {
+        1 => (client(), 1u64..6, will_action()).prop_map(|(c, epoch, will)| SessionCommand::End {
             client_id: c.into(),
             epoch,
             will,
