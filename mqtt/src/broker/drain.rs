@@ -1,6 +1,6 @@
-//! Sends clients to other nodes before maintenance (MQTT 5.0 §4.13): no more of them are taken, and
-//! those that are here are told to use another server, some at a time. Sessions without copies
-//! follow their clients; replicated homes move as a whole once the clients have gone.
+//! Drains a node before maintenance (MQTT 5.0 §4.13): new clients are refused, and connected ones
+//! are redirected to another server at a limited rate. Sessions without copies follow their
+//! clients; a replicated home moves as a whole once its clients have disconnected.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::BrokerHandle;
 
-/// Connections are closed in portions, one each time that this has passed.
+/// Interval between two batches of disconnects during a drain.
 const STEP: Duration = Duration::from_millis(100);
 
 impl BrokerHandle {
@@ -18,14 +18,15 @@ impl BrokerHandle {
         self.shared().drain.announced.load(Ordering::Acquire) != 0
     }
 
-    /// Whether a drain has begun, and still takes clients.
+    /// Whether a drain has begun but is in its initial wait, during which clients are accepted.
     #[must_use]
     pub fn is_drain_waiting(&self) -> bool {
         self.is_draining() && !self.shared().drain.is_on()
     }
 
-    /// Takes no more clients after `wait`. The future then sends away those that are here, about `per_second`
-    /// of them, until none is left or [`BrokerHandle::end_drain`] is called. 5.0 clients are told `redirect_to`.
+    /// Starts a drain: new clients are refused after `wait`. The future then disconnects about
+    /// `per_second` clients per second, until none is left or [`BrokerHandle::end_drain`] is
+    /// called. MQTT 5.0 clients get `redirect_to` as Server Reference.
     pub fn drain(
         &self,
         redirect_to: Option<Arc<str>>,
@@ -66,13 +67,13 @@ impl BrokerHandle {
         }
     }
 
-    /// Whether a drain has sent all clients away, so that homes can move.
+    /// Whether a drain has disconnected all clients, so that homes can move to other nodes.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.is_draining() && self.shared().drain.done.load(Ordering::Acquire)
     }
 
-    /// Takes clients again.
+    /// Ends the drain, so that clients are accepted again.
     pub fn end_drain(&self) {
         let drain = &self.shared().drain;
         drain.announced.store(0, Ordering::Release);

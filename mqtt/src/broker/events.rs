@@ -1,4 +1,4 @@
-//! Publishes `disconnected` for the clients of a node that is gone.
+//! Publishes `disconnected` events for the clients of a failed node.
 
 use std::sync::Arc;
 
@@ -11,19 +11,19 @@ use crate::ids::MessageIds;
 use crate::ports::Done;
 use crate::worker::events::{DISCONNECTED, for_links, message, topic};
 
-/// A connection that ended with its node, as the session directory knows it.
+/// A connection that was lost when its node failed, as recorded in the session directory.
 #[derive(Debug, Clone)]
 pub struct LostClient {
-    /// Name of the node that served it.
+    /// Name of the node that served the connection.
     pub node: Arc<str>,
     /// Client ID.
     pub client_id: Arc<str>,
-    /// Owner of its session.
+    /// The authenticated identity that owns the session.
     pub principal: Arc<str>,
 }
 
 impl BrokerHandle {
-    /// Publishes `disconnected` for clients whose own node could not.
+    /// Publishes `disconnected` events on behalf of the failed node that served these clients.
     pub fn announce_lost(&self, clients: &[LostClient]) {
         let shared = self.shared();
         let (mut ids, now_ms) = (MessageIds::new(), expiry_clock_ms());

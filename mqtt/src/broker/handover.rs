@@ -1,4 +1,5 @@
-//! What other nodes ask of a session's former owner. To be deleted with `worker::handover`.
+//! Handles requests from other nodes during a session hand-over. To be deleted with
+//! `worker::handover`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,12 +18,13 @@ use crate::worker::late_messages::{is_acknowledged, portion};
 use crate::worker::takeover::Transfer;
 
 impl BrokerHandle {
-    /// Another node has claimed a session: its connection here ends (0x8E), and from now on it is
-    /// noted what comes for it. Its subscriptions, encoded for [`crate::ports::HandoverPeers::freeze`];
-    /// `None`: it is not here, or newer than the claim.
+    /// Freezes a session that another node has claimed: closes its connection (0x8E) and starts to
+    /// record the IDs of the messages that it receives. Returns its subscriptions, encoded for
+    /// [`crate::ports::HandoverPeers::freeze`], or `None` if the session is not on this node or is
+    /// newer than the claim.
     pub async fn freeze(&self, client_id: Arc<str>, epoch: Epoch) -> Option<Vec<u8>> {
         let shared = &self.shared();
-        // A CONNECT that is under way here ends first.
+        // Wait for any CONNECT with this client ID that is in progress on this node.
         let _claim = shared.clients.claim(client_id.clone()).await;
         let place = shared.clients.place(&client_id)?;
         let mailbox = &shared.workers[usize::from(place.worker)];
@@ -31,9 +33,9 @@ impl BrokerHandle {
         encode_frozen(&client_id, frozen)
     }
 
-    /// Gives another node a copy of a frozen session, encoded for
-    /// [`crate::ports::HandoverPeers::take_over`]. It stays here until [`BrokerHandle::forget_session`];
-    /// what the nodes `pending_sources` bring for it after that follows it.
+    /// Returns a copy of a frozen session, encoded for [`crate::ports::HandoverPeers::take_over`].
+    /// The session stays on this node until [`BrokerHandle::forget_session`]. Messages that arrive
+    /// for it later from the nodes in `pending_sources` are forwarded to its new node.
     pub async fn hand_over(
         &self,
         client_id: Arc<str>,
@@ -54,20 +56,21 @@ impl BrokerHandle {
         copy(shared, client_id, epoch, pending_sources).await
     }
 
-    /// Answers when everything that this node had routed to another one has come there. False: the
-    /// other one does not take it now; a queue or the spool here holds it.
+    /// Waits until all messages that this node has routed to node `to` have arrived there. Returns
+    /// false if `to` does not accept them at present, so they remain in a local queue or spool.
     pub async fn fence(&self, to: NodeId) -> bool {
         fence(&self.shared(), to).await
     }
 
-    /// Another node has claimed the session (`Event::SessionClaimed`): its connection here ends
-    /// (0x8E), and it waits for [`BrokerHandle::hand_over`] or [`BrokerHandle::claim_returned`].
+    /// Handles a claim of the session by another node (`Event::SessionClaimed`): closes its
+    /// connection (0x8E) and freezes it until [`BrokerHandle::hand_over`] or
+    /// [`BrokerHandle::claim_returned`].
     pub async fn claimed_elsewhere(&self, client_id: Arc<str>, epoch: Epoch) {
-        // What it answers is for the claimant, who asks itself.
+        // Only the claiming node needs the result, and it requests it separately.
         let _ = self.freeze(client_id, epoch).await;
     }
 
-    /// The claim was given up (`Event::SessionReturned`).
+    /// Unfreezes a session after the other node abandoned its claim (`Event::SessionReturned`).
     pub async fn claim_returned(&self, client_id: Arc<str>) {
         let shared = &self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
@@ -77,8 +80,9 @@ impl BrokerHandle {
         }
     }
 
-    /// What lies here for a session that another node took over while this one was unreachable, in batches
-    /// for [`BrokerHandle::take_late`] there. What the nodes `pending_sources` bring for it later follows it.
+    /// Returns the queued messages of a session that another node took over while this one was
+    /// unreachable, in batches for [`BrokerHandle::take_late`] on that node. Messages that arrive
+    /// later from the nodes in `pending_sources` are forwarded too.
     pub async fn late_batches(
         &self,
         client_id: Arc<str>,
@@ -88,22 +92,22 @@ impl BrokerHandle {
         let Some(transfer) = self.copy(&client_id, epoch, pending_sources).await else {
             return Vec::new();
         };
-        let mut waits = queued(&transfer.export, 0);
-        waits.retain(|(message, options)| is_acknowledged(message, options));
-        let (mut waits, mut batches) = (&waits[..], Vec::new());
-        while !waits.is_empty() {
+        let mut backlog = queued(&transfer.export, 0);
+        backlog.retain(|(message, options)| is_acknowledged(message, options));
+        let (mut backlog, mut batches) = (&backlog[..], Vec::new());
+        while !backlog.is_empty() {
             let part =
-                portion(&client_id, waits.iter().map(|(message, options)| (message, options)));
-            waits = waits.get(part.messages.len()..).unwrap_or_default();
+                portion(&client_id, backlog.iter().map(|(message, options)| (message, options)));
+            backlog = backlog.get(part.messages.len()..).unwrap_or_default();
             match encode_export(&part, spanmq_clock::Instant::now()) {
                 Ok(batch) => batches.push(batch),
-                Err(error) => tracing::error!(%error, %client_id, "messages cannot follow"),
+                Err(error) => tracing::error!(%error, %client_id, "cannot encode late messages for a moved session"),
             }
         }
         batches
     }
 
-    /// [`BrokerHandle::take_late`] of whichever instance on this node serves `home`.
+    /// Calls [`BrokerHandle::take_late`] on the broker instance of this node that serves `home`.
     pub async fn take_late_in(&self, home: NodeId, batch: &[u8]) -> bool {
         match self.serving(home) {
             Some(broker) => broker.take_late(batch).await,
@@ -111,7 +115,8 @@ impl BrokerHandle {
         }
     }
 
-    /// Takes another node's [`BrokerHandle::late_batches`]. False: the session is not here.
+    /// Queues a batch from another node's [`BrokerHandle::late_batches`] in its session. Returns
+    /// false if the session is not on this node or the batch could not be stored.
     pub async fn take_late(&self, batch: &[u8]) -> bool {
         let Ok(export) = decode_export(batch, spanmq_clock::Instant::now()) else { return false };
         let shared = &self.holder_of(&export.client_id);
@@ -126,25 +131,27 @@ impl BrokerHandle {
         }
     }
 
-    /// Nodes that may hold something for sessions that have left this one, and a mark for
-    /// [`BrokerHandle::settled`].
+    /// Returns the nodes that may still hold messages for sessions that have moved away from this
+    /// node, and a mark to pass to [`BrokerHandle::settled`].
     #[must_use]
     pub fn pending_sources(&self) -> (HashSet<NodeId>, u64) {
         self.shared().late_messages.pending_sources()
     }
 
-    /// A fence of `node` to this one has passed, that was asked for after `pending_sources` gave the mark: it
-    /// holds nothing more for sessions that had left by then.
+    /// Records that `node` holds no more messages for the sessions that had moved away when
+    /// `pending_sources` returned `mark`. Call it when a fence from `node`, requested after that
+    /// moment, has arrived here.
     pub async fn settled(&self, node: NodeId, mark: u64) {
         let shared = &self.shared();
-        // What came ahead of the fence may still wait for another worker than the fence did.
+        // Messages sent before the fence may still be queued at other workers, so wait for all.
         if Barrier::raise(&shared.workers, 0).await.is_ok() {
             shared.late_messages.settled(node, mark);
         }
     }
 
-    /// What has come for sessions that left: client id, number of messages, and a batch for
-    /// [`BrokerHandle::take_late`] where they are now. Tell [`BrokerHandle::followed`] then.
+    /// Returns the late messages to forward to sessions that have moved away. For each session:
+    /// client ID, message count, and a batch for [`BrokerHandle::take_late`] on its current node.
+    /// Call [`BrokerHandle::followed`] once a batch is delivered.
     #[must_use]
     pub fn following(&self) -> Vec<(Arc<str>, usize, Vec<u8>)> {
         if !self.shared().late_messages.any() {
@@ -154,21 +161,22 @@ impl BrokerHandle {
         let encoded = parts.filter_map(|part| {
             let batch = encode_export(&part.export, spanmq_clock::Instant::now());
             let batch = batch.inspect_err(|error| {
-                tracing::error!(%error, client_id = %part.client_id, "a message cannot follow");
+                tracing::error!(%error, client_id = %part.client_id, "cannot encode late messages for a moved session");
             });
             Some((part.client_id, part.count, batch.ok()?))
         });
         encoded.collect()
     }
 
-    /// The first messages of [`BrokerHandle::following`] are with the session's node.
+    /// Records that the session's current node has received the first `count` messages from
+    /// [`BrokerHandle::following`].
     pub fn followed(&self, client_id: &str, count: usize) {
         let shared = &self.shared();
         shared.metrics.messages_followed.add(count as u64);
         answer_all(shared, shared.late_messages.given(client_id, count), Outcome::Held);
     }
 
-    /// The session has ended: what comes for it is for nobody.
+    /// Stops forwarding to a session that has ended, and discards its late messages.
     pub fn stop_following(&self, client_id: &str) {
         let shared = &self.shared();
         answer_all(shared, shared.late_messages.forget(client_id), Outcome::NoSubscribers);

@@ -24,34 +24,35 @@ use crate::worker::mail::Mail;
 use crate::worker::shared::{NodeWide, Shared};
 use crate::worker::{self, Worker, WorkerCell, ask};
 
-/// How long a node that stops waits for wills and redeliveries.
+/// How long a stopping node waits for pending wills and shared-subscription redeliveries.
 const SETTLE_LIMIT: Duration = Duration::from_secs(1);
-/// Freeing the memory of a large journal waits until the clients are back.
+/// Delay before the memory used to load the journal is freed, so that clients can reconnect first.
 const FREE_AFTER: Duration = Duration::from_secs(4);
-/// Worker sets are 64 bits wide.
+/// Maximum number of workers, because sets of workers are 64-bit masks.
 const WORKERS_MAX: usize = 64;
 
-/// What an instance is for.
+/// The role of a broker instance on its node.
 pub enum Role {
-    /// It serves this node's own home, and has the listeners.
+    /// Serves this node's own home, and accepts connections on the listeners.
     Own(Arc<HomeJournal>),
-    /// It serves the home of another node. Clients are relayed to it.
+    /// Serves the home of another node. Its clients reach it through relayed connections.
     Guest(Arc<HomeJournal>),
-    /// It has the listeners while this node's home is served elsewhere, and relays every client.
+    /// Accepts connections while another node serves this node's home, and relays every client.
     Gateway {
-        /// Where clients without a session go.
+        /// The home to which clients without a session are relayed.
         home: NodeId,
-        /// Connections wait so long in the backlog, as the home is expected back.
+        /// Delay before accepting starts, because the home is expected to return. Until then,
+        /// connections wait in the listen backlog.
         accepts_after: Duration,
     },
 }
 
-/// What instances are started from.
-pub(crate) struct Site {
+/// The node-wide configuration and resources from which broker instances are started.
+pub(crate) struct NodeResources {
     pub(crate) config: BrokerConfig,
     pub(crate) node: NodeWide,
     pub(crate) gate: Arc<Gate>,
-    /// They stay bound while instances come and go.
+    /// The listening sockets, which stay bound while instances start and stop.
     pub(crate) listeners: Mutex<Vec<Listening>>,
 }
 
@@ -61,7 +62,7 @@ pub(crate) struct Listening {
     pub(crate) bound: BoundListener,
 }
 
-/// One listener as one instance uses it.
+/// One instance's handle on a listening socket.
 struct Accepting {
     gate: Arc<Gate>,
     state: Arc<ListenerState>,
@@ -69,7 +70,7 @@ struct Accepting {
     after: Duration,
 }
 
-impl Site {
+impl NodeResources {
     fn accepting(&self, after: Duration) -> Result<Vec<Accepting>, StartError> {
         let one = |it: &Listening| {
             let socket = it.socket.try_clone().map_err(StartError::Threads)?;
@@ -80,7 +81,8 @@ impl Site {
 }
 
 impl Accepting {
-    /// Until the instance stops; whoever comes then waits in the backlog for the next one.
+    /// Accepts connections until the instance stops. Later connections wait in the listen backlog
+    /// for the next instance.
     async fn run(self, shared: Arc<Shared>) {
         let Self { gate, state, socket, after } = self;
         let accept = async {
@@ -101,24 +103,25 @@ pub(crate) struct Instance {
     stop: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
-/// An instance whose workers hold sessions but do not run yet. Its threads end when it is dropped.
+/// An instance whose workers hold sessions but do not run yet. Dropping it ends its threads.
 pub(crate) struct Starting {
     shared: Arc<Shared>,
-    journal: Following,
+    journal: JournalTracking,
     steps: mpsc::UnboundedSender<(Step, Finished)>,
     thread: JoinHandle<()>,
 }
 
-/// A journal that keeps track of changed sessions for one instance.
-struct Following(Arc<HomeJournal>);
+/// A journal that tracks changed sessions for one instance, until this guard is dropped.
+struct JournalTracking(Arc<HomeJournal>);
 
-impl Drop for Following {
+impl Drop for JournalTracking {
     fn drop(&mut self) {
         self.0.forget_updates();
     }
 }
 
-/// What the threads are told. Whoever tells them waits for each step, so at most one is queued.
+/// A startup command for the instance's threads. The sender waits for each step to finish, so at
+/// most one is queued.
 enum Step {
     Recover(Updates),
     Run(session_store::Opened, oneshot::Receiver<()>),
@@ -127,19 +130,19 @@ enum Step {
 type Finished = std::sync::mpsc::Sender<()>;
 
 impl Starting {
-    pub(crate) fn new(site: &Site, ports: Ports, role: Role) -> Result<Self, StartError> {
-        let mut config = site.config.clone();
+    pub(crate) fn new(resources: &NodeResources, ports: Ports, role: Role) -> Result<Self, StartError> {
+        let mut config = resources.config.clone();
         let (journal, gateway_to, listeners) = match role {
-            Role::Own(journal) => (journal, None, site.accepting(Duration::ZERO)?),
+            Role::Own(journal) => (journal, None, resources.accepting(Duration::ZERO)?),
             Role::Guest(journal) => (journal, None, Vec::new()),
             Role::Gateway { home, accepts_after } => {
                 (config.store.durability, config.store.dir) = (Durability::Memory, None);
-                (Arc::default(), Some(home), site.accepting(accepts_after)?)
+                (Arc::default(), Some(home), resources.accepting(accepts_after)?)
             }
         };
         if journal.reader().is_some() && config.store.durability == Durability::Memory {
             tracing::warn!(
-                "durability is `memory`, but a home that has had copies keeps its journal"
+                "durability is `memory`, but the journal stays on disk because this home was replicated"
             );
             config.store.durability = Durability::Local;
         }
@@ -148,28 +151,28 @@ impl Starting {
         let limits = limits(&config);
         let store = (config.store.durability != Durability::Memory)
             .then(|| StoreHandle::new(journal.clone()));
-        let node = site.node.clone();
+        let node = resources.node.clone();
         let shared =
             Arc::new(Shared::new(config, limits, ports, mailboxes, store, node, gateway_to));
-        let (steps, told) = mpsc::unbounded_channel();
+        let (steps, step_receiver) = mpsc::unbounded_channel();
         let thread = std::thread::Builder::new().name("mqtt-sys".into()).spawn({
             let shared = shared.clone();
             move || {
                 let _critical = Critical("the main thread of MQTT");
-                run_system(shared, listeners, told);
+                run_system(shared, listeners, step_receiver);
             }
         });
         let thread = thread.map_err(StartError::Threads)?;
-        Ok(Self { shared, journal: Following(journal), steps, thread })
+        Ok(Self { shared, journal: JournalTracking(journal), steps, thread })
     }
 
-    /// Gives the workers what the journal has gained since the last call.
+    /// Passes the journal's changes since the last call to the workers.
     pub(crate) fn catch_up(&self) -> Result<(), StartError> {
         let updates = self.journal.0.updates(&self.shared.limits, &*self.shared.ports.propose)?;
         self.step(Step::Recover(updates))
     }
 
-    /// Reads the rest of the journal, and serves its sessions.
+    /// Reads the rest of the journal and starts to serve its sessions.
     pub(crate) fn run(self) -> Result<Arc<Instance>, StartError> {
         let Shared { config, limits, ports, store, .. } = &*self.shared;
         let workers = &self.shared.recipients(Mail::Stored);
@@ -191,20 +194,21 @@ impl Starting {
 }
 
 impl Instance {
-    /// Takes no more clients, and tells those that are here to go.
+    /// Stops accepting clients and disconnects the connected ones.
     pub(crate) async fn disconnect(&self) {
         self.shared.begin_stop();
         for mailbox in &self.shared.workers {
             mailbox.send(Mail::Task(Box::new(Worker::disconnect_all)));
         }
         for mailbox in &self.shared.workers {
-            // Each worker answers after it has closed its connections.
+            // The mailbox is FIFO, so the reply means that the worker has closed its connections.
             ask(mailbox, |_| ()).await;
         }
     }
 
-    /// Waits until the directory knows that all wills are out, and the journal what other members of
-    /// shared groups have taken over. Otherwise the next server would send both again.
+    /// Waits at most `limit` until the directory has recorded all wills as published, and the
+    /// journal has recorded all redeliveries to other shared-group members. Otherwise the home's
+    /// next primary would send both again.
     pub(crate) async fn settle(&self, limit: Duration) {
         let pause = || tokio::time::sleep(Duration::from_millis(2));
         let settled = async {
@@ -240,7 +244,7 @@ impl Instance {
     }
 }
 
-/// Without a store nothing can be spilled into it.
+/// The session limits to apply. Spilling to disk is disabled if there is no session store.
 fn limits(config: &BrokerConfig) -> Arc<Limits> {
     let mut limits = config.limits.clone();
     if config.store.durability == Durability::Memory {
@@ -255,7 +259,7 @@ fn run_system(
     listeners: Vec<Accepting>,
     mut steps: mpsc::UnboundedReceiver<(Step, Finished)>,
 ) {
-    // Pings between its threads would only wake idle workers.
+    // Disable ntex's pings between threads: they would only wake idle workers.
     let system = System::build().name("mqtt").ping_interval(0).build(LocalRuntime);
     system.block_on(async move {
         let mut routes = Announcer::new(
@@ -283,7 +287,7 @@ fn run_system(
         }
         if shared.gateway_to.is_none() {
             routes.recover();
-            tokio::task::spawn_local(Critical::of("the task that tells routes", routes.run()));
+            tokio::task::spawn_local(Critical::of("the route announcer", routes.run()));
         }
         for listener in listeners {
             tokio::task::spawn_local(Critical::of(
@@ -294,7 +298,7 @@ fn run_system(
         if !shared.config.sys_interval.is_zero() {
             tokio::task::spawn_local(crate::broker::sys::publish(shared.clone()));
         }
-        // The starter waits for this; if it has gone, so has its interest.
+        // Notify the thread that started the instance. A send error means it no longer waits.
         let _ = started.send(());
         tokio::task::spawn_local(async move {
             tokio::time::sleep(FREE_AFTER).await;
@@ -302,7 +306,7 @@ fn run_system(
         });
         let _ = stopped.await;
         workers.stop();
-        // After the workers: everything they sent is written.
+        // Stop the store after the workers, so that all their records are written.
         drop(store.thread);
     });
 }
@@ -310,9 +314,9 @@ fn run_system(
 /// One worker's share of the recovered sessions.
 struct Share {
     updates: Updates,
-    /// The worker runs after it.
+    /// Whether this is the last share, after which the worker starts to run.
     is_last: bool,
-    /// Dropped when the sessions are in its tables.
+    /// Dropped when the worker has added the sessions to its tables, which signals completion.
     _taking: mpsc::Sender<()>,
 }
 
@@ -333,7 +337,8 @@ impl WorkerThreads {
         Self((0..shared.workers.len()).map(start).collect())
     }
 
-    /// Gives each session to the worker that has it, and shares out the new ones.
+    /// Passes each session update to the worker that holds the session, and spreads new sessions
+    /// across the workers.
     async fn recover(&self, shared: &Shared, updates: Updates, is_last: bool) {
         let mut shares: Vec<Updates> = self.0.iter().map(|_| Vec::new()).collect();
         for (index, (client_id, update)) in updates.into_iter().enumerate() {
@@ -343,7 +348,7 @@ impl WorkerThreads {
         }
         let (taking, mut taken) = mpsc::channel(1);
         for ((_, worker), updates) in self.0.iter().zip(shares) {
-            // A worker that has panicked ends the node.
+            // Sending fails only if the worker has panicked, which ends the node anyway.
             let _ = worker.send(Share { updates, is_last, _taking: taking.clone() }).await;
         }
         drop(taking);
@@ -353,7 +358,7 @@ impl WorkerThreads {
     fn stop(self) {
         for (mut arbiter, _shares) in self.0 {
             arbiter.stop();
-            // A worker that panicked was reported when it did.
+            // Ignore a worker's panic here: it was reported when it occurred.
             let _ = arbiter.join();
         }
     }

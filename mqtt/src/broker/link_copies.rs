@@ -1,4 +1,4 @@
-//! The journal of a home as a safe place for what waits in link buffers.
+//! Replicates the messages in link buffers by writing them to the home's journal.
 
 use std::ops::RangeInclusive;
 
@@ -7,7 +7,8 @@ use crate::session_store::{BufferId, LinkBatch, Records, StoreHandle};
 use crate::worker::ask;
 
 impl BrokerHandle {
-    /// Writes a batch into the journal, and waits until its copies have it. False: they may not.
+    /// Writes a batch to the journal and waits until it is replicated. Returns false if replication
+    /// is not confirmed.
     pub async fn keep_link_batch(&self, batch: LinkBatch) -> bool {
         let shared = self.shared();
         let Some(worker) = shared.workers.first().filter(|_| shared.is_replicated()) else {
@@ -19,13 +20,14 @@ impl BrokerHandle {
         }
     }
 
-    /// The buffers that the journal has batches of, each with the end of its oldest.
+    /// The link buffers that have batches in the journal, each with the end position of its oldest
+    /// batch.
     #[must_use]
     pub fn link_buffers(&self) -> Vec<(BufferId, u64)> {
         self.shared().store.as_ref().map(StoreHandle::link_buffers).unwrap_or_default()
     }
 
-    /// The next batches of a buffer that end behind `after`, in order.
+    /// Loads, in order, the next batches of a buffer whose end position is greater than `after`.
     pub async fn link_batches(&self, buffer: &BufferId, after: u64) -> Vec<LinkBatch> {
         match &self.shared().store {
             Some(store) => store.load_link_batches(buffer.run, after).await,
@@ -33,7 +35,7 @@ impl BrokerHandle {
         }
     }
 
-    /// The batches with these ends are not needed any more.
+    /// Marks the batches whose end positions are in `ends` as no longer needed in the journal.
     pub fn release_link_batches(&self, buffer: &BufferId, ends: RangeInclusive<u64>) {
         if let Some(store) = &self.shared().store {
             let mut records = Records::default();

@@ -1,4 +1,4 @@
-//! The listeners, as the rest of the node sees them.
+//! Gives the rest of the node access to the MQTT listeners.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,12 +9,12 @@ use crate::net::certificate::ServerCertificate;
 use crate::net::revocation::Revocation;
 
 impl BrokerHandle {
-    /// Each listener with its open connections.
+    /// Each listener's configuration and its number of open connections.
     pub fn listeners(&self) -> impl Iterator<Item = (&ListenerConfig, usize)> {
         self.host.listeners.iter().map(|it| (&it.config, it.connections.load(Ordering::Relaxed)))
     }
 
-    /// The certificates of the listeners, to be renewed.
+    /// The server certificates of the TLS listeners, so that the caller can reload them.
     pub fn certificates(&self) -> impl Iterator<Item = &Arc<ServerCertificate>> {
         self.host.listeners.iter().filter_map(|it| Some(it.tls.as_ref()?.certificate()))
     }

@@ -1,8 +1,8 @@
-//! Lists of clients and subscriptions, page by page, for people who look through them.
+//! Paginated lists of clients and subscriptions for operators.
 //!
-//! The order comes from the node's table of client ids, so a page costs what it shows; workers are
-//! asked only for the sessions on it, some at a time, and serve their clients in between.
-//! Subscriptions to a filter or a topic come from the tables that deliver messages.
+//! The order comes from the node's table of client IDs, so the cost of a page depends only on its
+//! size. Workers are queried only for the sessions on the page, in chunks, and serve their clients
+//! in between. Searches by filter or topic use the subscription tables that deliver messages.
 
 use std::ops::{Bound, RangeBounds as _};
 use std::sync::Arc;
@@ -17,23 +17,23 @@ use crate::query::{
 };
 use crate::worker::clients::{Clients, Place};
 use crate::worker::mail::SlotKey;
-use crate::worker::{Wanted, Worker, ask};
+use crate::worker::{SubscriptionSearch, Worker, ask};
 
-/// Sessions that are looked at in one go.
+/// Maximum number of sessions examined in one query to the workers.
 const PART: usize = 1_000;
 
-/// Goes through the node's sessions in the order of their ids.
+/// A cursor over the node's sessions, ordered by client ID.
 struct Walk<'a> {
     clients: &'a Clients,
-    /// Only this one.
+    /// If set, only this client ID is returned.
     only: Option<&'a Arc<str>>,
-    /// Only ids with this in them.
+    /// Only client IDs that contain this substring are returned.
     part: &'a str,
     from: Bound<Arc<str>>,
 }
 
 impl Walk<'_> {
-    /// The next ones, at most `limit`; none at the end.
+    /// Returns at most `limit` further sessions, or an empty list at the end.
     fn next(&mut self, limit: usize) -> Vec<(Arc<str>, Place)> {
         let found = match self.only {
             Some(id) => {
@@ -51,7 +51,7 @@ impl Walk<'_> {
 }
 
 impl BrokerHandle {
-    /// Clients and waiting sessions of this node.
+    /// Lists the connected clients and offline sessions of this node.
     pub async fn clients(&self, query: ClientQuery) -> Vec<ClientInfo> {
         let limit = if query.limit == 0 { usize::MAX } else { query.limit };
         let mut found = Vec::new();
@@ -72,7 +72,7 @@ impl BrokerHandle {
         found
     }
 
-    /// Looks at all sessions, a page at a time.
+    /// Returns the `limit` clients with the highest score. Scans all sessions, a page at a time.
     async fn ranked(&self, query: &ClientQuery, ranking: Ranking, limit: usize) -> Vec<ClientInfo> {
         let score = |info: &ClientInfo| ranking.score(&info.activity);
         let mut found: Vec<ClientInfo> = Vec::new();
@@ -90,7 +90,8 @@ impl BrokerHandle {
         found
     }
 
-    /// A client in a reconnect loop is listed even if it has no session at this moment.
+    /// Lists clients by their number of reconnects. A client in a reconnect loop is listed even if
+    /// it has no session at this moment.
     async fn reconnecting(&self, query: &ClientQuery, limit: usize) -> Vec<ClientInfo> {
         let mut all = self.shared().reconnects.lock().all();
         all.sort_unstable_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
@@ -119,7 +120,7 @@ impl BrokerHandle {
             first(&mut found, limit, |a, b| a.client_id.cmp(&b.client_id));
             return found;
         }
-        // Ids are looked through here, the rest by the sessions.
+        // The cursor filters by client ID. The other criteria need data from the sessions.
         let picks = query.username.is_some()
             || query.like_username.is_some()
             || query.connected.is_some()
@@ -145,7 +146,8 @@ impl BrokerHandle {
         found
     }
 
-    /// What the links of other clusters hold on this node.
+    /// Counts the connections, sessions and subscriptions on this node that belong to links from
+    /// other clusters.
     pub async fn link_share(&self) -> LinkShare {
         let mut all = Vec::new();
         for instance in self.each() {
@@ -178,7 +180,7 @@ impl BrokerHandle {
                 }
                 found
             }
-            // Nobody can have subscribed to what is no filter.
+            // An invalid filter cannot have subscribers.
             Err(_) => Vec::new(),
         };
         found.retain(|info| is_subscription_wanted(&query, info));
@@ -195,7 +197,7 @@ impl BrokerHandle {
             clients: &self.shared().clients,
             only: query.client_id.as_ref(),
             part: "",
-            // Of the last client of the page before there may be more.
+            // Include the last client of the previous page, which may have more subscriptions.
             from: query.after.clone().map_or(Bound::Unbounded, |(id, _)| Bound::Included(id)),
         };
         let mut found = Vec::new();
@@ -210,7 +212,7 @@ impl BrokerHandle {
         found
     }
 
-    /// Asks each worker about those of `places` that are its own.
+    /// Runs `question` on each worker with the sessions in `places` that the worker holds.
     async fn ask_each<R: Send + 'static>(
         &self,
         places: Vec<(Arc<str>, Place)>,
@@ -229,14 +231,15 @@ impl BrokerHandle {
     }
 }
 
-/// What the tables are asked for; of one client, its session is asked instead.
-fn wanted(query: &SubscriptionQuery) -> Result<Option<Wanted>, BadFilter> {
+/// The search key for the subscription tables. `None` if the query has no filter or topic, or if it
+/// names one client, whose session is then read directly.
+fn wanted(query: &SubscriptionQuery) -> Result<Option<SubscriptionSearch>, BadFilter> {
     if query.client_id.is_some() {
         return Ok(None);
     }
     match (&query.filter, &query.matches) {
-        (Some(filter), _) => Ok(Some(Wanted::Filter(Subscription::parse(filter)?))),
-        (None, Some(topic)) => Ok(Some(Wanted::Topic(topic.clone()))),
+        (Some(filter), _) => Ok(Some(SubscriptionSearch::Filter(Subscription::parse(filter)?))),
+        (None, Some(topic)) => Ok(Some(SubscriptionSearch::Topic(topic.clone()))),
         (None, None) => Ok(None),
     }
 }

@@ -24,7 +24,7 @@ use spanmq_queue::Gather;
 use spanmq_session::{Limits, Message};
 use spanmq_state::NodeId;
 
-use self::instance::{Instance, Listening, Role, Site, Starting};
+use self::instance::{Instance, Listening, Role, NodeResources, Starting};
 use self::standby::Standby;
 use crate::config::{BrokerConfig, ListenerConfig, Transport};
 use crate::mailbox::Mailbox;
@@ -43,46 +43,46 @@ use crate::worker::{self, Worker, ask};
 /// Why the broker did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// An address that is taken or not ours.
+    /// The listener's address is in use or does not belong to this host.
     #[error("listener {listener}: cannot listen on {address}; is another program using it?")]
     Bind {
-        /// Its name.
+        /// Name of the listener.
         listener: Arc<str>,
-        /// Where.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// What the system said.
+        /// The error from the operating system.
         #[source]
         source: std::io::Error,
     },
-    /// Certificates.
-    #[error("listener {listener}: TLS is not usable")]
+    /// The listener's TLS certificates or settings could not be loaded.
+    #[error("listener {listener}: cannot set up TLS")]
     Tls {
-        /// Its name.
+        /// Name of the listener.
         listener: Arc<str>,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: TlsError,
     },
-    /// The session store.
+    /// The session store could not be opened.
     #[error("the session store cannot be opened")]
     Store(#[from] StoreError),
-    /// Threads.
+    /// The broker's threads could not be started.
     #[error("the broker's threads could not be started")]
     Threads(#[source] std::io::Error),
 }
 
-/// A listener that is open.
+/// A listener whose socket is bound.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BoundListener {
-    /// Its name.
+    /// Name of the listener.
     pub name: Arc<str>,
     /// `tcp`, `tls`, `ws` or `wss`.
     pub transport: &'static str,
-    /// Where it listens, with the port that was taken.
+    /// The bound address, with the actual port if port 0 was configured.
     pub address: SocketAddr,
 }
 
-/// The MQTT side of a node.
+/// The MQTT broker of a node.
 #[derive(Debug)]
 pub struct Broker;
 
@@ -95,7 +95,7 @@ impl Broker {
         Self::start_as(config, ports, Role::Own(Arc::default()))
     }
 
-    /// The same with another first instance.
+    /// Like `Broker::start`, but the first instance has the given role.
     ///
     /// # Errors
     /// As [`Broker::start`].
@@ -109,10 +109,10 @@ impl Broker {
         let bound = listeners.iter().map(|listener| listener.bound.clone()).collect();
         let states = listeners.iter().map(|listener| listener.state.clone()).collect();
         let gate = Arc::new(Gate::new(config.connections.accept_per_second));
-        let site = Site { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
-        let instances = RwLock::new(vec![Starting::new(&site, ports, role)?.run()?]);
+        let resources = NodeResources { config, node: NodeWide::new(), gate, listeners: Mutex::new(listeners) };
+        let instances = RwLock::new(vec![Starting::new(&resources, ports, role)?.run()?]);
         Ok(BrokerHandle {
-            host: Arc::new(Host { site, bound, listeners: states, instances }),
+            host: Arc::new(Host { resources, bound, listeners: states, instances }),
             only: None,
         })
     }
@@ -139,22 +139,22 @@ fn bind(config: &ListenerConfig, limits: &Limits) -> Result<Listening, StartErro
     Ok(Listening { state: Arc::new(ListenerState::new(config, tls, limits)), socket, bound })
 }
 
-/// What the rest of the node holds of the broker. Cheap to clone; works from any thread.
+/// The handle through which the rest of the node uses the broker. Cheap to clone; thread-safe.
 ///
-/// A node runs one instance of the broker for each home that it serves. The handle that [`Broker::start`]
-/// gives stands for all of them, and publishes through the one that has the listeners.
+/// A node runs one broker instance for each home that it serves. The handle that [`Broker::start`]
+/// returns covers all of them, and publishes through the instance that owns the listeners.
 #[derive(Clone)]
 pub struct BrokerHandle {
     host: Arc<Host>,
-    /// It stands for this instance alone.
+    /// If set, the handle covers only this instance.
     only: Option<Arc<Instance>>,
 }
 
 struct Host {
-    site: Site,
+    resources: NodeResources,
     bound: Vec<BoundListener>,
     listeners: Vec<Arc<ListenerState>>,
-    /// The one with the listeners, then guests.
+    /// The instance that owns the listeners, followed by those that serve other nodes' homes.
     instances: RwLock<Vec<Arc<Instance>>>,
 }
 
@@ -176,7 +176,7 @@ impl BrokerHandle {
         Self { host: self.host.clone(), only: Some(instance) }
     }
 
-    /// A handle for each instance that this one stands for.
+    /// Returns a separate handle for each broker instance that this handle covers.
     pub(crate) fn each(&self) -> Vec<Self> {
         match self.only {
             Some(_) => vec![self.clone()],
@@ -184,7 +184,7 @@ impl BrokerHandle {
         }
     }
 
-    /// The instance that has a client's session, else the first.
+    /// The instance that holds the client's session, or the first instance if none does.
     pub(crate) fn holder_of(&self, client_id: &str) -> Arc<Shared> {
         let mut all = self.each().into_iter().map(|it| it.shared());
         all.find(|shared| shared.clients.place(client_id).is_some())
@@ -196,13 +196,13 @@ impl BrokerHandle {
         self.host.instances.read().iter().find(serves).map(|it| self.of(it.clone()))
     }
 
-    /// The instance that has the listeners now.
+    /// Returns a handle for the instance that currently owns the listeners.
     #[must_use]
     pub fn front(&self) -> Self {
         self.of(self.host.instances.read()[0].clone())
     }
 
-    /// Starts the threads of one more instance.
+    /// Starts the threads of an additional broker instance, which does not serve clients yet.
     ///
     /// # Errors
     /// [`StartError`]; nothing has changed.
@@ -211,7 +211,7 @@ impl BrokerHandle {
         Ok(Standby {
             all: self.clone(),
             is_guest,
-            starting: Starting::new(&self.host.site, ports, role)?,
+            starting: Starting::new(&self.host.resources, ports, role)?,
         })
     }
 
@@ -225,8 +225,8 @@ impl BrokerHandle {
         self.of(instance)
     }
 
-    /// The quick first half of [`BrokerHandle::stop`]: clients are told to go, and the journal's files are
-    /// free when this returns. Their wills and redeliveries may take `limit`.
+    /// The fast first half of [`BrokerHandle::stop`]: disconnects the clients, waits at most
+    /// `limit` for their wills and redeliveries, and releases the journal's files.
     pub async fn release(&self, limit: Duration) {
         let Some(instance) = &self.only else { return };
         self.host.instances.write().extract_if(1.., |it| Arc::ptr_eq(it, instance)).for_each(drop);
@@ -237,14 +237,14 @@ impl BrokerHandle {
         }
     }
 
-    /// Where clients can connect.
+    /// The bound listeners and their addresses.
     #[must_use]
     pub fn bound(&self) -> &[BoundListener] {
         &self.host.bound
     }
 
-    /// Publishes messages of this node: from links, REST, bridges, wills of dead nodes. They are
-    /// routed to sessions, peers and, if their origin is local, links. Order is kept per `from`.
+    /// Publishes messages from links, REST, bridges and wills of dead nodes. They are routed to
+    /// sessions, peers and, if their origin is local, links. Order is kept per `from`.
     pub fn publish(&self, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
         let Some(first) = messages.first() else {
             return done.answer(Outcomes::Each(Vec::new()));
@@ -252,20 +252,20 @@ impl BrokerHandle {
         self.publish_in(worker::lane_of(&first.from), messages, done);
     }
 
-    /// As [`Self::publish`], with the order kept per lane whoever the publishers are: a batch of many
-    /// goes through one worker.
+    /// Like [`Self::publish`], but order is kept per `lane` instead of per publisher, so a batch
+    /// from many publishers goes through one worker.
     pub fn publish_in(&self, lane: u64, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
         let mailbox = self.worker(lane);
         let bytes = messages.iter().map(|message| message.payload.len()).sum();
-        if self.has_room(&mailbox, messages.len(), bytes) {
+        if self.reserve_capacity(&mailbox, messages.len(), bytes) {
             mailbox.send(Mail::Publish { messages, done });
         } else {
             done.answer(Outcomes::All(Outcome::Refused(BUSY)));
         }
     }
 
-    /// Reserves room in a worker's mail; counts what finds none.
-    fn has_room(&self, mailbox: &Mailbox<Mail>, messages: usize, bytes: usize) -> bool {
+    /// Reserves capacity in a worker's mailbox. If it is full, counts the rejected messages.
+    fn reserve_capacity(&self, mailbox: &Mailbox<Mail>, messages: usize, bytes: usize) -> bool {
         let fits = mailbox.reserve(messages, bytes);
         if !fits {
             self.shared().metrics.worker_inbox_full.add(messages as u64);
@@ -282,7 +282,7 @@ impl BrokerHandle {
     ) {
         let mailbox = self.worker(lane);
         let (messages, bytes) = PeerMessage::measure(&batch);
-        if self.has_room(&mailbox, messages, bytes) {
+        if self.reserve_capacity(&mailbox, messages, bytes) {
             self.metrics().messages_from_peers.add(messages as u64);
             mailbox.send(Mail::FromPeer { from, batch, done });
         } else {
@@ -290,7 +290,7 @@ impl BrokerHandle {
         }
     }
 
-    /// Delivers what the node `from` forwarded to sessions of this node. Order is kept per lane.
+    /// Delivers messages forwarded by node `from` to local sessions. Order is kept per lane.
     pub fn receive_peer(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let Some(first) = batch.first() else {
             return done.answer(Outcomes::Each(Vec::new()));
@@ -303,7 +303,7 @@ impl BrokerHandle {
         }
     }
 
-    /// A batch of several lanes: one part per worker, one answer when all parts are held.
+    /// Splits a batch with several lanes by worker, and answers once all parts have an outcome.
     fn receive_mixed(&self, from: NodeId, batch: Vec<PeerMessage>, done: Done<Outcomes>) {
         let workers = self.shared().workers.len();
         let (mut total, share) = (0, batch.len() * 3 / 2 / workers);
@@ -333,8 +333,8 @@ impl BrokerHandle {
         }
     }
 
-    /// Finds other members for messages of shared groups that were held for some which have gone.
-    /// They are routed by what all nodes want now, each to one member.
+    /// Reassigns shared-subscription messages that were queued for group members that have left.
+    /// Each goes to one member, chosen by the cluster's current routes.
     pub fn choose_again(&self, batch: Vec<Forward>, done: Done<Outcomes>) {
         let lane = batch.first().map_or(0, |forward| forward.lane);
         let task = move |worker: &mut Worker| worker.choose_again(batch, done);
@@ -350,33 +350,33 @@ impl BrokerHandle {
         self.each().iter().flat_map(|it| it.shared().workers.clone()).collect()
     }
 
-    /// The filters of this node's clients, plain and shared: a snapshot, then changes.
+    /// Streams the plain and shared filters of this node's clients: a snapshot, then changes.
     #[must_use]
     pub fn local_interest(&self) -> InterestStream {
         let count = || self.each().iter().for_each(|it| it.shared().routes.count_interest());
         self.shared().interest.follow(count)
     }
 
-    /// The filters with plain subscribers here that the replicated state may lack, as a cluster of one
-    /// withholds them. Subscribing waits while they are collected.
+    /// The filters of local plain subscriptions that may be missing from the replicated state,
+    /// because a single-node cluster withholds them. Blocks subscribing while it collects them.
     #[must_use]
     pub fn withheld_routes(&self) -> Vec<spanmq_topic::TopicFilter> {
         self.each().iter().flat_map(|it| it.shared().routes.withheld()).collect()
     }
 
-    /// How many filters the replicated state lacks for that reason.
+    /// Number of filters that a single-node cluster has withheld from the replicated state.
     #[must_use]
     pub fn withheld_route_count(&self) -> usize {
         self.each().iter().map(|it| it.shared().routes.withheld_count()).sum()
     }
 
-    /// Tells the cluster all routes of this node again: it may have collected them while the node was
-    /// out of reach.
+    /// Announces all routes of this node again, because the cluster may have removed them while the
+    /// node was unreachable.
     pub fn announce_routes(&self) {
         self.shared().routes.forgotten();
     }
 
-    /// Disconnects a client (0x98); with `purge` its session ends too. False: it is not here.
+    /// Disconnects a client (0x98); `purge` also ends its session. False if it is not on this node.
     pub async fn kick(&self, client_id: Arc<str>, purge: bool) -> bool {
         let shared = self.holder_of(&client_id);
         let Some(place) = shared.clients.place(&client_id) else { return false };
@@ -384,7 +384,7 @@ impl BrokerHandle {
         ask(mailbox, move |worker| worker.kick(&client_id, purge)).await.unwrap_or(false)
     }
 
-    /// Ends the connections of these clients as banned. Workers serve their other clients in between.
+    /// Disconnects the clients that match `is_banned`, in pages so that workers stay responsive.
     pub async fn close_banned(&self, is_banned: Arc<dyn Fn(&Client) -> bool + Send + Sync>) {
         for mailbox in &self.all_workers() {
             for page in 0.. {
@@ -398,20 +398,20 @@ impl BrokerHandle {
         }
     }
 
-    /// The ACL has changed: subscriptions that are no longer allowed end (A7).
+    /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
     pub fn rights_changed(&self) {
         for mailbox in &self.all_workers() {
             mailbox.send(Mail::Task(Box::new(Worker::recheck_rights)));
         }
     }
 
-    /// How often memory was found above its mark (L10).
+    /// Number of checks that found memory use above the high watermark (L10).
     #[must_use]
     pub fn looks_above_memory_mark(&self) -> u64 {
         self.shared().config.connections.memory_is_high.looks_above()
     }
 
-    /// Whose queues are full.
+    /// The sessions and shared groups whose queues are full.
     #[must_use]
     pub fn full_queues(&self) -> FullQueues {
         let mut all = FullQueues::default();
@@ -419,7 +419,7 @@ impl BrokerHandle {
         all
     }
 
-    /// All counters.
+    /// The broker's metrics.
     #[must_use]
     pub fn metrics(&self) -> Arc<Metrics> {
         self.shared().metrics.clone()
@@ -437,34 +437,35 @@ impl BrokerHandle {
         answers
     }
 
-    /// Whether a connected session has half a queue of messages, some of them of this link, and has lost none.
+    /// Whether a connected session lags behind on messages from `link`: its queue is at least half
+    /// full, but it has not dropped any.
     pub async fn is_behind(&self, link: Arc<str>) -> bool {
         self.ask_all(move |worker| vec![worker.is_behind(&link)]).await.contains(&true)
     }
 
-    /// Whether what must be kept can be written to disk; false after a failure, until it can again.
+    /// Whether the session store is writable. False after a write failure, until it recovers.
     #[must_use]
     pub fn keeps(&self) -> bool {
         !self.shared().store.as_ref().is_some_and(|store| store.is_failing())
     }
 
-    /// How long the journal has been waiting for its disk.
+    /// How long the journal's current disk operation has been running.
     #[must_use]
     pub fn journal_busy_for(&self) -> Duration {
         self.shared().store.as_ref().map_or(Duration::ZERO, |store| store.busy_for())
     }
 
-    /// Whether the broker is told to stop: what has no answer by now gets none.
+    /// Whether the broker is stopping. Requests that are still pending will not be answered.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.shared().is_stopping()
     }
 
-    /// Stops: no new connections, DISCONNECT 0x8B to every client, then the threads end. Sessions
-    /// stay in the store and the directory. Waits at most `deadline`.
+    /// Stops accepting, sends DISCONNECT 0x8B to every client, and ends the threads. Sessions stay
+    /// in the store and the directory. Waits at most `deadline`.
     pub async fn stop(&self, deadline: Duration) {
         if self.only.is_none() {
-            self.host.site.listeners.lock().clear();
+            self.host.resources.listeners.lock().clear();
         }
         for instance in self.each().into_iter().filter_map(|it| it.only) {
             instance.stop(deadline).await;

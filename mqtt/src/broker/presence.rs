@@ -1,6 +1,6 @@
-//! Which clients are connected here, for a directory that may have lost count: the cluster ends the
-//! connections of a node that is out of reach for long, and a node that died could not say which of
-//! its connections have ended.
+//! Reports which clients are connected to this node, to correct a stale session directory. The
+//! cluster marks the clients of a long-unreachable node as disconnected, and a node that crashed
+//! could not report which of its connections ended.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::worker::presence::Countdown;
 use crate::worker::slot::Slot;
 
 impl BrokerHandle {
-    /// Clients that are connected here, with the epochs of their sessions.
+    /// The clients connected to this node, with the epochs of their sessions.
     pub async fn connected(&self) -> Vec<(Arc<str>, Epoch)> {
         self.ask_all(|worker| worker.connected()).await
     }
 
-    /// What still runs here of each of these. Their node measures the time since they have gone; the
-    /// clock of another may be wrong.
+    /// Returns, for each client, which of its expiry and will timers still run on this node. The
+    /// session's own node measures the time since the disconnect, as other clocks may be wrong.
     pub async fn countdowns(&self, clients: Vec<(Arc<str>, Epoch)>) -> Vec<Countdown> {
         let mut all = vec![Countdown::default(); clients.len()];
         let clients = Arc::new(clients);
@@ -39,7 +39,7 @@ impl BrokerHandle {
         all
     }
 
-    /// Whether a client is connected here under this epoch. Waits for a CONNECT that is under way.
+    /// Whether the client is connected to this node under `epoch`. Waits for a CONNECT in progress.
     pub async fn is_connected(&self, client_id: &Arc<str>, epoch: Epoch) -> bool {
         let shared = &self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
@@ -48,9 +48,9 @@ impl BrokerHandle {
         ask(mailbox, move |worker| worker.presence(&name, epoch).is_some()).await.unwrap_or(false)
     }
 
-    /// The directory believes that this client's connection has ended: it is told that it lives, and
-    /// what the session wants if that was forgotten too. A client that is connected elsewhere by now
-    /// is closed here.
+    /// Registers a live connection again after the directory has marked it as ended, including its
+    /// subscriptions if the directory dropped those. If the client has connected to another node in
+    /// the meantime, the local connection is closed instead.
     pub async fn confirm_presence(&self, client_id: Arc<str>, epoch: Epoch) {
         let shared = &self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
@@ -63,19 +63,20 @@ impl BrokerHandle {
         self.shared().clients.place(client_id).is_some()
     }
 
-    /// The session is installed elsewhere (`goes_on`) or has ended: what this node has of it, if
-    /// it is older than `epoch`, goes, in memory and in the store.
-    pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch, goes_on: bool) {
+    /// Removes the local copy of a session from memory and the store, if it is older than `epoch`.
+    /// `has_moved` is true if another node has installed the session, and false if it has ended.
+    pub async fn forget_session(&self, client_id: Arc<str>, epoch: Epoch, has_moved: bool) {
         let shared = &self.shared();
         if shared.clients.place(&client_id).is_none() {
             return;
         }
         let _claim = shared.clients.claim(client_id.clone()).await;
-        forget(shared, &client_id, epoch, goes_on, false).await;
+        forget(shared, &client_id, epoch, has_moved, false).await;
     }
 
-    /// The session of `epoch` has ended, and what this node has of it goes. Not a connection that has
-    /// come since: a node without others keeps it to itself, so it has no epoch to compare.
+    /// Removes the local copy of a session that ended under `epoch`. A newer connection that is not
+    /// in the directory is kept: a single-node cluster does not register it, so it has no epoch to
+    /// compare.
     pub async fn session_ended(&self, client_id: Arc<str>, epoch: Epoch) {
         let shared = &self.shared();
         let _claim = shared.clients.claim(client_id.clone()).await;
@@ -87,13 +88,14 @@ impl BrokerHandle {
         }
     }
 
-    /// The sessions here with their epochs, to be compared with the directory.
+    /// The local sessions with their epochs, for comparison with the directory.
     pub async fn held_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
         self.epochs(|slot| slot.buffer.is_none()).await
     }
 
-    /// Sessions of an earlier run whose clients have not come back yet, with their epochs. Those that
-    /// the directory does not know have ended meanwhile, and are to be forgotten.
+    /// Sessions recovered from an earlier run whose clients have not reconnected, with their
+    /// epochs. Any that are missing from the directory have ended in the meantime and must be
+    /// removed.
     pub async fn recovered_sessions(&self) -> Vec<(Arc<str>, Epoch)> {
         self.epochs(|slot| slot.recovered && slot.conn.is_none()).await
     }
@@ -112,14 +114,14 @@ impl BrokerHandle {
         all
     }
 
-    /// When this instance began to serve its home, by the expiry clock.
+    /// When this instance began to serve its home, in milliseconds on the session expiry clock.
     #[must_use]
     pub fn serves_since_ms(&self) -> u64 {
         self.shared().serves_since_ms.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Whether this node publishes the will of a connection at this moment, and will tell the
-    /// directory when it is out.
+    /// Whether this node is currently publishing the will of this connection, and will report its
+    /// completion to the directory.
     #[must_use]
     pub fn publishes_will(&self, client_id: &Arc<str>, epoch: Epoch) -> bool {
         self.shared().wills.0.lock().contains(&(client_id.clone(), epoch))

@@ -1,4 +1,4 @@
-//! The entry for connections that other nodes relay here.
+//! The entry point for client connections that other nodes relay to this one.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use crate::ports::Pipe;
 use crate::worker::mail::Mail;
 
 impl BrokerHandle {
-    /// Another node relays a connection here, as this one has the client's session: the other end of
-    /// [`Peers::relay`](crate::ports::Peers::relay).
+    /// Accepts a client connection that another node relays here because this node holds the
+    /// session. This is the receiving end of [`Peers::relay`](crate::ports::Peers::relay).
     pub fn accept_relayed(&self, via: Arc<str>, greeting: &[u8], pipe: Box<dyn Pipe>) {
         let Some(greeting) = Greeting::decode(greeting) else { return };
         let shared = &self.shared();

@@ -1,12 +1,12 @@
-//! The runtime under each thread of the broker.
+//! The async runtime on which each broker thread runs.
 
 use std::any::Any;
 
 use ntex_rt::{BlockFuture, Runner};
 use tokio::runtime::{Builder, LocalOptions};
 
-/// tokio's runtime for tasks that stay on their thread. ntex's own choice puts a `LocalSet` on top of
-/// a runtime, so that each wake-up passes two schedulers.
+/// Runs thread-local tasks on tokio's `LocalRuntime`. ntex's default puts a `LocalSet` on top of a
+/// runtime, so each wake-up would pass through two schedulers.
 pub(super) struct LocalRuntime;
 
 impl Runner for LocalRuntime {

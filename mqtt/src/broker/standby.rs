@@ -1,9 +1,10 @@
-//! An instance that follows a copy of its journal while another node still serves the home.
+//! A standby broker instance, which tails a replica of the journal while another node still serves
+//! the home.
 
 use super::instance::Starting;
 use super::{BrokerHandle, StartError};
 
-/// An instance that holds sessions, and neither writes nor sends anything. Its methods block.
+/// A broker instance that loads sessions but does not write or send anything. Its methods block.
 pub struct Standby {
     pub(crate) all: BrokerHandle,
     pub(crate) is_guest: bool,
@@ -11,7 +12,7 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Builds the sessions that have changed since the last call; all of them at first.
+    /// Loads the sessions that have changed since the last call. The first call loads all of them.
     ///
     /// # Errors
     /// [`StartError`]: the journal cannot be read.
@@ -19,8 +20,8 @@ impl Standby {
         self.starting.catch_up()
     }
 
-    /// Catches up for the last time, and serves. Unless it is a guest, it takes the place of
-    /// [`BrokerHandle::front`], which the caller then stops.
+    /// Loads the remaining changes and starts to serve the home. Unless that is another node's
+    /// home, this instance replaces [`BrokerHandle::front`], which the caller must then stop.
     ///
     /// # Errors
     /// [`StartError`]; nothing has changed.

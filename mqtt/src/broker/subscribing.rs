@@ -1,4 +1,4 @@
-//! An operator subscribes or unsubscribes a client.
+//! Lets an operator add or remove subscriptions on behalf of a client.
 
 use spanmq_session::SubscriptionOptions;
 use spanmq_session::reason::SERVER_UNAVAILABLE;
@@ -8,17 +8,18 @@ use super::BrokerHandle;
 use crate::worker::ask;
 
 impl BrokerHandle {
-    /// The code of a SUBACK, when the route is visible. `None`: the session is not here.
+    /// Subscribes the client, and returns the SUBACK reason code once the route is visible. `None`
+    /// if the session is not on this node.
     pub async fn subscribe_client(
         &self,
         client_id: &str,
         filter: String,
         options: SubscriptionOptions,
     ) -> Option<u8> {
-        let (shared, (tell, codes)) = (self.holder_of(client_id), oneshot::channel());
+        let (shared, (reply, codes)) = (self.holder_of(client_id), oneshot::channel());
         let place = shared.clients.place(client_id)?;
         ask(&shared.workers[usize::from(place.worker)], move |worker| {
-            worker.subscribe_for(place.key, (filter, options), tell)
+            worker.subscribe_for(place.key, (filter, options), reply)
         })
         .await?;
         Some(
@@ -26,7 +27,8 @@ impl BrokerHandle {
         )
     }
 
-    /// The code of an UNSUBACK. `None`: the session is not here.
+    /// Unsubscribes the client and returns the UNSUBACK reason code. `None` if the session is not
+    /// on this node.
     pub async fn unsubscribe_client(&self, client_id: &str, filter: String) -> Option<u8> {
         let shared = self.holder_of(client_id);
         let place = shared.clients.place(client_id)?;

@@ -1,4 +1,4 @@
-//! `$SYS`: this node's own numbers, published to its own clients only.
+//! Publishes this node's statistics under `$SYS`, to its own clients only.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::worker::mail::Mail;
 use crate::worker::shared::Shared;
 use crate::worker::sys_topics::message;
 
-/// Publishes until the runtime stops.
+/// Publishes the `$SYS` statistics periodically until the runtime stops.
 pub(crate) async fn publish(shared: Arc<Shared>) {
     let mut interval = tokio::time::interval(shared.config.sys_interval);
     loop {
         interval.tick().await;
-        send(&shared, numbers(&shared));
+        send(&shared, statistics(&shared));
     }
 }
 
@@ -27,14 +27,14 @@ impl BrokerHandle {
         self.shared().started.elapsed()
     }
 
-    /// How often `$SYS` topics are published; zero: never.
+    /// The interval at which `$SYS` topics are published. Zero disables them.
     #[must_use]
     pub fn sys_interval(&self) -> Duration {
         self.shared().config.sys_interval
     }
 
-    /// Publishes values below `$SYS/brokers/NODE/` to the clients of this node. An empty value ends a
-    /// topic.
+    /// Publishes values below `$SYS/brokers/NODE/` to the clients of this node. An empty value
+    /// clears the topic's stored value.
     pub fn publish_sys(&self, values: Vec<(String, String)>) {
         if !self.sys_interval().is_zero() {
             self.each().iter().for_each(|it| send(&it.shared(), values.clone()));
@@ -61,7 +61,7 @@ fn send(shared: &Shared, values: Vec<(String, String)>) {
     }
 }
 
-fn numbers(shared: &Shared) -> Vec<(String, String)> {
+fn statistics(shared: &Shared) -> Vec<(String, String)> {
     let metrics = &shared.metrics;
     let uptime = shared.started.elapsed().as_secs();
     let values = [

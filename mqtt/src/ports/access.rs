@@ -11,26 +11,26 @@ use spanmq_session::{ProtocolVersion, Publisher, QoS};
 
 use super::BoxFuture;
 
-/// What a CONNECT brings for authentication.
+/// The data of a CONNECT and its connection that authentication uses.
 #[derive(Clone)]
 pub struct Credentials {
     /// Client id, assigned if the client sent none.
     pub client_id: Arc<str>,
-    /// User name, from CONNECT or from the certificate where the listener says so.
+    /// User name, from CONNECT or, if the listener is configured so, from the client certificate.
     pub username: Option<Arc<str>>,
-    /// It is the certificate's, which was verified.
+    /// Whether the user name was taken from a verified client certificate.
     pub username_is_proved: bool,
     /// Password.
     pub password: Option<Bytes>,
     /// Common name of a verified client certificate.
     pub cert_cn: Option<Arc<str>>,
-    /// Subject of that certificate.
+    /// Subject of the verified client certificate.
     pub cert_subject: Option<Arc<str>>,
-    /// Where it connects from.
+    /// The client's network address.
     pub peer: Option<SocketAddr>,
     /// Name of the listener.
     pub listener: Arc<str>,
-    /// What it speaks.
+    /// The client's MQTT version.
     pub version: ProtocolVersion,
 }
 
@@ -48,42 +48,42 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// What authentication found.
+/// The result of authenticating a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Authenticated {
-    /// May connect.
+    /// The client may connect.
     Allowed {
-        /// Who it is; owns the session (A6).
+        /// The authenticated identity, which owns the session (A6).
         principal: Arc<str>,
         /// Exempt from the ACL.
         is_superuser: bool,
     },
-    /// CONNACK with this 5.0 code: 0x86, 0x87, 0x8A, 0x88 when the source fails (A3), or 0x89 when too
-    /// many wait.
+    /// Refused with this MQTT 5.0 CONNACK code: 0x86, 0x87, 0x8A, 0x88 if the authentication source
+    /// fails (A3), or 0x89 if too many logins are queued.
     Denied(u8),
-    /// May connect, on the terms of an HTTP response or a token.
+    /// The client may connect, with the permissions from an HTTP response or a token.
     Granted {
-        /// Owner of the session.
+        /// The authenticated identity, which owns the session.
         principal: Arc<str>,
         /// Exempt from the ACL.
         is_superuser: bool,
-        /// Replaces the username of CONNECT, which may be the token.
+        /// Replaces the user name from CONNECT, which may contain the token.
         username: Option<Arc<str>>,
         /// ACL, attributes and expiry.
         grant: Arc<Grant>,
     },
-    /// As `Denied`, with the cause for the log.
+    /// Like `Denied`, with a reason for the log.
     DeniedBecause(u8, String),
-    /// CONNACK 0x87, with a cause that a 5.0 client is told as well.
+    /// Refused with CONNACK 0x87 and a reason that is also sent to an MQTT 5.0 client.
     DeniedOpenly(&'static str),
 }
 
-/// Checks credentials. Hashing happens elsewhere: workers never wait for it.
+/// Checks credentials. Passwords are hashed on other threads, so workers never block on that.
 pub trait Authenticate: Send + Sync + 'static {
-    /// Decides one CONNECT. The answer is no longer awaited once the client has left.
+    /// Authenticates one CONNECT. The future is dropped if the client disconnects.
     fn authenticate(&self, credentials: Credentials) -> BoxFuture<Authenticated>;
 
-    /// Whether every node that may serve a client would keep it below its mountpoint.
+    /// Whether every node that may serve a client enforces mountpoints.
     fn knows_mountpoints(&self) -> bool {
         true
     }
@@ -93,18 +93,18 @@ pub trait Authenticate: Send + Sync + 'static {
         false
     }
 
-    /// Whether logins may wait for a service. They wait in bounded queues of their own then, and do not
-    /// count as pending connections: a slow service must not lock out other clients.
+    /// Whether logins may wait for an external service. They then wait in separate bounded queues
+    /// and do not count as pending connections, so a slow service cannot lock out other clients.
     fn uses_services(&self) -> bool {
         false
     }
 
-    /// The user name of a principal that [`Authenticated`] named; none for those without one. It is
-    /// all that is known of the owner of a session who has not been here since the start.
+    /// The user name within a principal returned in [`Authenticated`], if it has one. Nothing else
+    /// is known about a session's owner that has not connected since the node started.
     fn username(&self, principal: &str) -> Option<Arc<str>>;
 }
 
-/// Who asks the ACL.
+/// An authenticated client, as the subject of ACL checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Client {
     /// Client id.
@@ -113,88 +113,89 @@ pub struct Client {
     pub username: Option<Arc<str>>,
     /// Common name of a verified client certificate.
     pub cert_cn: Option<Arc<str>>,
-    /// Where it connects from.
+    /// The client's network address.
     pub peer: Option<SocketAddr>,
     /// Name of the listener.
     pub listener: Arc<str>,
     /// Zone of the listener.
     pub zone: Arc<str>,
-    /// What it speaks.
+    /// The client's MQTT version.
     pub version: ProtocolVersion,
-    /// Owner of its session, with its [mountpoint](crate::mountpoint).
+    /// The identity that owns the session, including its [mountpoint](crate::mountpoint).
     pub principal: Arc<str>,
-    /// Exempt from the ACL; the built-in denials hold all the same.
+    /// Exempt from the ACL. The built-in denials still apply.
     pub is_superuser: bool,
     /// Subject of a verified client certificate.
     pub cert_subject: Option<Arc<str>>,
     /// Port of the listener.
     pub listener_port: u16,
-    /// What an HTTP or JWT login granted.
+    /// The permissions and attributes granted by an HTTP or JWT login.
     pub grant: Option<Arc<Grant>>,
 }
 
 impl Client {
-    /// Empty if it has none.
+    /// The client's mountpoint, or an empty string if it has none.
     #[must_use]
     pub fn mountpoint(&self) -> &str {
         crate::mountpoint::split(&self.principal).1
     }
 
-    /// What its messages say about it.
+    /// The publisher metadata that is attached to this client's messages.
     pub(crate) fn publisher(&self) -> Publisher {
         Publisher { username: self.username.clone(), peer: self.peer, version: self.version }
     }
 }
 
-/// What a client wants to do.
+/// An operation that needs authorization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Publish to a topic name.
     Publish {
-        /// With this QoS.
+        /// The QoS of the PUBLISH.
         qos: QoS,
-        /// As retained message.
+        /// The retain flag of the PUBLISH.
         retain: bool,
     },
-    /// Subscribe to a topic filter; for a shared one, the inner filter (A5).
+    /// Subscribe to a topic filter. For a shared subscription, the inner filter is checked (A5).
     Subscribe {
-        /// With this QoS.
+        /// The requested QoS.
         qos: QoS,
     },
 }
 
-/// Decides by the present ACL. Called on workers: no I/O, no locks (wiring puts the compiled ACL
-/// behind an `ArcSwap`).
+/// Authorizes operations against the current ACL. Called on workers, so it must not do I/O or take
+/// locks (the wiring keeps the compiled ACL behind an `ArcSwap`).
 pub trait Authorize: Send + Sync + 'static {
-    /// Whether `client` may, without asking a service.
+    /// Whether the operation is allowed without consulting an external service.
     fn allows(&self, client: &Client, action: Action, topic: &str) -> bool;
 
-    /// Which rule refuses what is not allowed, in words for the log.
+    /// Describes, for the log, the rule that denies the operation.
     fn why_not(&self, client: &Client, action: Action, topic: &str) -> String;
 
-    /// Another number after each change of the ACL: until then an answer holds.
+    /// A number that changes with each ACL change. Results may be cached while it stays the same.
     fn revision(&self) -> u64;
 
-    /// Whether `client` may not, without asking a service. A request that is neither allowed nor denied
-    /// needs [`Self::ask`]; a subscription or will that was accepted stays unless it is denied.
+    /// Whether the operation is denied without consulting an external service. One that is neither
+    /// allowed nor denied needs [`Self::ask`]. An accepted subscription or will stays in place
+    /// unless it is denied.
     fn denies(&self, client: &Client, action: Action, topic: &str) -> bool {
         !self.allows(client, action, topic)
     }
 
-    /// How many rulings a connection may cache; `None` if there is no service to ask.
+    /// How many authorization results a connection may cache. `None` without an external service.
     fn rulings_max(&self) -> Option<usize> {
         None
     }
 
-    /// Decides by all sources, services included.
+    /// Authorizes the operation using all sources, including external services.
     fn ask(&self, client: &Client, action: Action, topic: &str) -> BoxFuture<Ruling> {
         let refused = || Refused { why: self.why_not(client, action, topic), is_failure: false };
         let refusal = self.denies(client, action, topic).then(refused);
         Box::pin(std::future::ready(Ruling { refusal, ttl: Duration::ZERO }))
     }
 
-    /// Whether a message may be delivered to a subscription with this QoS; for a topic filter, whether
-    /// the rules grant it as a whole.
+    /// Whether a message on this topic may be delivered to a subscription with this QoS. For a
+    /// topic filter, whether the rules allow every topic that it matches.
     fn may_receive(&self, _client: &Client, _qos: QoS, _topic: &str) -> bool {
         true
     }
@@ -203,16 +204,16 @@ pub trait Authorize: Send + Sync + 'static {
 /// The result of [`Authorize::ask`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ruling {
-    /// `None`: allowed.
+    /// The reason for the refusal, or `None` if the operation is allowed.
     pub refusal: Option<Refused>,
-    /// How long the connection may reuse it.
+    /// How long the connection may cache this result.
     pub ttl: Duration,
 }
 
 /// Why a [`Ruling`] does not allow a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
-    /// For the log.
+    /// The reason, for the log.
     pub why: String,
     /// The service gave no usable answer, so the client should try again.
     pub is_failure: bool,

@@ -1,4 +1,4 @@
-//! The session directory as the broker reads it, and the form of its subscriptions.
+//! The broker's read access to the session directory, and the directory's subscription format.
 
 use std::sync::Arc;
 
@@ -7,19 +7,19 @@ use spanmq_state::command::Subscription as StoredSubscription;
 use spanmq_state::{Epoch, Opaque};
 use spanmq_topic::Subscription;
 
-/// The epoch of a session that the directory does not know; its own begin at 1.
+/// The epoch of a session that is not registered in the directory. Real epochs start at 1.
 pub const UNCLAIMED: Epoch = 0;
 
-/// The session directory, as far as this node has applied it.
+/// This node's applied state of the session directory.
 pub trait Directory {
-    /// The persistent sessions that it gives to this home.
+    /// The client IDs of the persistent sessions that the directory assigns to this home.
     fn sessions_here(&self) -> Vec<Arc<str>>;
 
-    /// One of them.
+    /// Looks up a persistent session that the directory assigns to this home.
     fn session_here(&self, client_id: &Arc<str>) -> Option<KnownSession>;
 }
 
-/// A persistent session that the directory gives to this node.
+/// A persistent session that the directory assigns to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownSession {
     pub(crate) client_id: Arc<str>,
@@ -27,16 +27,16 @@ pub struct KnownSession {
     pub(crate) subscriptions: Vec<StoredSubscription>,
 }
 
-/// The will of a connection whose node is gone.
+/// The will of a connection whose node has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OrphanedWill {
-    /// Of the connection.
+    /// The session epoch of the connection that set the will.
     pub epoch: Epoch,
     /// The message, encoded by this crate.
     pub message: Opaque,
 }
 
-/// The form in the session directory.
+/// Converts a subscription to the format of the session directory.
 pub(crate) fn stored_form(
     filter: &Subscription,
     options: SubscriptionOptions,
@@ -48,7 +48,7 @@ pub(crate) fn stored_form(
     StoredSubscription { filter: filter.to_string().into(), options: bits, id: options.id }
 }
 
-/// Reads the directory's form; `None` if another release wrote something unknown.
+/// Parses a subscription from the directory. `None` if another release wrote an unknown value.
 pub(crate) fn from_stored(
     stored: &StoredSubscription,
 ) -> Option<(Subscription, SubscriptionOptions)> {

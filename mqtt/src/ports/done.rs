@@ -1,21 +1,21 @@
-//! The way back for the answer to a batch.
+//! A completion callback for a batch.
 
-/// The one answer to a batch. Dropping it unanswered counts as a refusal of the whole batch.
+/// Delivers the single result of a batch. Dropping it unanswered refuses the whole batch.
 pub struct Done<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
 impl<T> Done<T> {
-    /// Calls `answer` once: with the value, or with `None` when it is dropped unanswered.
+    /// Wraps a callback that runs once: with the result, or with `None` if this is dropped first.
     pub fn new(answer: impl FnOnce(Option<T>) + Send + 'static) -> Self {
         Self(Some(Box::new(answer)))
     }
 
-    /// For batches nobody waits for.
+    /// A callback that discards the result.
     #[must_use]
     pub fn ignore() -> Self {
         Self(None)
     }
 
-    /// Gives the answer.
+    /// Passes the result to the callback.
     pub fn answer(mut self, value: T) {
         if let Some(answer) = self.0.take() {
             answer(Some(value));

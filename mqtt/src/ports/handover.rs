@@ -1,4 +1,5 @@
-//! What `worker::handover` asks of other nodes, and **to be deleted** with it. Add nothing here.
+//! The requests that `worker::handover` sends to other nodes. **To be deleted** with that module;
+//! add nothing here.
 
 use std::sync::Arc;
 
@@ -8,20 +9,20 @@ use spanmq_state::{Epoch, NodeId};
 
 use super::BoxFuture;
 
-/// The questions of the hand-over of single sessions.
+/// Requests to other nodes during the hand-over of a single session.
 pub trait HandoverPeers: Send + Sync + 'static {
-    /// Asks the previous owner of a session to freeze it: its connection ends, and the owner notes
-    /// what still comes. The answer is that of `BrokerHandle::freeze` there. `None`: that node is
-    /// unreachable or does not have it.
+    /// Asks the previous owner to freeze a session: to close its connection and record which
+    /// messages it still receives. Returns the result of `BrokerHandle::freeze` on that node, or
+    /// `None` if the node is unreachable or does not have the session.
     fn freeze(&self, from: Holder, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Option<Bytes>>;
 
-    /// Asks the other nodes to answer when everything that they had routed to `to` has come there
-    /// (`BrokerHandle::fence`), once they go by all that this node has applied. Yields those that did
-    /// not say so in time: they may hold something.
+    /// Asks each other node to catch up with this node's applied state, and then to confirm that
+    /// all messages it has routed to `to` have arrived (`BrokerHandle::fence`). Returns the nodes
+    /// that did not confirm in time, which may still hold messages.
     fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>>;
 
-    /// Fetches a copy of a frozen session from its previous owner: the answer of
-    /// `BrokerHandle::hand_over` there.
+    /// Fetches a copy of a frozen session from its previous owner, by calling
+    /// `BrokerHandle::hand_over` on that node.
     fn take_over(
         &self,
         from: Holder,
@@ -33,8 +34,8 @@ pub trait HandoverPeers: Send + Sync + 'static {
     /// The other nodes of the cluster, reachable or not.
     fn others(&self) -> Vec<NodeId>;
 
-    /// Whether somebody took this session over while this node could not be asked: all that waits
-    /// here for it is owed to its owner.
+    /// Whether another node took this session over while this node was unreachable. If so, all
+    /// messages queued here for the session must be forwarded to its new owner.
     fn owes(&self, client_id: &str) -> bool;
 
     /// Whether a node is a member of the cluster, reachable or not.

@@ -1,7 +1,7 @@
-//! What the MQTT shell needs from others. `node/src/wiring` connects these traits.
+//! The traits that the MQTT broker needs from other components, implemented in `node/src/wiring`.
 //!
-//! Calls never block and are made in batches, one per tick of a worker's loop; answers come back
-//! through [`Done`] from any thread. Nothing here knows Raft, wires or links.
+//! Calls never block and are batched, one per tick of a worker's loop. Results return through
+//! [`Done`] from any thread. Nothing here depends on Raft, peer connections or link actors.
 
 mod access;
 mod directory;
@@ -37,71 +37,71 @@ pub use spanmq_queue::{BUSY, NOT_RETAINED, Outcome, Outcomes, REJECTED, UNREACHA
 /// A boxed future that may be awaited on any thread.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Why a proposal did not lead to replies.
+/// Why a Raft proposal returned no replies.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// No leader or no majority within the time allowed (CONNACK 0x88, SUBACK 0x80).
-    #[error("the cluster has no quorum now")]
+    #[error("the cluster has no quorum")]
     NoQuorum,
-    /// The leader was lost in between: it may be made or not (0x80).
-    #[error("the leader was lost before it answered; whether the change was made is open")]
+    /// The leader was lost before it replied, so the change may or may not be committed (0x80).
+    #[error("the leader was lost before it answered; it is unknown whether the change was made")]
     Open,
-    /// Made, but not seen in time by all that should.
-    #[error("the change was made, but is not yet seen everywhere it should be")]
+    /// Committed, but not applied in time by all nodes that must see it.
+    #[error("the change was made, but is not yet visible on all nodes")]
     NotVisible,
-    /// The leader's disk has no room (0x97).
+    /// The leader's disk is full (0x97).
     #[error("the disk is full")]
     DiskFull,
-    /// It does not fit a log entry, so trying again does not help.
+    /// The change does not fit into a log entry, so a retry does not help.
     #[error("the change is too large for an entry of the Raft log")]
     TooLarge,
-    /// More proposals wait than are allowed.
-    #[error("too many proposals wait")]
+    /// The queue of pending proposals is full.
+    #[error("too many proposals are pending")]
     Busy,
-    /// The node stops.
+    /// The node is shutting down.
     #[error("the node is shutting down")]
     Stopping,
 }
 
-/// Somebody who goes on when this is dropped.
+/// A guard that unblocks a waiting task when it is dropped.
 pub type Waiter = Box<dyn Send>;
 
-/// Changes of the replicated state.
+/// Proposes changes to the replicated state.
 pub trait Propose: Directory + Send + Sync + 'static {
-    /// Commits the commands, in order, and gives their replies once this node has applied them.
+    /// Commits the commands in order, and returns their replies once this node has applied them.
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Vec<Reply>, ProposeError>>;
 
-    /// Waits until every member with a lease has the routes that this node has now
+    /// Waits until every member with a lease has applied the routes that this node currently has
     /// (docs/guarantees.md, subscribe visibility).
     fn routes_visible(&self) -> BoxFuture<Result<(), ProposeError>>;
 
-    /// Waits until every member with a lease has applied what this node has applied now; but for
+    /// Waits until every member with a lease has caught up with this node's applied state, except
     /// `node`, which may be dead.
     fn visible_without(&self, node: NodeId) -> BoxFuture<Result<(), ProposeError>>;
 
-    /// Whether this node is the whole cluster for certain, and has applied all that was decided.
+    /// Whether this node is certainly the only member, and has applied all committed entries.
     fn is_alone(&self) -> bool;
 
-    /// `None`: the cluster needs all routes of this node. Otherwise ready when it begins to need those
-    /// of sessions that end with their connection.
+    /// `None` if the cluster needs all routes of this node. Otherwise the routes of non-persistent
+    /// sessions may be withheld until the returned future completes.
     fn routes_needed(&self) -> Option<BoxFuture<Waiter>> {
         None
     }
 
-    /// Whether the session directory has this client, as far as this node has applied it.
+    /// Whether this node's applied state of the session directory contains the client.
     fn has_session(&self, client_id: &str) -> bool;
 }
 
 /// The node's view of routes (docs/ARCHITECTURE.md).
 pub trait Routes: Send + Sync + 'static {
-    /// A reader for one thread.
+    /// Creates a reader for use by one thread.
     fn reader(&self) -> Box<dyn RoutesReader>;
 }
 
-/// Looks routes up without locks. [`ViewReader`] is one; wiring adds the lease.
+/// Looks up routes without locks. [`ViewReader`] implements it; the wiring adds the lease check.
 pub trait RoutesReader: Send {
-    /// Fills `into` with all that wants `topic`; this node may be among the nodes and is skipped.
-    /// False: nothing is known any more, and nothing may be acknowledged.
+    /// Fills `into` with all destinations of `topic`; the caller skips this node if it is listed.
+    /// Returns false if the view is no longer available, so nothing may be acknowledged.
     fn targets(&mut self, topic: &TopicName, into: &mut Targets) -> bool;
 
     /// Whether this node holds a lease, so that the view is known to be complete (docs/guarantees.md).
@@ -109,7 +109,7 @@ pub trait RoutesReader: Send {
         true
     }
 
-    /// Whether there are changes that the view does not show yet.
+    /// Whether the view is known to lag behind the replicated state.
     fn is_behind(&self) -> bool {
         false
     }
@@ -126,16 +126,16 @@ impl RoutesReader for ViewReader {
 pub struct Forward {
     /// The message.
     pub message: Arc<Message>,
-    /// The messages that follow it in a burst. Each has an outcome of its own.
+    /// The remaining messages, if this one starts a burst. Each has its own outcome.
     pub rest: BurstWriter,
-    /// Whether the plain subscribers are meant too, or only the picked groups.
+    /// Whether to deliver to plain subscribers in addition to the shared groups in `groups`.
     pub plain: bool,
-    /// Shared groups whose member is to be picked on that node: (group, filter).
+    /// The shared groups, as (group, filter), for which the receiving node picks a member.
     pub groups: Vec<(Arc<str>, Arc<str>)>,
-    /// Lane: the same for all that a client publishes. Order is kept within a lane.
+    /// The hash of the publisher's client ID. Order is kept within a lane.
     pub lane: u64,
-    /// Another node has members too: if this one is unreachable and has not been sent the message, it is
-    /// refused with [`UNREACHABLE`] instead of being kept.
+    /// Whether other nodes have group members too. If so, and the target node is unreachable before
+    /// the message is sent, the message is refused with [`UNREACHABLE`] instead of being queued.
     pub elsewhere: bool,
 }
 
@@ -157,26 +157,26 @@ impl Forward {
     }
 }
 
-/// A [`Forward`] as it arrives. The worker that delivers it also decodes it, so that its memory never
-/// changes threads.
+/// A [`Forward`] as received from a peer. The worker that delivers it also decodes it, so that it
+/// is allocated and freed on the same thread.
 #[derive(Debug, Clone)]
 pub struct PeerMessage {
     /// The encoded message.
     pub record: Bytes,
-    /// The other messages, if it is a burst. Each has an outcome of its own.
+    /// The remaining messages, if this one starts a burst. Each has its own outcome.
     pub rest: Option<Box<BurstRest>>,
-    /// It was refused before, so some sessions may have it: see [`Message::repeated`].
+    /// A retry after a refusal, so some sessions may already have it: see [`Message::repeated`].
     pub is_repeated: bool,
-    /// As in [`Forward`].
+    /// Whether to deliver to plain subscribers, as in [`Forward`].
     pub plain: bool,
-    /// As in [`Forward`].
+    /// The shared groups for which this node picks a member, as in [`Forward`].
     pub groups: Vec<(String, String)>,
-    /// As in [`Forward`].
+    /// The hash of the publisher's client ID, as in [`Forward`].
     pub lane: u64,
 }
 
 impl PeerMessage {
-    /// The messages and bytes of a batch.
+    /// Returns the number of messages and bytes in a batch.
     pub(crate) fn measure(batch: &[Self]) -> (usize, usize) {
         let bytes = |it: &Self| it.record.len() + it.rest.as_ref().map_or(0, |it| it.bytes.len());
         (batch.iter().map(Self::messages).sum(), batch.iter().map(bytes).sum())
@@ -186,7 +186,7 @@ impl PeerMessage {
         1 + self.rest.as_ref().map_or(0, |rest| rest.count as usize)
     }
 
-    /// For plain subscribers; `None` if it is too large for a record.
+    /// Encodes a message for plain subscribers. `None` if it is too large for a record.
     #[must_use]
     pub fn plain(message: &Message, lane: u64) -> Option<Self> {
         let mut record = Vec::new();
@@ -202,70 +202,70 @@ impl PeerMessage {
     }
 }
 
-/// The bytes of a client's connection on their way between two nodes. Dropping it ends the connection;
-/// what was written before is still read at the other end.
+/// The byte stream of a client connection that is relayed between two nodes. Dropping it ends the
+/// connection, but the other end can still read the bytes that were already written.
 pub trait Pipe: Send {
-    /// Reads what has come; nothing at the end.
+    /// Reads the available bytes. Reading zero bytes means end of stream.
     fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()>;
 
-    /// Waits until something can be written.
+    /// Waits until the pipe is writable.
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<std::io::Result<()>>;
 
-    /// Writes what there is room for; yields how much that is.
+    /// Writes as many bytes as fit, and returns their number.
     fn try_write(&mut self, bytes: &[u8]) -> std::io::Result<usize>;
 
-    /// Tells the other end that the client's line is moving, which it cannot see in the stream.
+    /// Reports progress on the client's TCP connection, which the other end cannot observe itself.
     fn report_progress(&self) {}
 
-    /// The bytes that have arrived so far, read or not, and the number of progress reports.
+    /// The total bytes received, whether read or not, and the number of progress reports received.
     fn arrivals(&self) -> (u64, u64) {
         (0, 0)
     }
 }
 
-/// Wires to the other nodes.
+/// The connections to the other nodes of the cluster.
 pub trait Peers: Send + Sync + 'static {
-    /// Sends a batch to one node. The answer comes when its sessions hold the messages, or a spool
-    /// does.
+    /// Sends a batch to one node. `done` is called once its sessions or a spool hold the messages.
     fn forward(&self, node: NodeId, batch: Vec<Forward>, done: Done<Outcomes>);
 
-    /// The home of a client's session, if that is another one and takes clients that connect elsewhere.
+    /// The home of a client's session, if it is another home that accepts relayed connections.
     fn node_of(&self, _client_id: &str) -> Option<NodeId> {
         None
     }
 
-    /// Whether a home has copies. Its sessions then never leave it, and clients wait for its server.
+    /// Whether a home has copies. If so, its sessions never leave it; clients wait for its primary.
     fn is_replicated(&self, _home: NodeId) -> bool {
         false
     }
 
-    /// Relays a client's connection to a node; `greeting` is for `BrokerHandle::accept_relayed` there.
+    /// Relays a client to a node, which passes the handshake to `BrokerHandle::accept_relayed`.
     fn relay(&self, _to: NodeId, _greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
         Box::pin(async { None })
     }
 
-    /// Waits until the wills of a client's connections before `epoch` are out. Yields those that their
-    /// nodes cannot publish any more, oldest first: the caller is to, ahead of all that the client says.
+    /// Waits until the wills of the client's connections before `epoch` are published. Returns
+    /// those that their nodes cannot publish, oldest first. The caller must publish them before any
+    /// message of the new connection.
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>>;
 }
 
-/// A message for links.
+/// A message to send over links.
 #[derive(Debug, Clone)]
 pub struct LinkForward {
     /// The message.
     pub message: Arc<Message>,
-    /// Names of the links that want it, one copy each; rarely more than one.
+    /// Names of the links that each get a copy; rarely more than one.
     pub links: SmallVec<[Arc<str>; 1]>,
-    /// The same for all that a client publishes (W-31).
+    /// The hash of the publisher's client ID, within which order is kept (W-31).
     pub lane: u64,
 }
 
-/// Buffers of the links. Only messages of this cluster (W-30) and of transit links get here.
+/// The outbound link buffers. They take only local messages (W-30) and those from transit links.
 pub trait LinkOut: Send + Sync + 'static {
-    /// Appends; the answer comes when the buffers hold the messages and never waits for a remote.
+    /// Appends a batch. `done` is called once it is buffered, without waiting for a remote.
     fn append(&self, batch: Vec<LinkForward>, done: Done<Outcomes>);
 
-    /// Turns the links whose learnt routes match a topic into those that take it.
+    /// Adjusts `links`, the links whose learnt routes match the topic, to those that must send it.
     fn choose(
         &self,
         _topic: &TopicName,
@@ -274,8 +274,8 @@ pub trait LinkOut: Send + Sync + 'static {
     ) {
     }
 
-    /// None if no link covers one of these subscriptions. Otherwise it ends when the remotes know them
-    /// (true), or when that takes too long. `session` is the client id of a persistent session.
+    /// Waits until the remotes know these subscriptions (true) or a timeout passes (false). `None`
+    /// if no link covers any of them. `session` is the client ID, for a persistent session.
     fn announced(
         &self,
         _session: Option<&str>,
@@ -284,52 +284,52 @@ pub trait LinkOut: Send + Sync + 'static {
         None
     }
 
-    /// The links that send the client events of this topic.
+    /// The names of the links that forward client events with this topic.
     fn of_event(&self, _topic: &str) -> Vec<Arc<str>> {
         Vec::new()
     }
 
-    /// Whether what came over this link may go on over others.
+    /// Whether messages received over this link may be forwarded over other links.
     fn is_transit(&self, _link: &str) -> bool {
         false
     }
 
-    /// Whether retained messages that came over this link are stored.
+    /// Whether retained messages received over this link are stored.
     fn syncs_retained(&self, _link: &str) -> bool {
         false
     }
 
-    /// Whether a message has left this cluster over a link before.
+    /// Whether a message has looped back after leaving this cluster over a link.
     fn has_returned(&self, _message: &Message) -> bool {
         false
     }
 
-    /// Adds to the command that retains `message` when that was written.
+    /// Adds the write timestamp to the command that stores `message` as retained.
     fn stamped(&self, command: Command, _message: &Message) -> Command {
         command
     }
 }
 
-/// The client behind a control publish.
+/// The client that sent a PUBLISH to a link control topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkClient {
-    /// Number of the connection, unique in this run of the node; a handshake belongs to it.
+    /// Connection number, unique in this run of the node. A link handshake is bound to it.
     pub connection: u64,
     /// Client id.
     pub client_id: Arc<str>,
     /// User name, if it logged in with one.
     pub username: Option<Arc<str>>,
-    /// Common name of its certificate.
+    /// Common name of the client certificate.
     pub cert_cn: Option<Arc<str>>,
-    /// Where it connects from.
+    /// The client's network address.
     pub peer: Option<SocketAddr>,
-    /// For [`BrokerHandle::publish_in`]: what it brings stays on the thread that serves it.
+    /// The lane for [`BrokerHandle::publish_in`] that keeps its messages on its own worker thread.
     ///
     /// [`BrokerHandle::publish_in`]: crate::BrokerHandle::publish_in
     pub lane: u64,
 }
 
-/// Which of the intercepted topics.
+/// The kind of an intercepted link control topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ControlKind {
     /// `$LINK/cluster/route/C`.
@@ -340,50 +340,50 @@ pub enum ControlKind {
     Site,
 }
 
-/// A PUBLISH under `$LINK/cluster/route|msg|site/…`, authorised, not routed (W-1).
+/// A PUBLISH under `$LINK/cluster/route|msg|site/…`, which is authorised but not routed (W-1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlPublish {
-    /// Which topic.
+    /// The kind of control topic.
     pub kind: ControlKind,
-    /// `C`: the name that the sender gives itself; unchecked.
+    /// The sender's cluster name, as it appears in the topic. Not verified.
     pub cluster: Arc<str>,
-    /// Erlang term from an untrusted peer.
+    /// An Erlang term from an untrusted remote.
     pub payload: Bytes,
-    /// QoS of the carrier.
+    /// QoS of the PUBLISH packet.
     pub qos: QoS,
-    /// Property Response-Topic.
+    /// The MQTT 5.0 Response Topic property.
     pub response_topic: Option<Box<str>>,
-    /// Property Correlation-Data.
+    /// The MQTT 5.0 Correlation Data property.
     pub correlation_data: Option<Bytes>,
 }
 
-/// Name and value.
+/// An MQTT 5.0 user property: name and value.
 pub type UserProperty = (&'static str, String);
 
-/// What a link may use, said in CONNACK.
+/// The extensions that CONNACK offers to a link's connection.
 #[derive(Debug, Clone)]
 pub struct LinkOffer {
     /// User properties.
     pub properties: Vec<UserProperty>,
-    /// Receive Maximum: a link that comes from far away has more under way than an application.
+    /// Receive Maximum. A long-distance link needs more messages in flight than an application.
     pub receive_max: u16,
 }
 
-/// How the carrier of a control publish is answered.
+/// The response to a PUBLISH on a link control topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// PUBACK or PUBREC with this code (W-24).
     Ack(u8),
-    /// PUBACK 0 that says more.
+    /// A successful PUBACK with this user property.
     AckWith(UserProperty),
     /// DISCONNECT with this code, no PUBACK (W-25).
     Disconnect(u8),
 }
 
-/// Where intercepted control publishes go.
+/// The receiver of intercepted link control publishes.
 pub trait LinkIn: Send + Sync + 'static {
-    /// Takes what one connection sent in one tick, in order; the answer has one verdict each.
-    /// Called on the worker's thread, and may answer there at once.
+    /// Handles one connection's control publishes from one tick, in order, with one verdict each.
+    /// Called on the worker's thread, and may call `done` immediately.
     fn receive(
         &self,
         client: Arc<LinkClient>,
@@ -391,10 +391,10 @@ pub trait LinkIn: Send + Sync + 'static {
         done: Done<Vec<Verdict>>,
     );
 
-    /// The connection ended; its handshake is void.
+    /// Reports that a connection has ended, which invalidates its link handshake.
     fn closed(&self, connection: u64);
 
-    /// What the CONNACK offers to a client that is a link, beyond what all remotes know.
+    /// The protocol extensions to offer in CONNACK, if the client is a link.
     fn offer(&self, _client_id: &str, _is_bridge: bool) -> Option<LinkOffer> {
         None
     }
@@ -407,20 +407,20 @@ pub struct Retained {
     pub topic: Arc<str>,
     /// The message, encoded by this crate.
     pub message: Opaque,
-    /// When it expires.
+    /// Expiry time.
     pub expiry_at_ms: Option<Millis>,
 }
 
-/// Some retained messages, and where to go on; `None` at the end.
+/// A page of retained messages, and the cursor of the next page (`None` after the last).
 pub type RetainedPage = (Vec<Retained>, Option<usize>);
 
-/// The retained messages of this node's state.
+/// Reads retained messages from this node's copy of the replicated state.
 pub trait RetainedSource: Send + Sync + 'static {
-    /// The messages that `filter` matches, a page at a time: from `cursor` (0 = the beginning)
-    /// until there are about `limit`. Never waits: nothing while the state changes, to be asked again.
+    /// Returns about `limit` messages that match `filter`, starting at `cursor` (0 = first page).
+    /// Never blocks: returns `None` while the state is being modified, and the caller retries.
     fn page(&self, filter: &TopicFilter, cursor: usize, limit: usize) -> Option<RetainedPage>;
 
-    /// The same for one client: the link of another cluster is told more than others.
+    /// Like `page`, for one client. Another cluster's link also gets timestamps and deletions.
     fn page_for(
         &self,
         _client_id: &str,
@@ -432,7 +432,7 @@ pub trait RetainedSource: Send + Sync + 'static {
     }
 }
 
-/// The members of a group in the cluster.
+/// The nodes that have members of a shared group, with their member counts.
 pub(crate) fn members_of<'a>(
     targets: &'a Targets,
     filter: &spanmq_topic::SharedFilter,
@@ -443,37 +443,37 @@ pub(crate) fn members_of<'a>(
     targets.groups.iter().find(is_it).map_or(&[], |group| &group.members)
 }
 
-/// Who this node is in the replicated state.
+/// The identity of this node in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Its id.
+    /// Node ID.
     pub node: NodeId,
-    /// Its name, for `$SYS` and REST.
+    /// Node name, for `$SYS` and REST.
     pub name: Arc<str>,
-    /// This run; grows with each start.
+    /// Identifies this run of the node; increases with each start.
     pub incarnation: Incarnation,
 }
 
-/// Everything the broker needs, in one place.
+/// All interfaces that the broker depends on.
 #[derive(Clone)]
 pub struct Ports {
-    /// Who we are.
+    /// The identity of this node.
     pub identity: Identity,
-    /// Changes of the replicated state.
+    /// Proposes changes to the replicated state.
     pub propose: Arc<dyn Propose>,
     /// The view of routes.
     pub routes: Arc<dyn Routes>,
-    /// The other nodes.
+    /// Sends messages and relays clients to other nodes.
     pub peers: Arc<dyn Peers>,
-    /// The same, for sessions without copies that move.
+    /// Requests to other nodes for the hand-over of sessions without copies.
     pub handover: Arc<dyn HandoverPeers>,
-    /// Out over links.
+    /// Sends messages over links.
     pub link_out: Arc<dyn LinkOut>,
-    /// In over links.
+    /// Handles control publishes received over links.
     pub link_in: Arc<dyn LinkIn>,
-    /// Who may connect.
+    /// Authenticates connecting clients.
     pub authenticate: Arc<dyn Authenticate>,
-    /// Who may do what.
+    /// Authorizes publishes and subscriptions.
     pub authorize: Arc<dyn Authorize>,
     /// Retained messages.
     pub retained: Arc<dyn RetainedSource>,

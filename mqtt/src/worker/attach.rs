@@ -1,4 +1,4 @@
-//! A client that was accepted gets its session.
+//! Attaches an accepted connection to its session.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,24 +18,25 @@ use crate::codec::ConnAck;
 use crate::ports::{Client, from_stored};
 use crate::routing::table::Subscriber;
 
-/// Everything that is decided when a connection gets its session.
+/// The parameters for attaching a connection to its session.
 pub(crate) struct Attach {
     pub(crate) client: Arc<Client>,
     pub(crate) terms: ConnectTerms,
     pub(crate) will: Option<Will>,
     pub(crate) epoch: Epoch,
-    /// The session that goes on, if this node has it.
+    /// The session to resume, if this node has it.
     pub(crate) session: Option<Box<SessionExport>>,
-    /// Its subscriptions by the directory, if nobody has the session itself any more.
+    /// The subscriptions recorded in the directory, used if the session state itself is lost.
     pub(crate) subscriptions: Vec<StoredSubscription>,
     pub(crate) conn: ConnStart,
     pub(crate) connack: ConnAck,
-    /// It came from another worker: the place of what came before it, and what it has got.
+    /// If the session moved from another worker: the slot that buffered messages during the move,
+    /// and the IDs of the messages that the session already has.
     pub(crate) moved: Option<(SlotKey, HashSet<MessageId>)>,
 }
 
 impl Worker {
-    /// Puts session and connection together and sends CONNACK.
+    /// Attaches the connection to its session and sends CONNACK.
     pub(crate) fn attach(&mut self, attach: Attach) -> SlotKey {
         let Attach { client, terms, will, epoch, session, subscriptions, conn, connack, moved } =
             attach;
@@ -43,7 +44,7 @@ impl Worker {
         let messages = session.as_ref().map(|export| export.messages.clone()).unwrap_or_default();
         let mut session = self.session_for(&client, &terms, epoch, session, &subscriptions);
         session.connect(&terms, &mut self.scratch.ops);
-        // The whole of it is journaled instead.
+        // Discard these ops: a full snapshot of the session is journaled below.
         self.scratch.ops.clear();
         let conn = Conn {
             inflow: connack.offer.as_ref().map(|_| Box::default()),
@@ -57,7 +58,7 @@ impl Worker {
         self.shared.metrics.clients.add(1);
         self.shared.metrics.connects_accepted.inc();
         self.journal_whole(key, &messages);
-        let came = moved.as_ref().map(|(_, seen)| seen.len());
+        let seen_count = moved.as_ref().map(|(_, seen)| seen.len());
         if let Some((buffer, seen)) = moved {
             let buffer = self.take_buffer(buffer);
             self.deliver_buffered(buffer, key, seen);
@@ -66,7 +67,7 @@ impl Worker {
             tracing::debug!(
                 client_id = ?slot.client.client_id, worker = self.id, epoch, present = connack.session_present,
                 waiting = slot.session.inbox_messages() + slot.session.spilled_messages(),
-                in_flight = slot.session.in_flight(), moved = came, "a client has its session"
+                in_flight = slot.session.in_flight(), moved = seen_count, "session attached"
             );
         }
         self.write(key, |encoder, out| encoder.connack(&connack, out));
@@ -75,7 +76,8 @@ impl Worker {
         key
     }
 
-    /// Follows [`Self::attach`]. A new token or HTTP response may grant less than the last one did.
+    /// Runs after [`Self::attach`]: publishes the `connected` event and rechecks subscriptions,
+    /// because a new token or HTTP response may grant less than the previous one.
     pub(crate) fn welcome(&mut self, key: SlotKey, clean_start: bool) {
         if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
             conn.clean_start = clean_start;
@@ -86,8 +88,8 @@ impl Worker {
         self.announce_connected(key, clean_start);
     }
 
-    /// Puts a session into its place and its subscriptions into the table.
-    /// Also the batch of route changes after which all of them are visible.
+    /// Inserts a session and adds its subscriptions to the table. Returns its slot, and the number
+    /// of the route batch after which all its subscriptions are visible.
     pub(super) fn adopt(&mut self, slot: Slot) -> (SlotKey, u64) {
         let online = slot.conn.is_some();
         let filters: Vec<_> = slot
@@ -97,9 +99,9 @@ impl Worker {
             .collect();
         let is_transient = slot.transient;
         let key = self.slots.insert(slot);
-        let (who, mut batch) = (Subscriber { slot: key.index, is_transient }, 0);
+        let (subscriber, mut batch) = (Subscriber { slot: key.index, is_transient }, 0);
         for (filter, options) in &filters {
-            let added = self.table.add(who, filter, *options, online, self.route_batch);
+            let added = self.table.add(subscriber, filter, *options, online, self.route_batch);
             batch = batch.max(added.batch);
             if let Some(op) = added.op {
                 self.outbox.route(op);
@@ -130,11 +132,12 @@ impl Worker {
             offline_since_ms: None,
         };
         let mut session = Session::new(client.client_id.clone(), meta, limits);
-        // Only what the directory knows is left; it is journaled with the connection.
+        // Only the directory's subscriptions remain. They are journaled when the connection
+        // attaches.
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions.iter().filter_map(from_stored) {
             if let Err(error) = session.subscribe(filter, options, &mut ignored) {
-                tracing::warn!(%error, client_id = %client.client_id, "a subscription was lost");
+                tracing::warn!(%error, client_id = %client.client_id, "cannot restore a subscription");
             }
         }
         session
@@ -145,7 +148,7 @@ impl Worker {
         if let Some(JournalOp::Meta(meta)) = export.ops.first()
             && meta.epoch == epoch
         {
-            // It came from another node under this very claim and only waited for its connection.
+            // Already imported from another node under this epoch, so do not import it again.
             return rebuild(&export, limits);
         }
         Session::import(export, epoch, limits)
@@ -153,8 +156,8 @@ impl Worker {
             .ok()
     }
 
-    /// Ends this worker's part in a session: the connection is closed (0x8E), subscriptions and
-    /// state leave. `keep`: the session goes on elsewhere, else it ends.
+    /// Removes a session from this worker and closes its connection (0x8E). If `keep` is true,
+    /// returns the session so that it can continue elsewhere; otherwise the session ends.
     pub(crate) fn give_up(&mut self, client_id: &str, keep: bool) -> Option<Box<SessionExport>> {
         let place = self.shared.clients.place(client_id)?;
         if place.worker != self.id {
@@ -172,13 +175,13 @@ impl Worker {
             self.keep_leftovers(place.key);
         }
         let mut slot = if keep { self.remove(place.key) } else { self.forget(place.key) }?;
-        // The new place writes the whole journal anew: what is collected here must come before it.
+        // The next worker rewrites the session's journal, so pending records must be sent first.
         self.send_store_now();
         keep.then(|| Box::new(slot.session.export()))
     }
 }
 
-/// The session of an export, under the same epoch.
+/// Rebuilds a session from an export, without changing its epoch.
 pub(super) fn rebuild(export: &SessionExport, limits: Arc<Limits>) -> Option<Session> {
     let messages = export.by_id();
     let find = |id| messages.get(&id).cloned();

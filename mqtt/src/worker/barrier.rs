@@ -1,4 +1,4 @@
-//! A barrier tells when all that the workers had sent to one of them has arrived.
+//! A barrier signals when all messages that the workers have sent to one worker have arrived.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,14 +11,15 @@ use super::shared::Shared;
 use super::{Worker, WorkerCell};
 use crate::mailbox::Mailbox;
 
-/// Counts the workers whose barrier has arrived.
+/// Counts the workers whose barrier marker has not yet reached the target worker.
 pub(crate) struct Barrier {
     open: AtomicUsize,
     done: Mutex<Option<oneshot::Sender<()>>>,
 }
 
 impl Barrier {
-    /// Sends the barrier through all workers to one; the receiver learns when all have arrived.
+    /// Makes every worker send a marker to worker `to`, after its pending deliveries. The returned
+    /// receiver completes when all markers have arrived.
     pub(crate) fn raise(workers: &[Mailbox<Mail>], to: u16) -> oneshot::Receiver<()> {
         let (done, complete) = oneshot::channel();
         let open = AtomicUsize::new(workers.len());
@@ -32,7 +33,8 @@ impl Barrier {
         complete
     }
 
-    /// Step 6 of `takeover`: forgets what a session got elsewhere, once no copy of it is on its way.
+    /// Step 6 of `takeover`: clears a moved session's set of already received message IDs, once no
+    /// duplicate can still be in transit.
     pub(crate) fn settle(worker: &WorkerCell, shared: &Shared, key: SlotKey) {
         let here = worker.borrow().id;
         let arrived = Self::raise(&shared.workers, here);
@@ -44,12 +46,12 @@ impl Barrier {
         });
     }
 
-    /// One worker's barrier has arrived.
+    /// Records the arrival of one worker's marker.
     pub(crate) fn reached(&self) {
         if self.open.fetch_sub(1, Ordering::AcqRel) == 1
             && let Some(done) = self.done.lock().take()
         {
-            // The claimant may have gone; then the session stays where it is.
+            // The claiming connection may have ended, in which case the session does not move.
             let _ = done.send(());
         }
     }

@@ -1,12 +1,12 @@
-//! What the bridges of other brokers say of themselves: `1` or `0` at
-//! `$SYS/broker/connection/NAME/state`, by a retained message and a will.
+//! The state notifications of other brokers' bridges: `1` or `0` on
+//! `$SYS/broker/connection/NAME/state`, sent as a retained message and a will.
 //!
-//! That is their habit, not the wish of whoever set them up, so none is sent away for it: where no rule
-//! allows it, it is left out.
+//! Bridges send these by default, not at their operator's request. A notification that no rule
+//! allows is therefore dropped without disconnecting the bridge.
 
 const NOTICES: &str = "$SYS/broker/connection/";
 
-/// Whether a bridge tells its state there.
+/// Whether `topic` is a bridge's state notification topic.
 pub(crate) fn is_notice(topic: &str) -> bool {
     topic.strip_prefix(NOTICES).is_some_and(|rest| !rest.is_empty())
 }
@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_lies_below_the_connections_is_a_notice() {
+    fn only_topics_below_the_connection_prefix_are_bridge_notices() {
         assert!(is_notice("$SYS/broker/connection/site7.gateway/state"));
         for other in ["$SYS/broker/connection/", "$SYS/broker/connections/x", "$SYS/x", "a"] {
             assert!(!is_notice(other), "{other}");

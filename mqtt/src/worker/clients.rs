@@ -1,4 +1,4 @@
-//! Which worker of this node has the session of a client id, and one claim at a time for each.
+//! Maps each client ID to the worker that holds its session, and provides a lock per client ID.
 
 use std::collections::hash_map::{Entry, RandomState};
 use std::collections::{BTreeMap, HashMap};
@@ -14,14 +14,15 @@ use crate::query::is_link_id;
 
 const SHARDS: usize = 64;
 
-/// Where a session lives.
+/// The worker and slot that hold a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) worker: u16,
     pub(crate) key: SlotKey,
 }
 
-/// All sessions of the node. Locks are held for a map operation, and only at connect and close.
+/// The index of all sessions on the node. Locks are held for one map operation, and only at connect
+/// and close.
 #[derive(Debug)]
 pub(crate) struct Clients {
     shards: Vec<Mutex<Shard>>,
@@ -30,11 +31,11 @@ pub(crate) struct Clients {
 
 #[derive(Debug, Default)]
 struct Shard {
-    /// In order, so that a list of clients is read page by page.
+    /// Sorted by client ID, so that the client list can be paginated.
     places: BTreeMap<Arc<str>, Place>,
-    /// Those of them that belong to links, so that counting these does not walk all sessions.
+    /// The subset of `places` that belongs to links, so that counting them needs no full scan.
     links: BTreeMap<Arc<str>, Place>,
-    /// Present while somebody connects with that id; holds those that wait for it.
+    /// The client IDs that are locked by a connect in progress, each with the tasks waiting for it.
     claims: HashMap<Arc<str>, Vec<oneshot::Sender<()>>>,
 }
 
@@ -61,12 +62,12 @@ impl Clients {
         shard.places.insert(client_id, place);
     }
 
-    /// The sessions of links, in no order.
+    /// The sessions that belong to links, in no particular order.
     pub(crate) fn of_links(&self) -> Vec<(Arc<str>, Place)> {
         self.shards.iter().flat_map(|shard| shard.lock().links.clone()).collect()
     }
 
-    /// Forgets the place, unless the session has moved on meanwhile.
+    /// Removes the entry, unless the session has moved to a different worker or slot.
     pub(crate) fn remove(&self, client_id: &str, place: Place) {
         let mut shard = self.shard(client_id).lock();
         if shard.places.get(client_id) == Some(&place) {
@@ -75,21 +76,21 @@ impl Clients {
         }
     }
 
-    /// The next sessions from `from` on whose id has `part` in it, in the order of their ids: at most
-    /// `limit`, none only at the end.
+    /// Returns at most `limit` sessions whose client ID contains `part`, in ID order, starting at
+    /// `from`. The result is empty only at the end.
     ///
-    /// Cost: for a page of everything, a few steps per row shown, however many sessions there are.
+    /// Cost: without a substring filter, a few steps per returned row, regardless of the total.
     pub(crate) fn page(
         &self,
         from: Bound<&str>,
         part: &str,
         limit: usize,
     ) -> Vec<(Arc<str>, Place)> {
-        // The hash spreads the ids: each shard has about this many of the next ones, or fewer.
+        // IDs are spread by hash, so a shard rarely holds more than this many entries of the page.
         let share = limit / SHARDS * 2 + 8;
         let mut found: Vec<(Arc<str>, Place)> = Vec::new();
-        // A shard that has given its share may have more behind the last one.
-        let mut whole_to: Option<Arc<str>> = None;
+        // A shard that filled its quota may hold more, so the page is complete only up to this ID.
+        let mut complete_to: Option<Arc<str>> = None;
         for shard in &self.shards {
             let shard = shard.lock();
             let next = shard.places.range::<str, _>((from, Bound::Unbounded));
@@ -98,18 +99,18 @@ impl Clients {
             found.extend(next.map(|(id, place)| (id.clone(), *place)));
             if found.len() - begun == share {
                 let last = found.last().map(|(id, _)| id.clone());
-                whole_to = whole_to.into_iter().chain(last).min();
+                complete_to = complete_to.into_iter().chain(last).min();
             }
         }
         found.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         let whole = |to: Arc<str>| found.partition_point(|(id, _)| *id <= to);
-        let whole = whole_to.map_or(found.len(), whole);
+        let whole = complete_to.map_or(found.len(), whole);
         found.truncate(whole.min(limit));
         found
     }
 
-    /// Waits until nobody else connects with this id, then holds it: two CONNECTs with one id take
-    /// over one after the other.
+    /// Locks a client ID, waiting for any current holder. This serialises concurrent CONNECTs with
+    /// the same ID.
     pub(crate) async fn claim(self: &Arc<Self>, client_id: Arc<str>) -> Claim {
         loop {
             let released = match self.shard(&client_id).lock().claims.entry(client_id.clone()) {
@@ -118,21 +119,21 @@ impl Clients {
                     None
                 }
                 Entry::Occupied(mut busy) => {
-                    let (tell, released) = oneshot::channel();
-                    busy.get_mut().push(tell);
+                    let (sender, released) = oneshot::channel();
+                    busy.get_mut().push(sender);
                     Some(released)
                 }
             };
             match released {
                 None => return Claim { clients: self.clone(), client_id },
-                // Answered or dropped: both mean that the claim is over; race for the next.
+                // The lock is free whether the sender fired or was dropped, so try again.
                 Some(released) => drop(released.await),
             }
         }
     }
 }
 
-/// The right to connect with one client id; ends when dropped.
+/// The lock on one client ID. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct Claim {
     clients: Arc<Clients>,
@@ -141,7 +142,7 @@ pub(crate) struct Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Dropping the senders wakes all that wait.
+        // Dropping the senders wakes all waiting tasks.
         self.clients.shard(&self.client_id).lock().claims.remove(&self.client_id);
     }
 }
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_removal_does_not_take_the_new_place_away() {
+    fn stale_removal_keeps_the_newer_session_location() {
         let clients = Clients::new();
         clients.put("c".into(), place(0));
         clients.put("c".into(), place(1));
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_have_every_session_once_and_in_order() {
+    fn pagination_returns_every_session_once_in_order() {
         let clients = Clients::new();
         let name = |n: u32| format!("device-{n:05}");
         (0..5_000).rev().for_each(|n| clients.put(name(n).into(), place(0)));
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_claim_at_a_time_for_each_client_id() {
+    async fn second_claim_of_a_client_id_waits_for_the_first() {
         let clients = Arc::new(Clients::new());
         let first = clients.claim("c".into()).await;
         let second = tokio::spawn({

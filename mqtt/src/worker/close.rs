@@ -15,7 +15,7 @@ use crate::clock::expiry_clock_ms;
 use crate::codec::Disconnect;
 use crate::ports::{Client, UNCLAIMED};
 
-/// A planted bug: something stays open behind each connection.
+/// A deliberate bug for mutation testing: leaks one file descriptor per closed connection.
 #[cfg(feature = "mutants")]
 fn leak_descriptor() {
     fail::fail_point!("mutant::descriptors-leak", |_| {
@@ -24,7 +24,7 @@ fn leak_descriptor() {
 }
 
 impl Worker {
-    /// DISCONNECT of the client (MQTT 5.0 §3.14).
+    /// Handles a DISCONNECT from the client (MQTT 5.0 §3.14).
     pub(super) fn on_disconnect(
         &mut self,
         key: SlotKey,
@@ -49,7 +49,7 @@ impl Worker {
         Err(Close::new(None, "", CloseReason::Disconnect, cause))
     }
 
-    /// Ends the connection of a session; the session may stay.
+    /// Closes a session's connection. A persistent session remains.
     pub(crate) fn close(&mut self, key: SlotKey, close: Close) -> Step {
         let now = self.now;
         let Some(slot) = self.slots.get_mut(key) else { return Step::End };
@@ -87,7 +87,7 @@ impl Worker {
         self.shared.metrics.clients.add(-1);
         let moves = matches!(close.cause, CloseCause::TakenOver | CloseCause::TakenOverClean);
         self.set_online(key, false);
-        // A session that ends now leaves its messages to the group when it is forgotten.
+        // A non-persistent session returns its shared-group messages in `detach` instead.
         if !moves && expiry.is_persistent() {
             self.redeliver_shared(key);
         }
@@ -99,16 +99,16 @@ impl Worker {
         Step::End
     }
 
-    /// Tells the log whose connection ended for something that its owner can change.
+    /// Logs a warning if the connection was closed for a reason that the client's operator can fix.
     fn log_close(&self, client: &Client, close: Close) {
         let why = match close.reason {
-            CloseReason::Protocol | CloseReason::TooLarge => "a client broke a rule and was closed",
+            CloseReason::Protocol | CloseReason::TooLarge => "a client broke a rule of MQTT or of this broker and was disconnected",
             CloseReason::V3Refusal => {
-                "a refusal that MQTT 3.1.1 cannot tell its client: it was closed"
+                "a client was disconnected because MQTT 3.1.1 cannot report a refusal"
             }
             CloseReason::Expired => "a client was disconnected",
-            CloseReason::KeepAlive => "a client was silent for too long and was closed",
-            CloseReason::Slow => "a client stopped reading and was closed",
+            CloseReason::KeepAlive => "a client exceeded its keep-alive and was disconnected",
+            CloseReason::Slow => "a client stopped reading and was disconnected",
             _ => return,
         };
         if let Some(suppressed) = self.shared.log_limit.allow() {
@@ -120,7 +120,7 @@ impl Worker {
         }
     }
 
-    /// Ends a connection if it is still the one meant.
+    /// Closes the session's connection if it is still connection `number`.
     pub(crate) fn close_if(&mut self, key: SlotKey, number: u64, close: Close) {
         if self.conn(key, number).is_some() {
             self.close(key, close);
@@ -143,7 +143,7 @@ impl Worker {
         }
     }
 
-    /// Tells the directory that the connection ended, and ends the session or starts its clock.
+    /// Reports the disconnect to the directory, then ends the session or starts its expiry timer.
     fn detach(&mut self, key: SlotKey, expiry: SessionExpiry, will: WillFate) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let epoch = slot.session.meta().epoch;
@@ -167,7 +167,8 @@ impl Worker {
         }
     }
 
-    /// Yields what the directory is to do with the will: it keeps one that is not out yet.
+    /// Discards, publishes or schedules the will. Returns the instruction for the directory, which
+    /// keeps a will until it has been published.
     fn settle_will(&mut self, key: SlotKey, verdict: WillVerdict) -> WillFate {
         match verdict {
             WillVerdict::Discard => {
@@ -187,9 +188,9 @@ impl Worker {
         }
     }
 
-    /// The session's time is over.
+    /// Ends a session, for example on expiry, and removes it from the directory.
     pub(super) fn end_session(&mut self, key: SlotKey) {
-        // The end of the session is the latest time for its will [MQTT-3.1.2-8].
+        // A delayed will must be published when the session ends, at the latest [MQTT-3.1.2-8].
         let will = self.publish_will(key);
         let Some(slot) = self.slots.get(key) else { return };
         let command = SessionCommand::End {

@@ -4,15 +4,15 @@ use spanmq_session::CloseCause;
 
 use crate::codec::BadPacket;
 
-/// Code of CONNACK and DISCONNECT: use another server, for now.
+/// The CONNACK and DISCONNECT reason code for a temporary redirect to another server.
 pub(crate) const USE_ANOTHER_SERVER: u8 = 0x9C;
 
-/// What is counted when a connection ends.
+/// Why a connection ended, as counted in the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloseReason {
-    /// The client said goodbye.
+    /// The client sent DISCONNECT.
     Disconnect,
-    /// The socket is gone.
+    /// The socket was closed or failed.
     Gone,
     Protocol,
     TooLarge,
@@ -21,17 +21,17 @@ pub(crate) enum CloseReason {
     TakenOver,
     Kicked,
     Banned,
-    /// Its token or HTTP login has expired.
+    /// The client's token or HTTP login has expired.
     Expired,
-    /// A message or subscription was refused, and the client's version has no word for it.
+    /// A message or subscription was refused, which the client's MQTT version cannot report.
     V3Refusal,
     Shutdown,
 }
 
-/// Why the broker ends a connection, and what the client is told.
+/// Why the broker closes a connection, and the DISCONNECT that the client receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Close {
-    /// Code of the DISCONNECT; `None`: nothing is sent.
+    /// The DISCONNECT reason code, or `None` to send no packet.
     pub(crate) code: Option<u8>,
     pub(crate) text: &'static str,
     pub(crate) reason: CloseReason,
@@ -71,7 +71,7 @@ impl Close {
         Self::new(Some(bad.code()), text, reason, CloseCause::Broken)
     }
 
-    /// Ends without a packet.
+    /// Closes the connection without sending DISCONNECT.
     pub(crate) fn reason(reason: CloseReason) -> Self {
         Self::new(None, "", reason, CloseCause::Broken)
     }
@@ -93,7 +93,7 @@ impl Close {
         Self::new(Some(0x98), "administrative", CloseReason::Kicked, CloseCause::Broken)
     }
 
-    /// DISCONNECT has no code for a ban.
+    /// Uses 0x98 (Administrative action), because DISCONNECT has no reason code for a ban.
     pub(crate) fn banned() -> Self {
         Self::new(Some(0x98), "banned", CloseReason::Banned, CloseCause::Broken)
     }

@@ -1,4 +1,4 @@
-//! Input of a link that has been offered compression (decision 32).
+//! Reads the input of a link connection that was offered compression (decision 32).
 
 use spanmq_compress::{Answer, CHUNK_BYTES, Compressor, Decompressor};
 
@@ -6,9 +6,9 @@ use super::mail::SlotKey;
 use super::slot::{Conn, Inflow};
 use super::{Close, Step, Worker};
 
-/// Work after which the other connections have their turn, in inflated bytes: one read may stand for megabytes.
+/// Decompressed bytes after which a connection yields to others. One read may expand to megabytes.
 const TURN_BYTES: usize = 256 * 1024;
-/// The least that one carrier counts for.
+/// The minimum that one compressed packet counts towards `TURN_BYTES`.
 const CARRIER_WEIGHT: usize = 256;
 
 impl Conn {
@@ -20,7 +20,7 @@ impl Conn {
 }
 
 impl Worker {
-    /// Takes the place of [`Self::on_packets`] while the connection has an [`Inflow`].
+    /// Used instead of [`Self::on_packets`] while the connection has an [`Inflow`].
     pub(super) fn on_link_bytes(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
         self.begin();
         let now = self.now;
@@ -59,7 +59,7 @@ impl Worker {
         };
         let mut work = 0;
         loop {
-            // What an earlier call has left comes first: it may be waiting for room.
+            // First handle the packets that an earlier call left over because of backpressure.
             if !packets.is_empty() {
                 let mut rest = &packets[..];
                 let step = self.on_packets(key, number, &mut rest);

@@ -1,4 +1,4 @@
-//! From a message to sessions, and from sessions to sockets.
+//! Delivers messages to sessions, and writes the sessions' output to their sockets.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use super::{Scratch, Worker};
 use crate::codec::{Encoder, PublishOut, kind, push_varint};
 use crate::ports::Outcome;
 
-/// Bytes that one pump writes at most before the socket is looked at.
+/// Maximum bytes that one `pump` call writes before backpressure is checked again.
 const PUMP_BYTES: usize = 64 * 1024;
-/// A payload of this size is written from where it is, at the price of a system call of its own.
+/// Payloads of at least this size are written without a copy, at the cost of an extra system call.
 const UNCOPIED_FROM: usize = 16 * 1024;
-/// For so many sessions a worker makes its own copy of a message that others hold too: threads that
-/// count references to the same one wait for each other at each session.
+/// From this many matching sessions on, a worker clones a message that other threads also hold.
+/// Otherwise the threads would contend on its reference count for every session.
 const COPIED_FROM: usize = 8;
 
 impl Worker {
-    /// A batch from another worker of this node.
+    /// Handles a batch of deliveries from another worker of this node.
     pub(super) fn on_deliveries(&mut self, batch: Vec<Delivery>) {
         let (messages, bytes) = Delivery::measure(&batch);
         self.mailbox().release(messages, bytes);
@@ -47,8 +47,8 @@ impl Worker {
         }
     }
 
-    /// The sessions of this worker with plain subscriptions to a message's topic. The list goes back
-    /// into `scratch`.
+    /// Returns this worker's sessions that have a plain subscription matching the message. The
+    /// caller must return the list to `scratch` for reuse.
     #[inline]
     pub(super) fn plain_matches(&mut self, message: &Message) -> Vec<(u32, MatchedOptions)> {
         let mut matches = std::mem::take(&mut self.scratch.matches);
@@ -60,7 +60,7 @@ impl Worker {
         matches
     }
 
-    /// Gives the message to all of its [`Self::plain_matches`].
+    /// Delivers the message to all its [`Self::plain_matches`]. Returns whether there were any.
     pub(super) fn deliver_plain(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
         let matches = self.plain_matches(message);
         let copied = (matches.len() >= COPIED_FROM && Arc::strong_count(message) > 1)
@@ -77,7 +77,7 @@ impl Worker {
         matched
     }
 
-    /// One destination could not take the message.
+    /// Records on the ticket that one destination refused the message (0x97).
     pub(super) fn refuse_ticket(&mut self, ticket: Option<u32>) {
         if let Some(ticket) = ticket {
             self.tickets.hold(ticket);
@@ -85,8 +85,8 @@ impl Worker {
         }
     }
 
-    /// Gives the message to one session. A persistent one whose queue is full refuses it where the
-    /// newest gives way, so that the publisher knows; any other loss is counted.
+    /// Delivers the message to one session. If a persistent session drops it because its queue is
+    /// full (`drop_newest`), the publisher gets a refusal. Any other loss is only counted.
     pub(super) fn deliver_one(
         &mut self,
         index: u32,
@@ -105,7 +105,7 @@ impl Worker {
         }
     }
 
-    /// Yields why the session did not take the message.
+    /// Offers the message to one session. Returns the reason if the session dropped it.
     pub(super) fn offer(
         &mut self,
         index: u32,
@@ -129,8 +129,9 @@ impl Worker {
             return None;
         }
         let slot = self.slots.at_mut(index)?;
-        // A message for a shared group is one of its own, beside that for a plain subscription. It
-        // has one way only, so no copy of it follows a session; what comes again was redelivered.
+        // Deduplicate only plain deliveries. A shared-group delivery is independent of the plain
+        // one and takes a single path, so a session move cannot duplicate it. If it arrives again,
+        // it is a deliberate redelivery.
         let plain = options.shared.is_none();
         if plain && slot.seen.as_ref().is_some_and(|seen| seen.contains(&message.id)) {
             self.await_copies(ticket);
@@ -146,7 +147,7 @@ impl Worker {
         }
         let once = plain && qos == QoS::ExactlyOnce;
         let client_id = slot.session.client_id();
-        // Without a ticket it is a retained message, which each subscription gets anew.
+        // A delivery without a ticket is a retained message, which every new subscription gets.
         let is_journaled = || ticket.is_some() && self.shared.has_received(message.id, client_id);
         if once
             && (self.qos2_history.had(message.id, message.repeated, client_id) || is_journaled())
@@ -164,7 +165,8 @@ impl Worker {
         self.after_offer(key, delivered, message, ticket)
     }
 
-    /// Counts, journals and pumps what a session made of a message.
+    /// Updates the metrics and the journal, and schedules sending, after a session was offered a
+    /// message.
     #[inline]
     fn after_offer(
         &mut self,
@@ -177,7 +179,7 @@ impl Worker {
         let mut dropped = None;
         let behind =
             message.origin.link().filter(|_| slot.conn.is_some() && !slot.session.is_half_empty());
-        // What a connected one drops for a newer message is counted when it is pumped.
+        // For a connected session, messages evicted by this one are counted later, in `pump`.
         let drops = if delivered == Delivered::Queued && slot.conn.is_some() {
             Drops::default()
         } else {
@@ -204,7 +206,7 @@ impl Worker {
         dropped
     }
 
-    /// Sees to it that the session is pumped at the end of the tick.
+    /// Schedules the session's output to be written at the end of the tick.
     pub(crate) fn mark_dirty(&mut self, key: SlotKey) {
         if let Some(slot) = self.slots.get_mut(key)
             && !slot.dirty
@@ -214,7 +216,7 @@ impl Worker {
         }
     }
 
-    /// Writes what the session may send now.
+    /// Writes the packets that the session is currently allowed to send.
     pub(super) fn pump(&mut self, key: SlotKey) {
         self.feed_replays(key);
         let now = self.now;
@@ -275,14 +277,14 @@ impl Worker {
                 }
             }
         }
-        // Nothing more comes for this client in this tick: it leaves while it is in the processor's cache.
+        // This is the client's last output in this tick, so send it while it is in the CPU cache.
         conn.output.send(out, &[]);
         conn.activity.messages_sent += sent;
         conn.activity.bytes_sent += bytes as u64;
         self.shared.metrics.messages_sent.add(sent);
     }
 
-    /// The output has drained, or the connection wants to know.
+    /// Resumes sending to a stalled connection, for example after its write buffer has drained.
     pub(crate) fn unstall(&mut self, key: SlotKey, number: u64) {
         if let Some(slot) = self.slots.get_mut(key)
             && let Some(conn) = slot.conn.as_mut().filter(|conn| conn.number == number)
@@ -293,7 +295,7 @@ impl Worker {
     }
 }
 
-/// A PUBLISH up to its payload.
+/// Encodes a PUBLISH packet except for its payload.
 fn write_head(
     encoder: Encoder,
     mountpoint: &str,
@@ -325,7 +327,7 @@ fn write_head(
     packet.write_head(encoder.version, out);
 }
 
-/// The property list of a PUBLISH to a client (MQTT 5.0 §3.3.2.3).
+/// Encodes the properties of an outgoing PUBLISH (MQTT 5.0 §3.3.2.3).
 fn put_properties(publish: &OutgoingPublish, list: &mut Vec<u8>) {
     let properties = &publish.message.properties;
     if let Some(is_utf8) = properties.payload_is_utf8 {
@@ -363,7 +365,7 @@ fn put_properties(publish: &OutgoingPublish, list: &mut Vec<u8>) {
 }
 
 fn put_text(bytes: &[u8], list: &mut Vec<u8>) {
-    // Longer ones cannot have come in over MQTT; other sources are cut rather than trusted.
+    // MQTT limits strings to 65,535 bytes. Longer values from other sources are truncated.
     let bytes = bytes.get(..usize::from(u16::MAX)).unwrap_or(bytes);
     list.extend((bytes.len() as u16).to_be_bytes());
     list.extend(bytes);

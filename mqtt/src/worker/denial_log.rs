@@ -1,14 +1,15 @@
-//! Tells whoever runs the broker what a client was not let do, and why. Its own side may keep that to
-//! itself, and before 5.0 a publisher never hears of it.
+//! Logs denied publishes and subscriptions with their reasons, for the operator. Clients may not
+//! report a denial, and a publisher before MQTT 5.0 is never notified of one.
 
 use super::Worker;
 use super::mail::SlotKey;
 use crate::ports::{Action, Client};
 
-/// Topics and filters that are told of one connection; further ones are only counted.
+/// Maximum number of denied topics and filters logged per connection; the rest are only counted.
 const LOGGED_MAX: usize = 16;
 
-/// What the log has been told of a connection: each topic once for publishes, once for subscriptions.
+/// The denials already logged for a connection. Each topic is logged once for publishing and once
+/// for subscribing.
 #[derive(Debug, Default)]
 pub(super) struct LoggedDenials(Vec<(bool, Box<str>)>);
 
@@ -20,7 +21,7 @@ impl LoggedDenials {
 }
 
 impl Worker {
-    /// `why`: the reason, where it is none of the access rules.
+    /// Records and logs a denied operation. `why` is the reason, unless the ACL caused the denial.
     pub(super) fn log_denial(
         &mut self,
         key: SlotKey,
@@ -50,7 +51,7 @@ impl Worker {
         );
     }
 
-    /// Warns once per connection of a prefix that means something else in EMQX.
+    /// Warns once per connection about a topic prefix that has a different meaning in EMQX.
     #[cold]
     pub(super) fn log_emqx_prefix(&mut self, key: SlotKey, topic: &str) -> Option<()> {
         let (prefix, meaning) = match topic.split_once('/')? {
@@ -62,7 +63,7 @@ impl Worker {
             }
             (prefix @ "$queue", rest) if rest.contains('/') => (
                 prefix,
-                "is a shared subscription to all that follows, as in EMQX 5, and no named queue of EMQX 6",
+                "is a shared subscription to the rest of the filter, as in EMQX 5, not an EMQX 6 named queue",
             ),
             _ => return None,
         };
@@ -74,7 +75,7 @@ impl Worker {
         Some(())
     }
 
-    /// A will was allowed when its client came, and is not any more.
+    /// Logs a will that was allowed at connect time but is denied at publish time.
     pub(super) fn log_denied_will(&self, client: &Client, action: Action, topic: &str) {
         let Some(suppressed) = self.shared.log_limit.allow() else { return };
         let why = self.shared.ports.authorize.why_not(client, action, topic);
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_topic_is_told_once_for_each_way_of_using_it_and_not_without_end() {
+    fn denials_are_logged_once_per_topic_and_action_up_to_a_limit() {
         let mut logged_denials = LoggedDenials::default();
         assert!(logged_denials.is_due(true, "a"));
         logged_denials.0.push((true, "a".into()));

@@ -1,18 +1,18 @@
-//! The last publishes and subscriptions that a client was refused, for its page in the web UI.
+//! A client's most recent denied publishes and subscriptions, for its page in the web UI.
 
 use crate::query::DeniedAction;
 
-/// Distinct actions kept per session; the least recent one makes room.
+/// Maximum number of distinct denied actions per session. The least recent one is evicted.
 const KEPT: usize = 10;
-/// Longer topics are cut, so that a refused client cannot pin memory.
+/// Longer topics are truncated, so that a denied client cannot pin much memory.
 const TOPIC_BYTES_MAX: usize = 256;
 
-/// Oldest first. Allocates nothing until something is refused.
+/// A session's denied actions, oldest first. Allocates nothing until the first denial.
 #[derive(Debug, Default)]
 pub(crate) struct Denied(Vec<DeniedAction>);
 
 impl Denied {
-    /// `reason` is only called for an action that is not in the list yet.
+    /// Records a denial. `reason` is called only if the action is not in the list yet.
     pub(crate) fn note(
         &mut self,
         is_publish: bool,
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeats_are_counted_and_the_list_stays_small() {
+    fn repeated_denials_are_counted_and_the_list_is_bounded() {
         let mut denied = Denied::default();
         for n in 0..100 {
             denied.note(true, &format!("{n}/{}", "主".repeat(500)), n, String::new);

@@ -1,4 +1,4 @@
-//! The session directory, from which CONNECT claims a session, and which tells when one has ended.
+//! Claims sessions in the replicated session directory, and keeps it in sync with live connections.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::ports::{Client, ProposeError, UNCLAIMED};
 
 const LARGE_WILL_BYTES: usize = 1_024;
 
-/// What the directory said.
+/// The directory's reply to a successful session claim.
 pub(crate) struct Claimed {
     pub(crate) epoch: Epoch,
     pub(crate) previous: Option<Holder>,
@@ -27,13 +27,14 @@ pub(crate) struct Claimed {
     pub(crate) subscriptions: Vec<Subscription>,
 }
 
-/// Claims the session for this node, together with the others of the worker's tick.
+/// Claims the session for this node, batched with the other claims of the worker's tick.
 ///
-/// A cluster of one has nobody else to tell of a session that ends with its connection, and need not
-/// write it to disk. When a second node joins, the presence sync tells it.
+/// A single-node cluster skips the claim, and its disk write, for a non-persistent session without
+/// a will. The presence sync registers such sessions when a second node joins.
 ///
 /// # Errors
-/// The code for CONNACK: another principal's, a will too large for the log, or no quorum.
+/// The CONNACK code, if another principal owns the session, the will is too large for the Raft log,
+/// or there is no quorum.
 pub(crate) async fn claim_session(
     worker: &WorkerCell,
     shared: &Shared,
@@ -46,14 +47,14 @@ pub(crate) async fn claim_session(
     let ends = !terms.expiry.is_persistent() && will.is_none();
     if shared.clients.place(client_id).is_some() {
         if !propose.has_session(client_id) {
-            // Its owner is to be compared with who connects now.
+            // Register the existing session first, so that the claim checks its owner.
             sync_presence(shared, client_id.clone(), UNCLAIMED).await;
         }
     } else if ends
         && propose.is_alone()
         && !propose.has_session(client_id)
-        // Whoever connects after a retained message was seen is to find it: the claim comes behind it.
-        && shared.retained_under_way.load(Ordering::SeqCst) == 0
+        // Claims are ordered after pending retained writes, so the new client will see those.
+        && shared.retained_in_flight.load(Ordering::SeqCst) == 0
     {
         let (previous, subscriptions) = (None, Vec::new());
         return Ok(Claimed { epoch: UNCLAIMED, previous, session_present: false, subscriptions });
@@ -62,15 +63,15 @@ pub(crate) async fn claim_session(
     if let Some(will) = will {
         let is_large = will.payload.len() + will.topic.len() > LARGE_WILL_BYTES;
         let _turn = if is_large { shared.large_wills.acquire().await.ok() } else { None };
-        // It may be long, and what is too long for the log must not refuse others.
+        // Proposed separately, so that a will too large for the log does not fail other claims.
         return claimed(propose_one(shared, command).await);
     }
     let reply = worker.borrow_mut().ask_directory(command);
-    // Dropped unanswered: the worker ends.
+    // The reply channel is dropped only when the worker stops.
     claimed(reply.await.unwrap_or(Err(ProposeError::Stopping)))
 }
 
-/// Claims the session of a connection that was here already.
+/// Claims the session again for a connection that is already established.
 ///
 /// # Errors
 /// As [`claim_session`].
@@ -123,18 +124,18 @@ pub(crate) fn session_reply(reply: Result<Reply, ProposeError>) -> Result<Sessio
     match reply {
         Ok(Reply::Session(reply)) => Ok(reply),
         Ok(other) => {
-            tracing::error!(?other, "the directory gave no answer");
+            tracing::error!(?other, "unexpected reply from the session directory");
             Err(SERVER_UNAVAILABLE)
         }
         Err(ProposeError::TooLarge) => Err(QUOTA_EXCEEDED),
         Err(error) => {
-            tracing::debug!(%error, "CONNECT without the directory");
+            tracing::debug!(%error, "the session directory is unavailable");
             Err(SERVER_UNAVAILABLE)
         }
     }
 }
 
-/// The will as another node needs it, should this one die.
+/// Encodes the will for the directory, so that another node can publish it if this one fails.
 fn stored_will(will: &Will, client: &Client) -> StoredWill {
     let publisher = client.publisher();
     let now = spanmq_clock::Instant::now();
@@ -152,21 +153,21 @@ fn stored_will(will: &Will, client: &Client) -> StoredWill {
     }
 }
 
-/// Gives a claim up: the last owner goes on.
+/// Abandons a claim, so that the previous owner keeps the session.
 pub(crate) async fn abandon(shared: &Shared, client_id: &Arc<str>, epoch: Epoch) {
     let command = SessionCommand::Abandon { client_id: client_id.clone(), epoch };
-    // Without a quorum the claim stays until the next one.
+    // Ignore failure: without a quorum, the claim remains until the next claim replaces it.
     let _ = propose_one(shared, command).await;
 }
 
-/// `BrokerHandle::confirm_presence`, for whoever has the claim of the client id.
+/// Implements `BrokerHandle::confirm_presence`. The caller must hold the lock on the client ID.
 pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: Epoch) {
     let Some(place) = shared.clients.place(&client_id) else { return };
     let mailbox = &shared.workers[usize::from(place.worker)];
     let name = client_id.clone();
     let presence = ask(mailbox, move |worker| worker.presence(&name, epoch)).await.flatten();
     let Some(presence) = presence else { return };
-    // Without an answer the next presence sync tries again.
+    // If the claim fails, the next presence sync tries again.
     let Ok(claimed) = claim_again(shared, &presence).await else { return };
     let me = shared.ports.identity.node;
     let elsewhere = claimed.previous.is_some_and(|previous| previous.node != me);
@@ -175,11 +176,11 @@ pub(crate) async fn sync_presence(shared: &Shared, client_id: Arc<str>, epoch: E
         let _ = ask(mailbox, move |worker| worker.end_presence(&client_id, epoch)).await;
         return;
     }
-    tracing::debug!(%client_id, "the directory knows that the client is connected here");
+    tracing::debug!(%client_id, "registered a live connection in the directory");
     let known = claimed.session_present;
     let renew = move |worker: &mut crate::worker::Worker| {
         worker.renew(&client_id, epoch, claimed.epoch, known);
     };
-    // Ends only with the worker.
+    // Fails only if the worker has stopped.
     let _ = ask(mailbox, renew).await;
 }

@@ -1,4 +1,5 @@
-//! What a tick wants written to the session store, and what waits until it is.
+//! Batches a tick's writes to the session store, and delays acknowledgements and packets until
+//! those writes complete.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,19 +14,20 @@ use super::slot::Slot;
 use crate::ports::{BUSY, Outcome};
 use crate::session_store::{Records, StoreBatch, StoreHandle, Unwritten};
 
-/// Ops for which nobody waits go to the store with the next ones that somebody waits for, with the
-/// next housekeeping pass, or once they are so many.
+/// Number of pending journal records that forces a write even if nothing waits for them. Fewer are
+/// written with the next awaited record, or in the next housekeeping pass.
 const UNAWAITED_MAX: usize = 1_024;
 
-/// The store as one worker uses it. Without a store (durability `memory`) nothing waits.
+/// One worker's pending writes to the session store. Without a store (durability `memory`), nothing
+/// is delayed.
 pub(super) struct StoreOutbox {
     handle: Option<StoreHandle>,
-    /// Number of the batch that this tick will send; batches are answered in order.
+    /// Number of the batch that this tick will send. The store confirms batches in order.
     batch: u64,
-    /// The last batch that was answered.
+    /// Number of the last batch for which the store has reported a result.
     answered: u64,
     records: Records,
-    /// Somebody waits for `records`.
+    /// Whether something waits for `records` to be written, so they must be sent in this tick.
     awaited: bool,
     tickets: Vec<u32>,
     waiting: VecDeque<(u64, Vec<u32>)>,
@@ -50,13 +52,14 @@ impl StoreOutbox {
 }
 
 impl Worker {
-    /// Hands the collected ops of a session to the store. Packets that must not leave before
-    /// them wait (`JournalOp::goes_before_the_packet`).
+    /// Queues a session's collected ops for the store. Holds back packets that must not be sent
+    /// before these ops are written (`JournalOp::goes_before_the_packet`).
     pub(super) fn journal(&mut self, key: SlotKey) {
         self.journal_enqueued(key, None, None);
     }
 
-    /// The same for a delivery: the body goes in once, and the publisher's answer waits.
+    /// Like `journal`, for a delivery: also stores the message body once, and delays the
+    /// publisher's acknowledgement until the write completes.
     pub(super) fn journal_enqueued(
         &mut self,
         key: SlotKey,
@@ -78,7 +81,7 @@ impl Worker {
             self.store.records.body(body);
         }
         slot.journaled = true;
-        // The next server of a home knows only the subscriptions that its copy has.
+        // After a failover, the new primary knows only the subscriptions that were replicated.
         let subscribes = |op: &JournalOp| {
             matches!(op, JournalOp::Subscribed { .. } | JournalOp::Unsubscribed(_))
                 && self.shared.is_replicated()
@@ -97,8 +100,8 @@ impl Worker {
         self.flusher.arm();
     }
 
-    /// A session has this message already, but the copies of the journal may not: the answer to the repeat
-    /// waits for all that is written so far.
+    /// Delays the acknowledgement of a duplicate until all journal writes so far are replicated.
+    /// The session already has the message, but the journal's replicas may not.
     pub(super) fn await_copies(&mut self, ticket: Option<u32>) {
         if let Some(ticket) = ticket
             && self.shared.is_replicated()
@@ -110,7 +113,8 @@ impl Worker {
         }
     }
 
-    /// The same for a client that is back: what it is sent again may not be confirmed yet.
+    /// Holds back a reconnected client's output until the journal is replicated, because the
+    /// messages that are resent to it may not be replicated yet.
     pub(super) fn hold_for_copies(&mut self, key: SlotKey) {
         if self.shared.is_replicated()
             && let Some(slot) = self.slots.get_mut(key).filter(|slot| slot.journaled)
@@ -121,34 +125,35 @@ impl Worker {
         }
     }
 
-    /// Whether anything outlives this run of the node.
+    /// Whether there is a session store, so that sessions survive a restart.
     pub(super) fn has_store(&self) -> bool {
         self.store.handle.is_some()
     }
 
-    /// Whether this tick has something for the store so far.
+    /// Whether this tick has collected any records for the store.
     pub(super) fn has_records(&self) -> bool {
         !self.store.records.is_empty()
     }
 
-    /// Number of the batch that was sent last; [`Worker::on_stored`] tells when it is written.
+    /// Number of the last batch sent to the store. [`Worker::on_stored`] is called when it is
+    /// written.
     pub(super) fn stored_last(&self) -> u64 {
         self.store.batch - 1
     }
 
-    /// Whether the store has answered all that it was sent.
+    /// Whether the store has reported a result for every batch sent to it.
     pub(super) fn is_stored(&self) -> bool {
         self.store.answered == self.stored_last()
     }
 
-    /// Sends the tick's batch, if anybody waits for it or it has become long.
+    /// Sends the tick's batch to the store if something waits for it or it has become large.
     pub(super) fn send_store(&mut self) {
         if self.store.awaited || self.store.records.len() >= UNAWAITED_MAX {
             self.send_store_now();
         }
     }
 
-    /// What nobody waits for has waited long enough.
+    /// Schedules the pending records for writing even though nothing waits for them.
     pub(super) fn flush_unawaited(&mut self) {
         if !self.store.records.is_empty() {
             self.store.awaited = true;
@@ -156,7 +161,7 @@ impl Worker {
         }
     }
 
-    /// Sends what is collected for the store.
+    /// Sends all pending records to the store.
     pub(super) fn send_store_now(&mut self) {
         if self.store.records.is_empty() && self.store.tickets.is_empty() {
             return;
@@ -170,11 +175,11 @@ impl Worker {
         handle.write(StoreBatch { worker: self.id, batch, records });
     }
 
-    /// The store has written everything up to `batch`, or could not.
+    /// Handles the store's result for all batches up to `batch`. `unwritten` is set on failure.
     pub(super) fn on_stored(&mut self, batch: u64, unwritten: Option<Vec<Unwritten>>) {
         self.store.answered = batch;
         let written = unwritten.is_none();
-        // Before the answers: who is refused may come again at once.
+        // Do this before answering, because a refused sender may retry immediately.
         self.settle_unsaved(batch, unwritten);
         let outcome = if written { Outcome::Held } else { Outcome::Refused(BUSY) };
         while self.store.waiting.front().is_some_and(|(of, _)| *of <= batch) {
@@ -183,9 +188,9 @@ impl Worker {
                 self.release(ticket, outcome);
             }
         }
-        for (_, tell) in self.store.waiters.extract_if(.., |(of, _)| *of <= batch) {
-            // Whoever waited may have gone.
-            let _ = tell.send(written);
+        for (_, waiter) in self.store.waiters.extract_if(.., |(of, _)| *of <= batch) {
+            // The receiver may have been dropped.
+            let _ = waiter.send(written);
         }
         while self.store.gated.front().is_some_and(|(of, _)| *of <= batch) {
             let Some((_, key)) = self.store.gated.pop_front() else { break };
@@ -201,7 +206,7 @@ impl Worker {
         self.send_peers_stored(batch);
     }
 
-    /// Asks the store for messages that were spilled, once memory has drained.
+    /// Loads spilled messages from the store once the session's in-memory queue has drained.
     pub(super) fn refill(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         if slot.session.spilled_messages() == 0 {
@@ -213,7 +218,7 @@ impl Worker {
         if ids.is_empty() {
             return;
         }
-        // What was spilled in this tick must be written before it is asked for.
+        // Messages spilled in this tick must be written before they can be loaded.
         self.send_store_now();
         let mailbox = self.mailbox().clone();
         handle.load(ids, move |messages| {
@@ -227,7 +232,7 @@ impl Worker {
         });
     }
 
-    /// The session has ended or left: its journal goes.
+    /// Deletes the journal entries of a session that has ended or moved away.
     pub(super) fn forget_journal(&mut self, slot: &Slot) {
         if self.store.handle.is_some() && slot.journaled {
             self.store.records.forget(slot.client.client_id.clone());
@@ -236,8 +241,8 @@ impl Worker {
         }
     }
 
-    /// Removes a session that has left from the store: at once, as it may be back on another worker
-    /// before this tick ends.
+    /// Deletes a session that has moved away from the store. The write is sent immediately, because
+    /// the session may return to another worker before this tick ends.
     pub(crate) fn forget_in_store(&mut self, client_id: &Arc<str>) {
         if self.store.handle.is_some() {
             self.store.records.forget(client_id.clone());
@@ -245,25 +250,26 @@ impl Worker {
         }
     }
 
-    /// Keeps a batch of a link buffer; answers as [`Worker::when_stored`].
+    /// Journals a batch of a link buffer. The result is that of [`Worker::when_stored`].
     pub(crate) fn keep_link_batch(&mut self, batch: crate::LinkBatch) -> oneshot::Receiver<bool> {
         self.store.records.link_batch(batch);
         self.when_stored()
     }
 
-    /// Waits until the store has written what this tick has collected so far; false: it could not.
+    /// Returns a receiver that completes when the records collected so far are written, with false
+    /// if the write failed.
     pub(crate) fn when_stored(&mut self) -> oneshot::Receiver<bool> {
-        let (tell, stored) = oneshot::channel();
+        let (waiter, stored) = oneshot::channel();
         if self.store.records.is_empty() {
-            let _ = tell.send(true);
+            let _ = waiter.send(true);
         } else {
-            self.store.waiters.push((self.store.batch, tell));
+            self.store.waiters.push((self.store.batch, waiter));
             self.store.awaited = true;
         }
         stored
     }
 
-    /// Writes a session that came from elsewhere, or is new, into the journal.
+    /// Writes a full snapshot of a new or moved persistent session to the journal.
     pub(super) fn journal_whole(&mut self, key: SlotKey, messages: &[Arc<Message>]) {
         if self.store.handle.is_none() {
             return;

@@ -17,7 +17,7 @@ use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::{Client, LinkForward, LinkOut, Ports};
 
-/// The topics by which links ask for the events.
+/// The topics that a link lists in order to receive client events.
 const CONNECTED: &str = "$events/client_connected";
 pub(crate) const DISCONNECTED: &str = "$events/client_disconnected";
 
@@ -80,7 +80,7 @@ impl Worker {
         }
     }
 
-    /// The topic of an event, if it has a subscriber anywhere: without one, no JSON is built.
+    /// The topic of an event, if it has a subscriber anywhere. This avoids building unused JSON.
     fn subscribed_topic(&mut self, client: &Client, event: &str) -> Option<TopicName> {
         let topic = topic(&self.shared.ports.identity.name, &client.client_id, event)?;
         let targets = &mut self.scratch.targets;
@@ -90,10 +90,11 @@ impl Worker {
     }
 }
 
-/// Characters of a client ID in the topic; the payload has all of it.
+/// Maximum number of client ID characters in an event's topic. The payload has the full ID.
 const ID_CHARS_MAX: usize = 1_024;
 
-/// Wildcards are legal in client IDs but not in topic names, so they are percent-encoded.
+/// Builds an event's topic. Wildcards are legal in client IDs but not in topic names, so they are
+/// percent-encoded.
 pub(crate) fn topic(node: &str, client_id: &str, event: &str) -> Option<TopicName> {
     let mut topic = String::with_capacity(128);
     topic.extend(["$SYS/brokers/", node, "/clients/"]);
@@ -108,7 +109,7 @@ pub(crate) fn topic(node: &str, client_id: &str, event: &str) -> Option<TopicNam
     TopicName::new(topic).ok()
 }
 
-/// The fields that both events have.
+/// The JSON fields common to the `connected` and `disconnected` events.
 pub(crate) fn describe(client: &Client, connected_at_ms: u64) -> Value {
     let attributes = client.grant.as_ref().map(|grant| grant.client_attrs().clone());
     json!({
@@ -152,7 +153,8 @@ pub(crate) fn message(topic: TopicName, payload: &Value, ids: &mut MessageIds) -
     })
 }
 
-/// An event for the links that want it, if there are any. `event` yields its node, client ID, client and fields.
+/// Builds a client event for the links that forward it, if there are any. `event` returns the node
+/// name, client ID, publisher and JSON fields.
 pub(crate) fn for_links(
     links: &dyn LinkOut,
     topic: &str,

@@ -1,4 +1,4 @@
-//! The end of a tick: everything that was collected leaves in one batch per destination.
+//! Ends a tick by sending the collected output in one batch per destination.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,65 +19,66 @@ use super::ticket::NO_TICKET;
 use crate::ports::{BUSY, BoxFuture, Done, LinkForward, Outcome, ProposeError};
 use crate::routing::node_routes::{RouteBatch, RouteOp};
 
-/// CONNECTs in one proposal: of ids and names with 64 KiB each, no more than half of what it takes.
-const QUESTIONS_MAX: usize = 32;
+/// Maximum session claims per proposal. Even with client IDs and user names of 64 KiB each, they
+/// fill at most half of a proposal's size limit.
+const CLAIMS_MAX: usize = 32;
 
-/// A tick ends early after so many publishes, or bytes of them. What it has made then still fits the
-/// processor's cache when it is written and freed.
+/// A tick ends early after this many publishes or bytes, so that its output is still in the CPU
+/// cache when it is written and freed.
 const TICK_PUBLISHES_MAX: u64 = 512;
 const TICK_BYTES_MAX: usize = 256 * 1024;
 
-/// What a tick has collected.
+/// The output collected during one tick.
 pub(crate) struct Outbox {
-    /// The publishes and bytes that were read, or came as mail.
+    /// Number of publishes and bytes received in this tick, from sockets or the mailbox.
     pub(super) read: (u64, usize),
     deliveries: Vec<Vec<Delivery>>,
     answers: Vec<Vec<(u32, Outcome)>>,
     peers: Vec<PeerBatch>,
-    /// Forwards of QoS 2 publishes that must be in the journal first.
+    /// QoS 2 publishes for peers, which may be sent only after the journal has recorded their flow.
     peers_stored: Vec<PeerBatch>,
-    /// What is routed now belongs to those.
+    /// Whether the message being routed goes into `peers_stored` instead of `peers`.
     pub(super) only_when_stored: bool,
-    /// The session whose client has published what is routed now.
+    /// The session that published the message being routed.
     pub(super) publisher: Option<SlotKey>,
-    /// Sent to the store with the batch of this number, and then to the peers. Bounded by the
-    /// receive maximum of the publishers.
+    /// Peer batches that wait for the store to write the batch with the given number. Bounded by
+    /// the publishers' Receive Maximum.
     peers_waiting: VecDeque<(u64, Vec<PeerBatch>)>,
     links: Vec<LinkForward>,
     link_tickets: Vec<u32>,
     routes: Vec<RouteOp>,
     commands: Vec<Command>,
-    /// Who gets the reply to the command at the same place.
+    /// The recipient of each reply, parallel to `commands`.
     waiters: Vec<CommandWaiter>,
-    /// CONNECTs that wait for the session directory. Apart from `commands`: one that is refused, for
-    /// its length say, must not refuse them.
-    questions: Vec<Question>,
-    /// Sessions to pump.
+    /// Session claims of CONNECTs. They are proposed separately from `commands`, so that a rejected
+    /// command (for example an oversized one) does not fail them.
+    claims: Vec<DirectoryRequest>,
+    /// Sessions that have messages to send.
     dirty: Vec<SlotKey>,
-    /// Connections with answers to write.
+    /// Connections with buffered responses to write.
     pub(super) unsent: Vec<SlotKey>,
-    /// Connections with control publishes.
+    /// Connections with pending link control publishes.
     control: Vec<SlotKey>,
-    /// Barriers to send behind this tick's deliveries.
+    /// Barrier markers to send after this tick's deliveries.
     barriers: Vec<(u16, Arc<Barrier>)>,
 }
 
-/// What a CONNECT asks of the directory, and who gets the reply.
-type Question = (Command, Asking);
-type Asking = oneshot::Sender<Result<Reply, ProposeError>>;
+/// A CONNECT's command for the session directory, and the channel for its reply.
+type DirectoryRequest = (Command, ReplySender);
+type ReplySender = oneshot::Sender<Result<Reply, ProposeError>>;
 
-/// Who waits for the reply to a proposed command.
+/// The recipient of the reply to a proposed command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandWaiter {
     Nobody,
-    /// Nobody, but the connection that caused it is throttled by it.
+    /// The reply only refunds the throttling budget of the connection that caused the command.
     Client(Option<Charge>),
-    /// A retained write, which is one destination of a publish.
+    /// The write of a retained message, which counts as one destination of the publish.
     Retained {
         ticket: Option<u32>,
         charge: Option<Charge>,
     },
-    /// The next connection of a client, which waits until the directory knows that its will is out.
+    /// A will's completion record in the directory, which the client's next connection waits for.
     Will {
         index: u32,
     },
@@ -99,7 +100,7 @@ impl Outbox {
             routes: Vec::new(),
             commands: Vec::new(),
             waiters: Vec::new(),
-            questions: Vec::new(),
+            claims: Vec::new(),
             dirty: Vec::new(),
             unsent: Vec::new(),
             control: Vec::new(),
@@ -165,7 +166,8 @@ impl Outbox {
 }
 
 impl Worker {
-    /// Called between two reads. True: the tick has ended.
+    /// Ends the tick if it has reached its size limit, and returns whether it did. Called between
+    /// reads.
     pub(crate) fn end_long_tick(&mut self) -> bool {
         let (publishes, bytes) = self.outbox.read;
         let is_long = publishes >= TICK_PUBLISHES_MAX || bytes >= TICK_BYTES_MAX;
@@ -175,25 +177,28 @@ impl Worker {
         is_long
     }
 
-    /// The same after messages from another worker or node, as thousands can come at once.
+    /// Counts messages from another worker or node, and ends the tick if it has reached its size
+    /// limit. Thousands of them can arrive at once.
     pub(super) fn count_mail(&mut self, messages: u32, bytes: usize) -> bool {
         self.outbox.read.0 += u64::from(messages);
         self.outbox.read.1 += bytes;
         self.end_long_tick()
     }
 
-    /// Ends the tick.
+    /// Ends the tick: sends all collected output to its destinations.
     pub(crate) fn flush(&mut self) {
         (self.now, self.outbox.read) = (Instant::now(), (0, 0));
         self.close_v3_refused();
-        // First: whoever subscribes or connects after a message that is retained finds it.
+        // Propose retained writes first, so that later subscribes and connects are ordered after
+        // them.
         self.send_commands();
-        // Whoever publishes now on another worker finds the new subscriber.
+        // Apply route changes early, so that publishers on other workers see new subscribers.
         self.send_routes();
         self.route_leftovers();
         self.send_control();
         if !self.has_records() {
-            // Other workers begin while this one writes to its sockets.
+            // Send these early, so that other workers can start while this one writes to its
+            // sockets.
             self.send_deliveries();
             self.send_answers();
         }
@@ -203,9 +208,9 @@ impl Worker {
         }
         self.send_commands();
         self.send_routes();
-        self.send_questions();
-        // Before the deliveries: the journal gets the beginning of a QoS 2 flow ahead of what the
-        // other workers write of it.
+        self.send_claims();
+        // Write to the store before delivering, so that the start of a QoS 2 flow is journaled
+        // before the records that other workers write for the same message.
         self.send_store();
         self.send_deliveries();
         self.send_barriers();
@@ -215,8 +220,8 @@ impl Worker {
         self.send_unsent();
     }
 
-    /// Writes what waits for each session; a session may become dirty again while others are
-    /// pumped (a replay of retained messages), which the next tick looks at.
+    /// Writes the pending output of each dirty session. A session that becomes dirty again
+    /// meanwhile (during a replay of retained messages) is handled in the next tick.
     fn pump_dirty(&mut self) {
         let mut dirty = std::mem::take(&mut self.outbox.dirty);
         for key in dirty.drain(..) {
@@ -236,7 +241,7 @@ impl Worker {
         let ops = std::mem::take(&mut self.outbox.routes);
         let batch = RouteBatch { worker: self.id, batch: self.route_batch, ops };
         self.route_batch += 1;
-        self.shared.routes.report(batch, &self.shared.retained_under_way);
+        self.shared.routes.report(batch, &self.shared.retained_in_flight);
     }
 
     fn send_commands(&mut self) {
@@ -252,7 +257,7 @@ impl Worker {
 
     fn propose_commands(&self, commands: Vec<Command>, waiters: Vec<CommandWaiter>) {
         let mut replies = self.shared.ports.propose.propose(commands);
-        // They are on their way when this returns.
+        // Poll once, so that the commands are submitted before this function returns.
         let known = (&mut replies).now_or_never();
         let mailbox = self.mailbox().clone();
         tokio::task::spawn_local(async move {
@@ -264,24 +269,24 @@ impl Worker {
         });
     }
 
-    /// Asks the session directory at the end of the tick.
+    /// Queues a command for the session directory, to be proposed at the end of the tick.
     pub(crate) fn ask_directory(
         &mut self,
         command: SessionCommand,
     ) -> oneshot::Receiver<Result<Reply, ProposeError>> {
         let (reply, answer) = oneshot::channel();
-        self.outbox.questions.push((Command::Session(command), reply));
+        self.outbox.claims.push((Command::Session(command), reply));
         self.flusher.arm();
         answer
     }
 
-    fn send_questions(&mut self) {
-        while !self.outbox.questions.is_empty() {
-            let count = self.outbox.questions.len().min(QUESTIONS_MAX);
+    fn send_claims(&mut self) {
+        while !self.outbox.claims.is_empty() {
+            let count = self.outbox.claims.len().min(CLAIMS_MAX);
             let (commands, waiting): (Vec<_>, Vec<_>) =
-                self.outbox.questions.drain(..count).unzip();
+                self.outbox.claims.drain(..count).unzip();
             let replies = self.shared.ports.propose.propose(commands);
-            tokio::task::spawn_local(answer_questions(replies, waiting));
+            tokio::task::spawn_local(answer_claims(replies, waiting));
         }
     }
 
@@ -298,11 +303,11 @@ impl Worker {
                 CommandWaiter::Client(charge) => self.refund(*charge),
                 CommandWaiter::Retained { ticket, charge } => {
                     self.refund(*charge);
-                    self.shared.retained_under_way.fetch_sub(1, Ordering::SeqCst);
+                    self.shared.retained_in_flight.fetch_sub(1, Ordering::SeqCst);
                     let reply = reply.ok_or(replies.as_ref().err());
                     self.on_retained_reply(*ticket, reply);
                 }
-                CommandWaiter::Will { index } => self.will_is_over(*index),
+                CommandWaiter::Will { index } => self.finish_will(*index),
             }
         }
     }
@@ -334,7 +339,7 @@ impl Worker {
         }
     }
 
-    /// That worker has more to do than it may have: QoS 0 is dropped, QoS 1/2 refused for now.
+    /// Handles a full mailbox at the target worker: drops QoS 0, and refuses QoS 1/2 as `BUSY`.
     fn refuse_deliveries(&mut self, batch: &[Delivery]) {
         for address in batch.iter().flat_map(Delivery::tickets) {
             self.outbox.answer(address.worker, address.ticket, Outcome::Refused(BUSY));
@@ -348,7 +353,7 @@ impl Worker {
         if stored.is_empty() {
             return;
         }
-        // Its journal op went to the store earlier in this tick, or, for a repeat, long since.
+        // The QoS 2 flow was sent to the store earlier in this tick or, for a retry, before it.
         if self.is_stored() {
             self.send_to_peers(stored);
         } else {
@@ -356,7 +361,7 @@ impl Worker {
         }
     }
 
-    /// Everything up to this batch is in the journal.
+    /// Sends the peer batches that were waiting for the journal to be written up to `batch`.
     pub(super) fn send_peers_stored(&mut self, batch: u64) {
         while self.outbox.peers_waiting.front().is_some_and(|(of, _)| *of <= batch) {
             let Some((_, batches)) = self.outbox.peers_waiting.pop_front() else { break };
@@ -383,7 +388,8 @@ impl Worker {
         self.shared.ports.link_out.append(batch, done);
     }
 
-    /// An answer that comes back as mail, if anybody waits for it.
+    /// Returns a callback that sends the outcomes to this worker's mailbox, if any ticket needs
+    /// them.
     fn external(&self, tickets: Vec<u32>) -> Done<crate::ports::Outcomes> {
         if tickets.iter().all(|ticket| *ticket == NO_TICKET) {
             return Done::ignore();
@@ -398,12 +404,13 @@ impl Worker {
         outcomes: Option<&crate::ports::Outcomes>,
     ) {
         if outcomes.is_none() && self.shared.is_stopping() {
-            // Another worker has ended a moment before this one: what has no answer gets none.
+            // During shutdown, another worker may stop just before this one. Leave these
+            // unanswered.
             return;
         }
         for (index, ticket) in tickets.iter().enumerate() {
             if *ticket != NO_TICKET {
-                // Unanswered: the destination has gone and holds nothing.
+                // No outcomes means that the destination is gone and did not accept the messages.
                 let outcome =
                     outcomes.map_or(Outcome::Refused(0x80), |outcomes| outcomes.get(index));
                 self.release(*ticket, outcome);
@@ -429,9 +436,9 @@ impl Worker {
     }
 }
 
-async fn answer_questions(
+async fn answer_claims(
     replies: BoxFuture<Result<Vec<Reply>, ProposeError>>,
-    waiting: Vec<Asking>,
+    waiting: Vec<ReplySender>,
 ) {
     let (mut replies, error) = match replies.await {
         Ok(replies) => (replies.into_iter(), ProposeError::Open),

@@ -1,4 +1,5 @@
-//! Messages from another node. They have been routed there, so they go to local sessions only.
+//! Handles messages from another node. That node has routed them, so they go to local sessions
+//! only.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,11 +39,11 @@ impl Worker {
         self.close_batch(batch);
     }
 
-    /// Delivers a message, and the rest of its burst.
+    /// Delivers a message from a peer, followed by the rest of its burst.
     fn take_from_peer(&mut self, mut arrival: Arrival<'_>, mut first: Message) {
         first.repeated |= arrival.forward.is_repeated;
         let (first, end) = (Arc::new(first), arrival.index + arrival.forward.messages());
-        // The whole burst is here already, so it is not for whoever subscribes meanwhile.
+        // Match once per burst: it has fully arrived, so later subscribers need not receive it.
         let workers = self.workers_for(&first.topic);
         let PeerMessage { rest, plain, groups, .. } = arrival.forward;
         if let Some(rest) = rest
@@ -69,8 +70,8 @@ impl Worker {
         }
     }
 
-    /// Passes a burst to the only worker that may have subscribers. That one decodes it, so the memory
-    /// of its messages never changes threads.
+    /// Passes a burst to the only worker that may have subscribers. That worker decodes it, so the
+    /// messages are allocated and freed on the same thread.
     fn pass_burst(
         &mut self,
         arrival: Arrival<'_>,
@@ -90,7 +91,7 @@ impl Worker {
             let mut tickets = tickets.map(|ticket| TicketAddress { worker: self.id, ticket });
             let (ticket, tickets) = (tickets.next(), tickets.collect());
             let (count, bytes) = (rest.count, first.payload.len() + rest.bytes.len());
-            // A copy: a part of the frame would keep all of it, which the mailbox does not count.
+            // Copy the bytes: a slice would pin the whole frame, which the mailbox limit ignores.
             let messages = BurstRest { count, bytes: Bytes::copy_from_slice(&rest.bytes) };
             let rest = Some(Box::new(DeliveryRest { messages, tickets }));
             let delivery = Delivery { message: first, group: None, passed: 0, ticket, rest };
@@ -100,15 +101,15 @@ impl Worker {
         others.for_each(|index| self.answer_outer(batch, Some((index, Outcome::Held))));
     }
 
-    /// Gives a burst that is known to be readable to the plain subscribers of this worker. `owners` wait
-    /// for its messages, if anybody does.
+    /// Delivers a validated burst to this worker's plain subscribers. `owners` yields the recipient
+    /// of each message's outcome, and is empty for QoS 0.
     pub(super) fn deliver_burst(
         &mut self,
         first: &Arc<Message>,
         rest: &BurstRest,
         mut owners: impl Iterator<Item = Owner>,
     ) {
-        // The message whose topic `matches` are for.
+        // The message for whose topic `matches` was computed.
         let mut matched: Option<Arc<Message>> = None;
         let mut matches = std::mem::take(&mut self.scratch.matches);
         let later = rest.messages(first).map(|it| Arc::new(it.expect("`all_topics` has read it")));
@@ -127,7 +128,7 @@ impl Worker {
                 self.release(ticket, Matched::of(!matches.is_empty()).outcome());
             }
             if self.count_mail(1, message.payload.len()) {
-                // The end of a tick can close sessions.
+                // The tick has ended, which can close sessions, so the cached matches are stale.
                 matched = None;
             } else if is_new {
                 matched = Some(message);
@@ -138,8 +139,8 @@ impl Worker {
 
     fn deliver_from_peer(&mut self, arrival: Arrival<'_>, message: &Arc<Message>, workers: u64) {
         let Arrival { from, forward, batch, index } = arrival;
-        // Without a ticket, as on the publisher's node: if one worker had no room, the peer would send it
-        // again for the others too.
+        // QoS 0 gets no ticket, as on the publisher's node. Otherwise one worker's full mailbox
+        // would make the peer resend the message, duplicating it for the other workers.
         if message.qos == QoS::AtMostOnce && forward.groups.is_empty() {
             let met = Matched::of(forward.plain && self.route_to_workers(message, workers, None));
             self.answer_outer(batch, Some((index, met.outcome())));
@@ -153,7 +154,7 @@ impl Worker {
             met = met.max(Matched::of(self.take_late_message(from, message, ticket)));
         }
         for (group, filter) in &forward.groups {
-            // Only members here: the publisher's node has picked this one.
+            // Choose among local members only: the publisher's node has already picked this node.
             let Ok(filter) = TopicFilter::new(filter.as_str()) else { continue };
             let filter = Arc::new(SharedFilter { group: group.as_str().into(), filter });
             met = met.max(self.route_group_here(message, &filter, Some(ticket)));
@@ -163,14 +164,14 @@ impl Worker {
     }
 
     fn refuse_unread(&mut self, batch: u32, indexes: Range<usize>, error: &CodecError) {
-        tracing::error!(%error, "a peer forwarded a message that we cannot read");
+        tracing::error!(%error, "cannot decode a message forwarded by a peer");
         for index in indexes {
             self.answer_outer(batch, Some((index, Outcome::Refused(0x99))));
         }
     }
 }
 
-/// How a message has come, and its place in the batch that waits for its outcome.
+/// The origin of a peer's message, and its position in the batch that collects the outcomes.
 #[derive(Clone, Copy)]
 struct Arrival<'a> {
     from: NodeId,
@@ -179,7 +180,7 @@ struct Arrival<'a> {
     index: usize,
 }
 
-/// A planted bug: what came in one frame is delivered last first.
+/// A deliberate bug for mutation testing: delivers the messages of a frame in reverse order.
 #[cfg(feature = "mutants")]
 fn reordered(mut forwards: Vec<PeerMessage>) -> Vec<PeerMessage> {
     let mut reverse = || fail::fail_point!("mutant::reordered", |_| forwards.reverse());

@@ -1,24 +1,24 @@
-//! Whose queues are full: a few names out of however many, for people.
+//! A summary of full queues for operators: their count and a few of their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// Names that are told; of further ones only how many they are.
+/// Maximum number of names listed; the rest are only counted.
 const NAMED_MAX: usize = 10;
 
-/// Sessions and shared groups that lose messages for want of room.
+/// Sessions and shared groups that drop messages because their queues are full.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FullQueues {
-    /// How many.
+    /// Total number of full queues.
     pub count: usize,
-    /// The first of them by name: client ids, and groups as `$share/group/filter`.
+    /// The first names in sort order: client IDs, and groups as `$share/group/filter`.
     pub names: BTreeSet<Arc<str>>,
 }
 
 impl FullQueues {
-    /// One more.
+    /// Adds a full queue.
     pub fn add(&mut self, name: Arc<str>) {
         self.count += 1;
         self.name(name);
@@ -37,12 +37,12 @@ impl FullQueues {
     }
 }
 
-/// What each worker has found last.
+/// Each worker's latest report of full queues.
 #[derive(Debug, Default)]
-pub(crate) struct FullOfWorkers(Mutex<BTreeMap<u16, FullQueues>>);
+pub(crate) struct FullQueuesByWorker(Mutex<BTreeMap<u16, FullQueues>>);
 
-impl FullOfWorkers {
-    pub(crate) fn tell(&self, worker: u16, queues: FullQueues) {
+impl FullQueuesByWorker {
+    pub(crate) fn report(&self, worker: u16, queues: FullQueues) {
         self.0.lock().insert(worker, queues);
     }
 
@@ -58,12 +58,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_thousands_the_first_ones_are_named_and_all_are_counted() {
-        let workers = FullOfWorkers::default();
+    fn all_full_queues_are_counted_but_only_ten_are_named() {
+        let workers = FullQueuesByWorker::default();
         for worker in 0..2 {
             let mut queues = FullQueues::default();
             (0..5_000).for_each(|n| queues.add(format!("s{worker}-{n:04}").into()));
-            workers.tell(worker, queues);
+            workers.report(worker, queues);
         }
         let all = workers.all();
         assert_eq!(all.count, 10_000);

@@ -1,7 +1,9 @@
-//! Shared groups of this worker: a member that is full is passed over, a worker whose members all
-//! are passes the message on, and when nobody on this node has room an acknowledged message waits,
-//! which slows its publisher down instead of losing it. That is for members that are slow: where none
-//! has taken anything for a while, nobody waits any more.
+//! Delivers shared-subscription messages to this worker's group members.
+//!
+//! A member with a full queue is skipped. If all are full, the message passes to another worker. If
+//! all members on this node are full, a QoS 1/2 message waits, which slows its publisher instead of
+//! losing the message. This backpressure is meant for slow members: once a group has accepted
+//! nothing for a while, its messages no longer wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,33 +19,33 @@ use super::full_queues::FullQueues;
 use super::ticket::Matched;
 use crate::ports::{Outcome, members_of};
 
-/// How long a message waits for room; then it is for another node, or lost, or its publisher is told
-/// 0x97 (`ticket::despite_full_queues`).
+/// How long a message waits for a member with queue space. After that it goes to another node, is
+/// dropped, or is refused with 0x97 (see `ticket::despite_full_queues`).
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A group that has lost nothing for so long is waited for again.
-const FORGOTTEN: Duration = Duration::from_secs(10);
-/// Messages that wait in all groups of a worker.
+/// A stuck group is reset after this long without a drop, so that its messages may wait again.
+const STUCK_RESET: Duration = Duration::from_secs(10);
+/// Maximum number of waiting messages across all groups of a worker.
 const WAITING_MAX: usize = 100_000;
 
-/// Messages for which no member has room.
+/// Messages that wait because the queues of all group members are full.
 #[derive(Default)]
 pub(super) struct GroupBacklog {
     groups: HashMap<Arc<SharedFilter>, VecDeque<BackloggedMessage>>,
     len: usize,
-    /// Groups of which no member has had room since then, and when the last message was given up.
+    /// Groups whose members are all full: since when, and the time of the last dropped message.
     stuck: HashMap<Arc<SharedFilter>, (Instant, Option<Instant>)>,
 }
 
 impl GroupBacklog {
-    /// A member has taken a message.
-    fn moves_on(&mut self, filter: &SharedFilter) {
+    /// Clears a group's stuck state after a member has accepted a message.
+    fn mark_progress(&mut self, filter: &SharedFilter) {
         if !self.stuck.is_empty() {
             self.stuck.remove(filter);
         }
     }
 
-    /// Whether a message may wait for a group without room.
-    fn is_worth_it(&mut self, filter: &Arc<SharedFilter>, now: Instant) -> bool {
+    /// Whether a message may wait for a group whose members are all full.
+    fn may_wait(&mut self, filter: &Arc<SharedFilter>, now: Instant) -> bool {
         let (since, _) = *self.stuck.entry(filter.clone()).or_insert((now, None));
         self.len < WAITING_MAX && now.saturating_duration_since(since) < WAIT_MAX
     }
@@ -52,9 +54,9 @@ impl GroupBacklog {
         self.stuck.entry(filter.clone()).or_insert((now, None)).1 = Some(now);
     }
 
-    /// Adds the groups that lose messages.
+    /// Adds the groups that have recently dropped messages to `queues`.
     pub(super) fn report_full(&mut self, now: Instant, queues: &mut FullQueues) {
-        let is_past = |at: Instant| now.saturating_duration_since(at) >= FORGOTTEN;
+        let is_past = |at: Instant| now.saturating_duration_since(at) >= STUCK_RESET;
         self.stuck.retain(|_, (since, lost)| !is_past(lost.unwrap_or(*since)));
         let lose = self.stuck.iter().filter(|(_, (_, lost))| lost.is_some());
         lose.for_each(|(filter, _)| queues.add(filter.to_string().into()));
@@ -68,8 +70,8 @@ struct BackloggedMessage {
 }
 
 impl Worker {
-    /// Gives the message to one member of a group: on this worker, or on one that has not `passed`
-    /// it yet. If all are full it waits here.
+    /// Delivers the message to one group member on this worker, or passes it to a worker that is
+    /// not in the bit mask `passed`. If all members are full, the message waits on this worker.
     pub(super) fn deliver_group(
         &mut self,
         message: &Arc<Message>,
@@ -80,7 +82,7 @@ impl Worker {
         let behind_others = self.backlog.groups.contains_key(filter);
         let offered = if behind_others { None } else { self.offer_group(message, filter, ticket) };
         if offered == Some(true) {
-            self.backlog.moves_on(filter);
+            self.backlog.mark_progress(filter);
             return Matched::Taken;
         }
         if self.pass_on(message, filter, ticket, passed) {
@@ -89,11 +91,12 @@ impl Worker {
         if offered == Some(false) {
             return Matched::Nobody;
         }
-        self.wait_for_room(message, filter, ticket);
+        self.add_to_backlog(message, filter, ticket);
         Matched::Asked
     }
 
-    /// `None`: all members are full.
+    /// Offers the message to this worker's members in turn. Returns `Some(true)` if one accepted
+    /// it, `Some(false)` if there are no members, and `None` if all are full.
     fn offer_group(
         &mut self,
         message: &Arc<Message>,
@@ -112,7 +115,8 @@ impl Worker {
         tried.is_empty().then_some(false)
     }
 
-    /// Looked at first, so that a message that goes elsewhere is not counted as lost.
+    /// Whether the session can accept a message. Checked before offering, so that a message that
+    /// goes to another member is not counted as dropped.
     fn may_take(&mut self, slot: u32) -> bool {
         let slot = self.slots.at_mut(slot);
         slot.is_none_or(|slot| {
@@ -121,14 +125,14 @@ impl Worker {
         })
     }
 
-    fn wait_for_room(
+    fn add_to_backlog(
         &mut self,
         message: &Arc<Message>,
         filter: &Arc<SharedFilter>,
         ticket: Option<u32>,
     ) {
-        let is_worth_it = self.backlog.is_worth_it(filter, self.now);
-        let Some(ticket) = ticket.filter(|_| is_worth_it) else {
+        let may_wait = self.backlog.may_wait(filter, self.now);
+        let Some(ticket) = ticket.filter(|_| may_wait) else {
             self.give_up_on(message, filter);
             return self.refuse_ticket(ticket);
         };
@@ -139,8 +143,8 @@ impl Worker {
         queue.push_back(BackloggedMessage { message, ticket, until });
     }
 
-    /// No member on this node has room. If other nodes have members, the publisher's node tries those, and
-    /// counts the message if they are full too.
+    /// Gives up on a message because all members on this node are full. The drop is counted here
+    /// unless the publisher's node can still try members on other nodes, in which case it counts.
     fn give_up_on(&mut self, message: &Message, filter: &Arc<SharedFilter>) {
         let mut targets = std::mem::take(&mut self.scratch.targets);
         self.routes.targets(&message.topic, &mut targets);
@@ -157,7 +161,8 @@ impl Worker {
         self.shared.metrics.count_drop(DropReason::QueueFull);
     }
 
-    /// Gives waiting messages to members that have room again. True: there were some.
+    /// Delivers waiting messages to members that have queue space. Returns whether any were
+    /// waiting.
     pub(super) fn serve_waiting(&mut self) -> bool {
         if self.backlog.len == 0 {
             return false;
@@ -168,7 +173,7 @@ impl Worker {
                 let BackloggedMessage { message, ticket, until } = entry;
                 let outcome = match self.offer_group(&message, &filter, Some(ticket)) {
                     Some(true) => {
-                        self.backlog.moves_on(&filter);
+                        self.backlog.mark_progress(&filter);
                         Outcome::Held
                     }
                     Some(false) => Outcome::NoSubscribers,

@@ -1,4 +1,4 @@
-//! Which member of a shared group gets a message: the node, and on this node the worker.
+//! Chooses the node, and on this node the worker, that receives a shared-subscription message.
 
 use std::sync::Arc;
 
@@ -13,35 +13,35 @@ use super::ticket::{Matched, Owner};
 use crate::ports::{BUSY, Done, Forward, Outcome, Outcomes, UNREACHABLE, members_of};
 use crate::routing::balancers::GroupBalancer;
 
-/// Shared groups whose parsed form and balancer are kept.
+/// Maximum number of shared groups whose parsed filter and balancer a worker caches.
 const GROUPS_MAX: usize = 4_096;
 
-/// Where the chosen member is.
+/// The location of the chosen group member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Chosen {
     Node(NodeId),
     Worker(u16),
 }
 
-/// A message that is under way to a member of a group over several nodes. Bounded as the tickets
-/// are: by what publishers may leave unanswered.
+/// A message in transit to a member of a group that spans several nodes. Their number is bounded,
+/// like that of tickets, by the publishers' limits on unacknowledged messages.
 pub(super) struct GroupDispatch {
     message: Arc<Message>,
     filter: Arc<SharedFilter>,
     lane: u64,
-    /// Who waits for it.
+    /// The ticket that receives the final outcome.
     ticket: u32,
     tried: Vec<NodeId>,
-    /// The first that has members and is unreachable: if nobody else takes the message, it is kept for it.
+    /// The first unreachable node with members. The message is queued for it if no other accepts.
     unreachable: Option<NodeId>,
-    /// Somewhere all members were full, or could not take it for now: the code.
+    /// The refusal code, if a node's members were all full or busy.
     full: Option<u8>,
-    /// It is being kept: there is nobody left to ask.
+    /// Whether all nodes were tried, and the message is being queued for the unreachable one.
     kept: bool,
 }
 
 impl Worker {
-    /// The group's name and filter in our form, made once per state of the group.
+    /// Returns the group's parsed name and filter, cached per version of the replicated group.
     pub(super) fn group_filter(&mut self, group: &Arc<SharedGroup>) -> Option<Arc<SharedFilter>> {
         let address = Arc::as_ptr(group) as usize;
         if let Some((_, filter)) = self.group_filters.get(&address) {
@@ -52,12 +52,13 @@ impl Worker {
         }
         let filter = TopicFilter::new(group.filter.clone()).ok()?;
         let filter = Arc::new(SharedFilter { group: group.group.clone(), filter });
-        // Holding the group keeps its address from being used again.
+        // Keep a reference to the group, so that its address (the cache key) cannot be reused.
         self.group_filters.insert(address, (group.clone(), filter.clone()));
         Some(filter)
     }
 
-    /// Borrowed, not cloned: workers that count references to one balancer wait for each other.
+    /// Returns the group's balancer by reference. Cloning it would make workers contend on its
+    /// reference count.
     fn balancer_of(&mut self, filter: &Arc<SharedFilter>) -> &GroupBalancer {
         if self.balancers.len() >= GROUPS_MAX && !self.balancers.contains_key(filter) {
             self.balancers.clear();
@@ -65,8 +66,8 @@ impl Worker {
         self.balancers.entry_ref(filter).or_insert_with(|| self.shared.balancers.of(filter))
     }
 
-    /// One member of the group in the whole cluster. What this node knows of itself is newer than
-    /// the replicated count.
+    /// Routes the message to one group member in the cluster. For this node it uses the local
+    /// member counts, which are newer than the replicated ones.
     pub(super) fn route_group(
         &mut self,
         message: &Arc<Message>,
@@ -135,7 +136,7 @@ impl Worker {
         chosen
     }
 
-    /// Of a message from another node, which has chosen this one.
+    /// Routes a peer's message to a local group member. The peer has already chosen this node.
     pub(super) fn route_group_here(
         &mut self,
         message: &Arc<Message>,
@@ -168,8 +169,8 @@ impl Worker {
         Matched::Asked
     }
 
-    /// Gives the message to the chosen member; if that one does not take it, to others. Who waits is
-    /// told what came of it. `tried`: nodes that are not asked.
+    /// Sends the message to the chosen member, and tries others if it is refused. `ticket` receives
+    /// the final outcome. The nodes in `tried` are excluded.
     fn dispatch(
         &mut self,
         chosen: Chosen,
@@ -230,14 +231,14 @@ impl Worker {
         self.outbox.peer(node).push(forward, ticket);
     }
 
-    /// The chosen one answered. If its members have gone, are full or cannot be reached, others are
-    /// chosen from; each node is tried once.
+    /// Handles the outcome from the chosen node or worker. If its members have left, are full or
+    /// are unreachable, chooses another node. Each node is tried once.
     pub(super) fn on_dispatched(&mut self, index: u32, outcome: Outcome) {
         let index = index as usize;
         let Some(dispatch) = self.dispatches.get_mut(index) else { return };
         match outcome {
             Outcome::NoSubscribers => {}
-            // It was dropped and counted there.
+            // The chosen node has dropped this QoS 0 message and counted the drop.
             Outcome::Refused(QUOTA_EXCEEDED) if !dispatch.message.qos.is_acknowledged() => {
                 return self.end_dispatch(index, outcome);
             }
@@ -245,7 +246,7 @@ impl Worker {
                 dispatch.unreachable = dispatch.unreachable.or(dispatch.tried.last().copied())
             }
             Outcome::Refused(code @ (QUOTA_EXCEEDED | BUSY)) => {
-                // Somebody may have room later: his publisher hears that.
+                // Prefer `BUSY`, which tells the publisher that a retry may succeed.
                 dispatch.full = Some(if dispatch.full == Some(BUSY) { BUSY } else { code });
             }
             Outcome::Held | Outcome::Refused(_) => return self.end_dispatch(index, outcome),
@@ -273,12 +274,13 @@ impl Worker {
         self.choose(&message, &filter, &left, &workers)
     }
 
-    /// Nobody takes it now: it waits for the members that are unreachable, if there are any.
+    /// Called when no reachable member accepts the message. Queues it for an unreachable node with
+    /// members if there is one, and otherwise reports the failure.
     fn dispatch_last(&mut self, index: usize) {
         let Some(dispatch) = self.dispatches.get_mut(index) else { return };
         let (full, unreachable) = (dispatch.full, dispatch.unreachable.take());
         let Some(node) = unreachable else {
-            // The only node of a group counts for itself.
+            // If only one node was tried, that node has counted the drop itself.
             if full == Some(QUOTA_EXCEEDED) && dispatch.tried.len() > 1 {
                 let filter = dispatch.filter.clone();
                 self.count_group_drop(&filter);
@@ -295,8 +297,8 @@ impl Worker {
         }
     }
 
-    /// Messages that were held for members on another node, who have gone meanwhile: others are
-    /// chosen, wherever they are.
+    /// Chooses new members, on any node, for messages that were queued for group members on another
+    /// node that have since left.
     pub(crate) fn choose_again(&mut self, forwards: Vec<Forward>, done: Done<Outcomes>) {
         self.begin();
         let batch = self.open_batch(forwards.len(), done);
@@ -323,8 +325,8 @@ impl Worker {
         self.close_batch(batch);
     }
 
-    /// Passes a message on to another worker with members, as none here has taken it. `passed`:
-    /// the workers that have seen it, as bits. False: there is no other.
+    /// Passes a message that no member on this worker accepted to another worker with members.
+    /// `passed` is the bit mask of workers already tried. Returns false if no worker is left.
     pub(super) fn pass_on(
         &mut self,
         message: &Arc<Message>,
@@ -346,7 +348,8 @@ impl Worker {
         true
     }
 
-    /// To a member on another node. `members`: the group in the whole cluster.
+    /// Passes a message to a member on another node, and returns false if there is none. `members`
+    /// has the group's member counts for the whole cluster.
     pub(super) fn pass_to_node(
         &mut self,
         message: &Arc<Message>,

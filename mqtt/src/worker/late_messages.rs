@@ -1,15 +1,17 @@
-//! What still comes here for sessions that other nodes have taken over (docs/guarantees.md).
+//! Forwards messages that arrive late for sessions that have moved to other nodes
+//! (docs/guarantees.md).
 //!
-//! A session moves behind fences: what its former node gets after them, the new one gets too. A
-//! node that cannot reach the former one lets no fence pass; it holds what it has acknowledged for
-//! the session in its queue or spool for the former node, and delivers it there when it can. So the
-//! former node keeps the session's filters, gives on what those nodes bring, and answers for it
-//! only when the new node has it. It ends when each of them has let a fence pass.
+//! A session move uses fences: after them, the new node gets every message that the former node
+//! gets. A node that cannot reach the former node cannot send its fence. It keeps the messages that
+//! it has acknowledged in its queue or spool, and delivers them to the former node later. The
+//! former node therefore keeps the session's filters, forwards the messages from such nodes, and
+//! acknowledges them only when the new node has them. This ends when a fence from each of those
+//! nodes has arrived.
 //!
 //! To be deleted with `handover`.
 //!
-//! Pure but for the lock, and for the journal, which keeps what nobody else has (`journal`). `T` is
-//! who waits for the answer.
+//! The code is pure except for the lock and the journal, which stores the messages that no other
+//! node has (`journal`). `T` identifies the sender that waits for a message's outcome.
 
 mod journal;
 
@@ -29,38 +31,40 @@ use crate::session_store::StoreHandle;
 
 pub(crate) use self::journal::sources_of;
 
-/// Sessions of which the filters are kept; for one more, the oldest is given up.
+/// Maximum number of moved sessions that are tracked. Beyond it, the oldest is dropped.
 const SESSIONS_MAX: usize = 10_000;
-/// Messages that wait to be given on, of all sessions. For one more, the session with the most loses its
-/// oldest; or it is refused for now, and keeps back all that its node sends here.
+/// Maximum number of messages queued for forwarding, across all sessions. Beyond it, the session
+/// with the most loses its oldest message. With `drop_newest`, the new message is refused
+/// temporarily instead, which blocks all traffic from its node to this one.
 const WAITING_MAX: usize = 100_000;
-/// Messages given on at once, and their bytes: together below what a frame holds.
+/// Maximum messages and bytes in one forwarded batch, chosen to fit into a frame.
 const BATCH_MESSAGES: usize = 1_000;
 const BATCH_BYTES: usize = 4 << 20;
-/// Sessions of which parts are given on at a time.
+/// Maximum number of sessions for which batches are forwarded in one round.
 const PARTS: usize = 32;
 
-/// A message that waits to be given on.
+/// A message queued for forwarding to a moved session.
 struct LateMessage<T> {
     message: Arc<Message>,
     options: MatchedOptions,
-    /// Who waits for the answer. What nobody waits for was acknowledged, and is in the journal.
+    /// The sender that waits for the outcome. `None` if the message is already acknowledged, in
+    /// which case it is in the journal.
     token: Option<T>,
-    /// Its number there.
+    /// The message's sequence number in the journal.
     kept: u64,
 }
 
 struct MovedSession<T> {
     client_id: Arc<str>,
     filters: Vec<Subscription>,
-    /// Nodes that may hold something for it.
+    /// Nodes that may still hold messages for the session.
     pending_sources: HashSet<NodeId>,
-    /// It is here still, but not for long.
+    /// Whether the session is still on this node but about to be removed.
     leaving: bool,
     waiting: VecDeque<LateMessage<T>>,
-    /// So many of them are being given on.
-    under_way: usize,
-    /// Grows from one to the next.
+    /// Number of messages at the front of `waiting` that are being forwarded.
+    in_flight: usize,
+    /// An increasing sequence number that orders the sessions by the time they moved.
     number: u64,
 }
 
@@ -70,28 +74,28 @@ struct Inner<T> {
     names: HashMap<Arc<str>, usize>,
     waiting: usize,
     next: u64,
-    /// Where the next parts begin, so that one session whose node is unreachable does not keep others back.
+    /// Round-robin position, so that sessions on an unreachable node do not starve the others.
     cursor: usize,
     journal: Journal,
 }
 
-/// A part of what waits for one session.
+/// One batch of late messages to forward to one session.
 pub(crate) struct Part {
     pub(crate) client_id: Arc<str>,
     pub(crate) count: usize,
     pub(crate) export: SessionExport,
 }
 
-/// See the module.
+/// The sessions that have moved away from this node, and the messages to forward to them.
 pub(crate) struct LateMessages<T> {
-    /// Whether there is anything: looked at for each batch of a peer.
+    /// Whether any moved session is tracked. Checked without the lock for each batch from a peer.
     any: AtomicBool,
     overflow: Overflow,
     inner: Mutex<Inner<T>>,
 }
 
 impl<T> LateMessages<T> {
-    /// Without a store, what waits ends with this run of the node.
+    /// Creates an empty table. Without a store, queued messages do not survive a restart.
     pub(crate) fn new(store: Option<StoreHandle>, overflow: Overflow) -> Self {
         let inner = Inner {
             table: Table::default(),
@@ -109,44 +113,45 @@ impl<T> LateMessages<T> {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// A session has left: `pending_sources` may still hold something for it, and `came` came after its copy
-    /// was taken. Yields who waited for what can no longer be given on.
+    /// Starts to track a moved session. `pending_sources` may still hold messages for it, and
+    /// `arrived` has the messages that arrived after it was copied. If another session is evicted for
+    /// it, returns the senders that waited for that session's messages.
     pub(crate) fn keep(
         &self,
         client_id: &Arc<str>,
         subscriptions: Subscriptions,
         pending_sources: impl IntoIterator<Item = NodeId>,
-        came: impl IntoIterator<Item = (Arc<Message>, MatchedOptions)>,
+        arrived: impl IntoIterator<Item = (Arc<Message>, MatchedOptions)>,
     ) -> Vec<T> {
-        let came = came.into_iter();
-        let came =
-            came.map(|(message, options)| LateMessage { message, options, token: None, kept: 0 });
-        let (mut pending_sources, mut came) =
-            (pending_sources.into_iter().collect::<HashSet<_>>(), came.collect());
+        let arrived = arrived.into_iter();
+        let arrived =
+            arrived.map(|(message, options)| LateMessage { message, options, token: None, kept: 0 });
+        let (mut pending_sources, mut arrived) =
+            (pending_sources.into_iter().collect::<HashSet<_>>(), arrived.collect());
         let mut inner = self.inner.lock();
-        // It may have come back and left again, or is leaving.
-        let mut under_way = 0;
+        // Merge with an existing entry: the session may be leaving, or may have moved away twice.
+        let mut in_flight = 0;
         if let Some(before) = inner.remove(client_id) {
-            under_way = before.under_way;
+            in_flight = before.in_flight;
             pending_sources.extend(&before.pending_sources);
-            came = before.with(came);
+            arrived = before.with(arrived);
         }
-        if pending_sources.is_empty() && came.is_empty() {
+        if pending_sources.is_empty() && arrived.is_empty() {
             inner.journal.forget(client_id);
             self.note(&inner);
             return Vec::new();
         }
-        (0..).zip(&mut came).for_each(|(number, waiting)| waiting.kept = number);
-        let given_up = inner.make_room();
-        inner.journal.keep(client_id, &subscriptions, &pending_sources, &came);
-        let slot = inner.add(client_id, subscriptions, pending_sources, came);
-        inner.left[slot].under_way = under_way;
+        (0..).zip(&mut arrived).for_each(|(number, waiting)| waiting.kept = number);
+        let given_up = inner.evict_if_full();
+        inner.journal.keep(client_id, &subscriptions, &pending_sources, &arrived);
+        let slot = inner.add(client_id, subscriptions, pending_sources, arrived);
+        inner.left[slot].in_flight = in_flight;
         self.note(&inner);
         given_up.map_or_else(Vec::new, MovedSession::tokens)
     }
 
-    /// A message that a node brought; `token` makes who waits, for each session that it is for.
-    /// Yields how many sessions want it, and who waited for what has no room.
+    /// Queues a message from node `from` for each moved session that matches, calling `token` once
+    /// per session. Returns the number of matches, and the tokens of messages dropped on overflow.
     pub(crate) fn take(
         &self,
         from: NodeId,
@@ -185,7 +190,8 @@ impl<T> LateMessages<T> {
         (wanted, refused)
     }
 
-    /// Whether the session is about to go: what comes for it goes both ways until it has gone.
+    /// Marks a session as about to be removed. Until then, its messages are both delivered locally
+    /// and queued for forwarding.
     pub(crate) fn leaving(&self, client_id: &str, leaving: bool) {
         let mut inner = self.inner.lock();
         let Some(&slot) = inner.names.get(client_id) else { return };
@@ -194,14 +200,17 @@ impl<T> LateMessages<T> {
         }
     }
 
-    /// The nodes that may hold something, and up to which session that is asked.
+    /// Returns the nodes that may still hold messages, and a mark that covers the sessions tracked
+    /// so far.
     pub(crate) fn pending_sources(&self) -> (HashSet<NodeId>, u64) {
         let inner = self.inner.lock();
         let nodes = inner.left.iter().flat_map(|(_, left)| left.pending_sources.iter().copied());
         (nodes.collect(), inner.next)
     }
 
-    /// A node has let a fence pass that was asked for after [`Self::pending_sources`] had said `upto`.
+    /// Removes `node` as a pending source of the sessions that the mark `upto` covers. Call it when
+    /// a fence from `node` has arrived that was requested after [`Self::pending_sources`] returned
+    /// the mark.
     pub(crate) fn settled(&self, node: NodeId, upto: u64) {
         let mut inner = self.inner.lock();
         for (_, left) in inner.left.iter_mut().filter(|(_, left)| left.number < upto) {
@@ -221,8 +230,8 @@ impl<T> LateMessages<T> {
         self.note(&inner);
     }
 
-    /// What waits, one part for each of the next sessions. The messages are marked: some may be
-    /// known there.
+    /// Returns one batch to forward for each of the next sessions in round-robin order. The
+    /// messages are flagged as possible duplicates.
     pub(crate) fn parts(&self) -> Vec<Part> {
         let mut inner = self.inner.lock();
         let cursor = inner.cursor;
@@ -236,15 +245,16 @@ impl<T> LateMessages<T> {
         slots.iter().filter_map(|slot| inner.left.get_mut(*slot)?.part()).collect()
     }
 
-    /// The first `count` messages of a session are with its node; yields who waits for that.
+    /// Removes the first `count` messages of a session after its node has received them. Returns
+    /// the senders to acknowledge.
     pub(crate) fn given(&self, client_id: &str, count: usize) -> Vec<T> {
         let mut inner = self.inner.lock();
         let Some(&slot) = inner.names.get(client_id) else { return Vec::new() };
         let Some(left) = inner.left.get_mut(slot) else { return Vec::new() };
-        // The answer may be to what an entry before this one had.
-        let count = count.min(left.under_way).min(left.waiting.len());
+        // Clamp the count: the confirmation may refer to an earlier entry for this client ID.
+        let count = count.min(left.in_flight).min(left.waiting.len());
         let given: Vec<_> = left.waiting.drain(..count).collect();
-        left.under_way = 0;
+        left.in_flight = 0;
         let done = left.pending_sources.is_empty() && left.waiting.is_empty();
         inner.waiting -= count;
         if done {
@@ -256,7 +266,7 @@ impl<T> LateMessages<T> {
         given.into_iter().filter_map(|waiting| waiting.token).collect()
     }
 
-    /// The session has ended; yields who waited.
+    /// Stops tracking a session that has ended. Returns the senders that waited for its messages.
     pub(crate) fn forget(&self, client_id: &str) -> Vec<T> {
         let mut inner = self.inner.lock();
         let left = inner.end(client_id);
@@ -289,7 +299,7 @@ impl<T> Inner<T> {
         let who = subscriber(slot);
         let mut filters = Vec::new();
         for (filter, options) in subscriptions {
-            // Of a shared group, another member takes what this one does not.
+            // Track only plain subscriptions: other members receive a shared group's messages.
             if matches!(filter, Subscription::Plain(_)) {
                 self.table.add(who, &filter, options, false, 0);
                 filters.push(filter);
@@ -297,40 +307,40 @@ impl<T> Inner<T> {
         }
         let client_id = client_id.clone();
         self.names.insert(client_id.clone(), slot);
-        let (leaving, under_way) = (false, 0);
+        let (leaving, in_flight) = (false, 0);
         entry.insert(MovedSession {
             client_id,
             filters,
             pending_sources,
             leaving,
             waiting,
-            under_way,
+            in_flight,
             number,
         });
         slot
     }
 
-    fn make_room(&mut self) -> Option<MovedSession<T>> {
+    fn evict_if_full(&mut self) -> Option<MovedSession<T>> {
         if self.left.len() < SESSIONS_MAX {
             return None;
         }
         let (_, oldest) = self.left.iter().min_by_key(|(_, left)| left.number)?;
         let client_id = oldest.client_id.clone();
-        tracing::warn!(%client_id, "too many sessions have left; what comes for the oldest is lost");
+        tracing::warn!(%client_id, "too many sessions have moved away; dropping the late messages of the oldest");
         self.end(&client_id)
     }
 
-    /// Of the session that has the most, but not what is being given on.
+    /// Drops the oldest message of the session with the most, except those being forwarded.
     fn drop_oldest(&mut self) -> Option<LateMessage<T>> {
-        let rest = |left: &MovedSession<T>| left.waiting.len().saturating_sub(left.under_way);
+        let rest = |left: &MovedSession<T>| left.waiting.len().saturating_sub(left.in_flight);
         let (_, most) = self.left.iter_mut().max_by_key(|(_, left)| rest(left))?;
-        let dropped = most.waiting.remove(most.under_way)?;
+        let dropped = most.waiting.remove(most.in_flight)?;
         self.waiting -= 1;
         self.journal.given(&most.client_id, std::slice::from_ref(&dropped));
         Some(dropped)
     }
 
-    /// Nothing more follows the session.
+    /// Stops tracking a session and deletes its journal entries.
     fn end(&mut self, client_id: &str) -> Option<MovedSession<T>> {
         let left = self.remove(client_id)?;
         self.journal.forget(client_id);
@@ -353,16 +363,16 @@ impl<T> MovedSession<T> {
         self.waiting.into_iter().filter_map(|waiting| waiting.token).collect()
     }
 
-    /// With what the session had when it went; some of that may have gone both ways. What is under way
-    /// stays in front.
-    fn with(mut self, came: VecDeque<LateMessage<T>>) -> VecDeque<LateMessage<T>> {
+    /// Merges `arrived`, the session's queue when it left, into the queued messages and removes
+    /// duplicates. Messages that are being forwarded stay at the front.
+    fn with(mut self, arrived: VecDeque<LateMessage<T>>) -> VecDeque<LateMessage<T>> {
         let tokens = self.waiting.iter().filter(|waiting| waiting.token.is_some());
         let twice: HashSet<MessageId> = tokens.map(|waiting| waiting.message.id).collect();
-        let rest = self.waiting.split_off(self.under_way.min(self.waiting.len()));
+        let rest = self.waiting.split_off(self.in_flight.min(self.waiting.len()));
         let (acknowledged, last): (VecDeque<_>, VecDeque<_>) =
             rest.into_iter().partition(|waiting| waiting.token.is_none());
-        let came = came.into_iter().filter(|waiting| !twice.contains(&waiting.message.id));
-        self.waiting.extend(acknowledged.into_iter().chain(came).chain(last));
+        let arrived = arrived.into_iter().filter(|waiting| !twice.contains(&waiting.message.id));
+        self.waiting.extend(acknowledged.into_iter().chain(arrived).chain(last));
         self.waiting
     }
 
@@ -370,13 +380,13 @@ impl<T> MovedSession<T> {
         let waiting = self.waiting.iter().map(|waiting| (&waiting.message, &waiting.options));
         let export = portion(&self.client_id, waiting);
         let (client_id, count) = (self.client_id.clone(), export.messages.len());
-        self.under_way = count;
+        self.in_flight = count;
         (count > 0).then_some(Part { client_id, count, export })
     }
 }
 
-/// The first of these messages, as many as go at once. They are marked: some may be known where the
-/// session is.
+/// Builds one batch from the first of these messages, up to the batch limits. They are flagged as
+/// possible duplicates, because the session may already have some.
 pub(crate) fn portion<'a>(
     client_id: &Arc<str>,
     waiting: impl Iterator<Item = (&'a Arc<Message>, &'a MatchedOptions)>,
@@ -394,7 +404,7 @@ pub(crate) fn portion<'a>(
     SessionExport { client_id: client_id.clone(), ops, messages }
 }
 
-/// Whether a delivery is acknowledged: only such ones follow a session.
+/// Whether the effective QoS is 1 or 2. Only such deliveries are forwarded to a moved session.
 pub(crate) fn is_acknowledged(message: &Message, options: &MatchedOptions) -> bool {
     message.qos.min(options.qos) != QoS::AtMostOnce
 }

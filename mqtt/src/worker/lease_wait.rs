@@ -1,7 +1,7 @@
-//! QoS 1/2 messages without a lease (docs/guarantees.md): the view may miss a subscription made
-//! elsewhere, so they are matched again when the lease is back, or after a second as
-//! `cluster.minority` says. A node that has a majority and is only slow does not go by an old view: it
-//! knows that there is a newer one.
+//! Holds QoS 1/2 messages back while the node has no lease (docs/guarantees.md), because its routes
+//! may miss a subscription made on another node. They are routed when the lease returns, or handled
+//! after one second as `cluster.minority` specifies. A node that has a majority and merely lags
+//! never routes with its stale view, because it knows that a newer one exists.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::ports::Outcome;
 
 /// How long a message waits for the lease.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long it waits for a view that is known to be old.
+/// How long a message waits if the view of routes is known to be stale.
 const WAIT_BEHIND_MAX: Duration = Duration::from_secs(10);
 
 /// A message that waits for the lease.
@@ -24,11 +24,11 @@ pub(super) struct AwaitingLease {
     lane: u64,
     ticket: u32,
     since: Instant,
-    /// Other nodes get it only once the journal has the beginning of its QoS 2 flow.
+    /// Whether peers may get the message only after the journal has recorded its QoS 2 flow.
     only_when_stored: bool,
 }
 
-/// What becomes of a message that has waited.
+/// The action to take for a message that waits for the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     Wait,
@@ -46,8 +46,8 @@ fn next(waited: Duration, has_lease: bool, is_behind: bool, minority: Minority) 
 }
 
 impl Worker {
-    /// Keeps an acknowledged message back while this node holds no lease; behind one that waits,
-    /// the others wait too, so that the order stays.
+    /// Queues a QoS 1/2 message if this node has no lease, or if earlier messages are still queued,
+    /// to preserve order. Returns whether it was queued.
     pub(super) fn wait_for_lease(
         &mut self,
         message: &Arc<Message>,
@@ -67,7 +67,7 @@ impl Worker {
         true
     }
 
-    /// Looks at the lease again.
+    /// Routes or refuses the queued messages if the lease is back or their wait has timed out.
     pub(super) fn recheck_lease(&mut self, now: Instant) {
         while let Some(first) = self.awaiting_lease.front() {
             let has_lease = self.routes.has_lease();
@@ -100,7 +100,7 @@ mod tests {
     const SOON: Duration = Duration::from_millis(999);
 
     #[test]
-    fn without_a_majority_a_message_goes_as_the_configuration_says() {
+    fn minority_setting_decides_after_the_lease_wait_times_out() {
         for (minority, then) in
             [(Minority::Available, Next::Route), (Minority::Strict, Next::Refuse)]
         {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_by_a_view_that_is_known_to_be_old() {
+    fn messages_are_never_routed_with_a_known_stale_view() {
         for minority in [Minority::Available, Minority::Strict] {
             assert_eq!(next(WAIT_MAX, false, true, minority), Next::Wait);
             assert_eq!(next(WAIT_BEHIND_MAX, false, true, minority), Next::Refuse);

@@ -1,4 +1,5 @@
-//! What a session has not delivered for its shared groups when it ends goes to other members, at their pace.
+//! Reroutes the undelivered shared-subscription messages of an ended session to other group
+//! members, with flow control.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,41 +13,43 @@ use super::ticket::Owner;
 use super::{Worker, lane_of};
 use crate::ports::{Outcome, members_of};
 
-/// Messages under way to other members, like the window of a publisher.
+/// Maximum number of messages in flight to other members, like a publisher's send window.
 const WINDOW: usize = 128;
-/// Weight of all messages that wait in one worker. Further ones are dropped and counted.
+/// Maximum total size of the queued messages per worker. Further ones are dropped and counted.
 const WEIGHT_MAX: usize = 256 << 20;
 
 #[derive(Default)]
 pub(super) struct Leftovers {
     waiting: VecDeque<(Arc<SharedFilter>, Arc<Message>)>,
     weight: usize,
-    /// Messages that have no outcome yet, and loads from the store.
-    under_way: usize,
+    /// Number of routed messages without an outcome yet, plus pending loads from the store.
+    in_flight: usize,
 }
 
 impl Leftovers {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.under_way == 0
+        self.waiting.is_empty() && self.in_flight == 0
     }
 }
 
 impl Worker {
-    /// To be called before a session that has ended is forgotten.
+    /// Collects the shared-group messages of an ended session. Call it before the session is
+    /// removed.
     pub(super) fn keep_leftovers(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let (mut in_memory, spilled) = (Vec::new(), slot.session.spilled_shared());
         slot.session.reclaim_shared(|_, _, _| true, &mut in_memory);
         in_memory.into_iter().for_each(|it| self.add_leftover(it.filter, Some(it.message)));
         let Some(store) = self.shared.store.clone().filter(|_| !spilled.is_empty()) else { return };
-        // The store answers in order: after what was spilled in this tick, and before it forgets.
+        // The store works in order, so the load follows this tick's spills and precedes the
+        // deletion.
         self.send_store_now();
-        self.leftovers.under_way += 1;
+        self.leftovers.in_flight += 1;
         let (mailbox, (filters, ids)): (_, (Vec<_>, Vec<_>)) =
             (self.mailbox().clone(), spilled.into_iter().unzip());
         store.load(ids, move |messages| {
             mailbox.send(Mail::Task(Box::new(move |worker| {
-                worker.leftovers.under_way -= 1;
+                worker.leftovers.in_flight -= 1;
                 for (filter, (_, message)) in filters.into_iter().zip(messages) {
                     worker.add_leftover(filter, message);
                 }
@@ -68,12 +71,13 @@ impl Worker {
         }
     }
 
-    /// Routes one window of them. The node's view must no longer have the session that has ended.
+    /// Routes queued messages until the window is full. The ended session must already be removed
+    /// from the node's routes.
     pub(super) fn route_leftovers(&mut self) {
-        for _ in self.leftovers.under_way..WINDOW {
+        for _ in self.leftovers.in_flight..WINDOW {
             let Some((filter, message)) = self.leftovers.waiting.pop_front() else { return };
             self.leftovers.weight -= message.weight();
-            self.leftovers.under_way += 1;
+            self.leftovers.in_flight += 1;
             let ticket = self.tickets.open(Owner::Leftover);
             let mut targets = std::mem::take(&mut self.scratch.targets);
             self.routes.targets(&message.topic, &mut targets);
@@ -85,8 +89,8 @@ impl Worker {
     }
 
     pub(super) fn on_leftover_routed(&mut self, outcome: Outcome) {
-        self.leftovers.under_way -= 1;
-        // A full group has counted it already.
+        self.leftovers.in_flight -= 1;
+        // A drop at a full group (`QUOTA_EXCEEDED`) has been counted already.
         if !matches!(outcome, Outcome::Held | Outcome::Refused(QUOTA_EXCEEDED)) {
             self.shared.metrics.count_drop(DropReason::Offline);
         }

@@ -1,5 +1,5 @@
-//! The control topics of cluster links (W-1…W-3, W-24, W-25): taken out after
-//! authorisation and before anything else could see them.
+//! Intercepts the control topics of cluster links (W-1…W-3, W-24, W-25), after authorisation and
+//! before any routing.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::ports::{ControlKind, ControlPublish, Done, LinkClient, Outcome, Verdi
 
 const PREFIX: &str = "$LINK/cluster/";
 
-/// The control publish that a packet is, if its topic is one. The retain flag is ignored. `last`: the
-/// name in the one before, mostly the same.
+/// Converts a PUBLISH to a control publish if it has a control topic, ignoring the retain flag.
+/// `last` caches the previous cluster name, which is usually the same.
 pub(super) fn intercept(
     topic: &str,
     packet: &PublishIn<'_>,
@@ -43,7 +43,7 @@ pub(super) fn intercept(
 }
 
 impl Worker {
-    /// Collects a control publish; the tick's batch goes to `linking` at its end.
+    /// Queues a control publish. The batch is passed to `linking` at the end of the tick.
     pub(super) fn on_control(
         &mut self,
         key: SlotKey,
@@ -85,7 +85,8 @@ impl Worker {
         self.shared.ports.link_in.receive(client, batch, done);
     }
 
-    /// Answers the carriers of a batch; a protocol error ends the connection without PUBACK (W-25).
+    /// Acknowledges a batch of control publishes according to their verdicts. A protocol error
+    /// closes the connection without PUBACK (W-25).
     pub(super) fn on_verdicts(
         &mut self,
         key: SlotKey,
@@ -94,7 +95,7 @@ impl Worker {
         verdicts: Option<Vec<Verdict>>,
     ) {
         let Some(verdicts) = verdicts else {
-            // `linking` has gone, so nothing was taken.
+            // `linking` has stopped, so none of the publishes was processed.
             if self.conn(key, connection).is_some() {
                 self.close(key, Close::code(0x89, "cluster linking is not available"));
             }

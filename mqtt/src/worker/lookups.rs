@@ -1,6 +1,6 @@
-//! Authorization by an external service. A packet that needs a lookup stays in the read buffer while
-//! its connection's task waits, so the client's packets keep their order and the worker goes on. Only
-//! PINGREQs are answered out of turn.
+//! Authorization by an external service. A packet that needs a lookup stays in the read buffer
+//! while its connection's task waits, so the client's packets keep their order and the worker is
+//! not blocked. Only PINGREQs are answered out of order.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -16,19 +16,19 @@ use super::{Worker, WorkerCell};
 use crate::codec::{self, Encoder, Frame, Packet, Version, kind};
 use crate::ports::{Action, Authorize, Ruling};
 
-/// Pause between two searches for PINGREQs behind a packet that waits.
+/// Interval between scans for PINGREQs behind a packet that waits for authorization.
 const SEARCH_PAUSE: Duration = Duration::from_millis(250);
-/// Input that is read ahead for that.
+/// Maximum input that is read ahead to find such PINGREQs.
 const READ_AHEAD_BYTES: usize = 1 << 20;
 
 impl Slot {
-    /// What the service said, for a request of the packet being handled.
+    /// The authorization service's result for an operation of the current packet.
     pub(super) fn ruling(&self, action: Action, topic: &str) -> Option<&Ruling> {
         let lookups = self.conn.as_ref()?.lookups.as_ref()?;
         lookups.rulings.get(&(action, topic.into())).map(|(ruling, _)| ruling)
     }
 
-    /// Decides a request of the packet being handled; the error is its reason code.
+    /// Authorizes an operation of the current packet. The error is the MQTT reason code.
     pub(super) fn authorize(
         &self,
         rules: &dyn Authorize,
@@ -41,7 +41,7 @@ impl Slot {
         if rules.denies(&self.client, action, topic) {
             return Err(0x87);
         }
-        // Without a ruling, the rules were reloaded in the middle of the packet.
+        // The result is missing only if the rules were reloaded while this packet was handled.
         let ruling = self.ruling(action, topic).ok_or(0x80)?;
         ruling
             .refusal
@@ -63,7 +63,7 @@ impl Worker {
     fn answer_pings_ahead(&mut self, key: SlotKey, number: u64, mut unread: &[u8]) -> Option<()> {
         let conn = self.conn(key, number)?;
         if conn.inflow.is_some() {
-            // Its read buffer need not begin with a packet.
+            // On a compressed link the buffer may not start at a packet boundary, so skip the scan.
             unread = &[];
         }
         let (lookups, mut pings) = (conn.lookups.as_mut()?, 0);
@@ -115,7 +115,8 @@ impl Worker {
         lookups.is_waiting()
     }
 
-    /// What a packet asks for. A bad packet asks for nothing; handling it reports the error.
+    /// The operations in a packet that need authorization. `None` for a malformed packet, whose
+    /// error is reported when it is handled.
     fn questions(
         &mut self,
         key: SlotKey,
@@ -144,8 +145,9 @@ impl Worker {
     }
 }
 
-/// Gets the rulings that the connection's next packet waits for, one at a time. `None`: the worker has
-/// ended the connection. A client that has closed its socket still gets its last packets handled.
+/// Fetches, one at a time, the authorization results that the connection's next packet needs.
+/// Returns `None` if the worker has closed the connection. If the client closes its socket, its
+/// remaining packets are still handled.
 pub(crate) async fn look_up(
     cell: &WorkerCell,
     io: &Io<Sealed>,
@@ -159,10 +161,10 @@ pub(crate) async fn look_up(
     }
 }
 
-/// Runs until the connection ends.
+/// Answers PINGREQs during a lookup. Returns only when the connection ends.
 async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: u64) -> Option<()> {
     loop {
-        // The time is kept across lookups: many short ones delay a ping as much as a long one.
+        // Keep the deadline across lookups, as many short ones delay a ping like one long one.
         let now = Instant::now();
         let at = *cell
             .borrow_mut()
@@ -176,7 +178,7 @@ async fn answer_pings(cell: &WorkerCell, io: &Io<Sealed>, key: SlotKey, number: 
             cell.borrow_mut().answer_pings_ahead(key, number, unread).map(|()| unread.len())
         })?;
         if unread < READ_AHEAD_BYTES {
-            // Resumes the socket, which pauses by itself when the buffer is long.
+            // Resume reading: the socket pauses automatically when its read buffer is large.
             let _ = poll_fn(|cx| Poll::Ready(io.poll_read_ready(cx))).await;
         }
     }
@@ -186,7 +188,7 @@ async fn ask(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
     let questions = cell.borrow_mut().conn(key, number)?.lookups.as_ref()?.open.clone();
     let client = cell.borrow().slots.get(key)?.client.clone();
     let rules = cell.borrow().shared.ports.authorize.clone();
-    // After one failure the other filters of a SUBSCRIBE do not each wait for a timeout.
+    // Reuse a service failure for the remaining filters, so that they do not each time out.
     let mut failed: Option<Ruling> = None;
     for question in questions {
         let ruling = match failed {

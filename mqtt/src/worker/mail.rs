@@ -1,4 +1,5 @@
-//! What threads send to workers. Batches, so that a hop costs one wake-up per tick, not per message.
+//! The messages that other threads send to a worker. They are batched, so that a thread hop costs
+//! one wake-up per tick instead of one per message.
 
 use std::sync::Arc;
 
@@ -13,14 +14,14 @@ use crate::ports::{Done, Outcome, Outcomes, PeerMessage, Verdict};
 use crate::routing::visibility::RouteOutcome;
 use crate::session_store::Stored;
 
-/// A session's place on a worker. The generation tells a reused place from the old one.
+/// Identifies a session's slot on a worker. The generation detects a reused slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct SlotKey {
     pub(crate) index: u32,
     pub(crate) generation: u32,
 }
 
-/// Who waits for the answer to a delivery.
+/// Identifies the ticket, on some worker, that waits for the outcome of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TicketAddress {
     pub(crate) worker: u16,
@@ -31,13 +32,13 @@ pub(crate) struct TicketAddress {
 #[derive(Debug)]
 pub(crate) struct Delivery {
     pub(crate) message: Arc<Message>,
-    /// The shared group for which that worker was picked; `None`: plain subscribers are meant.
+    /// The shared group for which the worker was picked, or `None` for plain subscribers.
     pub(crate) group: Option<Arc<SharedFilter>>,
-    /// Workers whose members have not taken it, as bits.
+    /// Bit mask of the workers whose group members did not accept the message.
     pub(crate) passed: u64,
-    /// `None` for QoS 0: nobody waits.
+    /// The ticket that waits for the outcome. `None` for QoS 0.
     pub(crate) ticket: Option<TicketAddress>,
-    /// What follows the message, if that begins a burst from a peer.
+    /// The remaining messages, if this one starts a burst from a peer.
     pub(crate) rest: Option<Box<DeliveryRest>>,
 }
 
@@ -45,12 +46,12 @@ pub(crate) struct Delivery {
 #[derive(Debug)]
 pub(crate) struct DeliveryRest {
     pub(crate) messages: BurstRest,
-    /// One for each; none for QoS 0.
+    /// One ticket per message; empty for QoS 0.
     pub(crate) tickets: Vec<TicketAddress>,
 }
 
 impl Delivery {
-    /// The messages and bytes of a batch.
+    /// Returns the number of messages and bytes in a batch.
     pub(super) fn measure(batch: &[Self]) -> (usize, usize) {
         batch.iter().fold((batch.len(), 0), |(messages, bytes), it| {
             let rest = it.rest.as_ref().map(|rest| &rest.messages);
@@ -59,53 +60,53 @@ impl Delivery {
         })
     }
 
-    /// Who waits for its messages, in their order.
+    /// The tickets of this delivery's messages, in order.
     pub(super) fn tickets(&self) -> impl Iterator<Item = TicketAddress> {
         self.ticket.iter().chain(self.rest.iter().flat_map(|rest| &rest.tickets)).copied()
     }
 }
 
-/// Something to do on a worker's thread.
+/// A closure to run on a worker's thread.
 pub(crate) type Task = Box<dyn FnOnce(&mut Worker) + Send>;
 
 pub(crate) enum Mail {
-    /// Starts the task of a new connection; the worker is not borrowed meanwhile.
+    /// Starts the task of a new connection. Runs while the worker is not borrowed.
     Spawn(Box<dyn FnOnce(WorkerCell) + Send>),
-    /// From another worker.
+    /// Messages from another worker.
     Deliver(Vec<Delivery>),
-    /// Answers to deliveries of this worker.
+    /// The outcomes of deliveries that this worker sent, by ticket.
     Answers(Vec<(u32, Outcome)>),
-    /// From this node's other parts: will, link, API.
+    /// Messages to publish for other components of this node: wills, links and the API.
     Publish {
         messages: Vec<Arc<Message>>,
         done: Done<Outcomes>,
     },
-    /// From another node, for local sessions only.
+    /// Messages from another node, for local sessions only.
     FromPeer {
         from: NodeId,
         batch: Vec<PeerMessage>,
         done: Done<Outcomes>,
     },
-    /// A peer or link answered for these tickets.
+    /// The outcomes from a peer or link for these tickets.
     External {
         tickets: Vec<u32>,
         outcomes: Option<Outcomes>,
     },
-    /// `linking` answered for control publishes of one connection.
+    /// The verdicts of `linking` on one connection's control publishes.
     Verdicts {
         connection: u64,
         key: SlotKey,
-        /// Of each publish of the batch; `None` for QoS 0.
+        /// The acknowledgement flow of each publish in the batch; `None` for QoS 0.
         flows: Vec<Option<FlowId>>,
         verdicts: Option<Vec<Verdict>>,
     },
-    /// Everything up to this batch of route changes is visible, or failed.
+    /// The route changes up to this batch number have become visible, or have failed.
     Routes {
         batch: u64,
         outcome: RouteOutcome,
     },
     Stored(Stored),
-    /// A session moves to another worker: give it up (answered with the session, if it is here).
+    /// Removes a session that another worker takes over. The reply is the session, if it is kept.
     GiveUp {
         client_id: Arc<str>,
         keep: bool,

@@ -1,8 +1,8 @@
 //! A worker: one thread with the sockets of its connections and their sessions.
 //!
-//! A tick of its loop parses everything that was read, routes it, and collects what goes to
-//! sockets, other workers, peers, links, the store and Raft; [`Worker::flush`] hands each of them
-//! one batch at the end of the tick.
+//! One tick of its loop parses all input that was read, routes it, and collects the output for
+//! sockets, other workers, peers, links, the store and Raft. At the end of the tick,
+//! [`Worker::flush`] sends one batch to each of them.
 
 pub(crate) mod attach;
 pub(crate) mod barrier;
@@ -91,7 +91,7 @@ use crate::routing::view::ViewReader;
 pub(crate) use attach::Attach;
 pub(crate) use close_reason::{Close, CloseReason};
 pub(crate) use presence::Presence;
-pub(crate) use queries::Wanted;
+pub(crate) use queries::SubscriptionSearch;
 pub(crate) use slot::Step;
 pub(crate) use spanmq_queue::lane_of;
 
@@ -111,34 +111,34 @@ pub(crate) struct Worker {
     v3_refused: Vec<v3_refusal::V3Refusal>,
     full: overflow::Full,
     timers: Timers,
-    /// Parsed forms of shared groups, by the address of the replicated one.
+    /// Cache of parsed shared-group filters, keyed by the memory address of the replicated group.
     group_filters: HashMap<usize, (Arc<SharedGroup>, Arc<SharedFilter>)>,
     ids: MessageIds,
-    /// The node's balancers of shared groups, as far as this worker has asked for them.
+    /// This worker's cache of the node's shared-group balancers.
     balancers: HashMap<Arc<SharedFilter>, crate::routing::balancers::GroupBalancer>,
     dispatches: slab::Slab<group_routing::GroupDispatch>,
     redeliveries: slab::Slab<redelivery::Redelivery>,
     wills: slab::Slab<wills::PendingWill>,
     /// Number of the batch of route changes that this tick will send.
     route_batch: u64,
-    /// All batches up to this one are visible.
+    /// All batches of route changes up to this number are visible.
     routes_visible: u64,
     awaiting_lease: VecDeque<AwaitingLease>,
-    /// Connections whose session another node has: they end when these are answered.
+    /// Connections relayed to other nodes. Sending on a channel closes its connection.
     pub(crate) relayed: Vec<oneshot::Sender<Close>>,
     backlog: GroupBacklog,
     leftovers: leftovers::Leftovers,
     recent: replay_order::RecentValues,
-    /// SUBSCRIBE packets so far.
+    /// Number of SUBSCRIBE packets handled so far.
     subscribes: u64,
-    /// Weight of the uncommitted commands of its connections.
+    /// Total size of the uncommitted Raft commands of this worker's connections, for throttling.
     proposed: usize,
     qos2_history: qos2_history::Qos2History,
-    /// By the batch of route changes that they wait for.
+    /// Pending SUBACKs, keyed by the batch of route changes that they wait for.
     subacks: BTreeMap<u64, Vec<PendingSuback>>,
     route_waiters: Vec<(u64, oneshot::Sender<bool>)>,
     flusher: Rc<Flusher>,
-    /// The clock of this tick.
+    /// The current time, cached for this tick.
     pub(crate) now: Instant,
     scratch: Scratch,
 }
@@ -154,11 +154,11 @@ struct Scratch {
     packets: Vec<u8>,
     workers: Vec<Share>,
     nodes: Vec<Share>,
-    /// The name in the last control publish.
+    /// The cluster name in the last link control publish, cached to avoid an allocation.
     remote: Arc<str>,
 }
 
-/// Wakes the task that ends the tick: it runs after all tasks that were ready before it.
+/// Wakes the task that ends the tick. That task runs after all tasks that were ready before it.
 #[derive(Default)]
 pub(crate) struct Flusher {
     due: Cell<bool>,
@@ -167,7 +167,7 @@ pub(crate) struct Flusher {
 
 impl Flusher {
     fn arm(&self) {
-        // The waker is taken, so that a tick does not wake its own task and cut a yield short.
+        // Take the waker, so that a flush cannot wake its own task and shorten its yield.
         if !self.due.replace(true)
             && let Some(waker) = self.waker.take()
         {
@@ -187,7 +187,7 @@ impl Flusher {
     }
 }
 
-/// A worker as its own thread's tasks see it. Borrowed within one poll, never across an await.
+/// A worker shared among the tasks of its thread. Never hold a borrow across an await.
 pub(crate) type WorkerCell = Rc<RefCell<Worker>>;
 
 impl Worker {
@@ -237,7 +237,7 @@ impl Worker {
         &self.shared.workers[usize::from(self.id)]
     }
 
-    /// Starts a tick, or joins the one that runs.
+    /// Refreshes the cached time and makes sure that a flush is scheduled.
     pub(crate) fn begin(&mut self) {
         self.now = Instant::now();
         self.flusher.arm();
@@ -255,15 +255,15 @@ impl Worker {
                 self.shared.metrics.closed_panic.inc();
                 let client_id = self.slots.get(key).map(|slot| slot.client.client_id.clone());
                 tracing::error!(?client_id, "a connection ended by a panic");
-                // Its state is unknown: nothing of it is kept.
+                // The session's state may be inconsistent, so discard it.
                 let _ = catch_unwind(AssertUnwindSafe(|| self.end_after_panic(key)));
                 None
             }
         }
     }
 
-    /// Runs a part of the tick that is nobody's in particular; a panic there is counted, and the
-    /// worker goes on (L11).
+    /// Runs work that belongs to no particular session. A panic is caught and counted, and the
+    /// worker continues (L11).
     fn catch_panic(&mut self, handle: impl FnOnce(&mut Self)) {
         if catch_unwind(AssertUnwindSafe(|| handle(self))).is_err() {
             self.shared.metrics.closed_panic.inc();
@@ -273,7 +273,7 @@ impl Worker {
 
     fn on_mail(&mut self, mail: Mail) {
         match mail {
-            // Needs tasks of its own; see `run`.
+            // Handled in `run`, because spawning needs the worker to be unborrowed.
             Mail::Spawn(_) => {}
             Mail::Deliver(batch) => self.on_deliveries(batch),
             Mail::Answers(answers) => {
@@ -291,9 +291,9 @@ impl Worker {
             Mail::Stored(stored) => self.on_stored(stored.batch, stored.unwritten),
             Mail::GiveUp { client_id, keep, reply } => {
                 let session = self.give_up(&client_id, keep);
-                // Before the answer: what the new connection publishes must not find the old filters.
+                // Remove the routes before replying, so that the new connection cannot match them.
                 self.send_routes();
-                // Nobody waits any more: the claimant has gone, and the session with it.
+                // If the claiming connection has ended, the session is dropped with the reply.
                 let _ = reply.send(session);
             }
             Mail::Task(task) => task(self),
@@ -302,7 +302,7 @@ impl Worker {
 }
 
 impl Drop for Worker {
-    /// The gauges are the node's, and outlive this instance of the broker.
+    /// Subtracts this worker's sessions from the node's gauges, which outlive the broker instance.
     fn drop(&mut self) {
         let metrics = &self.shared.metrics;
         for (_, slot) in self.slots.iter().filter(|(_, slot)| slot.buffer.is_none()) {
@@ -314,13 +314,13 @@ impl Drop for Worker {
     }
 }
 
-/// The tasks of a worker thread: mail, end of tick, clock. Runs until the runtime stops.
+/// Runs a worker's mailbox, flush and timer tasks until the runtime stops.
 pub(crate) async fn run(worker: WorkerCell) {
     crate::net::socket::keep_pages();
     let flusher = worker.borrow().flusher.clone();
     let (flushing, clock) = (flush_ticks(worker.clone(), flusher), timers::run(worker.clone()));
     tokio::task::spawn_local(Critical::of("a worker's flush task", flushing));
-    tokio::task::spawn_local(Critical::of("a worker's clock", clock));
+    tokio::task::spawn_local(Critical::of("a worker's timer task", clock));
     let mailbox = worker.borrow().mailbox().clone();
     let _until_the_end = mailbox.reader();
     let mut mail = Vec::new();
@@ -341,21 +341,21 @@ async fn flush_ticks(worker: WorkerCell, flusher: Rc<Flusher>) {
     loop {
         flusher.due().await;
         worker.borrow_mut().catch_panic(Worker::flush);
-        // A session with more to send makes the next tick due at once. Sockets and mail come first.
+        // A session with more to send triggers the next tick at once, so yield to sockets and mail.
         if worker.borrow().outbox.has_dirty() {
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// Runs a question on a worker; `None` if the worker has ended.
+/// Runs a closure on a worker and returns its result, or `None` if the worker has stopped.
 pub(crate) async fn ask<R: Send + 'static>(
     mailbox: &Mailbox<Mail>,
     question: impl FnOnce(&mut Worker) -> R + Send + 'static,
 ) -> Option<R> {
     let (reply, answer) = oneshot::channel();
     mailbox.send(Mail::Task(Box::new(move |worker| {
-        // Whoever asked may have gone.
+        // The caller may have stopped waiting.
         let _ = reply.send(question(worker));
     })));
     answer.await.ok()

@@ -1,4 +1,4 @@
-//! What a connection has to say: collected during a tick, and written once at its end.
+//! A connection's output, which is collected during a tick and written once at its end.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -11,22 +11,22 @@ use super::Worker;
 use super::mail::SlotKey;
 use crate::net::plain::PlainSocket;
 
-/// With so much waiting for the store, further messages stay in the session's queue.
+/// When this many bytes of output wait for the store, further messages stay in the session's queue.
 const GATE_BYTES_MAX: usize = 256 << 10;
-/// Room for the answers to a usual read.
+/// Initial buffer capacity, enough for the responses to a typical read.
 const FIRST_BYTES: usize = 128;
 
-/// The way out to one client.
+/// The output path to one client.
 pub(crate) struct Output {
     pub(crate) io: IoRef,
     plain: Option<PlainSocket>,
-    /// Of a link that has accepted compression.
+    /// Set for a link that has accepted compression.
     pub(super) compressor: Option<Box<Compressor>>,
-    /// Answers of this tick. No memory is kept for them between ticks.
+    /// Responses buffered in this tick. The buffer is freed between ticks.
     unsent: Vec<u8>,
-    /// Whether the worker will send them at the end of the tick.
+    /// Whether this connection is in the worker's list of outputs to write at the end of the tick.
     is_listed: bool,
-    /// Output that waits for the store, with the batch it waits for.
+    /// Output that is held back, each part until the store has written the given batch.
     gate: VecDeque<(u64, Vec<u8>)>,
 }
 
@@ -42,8 +42,8 @@ impl Output {
         }
     }
 
-    /// Where to append a packet; [`Worker::send_later`] has to follow. An output that waits for the
-    /// store keeps all that follows behind it.
+    /// The buffer to append a packet to; the caller must then call [`Worker::send_later`]. While
+    /// earlier output waits for the store, new packets queue behind it.
     pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
         match self.gate.back_mut() {
             Some((_, held)) => held,
@@ -56,7 +56,7 @@ impl Output {
         }
     }
 
-    /// Writes `packets` and the last one's `payload` now, behind all that was appended.
+    /// Writes `packets` and the last packet's `payload`, after any buffered output.
     pub(super) fn send(&mut self, packets: &[u8], payload: &[u8]) {
         match self.gate.back_mut() {
             Some((_, held)) => [packets, payload].iter().for_each(|it| held.extend_from_slice(it)),
@@ -96,8 +96,8 @@ impl Output {
         }
     }
 
-    /// Ends the connection behind the answers of this tick and `last`. What waits for the store is
-    /// dropped: the store may be the reason for closing.
+    /// Writes this tick's responses and the packet from `last`, then closes the connection. Output
+    /// that waits for the store is dropped, because the store may be the reason for closing.
     pub(super) fn close(&mut self, last: impl FnOnce(&mut Vec<u8>)) {
         let mut unsent = std::mem::take(&mut self.unsent);
         last(&mut unsent);
@@ -109,14 +109,15 @@ impl Output {
         self.gate.back().is_some_and(|(_, held)| held.len() >= GATE_BYTES_MAX)
     }
 
-    /// From now on output waits until the store has written `batch`.
+    /// Holds back all further output until the store has written `batch`.
     pub(super) fn hold_until(&mut self, batch: u64) {
         if self.gate.back().is_none_or(|(held, _)| *held < batch) {
             self.gate.push_back((batch, Vec::new()));
         }
     }
 
-    /// The store has written everything up to `batch`; [`Worker::send_later`] has to follow.
+    /// Releases the output that waited for store batches up to `batch`. The caller must then call
+    /// [`Worker::send_later`].
     pub(super) fn stored(&mut self, batch: u64) {
         while let Some((_, held)) = self.gate.pop_front_if(|(of, _)| *of <= batch) {
             if self.unsent.is_empty() {
@@ -129,7 +130,7 @@ impl Output {
 }
 
 impl Worker {
-    /// Sees to it that what was appended leaves at the end of the tick.
+    /// Schedules the connection's buffered output to be written at the end of the tick.
     pub(super) fn send_later(&mut self, key: SlotKey) {
         if let Some(output) = self.slots.output(key)
             && !output.unsent.is_empty()
@@ -140,7 +141,8 @@ impl Worker {
         }
     }
 
-    /// The last step of a tick: all that the answers promise is on its way.
+    /// Writes the buffered responses. This is the last step of a tick, so that the work they
+    /// acknowledge has already been submitted.
     pub(super) fn send_unsent(&mut self) {
         for key in self.outbox.unsent.drain(..) {
             if let Some(output) = self.slots.output(key) {

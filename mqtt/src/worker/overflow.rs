@@ -1,4 +1,4 @@
-//! Sessions of this worker that lose messages because their queue is full, until it has room again.
+//! Tracks this worker's sessions that drop messages because their queue is full.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,22 +10,22 @@ use super::Worker;
 use super::full_queues::FullQueues;
 use super::mail::SlotKey;
 
-/// Who has lost something counts as full for so long at least: a queue that is emptied and full again in
-/// alternation is no news each time.
+/// Minimum time that a session is reported as full after a drop, so that the report does not flap
+/// when its queue repeatedly drains and fills.
 const RECENT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct Full {
-    /// Each once: see `Slot::full`.
+    /// The sessions with a full queue, without duplicates (see `Slot::full`).
     sessions: Vec<SlotKey>,
-    /// The last look has found some.
-    told: bool,
-    /// Connected sessions that a message of this link has found with half a queue or more.
+    /// Whether the last report contained any full queue.
+    reported: bool,
+    /// Connected sessions whose queue was at least half full when a message from this link arrived.
     behind: HashMap<SlotKey, Arc<str>>,
 }
 
 impl Worker {
-    /// Counts what a session has dropped.
+    /// Counts a session's dropped messages, and marks it as full if they were overflow drops.
     pub(super) fn count_drops(&mut self, key: SlotKey, drops: &Drops) {
         if drops.is_empty() {
             return;
@@ -44,12 +44,13 @@ impl Worker {
         }
     }
 
-    /// A message of `link` has found the queue of a connected session half full.
+    /// Records that a message from `link` arrived when a connected session's queue was half full.
     pub(super) fn note_behind(&mut self, key: SlotKey, link: &Arc<str>) {
         self.full.behind.entry(key).or_insert_with(|| link.clone());
     }
 
-    /// Whether such a session is still behind. One that has lost messages is not worth waiting for.
+    /// Whether a connected session still lags behind on messages from `link`. Sessions that have
+    /// dropped messages are ignored, because slowing the link for them is pointless.
     pub(crate) fn is_behind(&mut self, link: &str) -> bool {
         self.forget_caught_up();
         self.full.behind.values().any(|of| **of == *link)
@@ -64,7 +65,7 @@ impl Worker {
         });
     }
 
-    /// Tells the node who has no room still.
+    /// Reports the sessions and groups whose queues are still full to the node-wide summary.
     pub(super) fn report_full(&mut self) {
         self.forget_caught_up();
         let (now, slots, mut queues) = (self.now, &mut self.slots, FullQueues::default());
@@ -79,8 +80,8 @@ impl Worker {
         });
         self.backlog.report_full(self.now, &mut queues);
         let found = queues.count > 0;
-        if std::mem::replace(&mut self.full.told, found) || found {
-            self.shared.full.tell(self.id, queues);
+        if std::mem::replace(&mut self.full.reported, found) || found {
+            self.shared.full.report(self.id, queues);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What each packet of a connected client means.
+//! Handles the packets of a connected client.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use super::bridge::is_notice;
 use super::close_reason::{Close, CloseReason};
 use super::mail::SlotKey;
 use super::publish::Reach;
-use super::slot::{ReadyAnswer, Step};
-use super::subscribe::SUBACKS_OWED_MAX;
+use super::slot::{ReadyAck, Step};
+use super::subscribe::SUBACKS_PENDING_MAX;
 use super::throttle::may_propose;
 use super::ticket::Owner;
 use crate::codec::{self, Encoder, Frame, Packet, PublishHead, PublishIn, Version, kind};
@@ -25,14 +25,14 @@ use crate::mountpoint::mounted;
 use crate::ports::{Action, Outcome};
 
 impl Worker {
-    /// Handles the whole packets at the start of `came`, and yields how many bytes they are.
-    pub(crate) fn on_bytes(&mut self, key: SlotKey, number: u64, came: &[u8]) -> (usize, Step) {
-        let mut rest = came;
+    /// Handles the complete packets at the start of `input`, and returns the bytes consumed.
+    pub(crate) fn on_bytes(&mut self, key: SlotKey, number: u64, input: &[u8]) -> (usize, Step) {
+        let mut rest = input;
         let step = self.guarded(key, |worker| match worker.conn(key, number) {
             Some(conn) if conn.inflow.is_some() => worker.on_link_bytes(key, number, &mut rest),
             _ => worker.on_packets(key, number, &mut rest),
         });
-        (came.len() - rest.len(), step.unwrap_or(Step::End))
+        (input.len() - rest.len(), step.unwrap_or(Step::End))
     }
 
     pub(super) fn on_packets(&mut self, key: SlotKey, number: u64, buf: &mut &[u8]) -> Step {
@@ -50,7 +50,7 @@ impl Worker {
                 Ok(_) => break Step::Read,
                 Err(bad) => break self.close(key, Close::bad_packet(bad)),
             };
-            if self.waits_for_room(key, frame) {
+            if self.is_backpressured(key, frame) {
                 break Step::Full;
             }
             if (is_limited || may_propose(frame)) && self.is_throttled(key, frame) {
@@ -64,7 +64,7 @@ impl Worker {
                 if is_limited {
                     self.spend(key, frame.total);
                 }
-                // An HTTP service or a rate limit decides about each packet.
+                // Skip the series fast path if an HTTP service or rate limit checks each packet.
                 let later =
                     if rulings_max.is_none() && !is_limited { &mut rest } else { &mut &[][..] };
                 self.on_publish(key, version, frame, bytes, later, &mut publishes)
@@ -85,7 +85,7 @@ impl Worker {
         step
     }
 
-    /// Once per read: all workers write to the node's counters.
+    /// Updates the counters once per read, not per packet, because all workers share them.
     fn count_read(&mut self, key: SlotKey, number: u64, publishes: u64, bytes: usize) {
         self.outbox.read.0 += publishes;
         self.outbox.read.1 += bytes;
@@ -99,22 +99,22 @@ impl Worker {
         }
     }
 
-    /// Whether a packet has to stay in the socket; the answer to an earlier one wakes the reader.
-    pub(super) fn waits_for_room(&mut self, key: SlotKey, frame: Frame) -> bool {
+    /// Whether a packet must stay unread until an earlier one is answered, which wakes the reader.
+    pub(super) fn is_backpressured(&mut self, key: SlotKey, frame: Frame) -> bool {
         let is_publish = is_acknowledged_publish(frame);
         if !is_publish && frame.kind() != kind::SUBSCRIBE {
             return false;
         }
         let Some(slot) = self.slots.get_mut(key) else { return false };
         let Some(conn) = slot.conn.as_mut() else { return false };
-        conn.waits_for_room = match is_publish {
+        conn.is_backpressured = match is_publish {
             true => slot.session.is_full(),
-            false => conn.subacks_owed >= SUBACKS_OWED_MAX,
+            false => conn.subacks_pending >= SUBACKS_PENDING_MAX,
         };
-        if conn.waits_for_room && !is_publish {
+        if conn.is_backpressured && !is_publish {
             self.shared.metrics.subscribes_delayed.inc();
         }
-        conn.waits_for_room
+        conn.is_backpressured
     }
 
     fn on_packet(
@@ -157,7 +157,7 @@ impl Worker {
         }
     }
 
-    /// Handles and counts a PUBLISH, and perhaps its [series](super::series) at the start of `later`.
+    /// Handles and counts a PUBLISH, and any [series](super::series) of it at the start of `later`.
     fn on_publish(
         &mut self,
         key: SlotKey,
@@ -219,7 +219,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Asks the ACL, once for a topic that is repeated.
+    /// Checks the ACL for a publish. The result is cached while the client repeats the topic.
     fn may_publish(&mut self, key: SlotKey, action: Action, topic: &TopicName) -> Result<(), u8> {
         let slot = self.slots.get_mut(key).ok_or(0x87)?;
         let conn = slot.conn.as_mut().ok_or(0x87)?;
@@ -229,7 +229,7 @@ impl Worker {
         if is_last && conn.allowed == Some(noted) {
             return Ok(());
         }
-        if is_own(topic) {
+        if is_reserved(topic) {
             return Err(0x87);
         }
         let allowed = authorize.allows(&slot.client, action, topic);
@@ -243,7 +243,7 @@ impl Worker {
         allowed
     }
 
-    /// Links speak as they must, whatever applications may do.
+    /// Checks QoS and retain against the features offered in CONNACK. Link topics are exempt.
     fn check_offers(&self, topic: &str, qos: QoS, retain: bool) -> Result<(), Close> {
         if topic.starts_with("$LINK/") {
             return Ok(());
@@ -252,8 +252,8 @@ impl Worker {
         checked.map_err(|code| Close::code(code, "more than CONNACK offers"))
     }
 
-    /// Notes in the journal under which id a QoS 2 publish is routed, so that a repeat after a
-    /// crash or a refusal gets the same one. True: it was noted.
+    /// Journals the message ID of a QoS 2 publish, so that a retry after a crash or a refusal gets
+    /// the same ID. Returns whether a journal record was queued.
     fn begin_routing(
         &mut self,
         key: SlotKey,
@@ -268,7 +268,7 @@ impl Worker {
         begun.noted && self.has_store()
     }
 
-    /// The topic of a PUBLISH, with its alias resolved; the last one is shared, not made anew.
+    /// The topic of a PUBLISH, with its alias resolved. A repeated topic reuses its allocation.
     pub(super) fn topic_of(
         &mut self,
         key: SlotKey,
@@ -302,7 +302,7 @@ impl Worker {
             .map_err(|error| Close::code(error.reason_code(), "topic alias"))
     }
 
-    /// Begins the flow of a QoS 1/2 publish. Outer `None`: there is nothing to route.
+    /// Starts the acknowledgement flow of a publish. `None`: do not route it. `Some(None)`: QoS 0.
     pub(super) fn begin_flow(
         &mut self,
         key: SlotKey,
@@ -318,7 +318,7 @@ impl Worker {
         match decision {
             InboundDecision::Route(flow) => {
                 if let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) {
-                    conn.owe(flow);
+                    conn.reserve_ack(flow);
                 }
                 Ok(Some(Some(flow)))
             }
@@ -332,7 +332,7 @@ impl Worker {
         }
     }
 
-    /// A QoS 2 publish that is not even begun.
+    /// Refuses a QoS 2 publish without starting its flow.
     fn refuse_flow(&mut self, key: SlotKey, id: NonZeroU16, code: u8) -> Result<(), Close> {
         self.shared.metrics.publishes_refused.inc();
         let Some(conn) = self.slots.get_mut(key).and_then(|slot| slot.conn.as_mut()) else {
@@ -341,11 +341,11 @@ impl Worker {
         if !conn.version().is_v5() {
             return Err(Close::code(code, "too many unreleased publishes"));
         }
-        // Refused ones count as unanswered too, as long as they are.
+        // Refused publishes also count against Receive Maximum until their PUBREC is sent.
         if conn.answers.len() >= usize::from(self.shared.limits.receive_max) {
             return Err(Close::code(reason::RECEIVE_MAXIMUM_EXCEEDED, "unanswered publishes"));
         }
-        conn.answer_in_order(ReadyAnswer { packet: Some(kind::PUBREC), id, code });
+        conn.answer_in_order(ReadyAck { packet: Some(kind::PUBREC), id, code });
         self.send_later(key);
         Ok(())
     }
@@ -456,7 +456,7 @@ impl Worker {
     }
 }
 
-/// A PUBLISH with QoS 1 or 2.
+/// Whether the frame is a PUBLISH with QoS 1 or 2.
 fn is_acknowledged_publish(frame: Frame) -> bool {
     frame.kind() == kind::PUBLISH && frame.first & 0b0110 != 0
 }
@@ -477,7 +477,8 @@ fn properties(packet: &PublishIn<'_>) -> Properties {
     }
 }
 
-/// `$SYS` is the broker's own, whatever an ACL says (A4), but for what bridges tell there.
-fn is_own(topic: &str) -> bool {
+/// Whether only the broker may publish here, regardless of the ACL (A4): all of `$SYS` except
+/// bridge state notifications.
+fn is_reserved(topic: &str) -> bool {
     (topic == "$SYS" || topic.starts_with("$SYS/")) && !is_notice(topic)
 }

@@ -1,4 +1,5 @@
-//! What one tick has for one peer. Messages form bursts as they are added (decision 25).
+//! The messages for one peer in one tick. They are grouped into bursts as they are added (decision
+//! 25).
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::ports::Forward;
 pub(super) struct PeerBatch {
     pub(super) node: NodeId,
     pub(super) forwards: Vec<Forward>,
-    /// One for each message, also for those within bursts.
+    /// One ticket per message, including the messages within bursts.
     pub(super) tickets: Vec<u32>,
 }
 
@@ -21,7 +22,8 @@ impl PeerBatch {
         Self { node, forwards: Vec::new(), tickets: Vec::new() }
     }
 
-    /// Adds a message that joins no burst. One for a shared group may have to go to another member.
+    /// Adds a message outside any burst, because a shared-group message may need to be rerouted
+    /// alone.
     pub(super) fn push(&mut self, forward: Forward, ticket: Option<u32>) {
         self.forwards.push(forward);
         self.tickets.push(ticket.unwrap_or(NO_TICKET));
@@ -35,7 +37,8 @@ impl PeerBatch {
         self.tickets.push(ticket.unwrap_or(NO_TICKET));
     }
 
-    /// The same for the next message of a series. Nothing else has been added since `like`, its first.
+    /// Adds the next message of a series whose first message is `like`, to the last burst if it
+    /// fits. No other message may have been added since the series began.
     #[inline]
     pub(super) fn push_like(
         &mut self,

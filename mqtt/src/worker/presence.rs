@@ -1,4 +1,4 @@
-//! A connection that the directory has to hear of again.
+//! Registers live connections in the session directory again after it has marked them as ended.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::close_reason::Close;
 use super::mail::SlotKey;
 use crate::ports::{Client, stored_form};
 
-/// What the directory knows of a connection.
+/// The details of a connection that the session directory records.
 pub(crate) struct Presence {
     pub(crate) client: Arc<Client>,
     pub(crate) expiry: SessionExpiry,
@@ -31,20 +31,21 @@ impl Worker {
         self.slots.get(key).is_some_and(|slot| slot.conn.is_some())
     }
 
-    /// All clients that are connected here, with the epochs of their sessions.
+    /// The clients connected to this worker, with the epochs of their sessions.
     pub(crate) fn connected(&self) -> Vec<(Arc<str>, Epoch)> {
         let open = self.slots.iter().filter(|(_, slot)| slot.conn.is_some());
         open.map(|(_, slot)| (slot.client.client_id.clone(), slot.session.meta().epoch)).collect()
     }
 
-    /// The connection of a client, if it lives under this epoch.
+    /// The details of a client's connection, if it is connected under `epoch`.
     pub(crate) fn presence(&self, client_id: &str, epoch: Epoch) -> Option<Presence> {
         let slot = self.slots.get(self.connected_as(client_id, epoch)?)?;
         let (client, will) = (slot.client.clone(), slot.will.as_deref().cloned());
         Some(Presence { client, expiry: slot.session.meta().expiry, will })
     }
 
-    /// The connection goes on under a new epoch. `known`: the directory still has its subscriptions.
+    /// Continues a connection under the epoch `new`. Unless `known` says that the directory still
+    /// has its subscriptions, they are stored again.
     pub(crate) fn renew(&mut self, client_id: &str, epoch: Epoch, new: Epoch, known: bool) {
         self.begin();
         let Some(key) = self.connected_as(client_id, epoch) else { return };
@@ -59,16 +60,16 @@ impl Worker {
             self.store_subscriptions(key, wants);
         }
         if epoch != crate::ports::UNCLAIMED {
-            // The cluster has reported it as disconnected.
+            // The cluster has published a `disconnected` event for it, so publish `connected`.
             self.announce_connected(key, false);
         }
     }
 
-    /// Another connection of the client has won.
+    /// Closes a connection that was superseded by the client's connection to another node.
     pub(crate) fn end_presence(&mut self, client_id: &str, epoch: Epoch) {
         self.begin();
         if let Some(key) = self.connected_as(client_id, epoch) {
-            // The cluster took this connection for lost, and has said so.
+            // The cluster considered this connection lost and has already handled its will.
             if let Some(slot) = self.slots.get_mut(key) {
                 slot.will = None;
             }
@@ -76,7 +77,7 @@ impl Worker {
         }
     }
 
-    /// Whether the time of a session, and that of its will, runs here and is not over.
+    /// Which of a session's expiry and will timers are still running on this worker.
     pub(crate) fn countdown(&self, client_id: &str, epoch: Epoch) -> Option<Countdown> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
         let slot = self.slots.get(place.key).filter(|slot| slot.session.meta().epoch == epoch)?;
@@ -89,7 +90,7 @@ impl Worker {
     }
 }
 
-/// What this node still counts the time of, for a client that has gone.
+/// Whether a client's session expiry and will delay are still pending on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Countdown {
     pub session: bool,

@@ -1,4 +1,5 @@
-//! Routing: one match in the node's views, then a batch for each destination.
+//! Routes a message: matches it once against the node's routes, and adds it to a batch for each
+//! destination.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,26 +10,26 @@ use spanmq_topic::SharedFilter;
 
 use super::flush::CommandWaiter;
 use super::mail::{Delivery, SlotKey, TicketAddress};
-use super::slot::{Answer, ReadyAnswer};
+use super::slot::{PendingAck, ReadyAck};
 use super::ticket::{Matched, Owner};
 use super::{Worker, v3_refusal};
 use crate::codec::kind;
 use crate::ports::{Done, LinkForward, LinkOut, Outcome, Outcomes};
 
-/// A batch that came from outside of the workers and waits for its answers.
+/// Collects the outcomes of a batch that was submitted from outside the workers.
 pub(crate) type OuterBatch = Gather<Outcome, Done<Outcomes>>;
 
-/// Where a message has been routed.
+/// The kind of destinations to which a message was routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// To plain subscribers on other nodes, which are left in `scratch.targets`, and to nobody else.
+    /// Only plain subscribers on other nodes. Those nodes remain in `scratch.targets`.
     OnlyPeers,
-    /// Anywhere else, nowhere, or not yet.
+    /// Any other set of destinations, no destination, or routing was deferred.
     Other,
 }
 
 impl Worker {
-    /// Publishes one message; `owner` is told when every destination holds it.
+    /// Publishes one message. `owner` receives the outcome once all destinations have answered.
     pub(crate) fn publish(
         &mut self,
         message: &Arc<Message>,
@@ -42,10 +43,10 @@ impl Worker {
             ticket.into_iter().for_each(|it| self.release(it, Outcome::NoSubscribers));
             return Reach::Other;
         }
-        // Unless the link syncs it, what is retained at a remote stays there: a later value would not
-        // come here while nobody is subscribed, and the old one would be taken for the present one.
-        let is_ours = || message.origin.link().is_none_or(|link| links.syncs_retained(link));
-        if message.retain && is_ours() && self.shared.config.rules.retainer.keeps {
+        // Store a remote's retained message only if the link syncs retained messages. Otherwise
+        // updates would stop arriving without subscribers, and the stored value would become stale.
+        let should_store = || message.origin.link().is_none_or(|link| links.syncs_retained(link));
+        if message.retain && should_store() && self.shared.config.rules.retainer.keeps {
             self.keep_retained(message, ticket);
             if message.payload.is_empty() && self.shared.config.rules.retainer.hides_clearing {
                 if let Some(ticket) = ticket {
@@ -78,7 +79,7 @@ impl Worker {
         reach
     }
 
-    /// Finds all destinations.
+    /// Routes the message to all local subscribers, shared groups, peers and links.
     fn route(
         &mut self,
         message: &Arc<Message>,
@@ -117,13 +118,13 @@ impl Worker {
         (met, reach)
     }
 
-    /// Plain subscribers of this node, on this worker and the others.
+    /// Routes the message to the plain subscribers on all workers of this node.
     pub(super) fn route_local(&mut self, message: &Arc<Message>, ticket: Option<u32>) -> bool {
         let workers = self.workers_for(&message.topic);
         self.route_to_workers(message, workers, ticket)
     }
 
-    /// The workers that may have plain subscribers, as bits.
+    /// Bit mask of the workers that may have plain subscribers for `topic`.
     pub(super) fn workers_for(&mut self, topic: &str) -> u64 {
         if self.shared.workers.len() == 1 { 1 << self.id } else { self.view.workers(topic) }
     }
@@ -162,14 +163,14 @@ impl Worker {
         self.outbox.deliver(worker, Delivery { message, group, passed: 0, ticket, rest: None });
     }
 
-    /// One more destination that will answer.
+    /// Adds one pending destination to the ticket, if there is one.
     pub(super) fn hold(&mut self, ticket: Option<u32>) {
         if let Some(ticket) = ticket {
             self.tickets.hold(ticket);
         }
     }
 
-    /// A destination answered.
+    /// Records one destination's outcome, and notifies the ticket's owner after the last one.
     pub(crate) fn release(&mut self, ticket: u32, outcome: Outcome) {
         let Some((owner, outcome)) = self.tickets.release(ticket, outcome) else { return };
         match owner {
@@ -181,11 +182,11 @@ impl Worker {
             Owner::GroupDispatch { index } => self.on_dispatched(index, outcome),
             Owner::Redelivery { index } => self.on_redelivered(index, outcome),
             Owner::Leftover => self.on_leftover_routed(outcome),
-            Owner::Will { index } => self.on_will_out(index, outcome),
+            Owner::Will { index } => self.on_will_published(index, outcome),
         }
     }
 
-    /// Answers a QoS 1/2 publish of a client of this worker.
+    /// Acknowledges or refuses a QoS 1/2 publish from a client of this worker.
     pub(super) fn answer_flow(
         &mut self,
         key: SlotKey,
@@ -195,15 +196,15 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(key) else { return };
         let mut ops = std::mem::take(&mut self.scratch.ops);
         let is_v5 = slot.conn.as_ref().is_some_and(|conn| conn.version().is_v5());
-        let can_tell = is_v5 || v3_refusal::is_answered(outcome);
+        let can_report = is_v5 || v3_refusal::is_answered(outcome);
         let mut is_v3_refusal = false;
         let (answer, code) = match outcome.for_publisher() {
             Outcome::Held => (slot.session.publish_held(flow, &mut ops), 0),
             Outcome::NoSubscribers => (slot.session.publish_held(flow, &mut ops), 0x10),
             Outcome::Refused(code) => {
-                let answer = slot.session.publish_refused(flow, can_tell, &mut ops);
-                is_v3_refusal = answer.is_some() && !can_tell;
-                (answer.filter(|_| can_tell), code)
+                let answer = slot.session.publish_refused(flow, can_report, &mut ops);
+                is_v3_refusal = answer.is_some() && !can_report;
+                (answer.filter(|_| can_report), code)
             }
         };
         self.scratch.ops = ops;
@@ -215,18 +216,18 @@ impl Worker {
         let is_full = slot.session.is_full();
         let Some(conn) = slot.conn.as_mut() else { return };
         if !is_full {
-            conn.read_on();
+            conn.resume_reading();
         }
         let packet = answer.map(|answer| match answer {
             PublishAnswer::Puback => kind::PUBACK,
             PublishAnswer::Pubrec => kind::PUBREC,
         });
         let Some(id) = std::num::NonZeroU16::new(flow.packet_id) else { return };
-        conn.answer(flow, ReadyAnswer { packet, id, code });
+        conn.answer(flow, ReadyAck { packet, id, code });
         self.send_later(key);
     }
 
-    /// A batch of this node's other parts.
+    /// Publishes a batch from another component of this node.
     pub(super) fn publish_batch(&mut self, messages: Vec<Arc<Message>>, done: Done<Outcomes>) {
         let bytes = messages.iter().map(|message| message.payload.len()).sum();
         self.mailbox().release(messages.len(), bytes);
@@ -241,7 +242,7 @@ impl Worker {
     }
 
     pub(super) fn open_batch(&mut self, len: usize, done: Done<Outcomes>) -> u32 {
-        // Held once by the caller until all messages are routed.
+        // Expect one extra answer, which `close_batch` gives after all messages are routed.
         let outcomes = vec![Outcome::NoSubscribers; len];
         let batch = self.batches.insert(Gather::new(outcomes, len + 1, done));
         u32::try_from(batch).expect("fewer than 2^32 batches")
@@ -259,14 +260,14 @@ impl Worker {
         }
     }
 
-    /// Proposes the new retained value; one more destination for the publisher's answer.
+    /// Proposes the new retained value. The publisher's acknowledgement also waits for this write.
     fn keep_retained(&mut self, message: &Arc<Message>, ticket: Option<u32>) {
         let rules = self.shared.config.rules.retainer;
         match super::retained::command(message, self.now, &self.shared.limits, rules) {
             Ok(command) => {
                 let command = self.shared.ports.link_out.stamped(command, message);
                 self.hold(ticket);
-                self.shared.retained_under_way.fetch_add(1, Ordering::SeqCst);
+                self.shared.retained_in_flight.fetch_add(1, Ordering::SeqCst);
                 let charge =
                     self.outbox.publisher.and_then(|key| self.charge(key, message.weight()));
                 self.outbox.command(command, CommandWaiter::Retained { ticket, charge });
@@ -282,7 +283,8 @@ impl Worker {
     }
 }
 
-/// What came over a link goes on over another one only by transit (docs/ARCHITECTURE.md).
+/// Whether a message may be sent over links. One that arrived over a link may only if that link
+/// allows transit (docs/ARCHITECTURE.md).
 fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
     #[cfg(feature = "mutants")]
     fail::fail_point!("mutant::forwarded-again", |_| true);
@@ -292,15 +294,15 @@ fn may_cross(message: &Message, links: &dyn LinkOut) -> bool {
 }
 
 impl super::slot::Conn {
-    /// Wakes a reader that waits for room; it looks again whether its next packet fits.
-    pub(super) fn read_on(&mut self) {
-        if std::mem::take(&mut self.waits_for_room) {
+    /// Wakes a reader that is paused by backpressure, so that it checks its next packet again.
+    pub(super) fn resume_reading(&mut self) {
+        if std::mem::take(&mut self.is_backpressured) {
             self.output.io.notify_dispatcher();
         }
     }
 
-    /// Puts an answer in its place and writes those that are next in order.
-    fn answer(&mut self, flow: spanmq_session::FlowId, ready: ReadyAnswer) {
+    /// Records the acknowledgement for a flow, and writes all that are ready in publish order.
+    fn answer(&mut self, flow: spanmq_session::FlowId, ready: ReadyAck) {
         if self.answers.front().is_some_and(|first| first.flow == flow) {
             self.answers.pop_front();
             self.write_answer(ready);
@@ -313,30 +315,30 @@ impl super::slot::Conn {
         }
     }
 
-    /// An answer that is known, after all that are owed already [MQTT-4.6.0-3].
-    pub(super) fn answer_in_order(&mut self, ready: ReadyAnswer) {
+    /// Sends an acknowledgement after all earlier pending ones [MQTT-4.6.0-3].
+    pub(super) fn answer_in_order(&mut self, ready: ReadyAck) {
         if self.answers.is_empty() {
             self.write_answer(ready);
         } else {
-            // No flow of the session has this id, so nothing else answers it.
+            // A placeholder flow ID that matches no real flow, so nothing else completes it.
             let flow = FlowId { packet_id: ready.id.get(), qos: QoS::ExactlyOnce, run: u32::MAX };
-            self.answers.push_back(Answer { flow, ready: Some(ready) });
+            self.answers.push_back(PendingAck { flow, ready: Some(ready) });
         }
     }
 
-    fn write_answer(&mut self, ready: ReadyAnswer) {
-        let ReadyAnswer { packet: Some(packet), id, code } = ready else { return };
+    fn write_answer(&mut self, ready: ReadyAck) {
+        let ReadyAck { packet: Some(packet), id, code } = ready else { return };
         let encoder = self.encoder;
-        let told = self.ack_properties.iter().position(|(known, _)| *known == id.get());
-        if let Some(at) = told.filter(|_| packet == kind::PUBACK) {
+        let property_index = self.ack_properties.iter().position(|(known, _)| *known == id.get());
+        if let Some(at) = property_index.filter(|_| packet == kind::PUBACK) {
             let (_, property) = self.ack_properties.swap_remove(at);
             return encoder.puback_with(id, &property, self.output.buffer());
         }
         encoder.ack(packet, id, code, self.output.buffer());
     }
 
-    /// An answer to this flow is owed, after all that are owed already.
-    pub(super) fn owe(&mut self, flow: spanmq_session::FlowId) {
-        self.answers.push_back(Answer { flow, ready: None });
+    /// Reserves the flow's position in the ordered queue of acknowledgements.
+    pub(super) fn reserve_ack(&mut self, flow: spanmq_session::FlowId) {
+        self.answers.push_back(PendingAck { flow, ready: None });
     }
 }

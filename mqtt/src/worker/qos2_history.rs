@@ -1,9 +1,9 @@
-//! Which sessions of this worker have had which QoS 2 message.
+//! Remembers recent QoS 2 deliveries to this worker's sessions, to filter duplicates.
 //!
-//! A QoS 2 PUBLISH that was routed and then refused (a link or a peer could not hold it) is sent
-//! again by a client that was not told, and keeps its id ([`Message::repeated`]). What follows a
-//! session from its former node may have come here on the straight way. Sessions that took it the
-//! first time may have delivered it long since, so the worker remembers.
+//! If a QoS 2 PUBLISH is routed and then refused (a link or peer could not hold it), a client that
+//! is not notified sends it again, and it keeps its ID ([`Message::repeated`]). Likewise, a message
+//! forwarded by a session's former node may also have arrived directly. The session may have
+//! completed the first delivery long before, so the worker keeps this history.
 //!
 //! [`Message::repeated`]: spanmq_session::Message::repeated
 
@@ -14,22 +14,24 @@ use spanmq_session::MessageId;
 
 /// QoS 2 deliveries that a worker remembers: 24 bytes each, 1.5 MiB in all.
 const DELIVERIES_MAX: usize = 65_536;
-/// Deliveries of repeats that a worker remembers besides: what they repeat may come behind them, as
-/// it came another way.
+/// Number of deliveries flagged as possible duplicates that are remembered separately, because the
+/// original may arrive later over another path.
 const REPEATS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
 pub(crate) struct Qos2History {
-    /// Of each client id only a hash: that of another client would pass for it once in 2⁶⁴.
+    /// Hashes client IDs, of which only the hash is stored. The chance of a collision is 1 in 2⁶⁴.
     names: RandomState,
     deliveries: VecDeque<(MessageId, u64)>,
-    /// Number of the first of them.
+    /// Sequence number of the first entry in `deliveries`.
     first: u64,
-    /// Of sessions that have come from elsewhere since: the number at which their deliveries begin.
+    /// For each session that moved here from another node, the first sequence number that applies.
     begins: HashMap<u64, u64>,
-    /// The last repeat that was asked about, and who had it: it is asked for each session.
+    /// Cache of the last duplicate looked up and the sessions that received it, because the lookup
+    /// is repeated for every matching session.
     asked: Option<(MessageId, HashSet<u64>)>,
-    /// With the number of the delivery.
+    /// Deliveries flagged as possible duplicates, by message and session, with their sequence
+    /// numbers.
     repeats: HashMap<(MessageId, u64), u64>,
     repeats_in_order: VecDeque<(MessageId, u64)>,
 }
@@ -58,7 +60,8 @@ impl Qos2History {
         }
     }
 
-    /// Whether the session has had the message, which may be a repeat, or be repeated.
+    /// Whether the session already received this message. `repeated` marks it as a possible
+    /// duplicate; an unmarked original can also arrive after its duplicate.
     pub(crate) fn had(&mut self, message: MessageId, repeated: bool, client_id: &str) -> bool {
         if !repeated && self.repeats.is_empty() {
             return false;
@@ -77,7 +80,8 @@ impl Qos2History {
         self.asked.as_ref().is_some_and(|(_, had)| had.contains(&session))
     }
 
-    /// The session comes from elsewhere: what an earlier copy had here, this one may lack.
+    /// Discards the history of a session that moves here from another node. It may lack messages
+    /// that an earlier copy received here.
     pub(crate) fn forget(&mut self, client_id: &str) {
         let session = self.names.hash_one(client_id);
         if let Some((_, had)) = &mut self.asked {
@@ -86,7 +90,7 @@ impl Qos2History {
         if self.begins.len() >= DELIVERIES_MAX {
             let first = self.first;
             self.begins.retain(|_, begin| *begin > first);
-            // More sessions came than messages went: a repeat too many is better than a message too few.
+            // Too many moved sessions are tracked: reset, since a duplicate is better than a loss.
             if self.begins.len() > DELIVERIES_MAX / 2 {
                 let (next, names) = (self.next(), self.names.clone());
                 *self = Self { first: next, names, ..Self::default() };
@@ -113,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn who_had_a_message_is_known_also_after_it_was_asked() {
+    fn delivery_recorded_after_a_cached_lookup_is_found() {
         let mut history = Qos2History::default();
         history.note(id(1), false, "a");
         assert!(history.had(id(1), true, "a"));
@@ -125,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_behind_its_own_repeat_is_known_too() {
+    fn original_arriving_after_its_duplicate_is_detected() {
         let mut history = Qos2History::default();
         assert!(!history.had(id(1), false, "a"));
         history.note(id(1), true, "a");
@@ -138,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_copy_of_a_session_had_is_not_what_the_present_one_has() {
+    fn forgetting_a_session_clears_only_its_own_history() {
         let mut history = Qos2History::default();
         history.note(id(1), false, "a");
         history.note(id(1), false, "b");
@@ -152,20 +156,20 @@ mod tests {
     }
 
     #[test]
-    fn sessions_that_come_without_end_take_no_memory_without_end() {
+    fn memory_stays_bounded_when_many_sessions_move_in() {
         let mut history = Qos2History::default();
         history.note(id(1), false, "a");
         for number in 0..=DELIVERIES_MAX {
             history.forget(&number.to_string());
         }
         assert!(history.begins.len() <= DELIVERIES_MAX / 2 + 1);
-        assert!(!history.had(id(1), true, "a"), "so it would be given again, not lost");
+        assert!(!history.had(id(1), true, "a"), "after a reset it is duplicated, not lost");
         history.note(id(2), false, "a");
         assert!(history.had(id(2), true, "a"));
     }
 
     #[test]
-    fn the_oldest_is_forgotten_first() {
+    fn full_history_evicts_the_oldest_delivery() {
         let mut history = Qos2History::default();
         for number in 0..=DELIVERIES_MAX as u128 {
             history.note(id(number), false, "a");

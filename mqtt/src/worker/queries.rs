@@ -1,4 +1,4 @@
-//! Answers about this worker's sessions, for REST.
+//! Queries and operator actions on this worker's sessions, for the REST API.
 
 use std::sync::Arc;
 
@@ -18,16 +18,16 @@ use crate::query::{
 /// A connected client with this many queued messages counts as slow.
 const SLOW_FROM_MESSAGES: usize = 100;
 
-/// Which subscriptions, where they are looked up by what they want.
+/// The search key for listing subscriptions.
 #[derive(Debug, Clone)]
-pub(crate) enum Wanted {
-    /// Exactly this one.
+pub(crate) enum SubscriptionSearch {
+    /// Subscriptions with exactly this filter.
     Filter(Subscription),
-    /// Those that match a topic name.
+    /// Subscriptions that match this topic name.
     Topic(Arc<str>),
 }
 
-impl Wanted {
+impl SubscriptionSearch {
     fn is(&self, subscription: &Subscription) -> bool {
         match self {
             Self::Filter(filter) => filter == subscription,
@@ -37,7 +37,7 @@ impl Wanted {
 }
 
 impl Worker {
-    /// One page of the sessions that are `wanted`, with their epochs; none behind the last page.
+    /// The client IDs and epochs of the `wanted` sessions on one page. `None` past the last page.
     pub(crate) fn epochs(
         &self,
         page: usize,
@@ -47,18 +47,18 @@ impl Worker {
         Some(slots.map(|slot| (slot.client.client_id.clone(), slot.session.meta().epoch)).collect())
     }
 
-    /// Those of `keys` that are here.
+    /// The client details of the sessions in `keys` that still exist.
     pub(crate) fn clients(&self, keys: &[SlotKey]) -> Vec<ClientInfo> {
         self.sessions(keys).map(info).collect()
     }
 
-    /// The sessions that are slow or full, in no order.
+    /// The sessions that are slow or have a full queue, in no particular order.
     pub(crate) fn congested(&self) -> Vec<ClientInfo> {
         let here = self.slots.iter().map(|(_, slot)| slot).filter(|slot| slot.buffer.is_none());
         here.filter(|slot| congestion(slot).is_some()).map(info).collect()
     }
 
-    /// The sessions on one page that have a score above `floor`; none behind the last page.
+    /// The sessions on one page whose score is above `floor`. `None` past the last page.
     pub(crate) fn ranked(
         &self,
         page: usize,
@@ -77,27 +77,27 @@ impl Worker {
         all.map(|(slot, (filter, options))| subscription(slot, filter, options)).collect()
     }
 
-    /// The first `limit` subscriptions after `after` that `wanted` names, in order. Costs a look at
-    /// each session that has one.
+    /// The subscriptions that match `wanted`, for the first `limit` clients after `after` in ID
+    /// order. The cost is linear in the number of matching sessions.
     pub(crate) fn subscriptions_to(
         &self,
-        wanted: &Wanted,
+        wanted: &SubscriptionSearch,
         after: &Option<(Arc<str>, Arc<str>)>,
         links: Option<bool>,
         limit: usize,
     ) -> Vec<SubscriptionInfo> {
         let slots = match wanted {
-            Wanted::Filter(filter) => self.table.subscribers(filter),
-            Wanted::Topic(topic) => self.table.interested(topic),
+            SubscriptionSearch::Filter(filter) => self.table.subscribers(filter),
+            SubscriptionSearch::Topic(topic) => self.table.interested(topic),
         };
         let keys: Vec<SlotKey> =
             slots.into_iter().filter_map(|index| self.slots.key_of(index)).collect();
         let after = after.as_ref().map_or("", |(id, _)| id);
-        // One client has few subscriptions: these are put in order afterwards.
+        // Sort only by client here. The caller sorts the few subscriptions of each client.
         let mut slots: Vec<&Slot> =
             self.sessions(&keys).filter(|slot| &*slot.client.client_id >= after).collect();
         slots.retain(|slot| links.is_none_or(|links| links == is_link_id(&slot.client.client_id)));
-        // One more than asked for: of the first one all may have been told.
+        // Take one extra client: the previous page may have listed all of the first one's.
         first(&mut slots, limit.saturating_add(1), |a, b| {
             a.client.client_id.cmp(&b.client.client_id)
         });
@@ -126,7 +126,7 @@ impl Worker {
         true
     }
 
-    /// Closes the banned connections on one page of the sessions. False behind the last page.
+    /// Disconnects the banned clients on one page of sessions. Returns false past the last page.
     pub(crate) fn close_banned(
         &mut self,
         page: usize,
@@ -144,7 +144,8 @@ impl Worker {
         true
     }
 
-    /// Tells every client that the broker stops (0x8B), or that a drain moves its home; sessions stay.
+    /// Disconnects all clients because the broker stops (0x8B) or a drain moves their home (0x9C).
+    /// Their sessions remain.
     pub(crate) fn disconnect_all(&mut self) {
         let moves = self.shared.drain.is_on() && self.shared.is_replicated();
         let close = if moves { Close::elsewhere() } else { Close::shutdown() };
@@ -158,7 +159,8 @@ impl Worker {
         self.flush();
     }
 
-    /// Tells up to `count` clients to use another server (0x9C); sessions stay. False: there were none.
+    /// Redirects up to `count` clients to another server (0x9C), keeping their sessions. Returns
+    /// false if no client was left.
     pub(crate) fn redirect_clients(&mut self, count: usize) -> bool {
         self.begin();
         let leaving = self.slots.iter().filter(|(_, slot)| {
@@ -176,7 +178,7 @@ impl Worker {
         any
     }
 
-    /// Rights have changed: subscriptions that are no longer allowed end (A7).
+    /// After an ACL change, removes the subscriptions that are no longer allowed (A7).
     pub(crate) fn recheck_rights(&mut self) {
         self.begin();
         let keys: Vec<_> = self.slots.iter().map(|(key, _)| key).collect();

@@ -1,4 +1,4 @@
-//! Sessions that come from the journal, before the worker runs.
+//! Restores sessions from the journal before the worker starts to run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::ports::Client;
 use crate::session_store::{Update, Updates};
 
 impl Worker {
-    /// Brings its sessions into line with the journal, and the node's view with them.
+    /// Applies journal updates to this worker's sessions and to the node's routes.
     pub(crate) fn recover(&mut self, updates: Updates) {
         for (client_id, update) in updates {
             let before = self.shared.clients.place(&client_id).map(|place| place.key);
@@ -34,7 +34,7 @@ impl Worker {
                 }
                 Update::Ended => {}
             }
-            // Last, so that routes which both forms need stay as they are.
+            // Remove the old version last, so that routes used by both versions stay in place.
             before.and_then(|key| self.remove(key));
         }
         self.send_routes();
@@ -59,8 +59,9 @@ impl Worker {
         key
     }
 
-    /// Starts the clocks of the recovered sessions. They end when the directory says so
-    /// ([`BrokerHandle::recovered_sessions`]); by the clock of this run only if it is that of the run before.
+    /// Starts the expiry timers of the recovered sessions, where this run's clock is comparable to
+    /// the previous run's. Otherwise only the directory ends them
+    /// ([`BrokerHandle::recovered_sessions`]).
     ///
     /// [`BrokerHandle::recovered_sessions`]: crate::BrokerHandle::recovered_sessions
     pub(crate) fn end_recovery(&mut self) {
@@ -72,7 +73,7 @@ impl Worker {
             let meta = slot.session.meta();
             let away_ms = match meta.offline_since_ms {
                 Some(since) => was_resumed.then(|| now_ms.saturating_sub(since)),
-                // Its connection ended with the last run, which could not say so.
+                // The client was connected when the last run ended, so it is offline from now on.
                 None => {
                     let meta = SessionMeta { offline_since_ms: Some(now_ms), ..meta.clone() };
                     self.scratch.ops.push(JournalOp::Meta(meta));
@@ -95,7 +96,8 @@ impl Worker {
     }
 }
 
-/// What is known of a client before it comes back: enough to own its session.
+/// A placeholder for the client of a recovered session until it reconnects. It has just enough data
+/// to identify the session's owner.
 fn unknown_client(client_id: &Arc<str>, principal: Arc<str>, username: Option<Arc<str>>) -> Client {
     Client {
         client_id: client_id.clone(),

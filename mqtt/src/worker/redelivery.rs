@@ -1,5 +1,5 @@
-//! What a member of a shared group has not acknowledged when it goes, goes to another member
-//! (MQTT 5.0 §4.8.2): on this worker, else on another one, else at another node.
+//! Redelivers the unacknowledged messages of a disconnected shared-group member to another member
+//! (MQTT 5.0 §4.8.2): preferably on this worker, then on another worker, then on another node.
 
 use spanmq_session::{Message, QoS, Redispatch};
 use spanmq_topic::SharedFilter;
@@ -9,11 +9,11 @@ use super::ticket::Owner;
 use super::{Worker, lane_of};
 use crate::ports::{Outcome, members_of};
 
-/// A message under way from a persistent session to a member elsewhere. The journal keeps it until
-/// it has arrived; a crash in between leads to two copies, never to none.
+/// A message in transit from a persistent session to a group member on another worker or node. The
+/// journal keeps it until it arrives, so a crash in between can duplicate it but not lose it.
 pub(super) struct Redelivery {
     key: SlotKey,
-    /// None: the session has it again.
+    /// The message, or `None` if the redelivery was cancelled and the session has it back.
     back: Option<Redispatch>,
 }
 
@@ -23,7 +23,7 @@ impl Worker {
         self.redeliver_elsewhere(key);
     }
 
-    /// Sends the journal what other members have taken. False while some have yet to answer.
+    /// Flushes completed redeliveries to the journal. Returns false while any are still pending.
     pub(crate) fn finish_redeliveries(&mut self) -> bool {
         self.flush_unawaited();
         self.flush();
@@ -54,7 +54,7 @@ impl Worker {
         let (me, here) = (self.shared.ports.identity.node, u64::from(self.id));
         let (view, routes) = (&self.view, &mut self.routes);
         let elsewhere = |filter: &SharedFilter, message: &Message, qos: QoS| {
-            // Two copies after a crash are one too many for QoS 2: it waits for its client.
+            // A crash during redelivery could duplicate QoS 2, so it stays with its session.
             if persistent && qos == QoS::ExactlyOnce {
                 return false;
             }
@@ -90,7 +90,8 @@ impl Worker {
         self.release(ticket, Outcome::NoSubscribers);
     }
 
-    /// The member elsewhere has the message, or has not: then it waits for its old client.
+    /// Handles the outcome of a redelivery. If it failed, the message returns to its original
+    /// session.
     pub(super) fn on_redelivered(&mut self, index: u32, outcome: Outcome) {
         let Some(Redelivery { key, back }) = self.redeliveries.try_remove(index as usize) else {
             return;
@@ -103,9 +104,9 @@ impl Worker {
         }
     }
 
-    /// The session is about to leave, and with it what others have not taken yet: whoever writes its
-    /// journal next knows nothing of that, and a crash would lose it. A member that takes a message all
-    /// the same makes it two copies.
+    /// Returns pending redeliveries to a session that is about to move. Its next owner rewrites the
+    /// journal without knowing of them, so a crash would otherwise lose them. If another member
+    /// still accepts such a message, it is delivered twice.
     pub(super) fn cancel_redeliveries(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get_mut(key) else { return };
         for index in std::mem::take(&mut slot.redeliveries) {

@@ -5,7 +5,8 @@ use tokio::sync::oneshot;
 use super::{Close, Worker};
 
 impl Worker {
-    /// One more client here has its session elsewhere; tells when it has to go.
+    /// Registers a connection that is relayed to another node. The receiver fires when it must
+    /// close.
     pub(crate) fn add_relayed(&mut self) -> oneshot::Receiver<Close> {
         if self.relayed.len() == self.relayed.capacity() {
             self.relayed.retain(|leave| !leave.is_closed());
@@ -15,20 +16,20 @@ impl Worker {
         left
     }
 
-    /// Ends up to `count` of these connections, the newest first.
+    /// Closes up to `count` relayed connections, newest first.
     pub(crate) fn close_relayed(&mut self, count: usize, close: Close) {
         self.relayed.retain(|leave| !leave.is_closed());
         let keep = self.relayed.len().saturating_sub(count);
         for leave in self.relayed.drain(keep..) {
-            // It may have ended at this moment.
+            // The connection may have just ended.
             let _ = leave.send(close);
         }
     }
 
-    /// Whether the session is here and stays.
+    /// Whether the session is on this worker and is not being moved.
     pub(crate) fn keeps(&self, client_id: &str) -> bool {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id);
         let slot = place.and_then(|place| self.slots.get(place.key));
-        slot.is_some_and(|slot| slot.frozen.is_none() && slot.handed.is_none())
+        slot.is_some_and(|slot| slot.frozen.is_none() && slot.sent_copy.is_none())
     }
 }

@@ -1,4 +1,5 @@
-//! Sends retained messages to new subscriptions, at the pace of the client and in order with live messages.
+//! Replays retained messages to new subscriptions, at the client's pace and in order with live
+//! messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +18,19 @@ use super::timers::Due;
 use crate::clock::expiry_clock_ms_at;
 use crate::ports::Retained;
 
-/// Retained messages read from the state at a time.
+/// Number of retained messages read from the replicated state at a time.
 const PORTION: usize = 256;
-/// The share of one session in a tick.
+/// Time budget per tick for one session's retained replays.
 const FEED_TIME: Duration = Duration::from_millis(1);
-/// How long a live message waits for the state to be readable.
+/// How long a live message may wait for the lock on the retained store.
 const LOCK_WAIT: Duration = Duration::from_millis(5);
-/// A live message is compared with so many replays or subscriptions of a session at most.
+/// Maximum number of a session's replays or subscriptions that a live message is compared with.
 const COMPARED_MAX: usize = 64;
-/// Topics that one session remembers as handled out of turn, and as sent ahead of the live path.
+/// Maximum number of topics per session that are tracked as replayed early, and as sent ahead of
+/// their live messages.
 const REMEMBERED_MAX: usize = 100_000;
 
-/// Reads a retained message back; `None` when it has expired or cannot be read.
+/// Decodes a stored retained message. `None` if it has expired or cannot be decoded.
 fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
     if retained.expiry_at_ms.is_some_and(|at| at <= now_ms) {
         return None;
@@ -40,14 +42,14 @@ fn read(retained: &Retained, now: Instant, now_ms: u64) -> Option<Message> {
             return None;
         }
     };
-    // The time in the store counts as waiting [MQTT-3.3.2-6]; wall clocks, as nodes differ.
+    // Storage time counts towards expiry [MQTT-3.3.2-6]. Use wall time, as it spans nodes.
     let waited = Duration::from_millis(now_ms.saturating_sub(message.timestamp_ms));
     message.received = now.checked_sub(waited).unwrap_or(message.received);
     Some(message)
 }
 
 impl Slot {
-    /// Whether a replay can go on now. For a client that has left, it fills the session's queue.
+    /// Whether a retained replay can continue. For an offline client, it fills the session's queue.
     pub(super) fn can_replay(&self) -> bool {
         let due = self.replays.as_ref().and_then(|replays| replays.due());
         due.is_some_and(|replay| self.session.has_replay_room(replay.terms.options.qos))
@@ -55,7 +57,7 @@ impl Slot {
 }
 
 impl Worker {
-    /// Notes a message that is about to go to all plain subscribers of this worker.
+    /// Records a live retained message before it goes to this worker's plain subscribers.
     #[inline]
     pub(super) fn note_live(&mut self, message: &Message) {
         if message.retain {
@@ -63,7 +65,8 @@ impl Worker {
         }
     }
 
-    /// Queues the replay for a filter of SUBSCRIBE number `subscribe`. It begins with the SUBACK.
+    /// Queues the retained replay for one filter of SUBSCRIBE number `subscribe`. It starts once
+    /// the SUBACK is sent.
     pub(super) fn add_replay(
         &mut self,
         key: SlotKey,
@@ -97,7 +100,8 @@ impl Worker {
         }
     }
 
-    /// The client has gone. A persistent session keeps as much of its replays as its memory holds.
+    /// Ends the replays on disconnect. A persistent session first queues as many of the retained
+    /// messages as its memory limit allows.
     pub(super) fn end_replays(&mut self, key: SlotKey) {
         self.feed_replays(key);
         if let Some(slot) = self.slots.get_mut(key) {
@@ -114,7 +118,8 @@ impl Worker {
         }
     }
 
-    /// Sends one value, reads one page, or ends a replay. `None`: the next tick goes on.
+    /// Sends one value, reads one page, or ends a replay. `None` means to continue in the next
+    /// tick.
     fn step(&mut self, key: SlotKey, until: Instant) -> Option<()> {
         let slot = self.slots.get_mut(key)?;
         let replays = slot.replays.as_mut()?;
@@ -186,7 +191,8 @@ impl Worker {
         self.mark_dirty(key);
     }
 
-    /// Called before a session with replays gets a live message. False: it has had a newer value.
+    /// Orders a live message against the session's pending replays, before it is delivered. Returns
+    /// false if it must be skipped because the session already received a newer value.
     #[cold]
     pub(super) fn precede_live(
         &mut self,
@@ -206,7 +212,7 @@ impl Worker {
             return false;
         }
         replays.postponed.remove(&live.topic);
-        // A retained one takes the place of the stored value: see `RecentValues::judge`.
+        // A live retained message supersedes the stored value (see `RecentValues::judge`).
         if !live.retain {
             for at in 0..replays.queue.len().min(COMPARED_MAX) {
                 self.send_early(key, at, live);
@@ -215,7 +221,8 @@ impl Worker {
         true
     }
 
-    /// Sends the stored value of a live message's topic, if replay number `at` has not come to it yet.
+    /// Sends the stored value of a live message's topic first, if replay number `at` has not
+    /// reached that topic yet.
     fn send_early(&mut self, key: SlotKey, at: usize, live: &Message) -> Option<()> {
         let slot = self.slots.get_mut(key)?;
         let replays = slot.replays.as_mut().filter(|it| it.early_count < REMEMBERED_MAX)?;
@@ -236,7 +243,7 @@ impl Worker {
                     None => break,
                 }
             }
-            // Late is better than never.
+            // The store stayed locked. Let the normal replay send the value, even if out of order.
             replay.early.remove(live.topic.as_str());
             None
         };

@@ -1,4 +1,4 @@
-//! Whether a stored retained value may be sent to a new subscriber now. Pure.
+//! Decides whether a stored retained value may be sent to a new subscriber yet. Does no I/O.
 //!
 //! A retained message takes two paths: it is routed live, and it is stored through Raft. Either may be the
 //! faster one, and a subscriber must not get an older value after a newer one (decision 30).
@@ -11,14 +11,15 @@ use spanmq_clock::Instant;
 use spanmq_session::{Message, MessageId};
 use spanmq_topic::TopicName;
 
-/// The longest lead of one path over the other that is corrected.
+/// Maximum skew between live delivery and Raft storage for which the order is corrected.
 pub(super) const LEAD_MAX: Duration = Duration::from_secs(1);
-/// How long a value that was published after the SUBSCRIBE waits for its live copy.
+/// How long a stored value that was published after the SUBSCRIBE waits for its live delivery.
 const LIVE_COPY_WAIT: Duration = Duration::from_millis(250);
-/// Topics in one generation of [`RecentValues`].
+/// Maximum number of topics in one generation of [`RecentValues`].
 const TOPICS_MAX: usize = 100_000;
 
-/// Orders the messages of one publisher, and roughly those of several.
+/// Timestamp and message ID: an exact order for one publisher, and an approximate one across
+/// publishers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Version(u64, MessageId);
 
@@ -31,7 +32,7 @@ impl Version {
 /// When a subscription was made.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Since {
-    /// Live retained messages that the worker had delivered.
+    /// Number of live retained messages that the worker had delivered at that time.
     count: u64,
     ms: u64,
 }
@@ -43,19 +44,20 @@ struct Live {
     at: Instant,
 }
 
-/// What becomes of a stored value.
+/// The decision on whether to send a stored retained value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Send,
-    /// Older messages of its topic may still arrive live; see [`Ahead`].
+    /// Send it, but older messages on its topic may still arrive live; see [`Ahead`].
     SendAhead,
-    /// The subscriber has had this value or a newer one.
+    /// Skip it: the subscriber already received this value or a newer one.
     Skip,
-    /// Read it again later.
+    /// Read the stored value again later.
     Wait,
 }
 
-/// The latest retained message of each topic that this worker has delivered live, for one to two [`LEAD_MAX`].
+/// The latest retained message per topic that this worker has delivered live. Entries are kept for
+/// one to two times [`LEAD_MAX`].
 #[derive(Default)]
 pub(super) struct RecentValues {
     generations: [HashMap<TopicName, Live>; 2],
@@ -88,7 +90,8 @@ impl RecentValues {
         Since { count: self.count, ms: now_ms }
     }
 
-    /// `gets_live`: the subscriber has been given every live message of this topic since it subscribed.
+    /// Decides whether to send a stored value. `gets_live` is true if the subscriber has received
+    /// every live message on this topic since it subscribed.
     pub(super) fn judge(
         &self,
         (now, now_ms): (Instant, u64),
@@ -96,7 +99,8 @@ impl RecentValues {
         since: Since,
         gets_live: bool,
     ) -> Verdict {
-        // Only a link that compares is sent deletions. It orders them by their stamps.
+        // Deletions are replayed only to links that sync retained messages, and those order them by
+        // timestamp.
         if stored.payload.is_empty() {
             return Verdict::Send;
         }
@@ -110,7 +114,7 @@ impl RecentValues {
                 false => Verdict::Send,
             };
         }
-        // The publisher's node may have a clock that is ahead.
+        // Use the absolute difference, because the clock of the publisher's node may be ahead.
         match Duration::from_millis(now_ms.abs_diff(stored.timestamp_ms)) {
             age if age < LIVE_COPY_WAIT && stored.timestamp_ms > since.ms => Verdict::Wait,
             age if age < LEAD_MAX => Verdict::SendAhead,
@@ -119,23 +123,24 @@ impl RecentValues {
     }
 }
 
-/// A stored value that was sent before its predecessors may have arrived live.
+/// A stored value that was sent while older messages on its topic may still arrive live.
 #[derive(Debug)]
 pub(super) struct Ahead {
     publisher: Arc<str>,
     version: Version,
-    /// Acknowledged messages from this time on are owed to the subscriber, even if they are older.
+    /// QoS 1/2 messages published from this time on must be delivered even if they are older.
     owed_from_ms: u64,
 }
 
 impl Ahead {
-    /// `is_only`: no other or earlier subscription of the session matches the topic.
+    /// `is_only` is true if no other or earlier subscription of the session matches the topic.
     pub(super) fn new(sent: &Message, since: Since, is_only: bool) -> Self {
         let owed_from_ms = if is_only { since.ms + 1 } else { 0 };
         Self { publisher: sent.from.clone(), version: Version::of(sent), owed_from_ms }
     }
 
-    /// Whether a live retained message of the same topic is left out.
+    /// Whether this value supersedes a live retained message on the same topic, which is then
+    /// skipped.
     pub(super) fn replaces(&self, live: &Message, is_acknowledged: bool) -> bool {
         live.from == self.publisher
             && Version::of(live) < self.version
@@ -148,7 +153,7 @@ mod tests {
     use super::*;
     use crate::ids::MessageIds;
 
-    /// Values of one topic, published at these times.
+    /// Builds retained messages on one topic with these timestamps.
     fn values<const N: usize>(times_ms: [u64; N]) -> [Message; N] {
         let mut ids = MessageIds::new();
         times_ms.map(|timestamp_ms| {
@@ -161,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_value_is_skipped_once_the_subscriber_has_had_a_newer_one() {
+    fn stored_value_is_skipped_after_a_newer_live_delivery() {
         let ([old, new], now) = (values([5_000, 5_000]), Instant::now());
         let mut recent = RecentValues::default();
         let since = recent.since(5_000);
@@ -172,19 +177,19 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_waits_for_a_value_that_was_routed_before_the_subscribe_and_is_not_stored_yet() {
+    fn replay_waits_until_a_newer_routed_value_is_stored() {
         let ([old, new], now) = (values([1_000, 5_000]), Instant::now());
         let mut recent = RecentValues::default();
         recent.note(now, &new);
         let since = recent.since(5_001);
         assert_eq!(recent.judge((now, 5_001), &old, since, true), Verdict::Wait);
         assert_eq!(recent.judge((now, 5_002), &new, since, true), Verdict::Send);
-        // The write was refused.
+        // The newer value was never stored, so the old one is sent after the timeout.
         assert_eq!(recent.judge((now + LEAD_MAX, 6_001), &old, since, true), Verdict::Send);
     }
 
     #[test]
-    fn a_value_that_is_stored_before_it_arrives_live_waits_or_replaces_its_predecessors() {
+    fn value_stored_before_live_delivery_waits_or_supersedes_older_ones() {
         let ([before, stored, after], now) = (values([4_990, 4_995, 5_010]), Instant::now());
         let recent = RecentValues::default();
         let since = recent.since(5_000);

@@ -1,4 +1,4 @@
-//! The retained messages that one session still has to get for its new subscriptions.
+//! The state of one session's pending retained replays for its new subscriptions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,35 +11,35 @@ use spanmq_topic::{TopicFilter, TopicName};
 use super::replay_order::{Ahead, Since};
 use crate::ports::Retained;
 
-/// A replay starts over this often if the session's queue has overflowed meanwhile.
+/// Maximum number of times that a replay restarts because the session's queue overflowed during it.
 pub(super) const RESTARTS_MAX: u8 = 2;
-/// Replays that a session may have beyond one for each subscription. Then repeated ones are merged.
+/// Replays allowed per session beyond twice its subscription count, before duplicates are merged.
 const REPEATS_MAX: usize = 1_024;
 
-/// The retained messages for one filter of one SUBSCRIBE.
+/// The replay of retained messages for one filter of one SUBSCRIBE.
 pub(super) struct Replay {
-    /// Number of the SUBSCRIBE in its session.
+    /// Sequence number of the SUBSCRIBE that started this replay.
     pub(super) subscribe: u64,
-    /// Its SUBACK has left.
+    /// Whether the SUBACK has been sent, so that the replay may start.
     pub(super) is_due: bool,
     pub(super) filter: TopicFilter,
     pub(super) terms: Terms,
-    /// Read from the state, and not yet sent.
+    /// Retained messages that were read but not yet sent.
     pub(super) waiting: BTreeMap<Arc<str>, Retained>,
-    /// Where the state is read next; `None` at its end.
+    /// The cursor of the next page of retained messages, or `None` after the last page.
     pub(super) cursor: Option<usize>,
-    /// Topics that were handled out of turn, ahead of a live message.
+    /// Topics whose stored value was sent early, before a live message on the same topic.
     pub(super) early: HashSet<Arc<str>>,
     pub(super) restarts_left: u8,
 }
 
-/// How the values of a replay are sent.
+/// The delivery options for the messages of a replay.
 #[derive(Clone)]
 pub(super) struct Terms {
     pub(super) options: MatchedOptions,
     pub(super) since: Since,
     pub(super) no_local: bool,
-    /// The session did not have the filter before.
+    /// Whether the subscription is new, rather than a replacement for the same filter.
     pub(super) is_new: bool,
 }
 
@@ -59,18 +59,18 @@ impl Replay {
     }
 }
 
-/// Exists only while there is something in it.
+/// The pending retained replays of a session. Allocated only while it is not empty.
 #[derive(Default)]
 pub(super) struct Replays {
-    /// By the number of their SUBSCRIBE.
+    /// The replays, ordered by the sequence number of their SUBSCRIBE.
     pub(super) queue: VecDeque<Replay>,
-    /// Values to be read again at the next timer.
+    /// Topics whose stored value is read again when the replay timer fires.
     pub(super) postponed: HashMap<TopicName, Terms>,
     pub(super) ahead: HashMap<TopicName, (Ahead, Instant)>,
     pub(super) has_timer: bool,
-    /// Entries in the sets `early` of the queue.
+    /// Total number of entries in the `early` sets of all replays in `queue`.
     pub(super) early_count: usize,
-    /// The session's queue has overflowed during the first replay.
+    /// Whether the session's queue has overflowed during the replay at the front of `queue`.
     pub(super) has_lost: bool,
 }
 
@@ -90,7 +90,8 @@ impl Replays {
         own.for_each(|replay| replay.is_due = true);
     }
 
-    /// Bounds the queue of a client that subscribes again and again without reading.
+    /// Removes duplicate and unsubscribed replays if there are too many. This bounds the queue of a
+    /// client that keeps subscribing without reading.
     pub(super) fn merge(&mut self, subscriptions: usize, is_wanted: impl Fn(&TopicFilter) -> bool) {
         if self.queue.len() <= 2 * subscriptions + REPEATS_MAX {
             return;
@@ -101,7 +102,7 @@ impl Replays {
             .retain(|it| last.get(&it.filter) == Some(&it.subscribe) && is_wanted(&it.filter));
     }
 
-    /// The first replay has sent its last value. It starts over if values may have been lost.
+    /// Removes the finished replay at the front, or restarts it if messages may have been dropped.
     pub(super) fn end_first(&mut self, now: Since) {
         let Some(ended) = self.queue.pop_front() else { return };
         self.early_count = self.early_count.saturating_sub(ended.early.len());
@@ -116,7 +117,7 @@ impl Replays {
         }
     }
 
-    /// Puts the postponed values at the front of the queue, and forgets old entries of `ahead`.
+    /// Requeues the postponed topics at the front, and removes the expired entries of `ahead`.
     pub(super) fn on_timer(&mut self, now: Instant) {
         self.has_timer = false;
         self.ahead.retain(|_, (_, until)| now < *until);

@@ -1,4 +1,4 @@
-//! Retained messages on their way into Raft.
+//! Writes retained messages to the replicated state through Raft.
 
 use bytes::Bytes;
 use spanmq_clock::Instant;
@@ -11,10 +11,10 @@ use super::Worker;
 use crate::ports::{BUSY, NOT_RETAINED, Outcome, ProposeError};
 use crate::rules::RetainerRules;
 
-/// The command that a retained PUBLISH leads to.
+/// Builds the Raft command that sets or clears the retained message of a topic.
 ///
 /// # Errors
-/// [`NOT_RETAINED`]: the message is too large for that (L8).
+/// [`NOT_RETAINED`] if the message is too large to be retained (L8).
 pub(super) fn command(
     message: &Message,
     now: Instant,
@@ -35,7 +35,7 @@ pub(super) fn command(
         .message_expiry
         .or(rules.expiry_s)
         .map(|seconds| message.timestamp_ms.saturating_add(u64::from(seconds) * 1_000));
-    // A copy without the spare room, as this node's state keeps it.
+    // Copy to drop the spare capacity, because this node's state keeps the allocation.
     let message = Opaque::new(Bytes::copy_from_slice(&bytes));
     Ok(Command::Retained(RetainedCommand::Set { topic, message, expiry_at_ms }))
 }
@@ -47,9 +47,9 @@ impl Worker {
         reply: Result<&Reply, Option<&ProposeError>>,
     ) {
         let outcome = match reply {
-            // Whether somebody subscribed is for the other destinations to say.
+            // Success is neutral: the other destinations determine whether there were subscribers.
             Ok(Reply::Retained(RetainedReply::Done { .. }))
-            // It is in the log; a view that lags shows it later.
+            // The write is committed; lagging nodes will apply it later.
             | Err(Some(ProposeError::NotVisible)) => Outcome::NoSubscribers,
             Ok(Reply::Retained(RetainedReply::Full { .. } | RetainedReply::TooLarge { .. }))
             | Err(Some(ProposeError::TooLarge)) => {
@@ -60,7 +60,7 @@ impl Worker {
                 self.shared.metrics.retained_refused.inc();
                 Outcome::Refused(BUSY)
             }
-            // Nobody can say whether it stands.
+            // It is unknown whether the write was committed.
             Ok(_) | Err(Some(ProposeError::Open)) => Outcome::Refused(0x80),
             // No quorum.
             Err(_) => Outcome::Refused(0x83),

@@ -1,7 +1,8 @@
 //! A series: PUBLISH packets in one read that differ only in packet ID and payload.
 //!
-//! If only peers want the first, the others go from the read buffer straight into its bursts. They had
-//! all arrived when the first was authorized and routed, so those decisions hold for them (decision 25).
+//! If the first packet is routed only to peers, the others are copied from the read buffer straight
+//! into the same bursts. All had arrived when the first was authorized and routed, so those
+//! decisions apply to them too (decision 25).
 
 use spanmq_session::Message;
 use spanmq_session::codec::BURST_MESSAGE_BYTES_MAX;
@@ -13,8 +14,8 @@ use super::ticket::Owner;
 use crate::codec::{self, PublishHead};
 
 impl Worker {
-    /// Takes the rest of the series from the start of `later`. `first` has just been routed, to peers
-    /// only. Any packet that needs a decision of its own is left for the caller.
+    /// Forwards the rest of a series from the start of `later`, after `first` was routed to peers
+    /// only. Any packet that needs its own authorization or routing is left for the caller.
     #[inline(never)] // Keeps the loop for local messages small.
     pub(super) fn forward_series(
         &mut self,
@@ -32,7 +33,7 @@ impl Worker {
         while let Ok(Some(frame)) = codec::cut(later, limit)
             && let Some(body) = later.get(frame.header..frame.total)
             && let Some((packet_id, payload)) = head.strip(frame.first, body)
-            && !self.waits_for_room(key, frame)
+            && !self.is_backpressured(key, frame)
         {
             *later = &later[frame.total..];
             *publishes += 1;

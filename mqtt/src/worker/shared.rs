@@ -1,4 +1,4 @@
-//! What all threads of the broker share.
+//! The state shared by all threads of a broker instance.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::clients::Clients;
 use super::close_reason::{Close, USE_ANOTHER_SERVER};
-use super::full_queues::FullOfWorkers;
+use super::full_queues::FullQueuesByWorker;
 use super::late_messages::LateMessages;
 use super::mail::{Mail, TicketAddress};
 use super::sys_topics::SysTopics;
@@ -29,10 +29,10 @@ use crate::routing::interest::InterestHub;
 use crate::routing::node_routes::NodeRoutes;
 use crate::session_store::StoreHandle;
 
-/// Claims with a large will that are under way.
+/// Maximum number of concurrent session claims that carry a large will.
 const LARGE_WILLS_MAX: usize = 16;
 
-/// What all instances of the broker on one node have in common.
+/// The state shared by all broker instances on one node.
 #[derive(Clone)]
 pub(crate) struct NodeWide {
     metrics: Arc<Metrics>,
@@ -59,9 +59,9 @@ impl NodeWide {
 }
 
 pub(crate) struct Shared {
-    /// This instance has no sessions, and relays new clients to that home.
+    /// If set, this instance holds no sessions and relays new clients to the given home.
     pub(crate) gateway_to: Option<NodeId>,
-    /// Each connection's task holds a clone.
+    /// Counts open connections through its reference count: each connection's task holds a clone.
     pub(crate) open: Arc<()>,
     pub(crate) config: BrokerConfig,
     pub(crate) limits: Arc<Limits>,
@@ -79,16 +79,16 @@ pub(crate) struct Shared {
     pub(crate) log_limit: LogLimit,
     pub(crate) drain: Arc<Drain>,
     pub(crate) remote_listeners: RemoteListeners,
-    pub(crate) full: FullOfWorkers,
-    pub(crate) wills: WillsUnderWay,
+    pub(crate) full: FullQueuesByWorker,
+    pub(crate) wills: PendingWills,
     pub(crate) started: Instant,
-    /// When this instance began to serve its home, by the expiry clock.
+    /// When this instance began to serve its home, in milliseconds on the session expiry clock.
     pub(crate) serves_since_ms: AtomicU64,
     pub(crate) reconnects: Arc<Mutex<Reconnects>>,
-    /// Claims with a large will take turns, so that they cannot fill the queue of Raft.
+    /// Limits concurrent claims with a large will, so that they cannot fill Raft's proposal queue.
     pub(crate) large_wills: Semaphore,
-    /// Retained messages that were routed, and are not in the state yet.
-    pub(crate) retained_under_way: AtomicU64,
+    /// Number of retained messages that were routed but are not yet in the replicated state.
+    pub(crate) retained_in_flight: AtomicU64,
     connections: Arc<AtomicU64>,
     stopping: watch::Sender<bool>,
 }
@@ -135,24 +135,24 @@ impl Shared {
             log_limit: LogLimit::default(),
             drain,
             remote_listeners: RemoteListeners::default(),
-            full: FullOfWorkers::default(),
-            wills: WillsUnderWay::default(),
+            full: FullQueuesByWorker::default(),
+            wills: PendingWills::default(),
             started,
             serves_since_ms: AtomicU64::new(0),
             reconnects,
             large_wills: Semaphore::new(LARGE_WILLS_MAX),
-            retained_under_way: AtomicU64::new(0),
+            retained_in_flight: AtomicU64::new(0),
             connections,
             stopping: watch::Sender::new(false),
         }
     }
 
-    /// One recipient per worker.
+    /// Returns a sender for each worker's mailbox, which converts values with `wrap`.
     pub(crate) fn recipients<T: 'static>(&self, wrap: fn(T) -> Mail) -> Vec<Recipient<T>> {
         self.workers.iter().map(|mailbox| mailbox.recipient(wrap)).collect()
     }
 
-    /// A number for a connection, unique in this run of the node.
+    /// Allocates a connection number that is unique in this run of the node.
     pub(crate) fn next_connection(&self) -> u64 {
         self.connections.fetch_add(1, Ordering::Relaxed)
     }
@@ -161,24 +161,24 @@ impl Shared {
         *self.stopping.borrow()
     }
 
-    /// Waits until the broker is told to stop.
+    /// Waits until the broker begins to stop.
     pub(crate) async fn stopped(&self) {
-        // The sender is beside it.
+        // Cannot fail, because `self` owns the sender.
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }
 
-    /// Whether the journal has copies on other nodes, or is getting them.
+    /// Whether the journal is replicated to other nodes, or replication is being set up.
     pub(crate) fn is_replicated(&self) -> bool {
         self.store.as_ref().is_some_and(StoreHandle::is_replicated)
     }
 
-    /// Whether a replicated journal says that a session has had this QoS 2 message.
+    /// Whether the replicated journal shows that a session already received this QoS 2 message.
     pub(crate) fn has_received(&self, message: MessageId, client_id: &str) -> bool {
         self.store.as_ref().is_some_and(|store| store.has_received(message, client_id))
     }
 
-    /// What a client is told if it may not stay. One that another node relays to a replicated home stays
-    /// during a drain, until the whole home moves.
+    /// The reason to disconnect a client, if the broker is stopping or draining. During a drain, a
+    /// client relayed to a replicated home stays connected until the whole home moves.
     pub(crate) fn forced_close(&self, is_relayed: bool) -> Option<Close> {
         if self.is_stopping() {
             return Some(Close::shutdown());
@@ -192,14 +192,15 @@ impl Shared {
     }
 }
 
-/// Whether clients are sent away, and where to.
+/// The state of a drain, which redirects clients to other servers.
 #[derive(Debug, Default)]
 pub(crate) struct Drain {
-    /// The number of the drain that has begun, or 0. Clients stay until load balancers have noticed.
+    /// The number of the current drain, or 0 if there is none. It is set before clients are
+    /// disconnected, so that load balancers can react first.
     pub(crate) announced: AtomicU64,
     pub(crate) count: AtomicU64,
     pub(crate) on: AtomicBool,
-    /// All clients that had to go have gone.
+    /// Whether the drain has disconnected all affected clients.
     pub(crate) done: AtomicBool,
     pub(crate) reference: Mutex<Option<Arc<str>>>,
 }
@@ -209,18 +210,18 @@ impl Drain {
         self.on.load(Ordering::Acquire)
     }
 
-    /// The Server Reference that goes with `code`.
+    /// The Server Reference property to send with reason code `code`, if any.
     pub(crate) fn reference_for(&self, code: u8) -> Option<Arc<str>> {
         if code == USE_ANOTHER_SERVER { self.reference.lock().clone() } else { None }
     }
 }
 
-/// By client and the epoch of the connection that the will belonged to. Each is here until the
-/// directory has heard that it is out.
+/// The wills being published, by client ID and connection epoch. An entry remains until the
+/// directory has recorded the will as published.
 #[derive(Debug, Default)]
-pub(crate) struct WillsUnderWay(pub(crate) Mutex<HashSet<(Arc<str>, Epoch)>>);
+pub(crate) struct PendingWills(pub(crate) Mutex<HashSet<(Arc<str>, Epoch)>>);
 
-impl WillsUnderWay {
+impl PendingWills {
     pub(crate) fn begin(&self, client_id: Arc<str>, epoch: Epoch) {
         self.0.lock().insert((client_id, epoch));
     }

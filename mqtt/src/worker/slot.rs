@@ -1,4 +1,4 @@
-//! The sessions of one worker and, while their clients are here, the connections.
+//! The sessions of one worker, and the connections of those whose clients are online.
 
 use std::collections::{HashSet, VecDeque};
 use std::num::NonZeroU16;
@@ -27,53 +27,55 @@ use crate::query::Activity;
 use crate::rate::PublishLimiter;
 use crate::routing::table::Subscriber;
 
-/// A session with what the shell knows about it.
+/// A session together with the worker's runtime state for it.
 pub(crate) struct Slot {
     pub(crate) session: Session,
     pub(crate) client: Arc<Client>,
     pub(crate) conn: Option<Conn>,
-    /// Will of the present connection, or a delayed one of the last.
+    /// The will of the current connection, or the delayed will of the previous one.
     pub(crate) will: Option<Box<Will>>,
     pub(crate) will_due: Option<Instant>,
     pub(crate) ends_at: Option<Instant>,
-    /// Whether the slot waits in the worker's list of sessions to pump.
+    /// Whether the session is in the worker's list of sessions with output to send.
     pub(crate) dirty: bool,
-    /// Whether the store knows the session.
+    /// Whether the session has records in the store.
     pub(crate) journaled: bool,
-    /// The store lacks something of it.
+    /// Whether a journal write failed, so that the stored session is incomplete.
     pub(crate) unsaved: bool,
-    /// When it lost a message for want of room last, until it has room again: see `overflow`.
+    /// Time of the last overflow drop. Cleared when the queue has drained (see `overflow`).
     pub(crate) full: Option<Instant>,
-    /// What its client was refused since it last connected.
+    /// The operations that were denied to the client since it last connected.
     pub(crate) denied: crate::worker::denied::Denied,
     /// Retained messages that are still to be delivered.
     pub(super) replays: Option<Box<Replays>>,
-    /// Messages that it has dropped since it came to this worker.
+    /// Number of messages dropped since the session came to this worker.
     pub(crate) dropped: u64,
-    /// On its way to another worker: what it still gets here.
+    /// Set while the session moves to another worker or node: the message IDs received meanwhile.
     pub(crate) frozen: Option<HashSet<MessageId>>,
-    /// Once a copy was given to another node.
-    pub(crate) handed: Option<Box<Handed>>,
-    /// It is of an earlier run of this node.
+    /// Set once a copy of the session was sent to another node.
+    pub(crate) sent_copy: Option<Box<SentCopy>>,
+    /// Whether the session was restored from the journal of an earlier run.
     pub(crate) recovered: bool,
-    /// Came from another worker with these; copies of them may still be on their way to this one.
+    /// After a move, the message IDs that the session already has. Duplicates of them may still be
+    /// in transit to this worker.
     pub(crate) seen: Option<HashSet<MessageId>>,
-    /// Not here yet: what comes for it.
+    /// Set if this slot is a placeholder that buffers messages for a session that is moving here.
     pub(crate) buffer: Option<Buffer>,
-    /// What is on its way from it to other members of shared groups.
+    /// Indexes of the pending redeliveries from this session to other shared-group members.
     pub(crate) redeliveries: Vec<u32>,
-    /// It ends with its connection; then its subscriptions are counted for linking. As it was when
-    /// it came here: a DISCONNECT may end a persistent one.
+    /// Whether the session ends with its connection, in which case its subscriptions are counted
+    /// for linking. Fixed when the slot is created, although a DISCONNECT may end a persistent
+    /// session.
     pub(crate) transient: bool,
 }
 
 impl Slot {
-    /// How the table of subscriptions knows it.
+    /// The session's identity in the subscription table.
     pub(crate) fn subscriber(&self, key: SlotKey) -> Subscriber {
         Subscriber { slot: key.index, is_transient: self.transient }
     }
 
-    /// A session without a connection.
+    /// Creates a slot for a session without a connection.
     pub(crate) fn new(session: Session, client: Arc<Client>) -> Self {
         Self {
             transient: !session.is_persistent(),
@@ -91,7 +93,7 @@ impl Slot {
             replays: None,
             dropped: 0,
             frozen: None,
-            handed: None,
+            sent_copy: None,
             recovered: false,
             seen: None,
             buffer: None,
@@ -100,94 +102,94 @@ impl Slot {
     }
 }
 
-/// A connection with its client.
+/// The state of a client connection.
 pub(crate) struct Conn {
-    /// Unique in this run of the node.
+    /// Connection number, unique in this run of the node.
     pub(crate) number: u64,
-    /// Of its publishes, see [`super::lane_of`].
+    /// The lane that orders this client's publishes, see [`super::lane_of`].
     pub(crate) lane: u64,
     pub(crate) output: Output,
     pub(crate) socket: Rc<SocketState>,
     pub(crate) encoder: Encoder,
-    /// Another broker that passes on what its clients publish.
+    /// Whether the client is another broker's bridge, which forwards the publishes of its clients.
     pub(crate) is_bridge: bool,
     pub(crate) listener: Arc<ListenerState>,
-    /// The node that the client is connected to, if that is another one.
+    /// For a relayed connection, the name of the node that the client is connected to.
     pub(crate) via: Option<Arc<str>>,
     pub(crate) publisher: Publisher,
     pub(crate) mountpoint: Box<str>,
     pub(crate) keep_alive_s: u16,
-    /// Silence after which the connection ends.
+    /// Keep-alive timeout: the connection is closed after this long without input.
     pub(crate) silence_max: Duration,
-    /// Time of its last input, or of the last progress of a slow transfer.
+    /// Time of the last input, or of the last progress of a slow transfer.
     pub(crate) last_seen: Instant,
-    /// Only while it is close to a timeout or has a backlog.
+    /// Measures TCP progress. Set only while the connection is near a timeout or has a backlog.
     pub(super) sampler: Option<Box<Sampler>>,
     pub(crate) connected_at_ms: u64,
-    /// The output is full, and has made no progress since then; pumping waits until it has drained.
+    /// Since when the write buffer has been full without progress. Sending pauses until it drains.
     pub(crate) stalled_since: Option<Instant>,
-    /// Its next PUBLISH or SUBSCRIBE stays in the socket until an earlier one is answered.
-    pub(crate) waits_for_room: bool,
-    /// Filters whose SUBACK has not been sent.
-    pub(crate) subacks_owed: usize,
-    /// Weight of its uncommitted commands.
+    /// Whether the next PUBLISH or SUBSCRIBE stays unread until an earlier one is answered.
+    pub(crate) is_backpressured: bool,
+    /// Number of filters whose SUBACK has not been sent.
+    pub(crate) subacks_pending: usize,
+    /// Total size of the connection's uncommitted Raft commands, for throttling.
     pub(super) proposed: usize,
     pub(super) limiter: Option<Box<PublishLimiter>>,
-    /// Set while it is throttled. Dropping it wakes the connection's task.
+    /// Set while the connection is throttled. Dropping the sender wakes its task.
     pub(super) resume: Option<tokio::sync::oneshot::Sender<()>>,
-    /// Of a link that may compress.
+    /// Decompression state, for a link that was offered compression.
     pub(super) inflow: Option<Box<Inflow>>,
     pub(super) activity: Activity,
     pub(super) clean_start: bool,
-    /// Answers to QoS 1/2 publishes, in the order of the publishes [MQTT-4.6.0-2].
-    pub(crate) answers: VecDeque<Answer>,
-    /// The topic of the last PUBLISH: most clients repeat it.
+    /// Pending acknowledgements of QoS 1/2 publishes, in publish order [MQTT-4.6.0-2].
+    pub(crate) answers: VecDeque<PendingAck>,
+    /// The topic of the last PUBLISH, cached because most clients repeat it.
     pub(crate) last_topic: Option<TopicName>,
-    /// What the client may do with it, by the ACL of this revision.
+    /// Cached ACL result for `last_topic`: the allowed action and the ACL revision.
     pub(crate) allowed: Option<(Action, u64)>,
-    /// Rulings of an authorization service, where there is one.
+    /// Cached and pending results of an external authorization service, if one is configured.
     pub(super) lookups: Option<Box<Lookups>>,
-    /// What speaks to `linking`, once it did.
+    /// The client's identity for `linking`, set at its first control publish.
     pub(crate) link: Option<Arc<LinkClient>>,
-    /// Control publishes of this tick.
+    /// The link control publishes received in this tick.
     pub(crate) control: Vec<ControlPublish>,
-    /// Their flows; the answer to the batch brings them back.
+    /// The acknowledgement flow of each entry in `control`; returned with the batch's verdicts.
     pub(crate) control_flows: Vec<Option<FlowId>>,
-    /// By packet id: what a PUBACK that waits behind earlier ones says beside its code. Hardly ever any.
+    /// User properties for PUBACKs that wait behind earlier ones, by packet ID. Usually empty.
     pub(crate) ack_properties: Vec<(u16, UserProperty)>,
-    /// A message of it was refused, and it cannot be told: see `v3_refusal`.
+    /// Whether a refusal that MQTT 3.x cannot report has scheduled a disconnect (see `v3_refusal`).
     pub(crate) v3_refused: bool,
-    /// What the log knows of its refusals.
+    /// The denials that were already logged for this connection.
     pub(super) logged_denials: LoggedDenials,
-    /// Counts against the connection limits while it lives; of one that is relayed here, where the
-    /// client is.
+    /// Counts the connection against the connection limits until it is dropped. A relayed
+    /// connection is counted on the node that the client connected to.
     pub(crate) _permit: Option<Permit>,
 }
 
-/// What lies between a link's socket and its packets.
+/// The decompression state between a link's socket and the packet parser.
 #[derive(Default)]
 pub(crate) struct Inflow {
-    /// `None` until the link has accepted the offer.
+    /// `None` until the link has accepted the offer of compression.
     pub(super) decompressor: Option<spanmq_compress::Decompressor>,
-    /// Inflated, and not handled yet.
+    /// Decompressed bytes that have not been handled yet.
     pub(super) packets: Vec<u8>,
 }
 
-/// An answer to the client that waits behind earlier ones.
-pub(crate) struct Answer {
+/// An acknowledgement to the client that waits behind earlier ones.
+pub(crate) struct PendingAck {
     pub(crate) flow: FlowId,
-    /// The packet type, id and code, once known; `None` as packet type: nothing is sent.
-    pub(crate) ready: Option<ReadyAnswer>,
+    /// The packet type, ID and reason code, once known. Nothing is sent if the type is `None`.
+    pub(crate) ready: Option<ReadyAck>,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ReadyAnswer {
+pub(crate) struct ReadyAck {
     pub(crate) packet: Option<u8>,
     pub(crate) id: NonZeroU16,
     pub(crate) code: u8,
 }
 
-/// What a connection begins with.
+/// The initial values of a new connection.
 pub(crate) struct ConnStart {
     pub(crate) number: u64,
     pub(crate) lane: u64,
@@ -226,8 +228,8 @@ impl Conn {
             sampler: None,
             connected_at_ms: crate::clock::expiry_clock_ms(),
             stalled_since: None,
-            waits_for_room: false,
-            subacks_owed: 0,
+            is_backpressured: false,
+            subacks_pending: 0,
             proposed: 0,
             resume: None,
             activity: Activity::default(),
@@ -250,8 +252,9 @@ impl Conn {
     }
 }
 
-/// The slots of a worker. A key outlives its session harmlessly: the generation differs.
-/// Not `slotmap`: the subscription table looks slots up by a bare 32-bit index, which its keys hide.
+/// The session slots of a worker. A stale key is harmless, because its generation differs.
+/// `slotmap` is not used because its keys hide the bare 32-bit index that the subscription table
+/// needs.
 #[derive(Default)]
 pub(crate) struct Slots {
     entries: Vec<SlotCell>,
@@ -303,7 +306,8 @@ impl Slots {
         Some(&mut self.get_mut(key)?.conn.as_mut()?.output)
     }
 
-    /// By place alone: for subscriptions, which leave the table before their session does.
+    /// Looks up a slot without the generation check. Safe for indexes from the subscription table,
+    /// because subscriptions are removed together with their session.
     pub(crate) fn at_mut(&mut self, index: u32) -> Option<&mut Slot> {
         self.entries.get_mut(index as usize)?.slot.as_deref_mut()
     }
@@ -313,7 +317,7 @@ impl Slots {
         entry.slot.as_ref().map(|_| SlotKey { index, generation: entry.generation })
     }
 
-    /// So few that a pass over them holds up no client.
+    /// One page of sessions, small enough to scan without delaying clients. `None` past the last.
     pub(crate) fn page(&self, page: usize) -> Option<impl Iterator<Item = &Slot>> {
         Some(self.entries.chunks(1_024).nth(page)?.iter().filter_map(|entry| entry.slot.as_deref()))
     }
@@ -331,20 +335,21 @@ impl Slots {
     }
 }
 
-/// What the copy of a session for its newest claimant lacks.
-pub(crate) struct Handed {
-    /// The claim that it was given to.
+/// Describes the copy of a session that was sent to its newest claimant, to identify the messages
+/// that the copy lacks.
+pub(crate) struct SentCopy {
+    /// The epoch of the claim for which the copy was made.
     pub(crate) epoch: Epoch,
-    /// Nodes that may hold something for the session still.
+    /// Nodes that may still hold messages for the session.
     pub(crate) pending_sources: Vec<NodeId>,
-    /// Number of the first entry that came after the copy.
+    /// Sequence number of the first queue entry that arrived after the copy was made.
     pub(crate) from: u64,
 }
 
 /// The subscriptions of a session, with their options.
 pub(crate) type Subscriptions = Vec<(Subscription, SubscriptionOptions)>;
 
-/// What the new worker got before the session came.
+/// Messages that the new worker received for a moving session before the session arrived.
 #[derive(Default)]
 pub(crate) struct Buffer {
     pub(super) waiting: Vec<(Arc<Message>, MatchedOptions, Option<u32>)>,
@@ -352,20 +357,21 @@ pub(crate) struct Buffer {
 
 pub(crate) type Question = (Action, Arc<str>);
 
-/// The lookups of one connection.
+/// One connection's requests to the external authorization service.
 #[derive(Default)]
 pub(super) struct Lookups {
-    /// Of the rules that the rulings were made under.
+    /// The ACL revision under which `rulings` were obtained.
     pub(super) revision: u64,
-    /// Oldest first, each with the time of its arrival.
+    /// Cached authorization results with their arrival times, oldest first.
     pub(super) rulings: IndexMap<Question, (Ruling, Instant)>,
-    /// What the next packet waits for.
+    /// The authorization requests that the next packet waits for.
     pub(super) open: Vec<Question>,
-    /// The next packet has waited, and goes by its rulings even if they may not be cached.
+    /// Whether the next packet's lookups are complete. It then uses their results even if they may
+    /// not be cached.
     pub(super) is_answered: bool,
-    /// PINGREQs in the read buffer that have been answered out of turn.
+    /// Number of PINGREQs in the read buffer that were already answered out of order.
     pub(super) pings_answered: usize,
-    /// When the read buffer is searched for PINGREQs next.
+    /// Time of the next scan of the read buffer for PINGREQs.
     pub(super) search_at: Option<Instant>,
 }
 
@@ -380,14 +386,14 @@ impl Lookups {
 pub(crate) enum Step {
     /// Wait for more bytes.
     Read,
-    /// The output is full: read no more until it has drained.
+    /// The write buffer is full: stop reading until it has drained.
     Drain,
-    /// As much of the client is being routed as it may have unfinished: read no more until some of it
-    /// is answered.
+    /// The client has reached its limit of unacknowledged requests: stop reading until one is
+    /// answered.
     Full,
-    /// The next packet needs the ruling of an authorization service.
+    /// The next packet needs a decision from the external authorization service.
     LookUp,
-    /// The next packet has to wait; see `throttle`.
+    /// The connection is throttled, so the next packet must wait; see `throttle`.
     Pause,
     /// The connection has ended.
     End,

@@ -1,5 +1,6 @@
-//! SUBSCRIBE and UNSUBSCRIBE: each filter is checked alone, and SUBACK leaves when the routes are
-//! visible here (docs/guarantees.md, subscribe visibility) and at the remotes of links (decision 29).
+//! Handles SUBSCRIBE and UNSUBSCRIBE. Each filter is checked separately. SUBACK is sent when the
+//! routes are visible in this cluster (docs/guarantees.md, subscribe visibility) and at the remotes
+//! of links (decision 29).
 
 use std::num::NonZeroU16;
 
@@ -24,64 +25,64 @@ const NO_SUBSCRIPTION: u8 = 0x11;
 const UNSPECIFIED: u8 = 0x80;
 const NO_MAJORITY: u8 = 0x83;
 
-/// Unanswered filters of one connection. Further SUBSCRIBE packets stay in its socket (L7).
-pub(super) const SUBACKS_OWED_MAX: usize = 1_024;
-/// Charged for each stored filter besides its bytes.
+/// Maximum number of filters awaiting SUBACK per connection. Further SUBSCRIBEs stay unread (L7).
+pub(super) const SUBACKS_PENDING_MAX: usize = 1_024;
+/// Fixed overhead in bytes that each stored filter counts against the throttling budget.
 const FILTER_WEIGHT: usize = 256;
 
-/// Why a filter is refused, for the log; none where the access rules say it.
-fn meaning(code: u8) -> Option<&'static str> {
+/// The log text for a refused filter. `None` for an ACL denial, which has its own explanation.
+fn refusal_text(code: u8) -> Option<&'static str> {
     Some(match code {
         NOT_AUTHORIZED => return None,
-        FILTER_INVALID => "it is no topic filter",
+        FILTER_INVALID => "the topic filter is invalid",
         0x9E => "shared subscriptions are off (mqtt.shared_subscription)",
         0xA2 => "wildcards are off (mqtt.wildcard_subscription)",
-        reason::QUOTA_EXCEEDED => "it is over a limit of subscriptions or of topic levels",
-        _ => "the session has gone",
+        reason::QUOTA_EXCEEDED => "a limit on subscriptions or topic levels is exceeded",
+        _ => "the session no longer exists",
     })
 }
 
-/// Who is told the codes of a subscription.
-pub(super) enum Asker {
-    /// In a SUBACK with this packet ID.
+/// The recipient of a subscription's reason codes.
+pub(super) enum Requester {
+    /// The client, which gets a SUBACK with this packet ID.
     Client(NonZeroU16),
     Operator(oneshot::Sender<Vec<u8>>),
 }
 
-/// A SUBACK that waits for its routes.
+/// A SUBACK that waits until its routes are visible.
 pub(super) struct PendingSuback {
     key: SlotKey,
-    /// 0 for a session without a connection.
+    /// The connection number, or 0 for a session without a connection.
     connection: u64,
-    asker: Asker,
+    requester: Requester,
     codes: Vec<u8>,
-    /// Route changes up to this batch must be visible.
+    /// The route changes up to this batch must be visible before the SUBACK is sent.
     batch: u64,
-    /// What to take back if they never are: place in `codes`, and the filter.
+    /// New subscriptions to roll back if the route changes fail: index in `codes`, and filter.
     added: Vec<(usize, Subscription)>,
     granted: SmallVec<[Subscription; 1]>,
-    /// Names its replays of retained messages.
+    /// Sequence number of the SUBSCRIBE, which identifies its replays of retained messages.
     number: u64,
 }
 
 impl Worker {
     pub(super) fn on_subscribe(&mut self, key: SlotKey, packet: &Subscribe) -> Result<(), Close> {
         let Some(connection) = self.connection_number(key) else { return Ok(()) };
-        self.subscribe(key, connection, Asker::Client(packet.id), &packet.filters)
+        self.subscribe(key, connection, Requester::Client(packet.id), &packet.filters)
     }
 
-    /// Subscribes a session in its client's place.
+    /// Subscribes a session on behalf of its client, at an operator's request.
     pub(crate) fn subscribe_for(
         &mut self,
         key: SlotKey,
         filter: (String, SubscriptionOptions),
-        tell: oneshot::Sender<Vec<u8>>,
+        reply: oneshot::Sender<Vec<u8>>,
     ) {
         self.begin();
         let connection = self.connection_number(key).unwrap_or(0);
         if self.slots.get(key).is_some_and(|slot| slot.frozen.is_none() && slot.buffer.is_none()) {
-            // An error drops `tell`, and is no reason to end the client's connection.
-            let _ = self.subscribe(key, connection, Asker::Operator(tell), &[filter]);
+            // An error drops the reply channel, but must not close the client's connection.
+            let _ = self.subscribe(key, connection, Requester::Operator(reply), &[filter]);
         }
     }
 
@@ -89,15 +90,15 @@ impl Worker {
         &mut self,
         key: SlotKey,
         connection: u64,
-        asker: Asker,
+        requester: Requester,
         filters: &[(String, SubscriptionOptions)],
     ) -> Result<(), Close> {
-        let speaks_3_1 = matches!(asker, Asker::Client(_)) && self.speaks_3_1(key);
+        let speaks_3_1 = matches!(requester, Requester::Client(_)) && self.speaks_3_1(key);
         self.subscribes += 1;
         let mut pending = PendingSuback {
             key,
             connection,
-            asker,
+            requester,
             codes: Vec::with_capacity(filters.len()),
             batch: 0,
             added: Vec::new(),
@@ -115,13 +116,14 @@ impl Worker {
             if code >= 0x80 {
                 self.shared.metrics.subscribes_refused.inc();
                 let action = Action::Subscribe { qos: options.qos };
-                self.log_denial(key, action, text, meaning(code));
+                self.log_denial(key, action, text, refusal_text(code));
             }
             if speaks_3_1 && code == UNSPECIFIED {
-                // The authorization service failed; the client would take any answer for a yes.
+                // The authorization service failed. MQTT 3.1 cannot report that, so disconnect.
                 self.refuse_v3(key, Outcome::Refused(code));
             }
-            // 3.1 has no word for a refusal, and its clients take one for a broken connection.
+            // MQTT 3.1 has no SUBACK failure code, and its clients treat 0x80 as a broken
+            // connection.
             let is_v3_refusal = speaks_3_1 && code >= 0x80;
             pending.codes.push(if is_v3_refusal { options.qos.as_u8() } else { code });
         }
@@ -131,14 +133,14 @@ impl Worker {
             self.await_links(pending, RouteOutcome::Visible);
         } else {
             if let Some(conn) = self.conn(key, connection) {
-                conn.subacks_owed += pending.codes.len();
+                conn.subacks_pending += pending.codes.len();
             }
             self.subacks.entry(pending.batch).or_default().push(pending);
         }
         Ok(())
     }
 
-    /// A filter of this client, below its mountpoint.
+    /// Parses a filter and prefixes it with the client's mountpoint.
     pub(super) fn filter_of(&self, key: SlotKey, text: &str) -> Result<Subscription, u8> {
         let mountpoint = self.slots.get(key).map_or("", |slot| slot.client.mountpoint());
         Subscription::parse(text).and_then(|it| it.prefixed(mountpoint)).map_err(|_| FILTER_INVALID)
@@ -148,7 +150,7 @@ impl Worker {
         Some(self.slots.get(key)?.conn.as_ref()?.number)
     }
 
-    /// One filter; yields its code.
+    /// Subscribes to one filter and returns its SUBACK reason code.
     fn subscribe_one(
         &mut self,
         key: SlotKey,
@@ -157,10 +159,10 @@ impl Worker {
         pending: &mut PendingSuback,
         stored: &mut Vec<SubscriptionChange>,
     ) -> Result<u8, Close> {
-        // [MQTT-3.2.2-10]
+        // Downgrade a requested QoS above the broker's maximum [MQTT-3.2.2-10].
         let qos = asked.qos.min(self.shared.config.rules.qos_max);
         let mut options = SubscriptionOptions { qos, ..asked };
-        let filter = match self.check_filter(key, text, options, &pending.asker) {
+        let filter = match self.check_filter(key, text, options, &pending.requester) {
             Ok(filter) => filter,
             Err(code) => return Ok(code),
         };
@@ -204,7 +206,7 @@ impl Worker {
         key: SlotKey,
         text: &str,
         options: SubscriptionOptions,
-        asker: &Asker,
+        requester: &Requester,
     ) -> Result<Subscription, u8> {
         let filter = self.filter_of(key, text)?;
         if text.starts_with('$') {
@@ -215,18 +217,19 @@ impl Worker {
         self.shared.config.rules.check_filter(&filter)?;
         let slot = self.slots.get(key).ok_or(UNSPECIFIED)?;
         let action = Action::Subscribe { qos: options.qos };
-        // Shared ones are asked about by their inner filter (A5).
+        // A shared subscription is authorized by its inner filter (A5).
         let rules = &*self.shared.ports.authorize;
-        // A member that may not receive its share would take it from the group.
+        // Refuse a member that may not receive all topics: the group would lose its share.
         let may_join = matches!(filter, Subscription::Plain(_))
             || rules.may_receive(&slot.client, options.qos, filter.filter());
-        let allowed = match asker {
-            Asker::Client(_) => slot.authorize(rules, action, filter.filter()),
-            // No service is asked. What the rules deny would end with their next change.
-            Asker::Operator(_) if rules.denies(&slot.client, action, filter.filter()) => {
+        let allowed = match requester {
+            Requester::Client(_) => slot.authorize(rules, action, filter.filter()),
+            // Operators skip the external service, but not ACL denials, which a reload would
+            // enforce.
+            Requester::Operator(_) if rules.denies(&slot.client, action, filter.filter()) => {
                 Err(NOT_AUTHORIZED)
             }
-            Asker::Operator(_) => Ok(()),
+            Requester::Operator(_) => Ok(()),
         };
         allowed
             .and(may_join.then_some(()).ok_or(NOT_AUTHORIZED))
@@ -234,7 +237,8 @@ impl Worker {
         Ok(filter)
     }
 
-    /// What a client would say by No Local and Retain As Published if its version had them.
+    /// Sets No Local and Retain As Published for an MQTT 3.x client, which cannot request them,
+    /// depending on whether it is a bridge and on the `echo_v3` rule.
     fn add_v3_options(
         &self,
         key: SlotKey,
@@ -243,8 +247,8 @@ impl Worker {
     ) {
         let conn = self.slots.get(key).and_then(|slot| slot.conn.as_ref());
         let Some(conn) = conn.filter(|conn| !conn.version().is_v5()) else { return };
-        let hears_no_echo = conn.is_bridge || !self.shared.config.rules.echo_v3;
-        options.no_local |= hears_no_echo && matches!(filter, Subscription::Plain(_));
+        let suppresses_echo = conn.is_bridge || !self.shared.config.rules.echo_v3;
+        options.no_local |= suppresses_echo && matches!(filter, Subscription::Plain(_));
         options.retain_as_published |= conn.is_bridge;
     }
 
@@ -253,8 +257,8 @@ impl Worker {
         conn.is_some_and(|conn| conn.version() == Version::V31)
     }
 
-    /// Subscriptions of persistent sessions are in the directory, so that another node can take
-    /// them over (docs/guarantees.md).
+    /// Records subscription changes of a persistent session in the directory, so that another node
+    /// can restore them (docs/guarantees.md).
     pub(super) fn store_subscriptions(&mut self, key: SlotKey, changes: Vec<SubscriptionChange>) {
         if changes.is_empty() {
             return;
@@ -273,27 +277,27 @@ impl Worker {
         }
     }
 
-    /// Route changes have become visible, or have failed.
+    /// Completes the SUBACKs and waiters of route batches that have become visible or have failed.
     pub(super) fn on_routes(&mut self, batch: u64, outcome: RouteOutcome) {
         self.routes_visible = self.routes_visible.max(batch);
-        for (of, tell) in self.route_waiters.extract_if(.., |(of, _)| *of <= batch) {
-            // Whoever waited may have gone.
-            let _ = tell.send(of < batch || outcome == RouteOutcome::Visible);
+        for (of, reply) in self.route_waiters.extract_if(.., |(of, _)| *of <= batch) {
+            // The receiver may have been dropped.
+            let _ = reply.send(of < batch || outcome == RouteOutcome::Visible);
         }
         while let Some(first) = self.subacks.first_entry().filter(|it| *it.key() <= batch) {
             let outcome = if *first.key() == batch { outcome } else { RouteOutcome::Visible };
             for pending in first.remove() {
                 let key = pending.key;
                 if let Some(conn) = self.conn(key, pending.connection) {
-                    conn.subacks_owed -= pending.codes.len();
-                    conn.read_on();
+                    conn.subacks_pending -= pending.codes.len();
+                    conn.resume_reading();
                 }
                 self.guarded(key, |worker| worker.await_links(pending, outcome));
             }
         }
     }
 
-    /// Sends the SUBACK when the links that cover its filters have announced them.
+    /// Sends the SUBACK once the links that cover its filters have announced them to their remotes.
     fn await_links(&mut self, pending: PendingSuback, outcome: RouteOutcome) {
         let (key, connection) = (pending.key, pending.connection);
         let announced =
@@ -304,15 +308,15 @@ impl Worker {
         let (Some(announced), Some(conn)) = (announced, self.conn(key, connection)) else {
             return self.send_suback(pending, outcome);
         };
-        conn.subacks_owed += pending.codes.len();
+        conn.subacks_pending += pending.codes.len();
         let mailbox = self.mailbox().clone();
         tokio::task::spawn_local(async move {
             let is_announced = announced.await;
             mailbox.send(Mail::Task(Box::new(move |worker| {
                 worker.shared.metrics.subscribes_unannounced.add((!is_announced).into());
                 if let Some(conn) = worker.conn(key, connection) {
-                    conn.subacks_owed -= pending.codes.len();
-                    conn.read_on();
+                    conn.subacks_pending -= pending.codes.len();
+                    conn.resume_reading();
                 }
                 worker.guarded(key, |worker| worker.send_suback(pending, outcome));
             })));
@@ -321,15 +325,15 @@ impl Worker {
 
     fn send_suback(&mut self, mut pending: PendingSuback, outcome: RouteOutcome) {
         let key = pending.key;
-        let is_lost = outcome == RouteOutcome::Failed && self.take_back(&mut pending);
-        match pending.asker {
-            Asker::Operator(tell) => drop(tell.send(pending.codes)),
-            Asker::Client(_) if self.connection_number(key) != Some(pending.connection) => return,
-            // It would take any answer for a yes: it is to come again and ask again.
-            Asker::Client(_) if is_lost && self.speaks_3_1(key) => {
+        let is_lost = outcome == RouteOutcome::Failed && self.roll_back(&mut pending);
+        match pending.requester {
+            Requester::Operator(reply) => drop(reply.send(pending.codes)),
+            Requester::Client(_) if self.connection_number(key) != Some(pending.connection) => return,
+            // MQTT 3.1 treats any SUBACK as success, so disconnect to make the client retry.
+            Requester::Client(_) if is_lost && self.speaks_3_1(key) => {
                 return self.refuse_v3(key, Outcome::Refused(NO_MAJORITY));
             }
-            Asker::Client(id) => {
+            Requester::Client(id) => {
                 self.write(key, |encoder, out| encoder.suback(id, &pending.codes, out))
             }
         }
@@ -339,9 +343,9 @@ impl Worker {
         }
     }
 
-    /// Without a quorum nothing is promised: what was new is removed and refused (0x80). Whether there
-    /// was something.
-    fn take_back(&mut self, pending: &mut PendingSuback) -> bool {
+    /// Rolls back a SUBSCRIBE whose routes could not be committed: its new subscriptions are
+    /// removed and refused (0x80). Returns whether there were any.
+    fn roll_back(&mut self, pending: &mut PendingSuback) -> bool {
         let was_new = !pending.added.is_empty();
         if let Some(replays) =
             self.slots.get_mut(pending.key).and_then(|slot| slot.replays.as_mut())
@@ -377,12 +381,12 @@ impl Worker {
         filters: &[String],
     ) -> Result<(), Close> {
         let codes = self.unsubscribe(key, filters);
-        // The removal is proposed at the end of this tick, before the client reads this.
+        // The route removal is proposed at the end of this tick, before the UNSUBACK is written.
         self.write(key, |encoder, out| encoder.unsuback(id, &codes, out));
         Ok(())
     }
 
-    /// Yields the code of each filter.
+    /// Removes subscriptions and returns the UNSUBACK reason code for each filter.
     pub(crate) fn unsubscribe(&mut self, key: SlotKey, filters: &[String]) -> Vec<u8> {
         let mut codes = Vec::with_capacity(filters.len());
         let mut stored = Vec::new();
@@ -406,7 +410,7 @@ impl Worker {
 }
 
 impl Worker {
-    /// Ends the subscriptions of one session that its client may no longer have (A7).
+    /// Removes the subscriptions of one session that the ACL no longer allows (A7).
     pub(super) fn recheck_session(&mut self, key: SlotKey) {
         let Some(slot) = self.slots.get(key) else { return };
         let authorize = self.shared.ports.authorize.clone();

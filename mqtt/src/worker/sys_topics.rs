@@ -1,4 +1,4 @@
-//! The last value of each `$SYS` topic, kept like a retained message that never leaves the node.
+//! Keeps the last value of each `$SYS` topic, like a retained message that is local to the node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::clock::expiry_clock_ms;
 use crate::ids::MessageIds;
 use crate::ports::Retained;
 
-/// Topics whose last values are kept; further ones are published only.
+/// Maximum number of topics whose last value is kept. Further topics are published but not kept.
 const TOPICS_MAX: usize = 10_000;
 
-/// The last value of each topic.
+/// The last value of each `$SYS` topic.
 pub(crate) struct SysTopics {
     pub(crate) ids: Mutex<MessageIds>,
     last: Mutex<BTreeMap<Arc<str>, Arc<Message>>>,
@@ -30,7 +30,7 @@ impl Default for SysTopics {
 }
 
 impl SysTopics {
-    /// What a new subscription gets.
+    /// The stored `$SYS` values that a new subscription to `filter` receives.
     pub(crate) fn retained(&self, filter: &TopicFilter) -> VecDeque<Retained> {
         if !filter.starts_with("$SYS/") {
             return VecDeque::new();
@@ -47,7 +47,7 @@ impl SysTopics {
         retained.collect()
     }
 
-    /// Keeps the value, or forgets the topic when it is empty.
+    /// Stores the message as its topic's last value. An empty payload removes the topic.
     pub(crate) fn keep(&self, message: &Arc<Message>) {
         let mut last = self.last.lock();
         let topic: Arc<str> = message.topic.as_str().into();

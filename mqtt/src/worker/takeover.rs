@@ -1,16 +1,18 @@
-//! A session moves to another worker of this node without missing or repeating a message.
+//! Moves a session to another worker of this node without losing or duplicating a message.
 //!
-//! 1. The old worker closes the connection and notes which messages the session still gets.
-//! 2. A barrier of each worker, behind all it has sent, comes to the new worker: a message that
-//!    was sent to both and comes to the new one from now on is noted by the old one. (The new
-//!    worker may be known for the same filters already, through other clients.)
-//! 3. The new worker takes the subscriptions and buffers what it gets for them.
-//! 4. When publishers see the new worker, barriers go to the old one. After these it gets nothing
-//!    that the new one does not get too.
-//! 5. The session moves; the buffer follows, but for what the session has got already.
-//! 6. A last barrier to the new worker: behind it no copy of what was noted comes any more.
+//! 1. The old worker closes the connection and records which messages the session still receives.
+//! 2. Every worker sends a barrier to the new worker, after its pending deliveries. From then on,
+//!    any message that reaches the new worker and was also sent to the old one is recorded there.
+//!    (The new worker may already have routes for the same filters, through other clients.)
+//! 3. The new worker adds the subscriptions and buffers their messages.
+//! 4. Once the new routes are visible to publishers, barriers go to the old worker. From then on,
+//!    the new worker gets every message that the old one gets.
+//! 5. The session moves. The buffered messages are then delivered, except those that the session
+//!    already has.
+//! 6. A last barrier goes to the new worker. After it, no duplicate of a recorded message can
+//!    arrive.
 //!
-//! Order per publisher holds: what was sent to the old worker comes before the buffer.
+//! Order per publisher is preserved: messages sent to the old worker precede the buffered ones.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -29,21 +31,21 @@ use super::slot::{Buffer, Slot, Subscriptions};
 use super::timers::Due;
 use crate::ports::{BUSY, Client, Outcome};
 
-/// Ids noted for one move at most. More would mean a move that never ended; then a message may
-/// come twice.
+/// Maximum number of message IDs recorded during one move. Only a stalled move reaches it, and
+/// messages may then be duplicated.
 const NOTED_MAX: usize = 65_536;
-/// Messages buffered for one move at most; more are refused.
+/// Maximum number of messages buffered during one move. Further ones are refused.
 const BUFFERED_MAX: usize = 10_000;
 
 /// A session that has left its old worker.
 pub(crate) struct Transfer {
     pub(crate) export: Box<SessionExport>,
-    /// What it got while it was moving.
+    /// IDs of the messages that the session received during the move.
     pub(crate) seen: HashSet<MessageId>,
 }
 
 impl Worker {
-    /// Step 1, on the old worker.
+    /// Takeover step 1, on the old worker: closes the connection and starts to record message IDs.
     pub(crate) fn freeze(&mut self, client_id: &str) -> Option<Subscriptions> {
         let place = self.shared.clients.place(client_id)?;
         if place.worker != self.id {
@@ -51,9 +53,9 @@ impl Worker {
         }
         self.close(place.key, Close::taken_over(false));
         let slot = self.slots.get_mut(place.key)?;
-        // It may be frozen already, for a claim that a later one has made void.
+        // The session may already be frozen for a superseded claim; keep the IDs recorded so far.
         slot.frozen.get_or_insert_default();
-        // In case the claimant never takes it.
+        // Start the expiry timer, in case the move never completes.
         slot.ends_at = slot.session.meta().expiry.ends_at(self.now);
         if let Some(at) = slot.ends_at {
             self.timers.add(at, place.key, Due::SessionEnd);
@@ -62,13 +64,14 @@ impl Worker {
         Some(subscriptions.map(|(filter, options)| (filter.clone(), *options)).collect())
     }
 
-    /// A session comes from another node: what it had when it was here last may lie in a copy there.
-    pub(crate) fn comes_from_elsewhere(&mut self, client_id: &str) {
+    /// Resets the QoS 2 history of a session that arrives from another node. Messages that it
+    /// received here earlier may have remained in a different copy of the session.
+    pub(crate) fn reset_qos2_history(&mut self, client_id: &str) {
         self.qos2_history.forget(client_id);
     }
 
-    /// Step 3, on the new worker: yields the place of the buffer, and the batch of route changes
-    /// that makes it visible.
+    /// Takeover step 3, on the new worker: creates a placeholder that buffers messages. Returns its
+    /// slot, and the number of the route batch that makes its subscriptions visible.
     pub(crate) fn expect_session(
         &mut self,
         client: &Arc<Client>,
@@ -85,28 +88,29 @@ impl Worker {
         let mut session = Session::new(client.client_id.clone(), meta, limits);
         let mut ignored = Vec::new();
         for (filter, options) in subscriptions {
-            // They were accepted once; a limit that is lower now loses the last ones.
+            // Ignore errors: if the subscription limit was lowered, the last ones are lost.
             let _ = session.subscribe(filter, options, &mut ignored);
         }
         let mut slot = Slot::new(session, client.clone());
         slot.buffer = Some(Buffer::default());
-        // Links are told of persistent ones by the directory: a move is no change of interest.
+        // Links learn persistent subscriptions from the directory, so a move must not affect them.
         slot.transient = false;
         self.adopt(slot)
     }
 
-    /// Waits for a batch of route changes; false: it has failed.
+    /// Returns a receiver that completes when a batch of route changes is visible, or with false if
+    /// the batch has failed.
     pub(crate) fn when_visible(&mut self, batch: u64) -> oneshot::Receiver<bool> {
-        let (tell, visible) = oneshot::channel();
+        let (sender, visible) = oneshot::channel();
         if batch <= self.routes_visible {
-            let _ = tell.send(true);
+            let _ = sender.send(true);
         } else {
-            self.route_waiters.push((batch, tell));
+            self.route_waiters.push((batch, sender));
         }
         visible
     }
 
-    /// Step 5, on the old worker.
+    /// Takeover step 5, on the old worker: removes the session and returns it for transfer.
     pub(crate) fn leave(&mut self, client_id: &str) -> Option<Transfer> {
         let place = self.shared.clients.place(client_id)?;
         let slot = self.slots.get_mut(place.key).filter(|_| place.worker == self.id)?;
@@ -115,14 +119,14 @@ impl Worker {
         Some(Transfer { export, seen })
     }
 
-    /// Step 5, on the new worker: takes the buffer's place away.
+    /// Takeover step 5, on the new worker: removes the placeholder slot and returns its buffer.
     pub(crate) fn take_buffer(&mut self, key: SlotKey) -> Buffer {
         let slot = self.remove(key);
         slot.and_then(|mut slot| slot.buffer.take()).unwrap_or_default()
     }
 
-    /// Gives the session what came for it before it did. What it has got already is passed over,
-    /// now and until [`Worker::forget_seen`].
+    /// Delivers the messages that were buffered during the move. Messages whose IDs are in `seen`
+    /// are skipped as duplicates, here and until [`Worker::forget_seen`].
     pub(crate) fn deliver_buffered(
         &mut self,
         buffer: Buffer,
@@ -140,14 +144,14 @@ impl Worker {
         }
     }
 
-    /// No copy of what the session had got elsewhere is on its way here any more.
+    /// Clears a moved session's duplicate filter, once no duplicate can still be in transit.
     pub(crate) fn forget_seen(&mut self, key: SlotKey) {
         if let Some(slot) = self.slots.get_mut(key) {
             slot.seen = None;
         }
     }
 
-    /// The connection ended while its session was on the way: it waits here for the next one.
+    /// Installs a moved session as offline, because the connection that requested it has ended.
     pub(crate) fn keep_arrived(
         &mut self,
         buffer: SlotKey,
@@ -165,7 +169,7 @@ impl Worker {
         Some(self.install(session, &client, &messages, buffer, seen))
     }
 
-    /// Gives a session that has arrived its slot and what was buffered. It has no connection yet.
+    /// Installs a moved session, without a connection, and delivers its buffered messages.
     pub(super) fn install(
         &mut self,
         session: Session,
@@ -188,7 +192,7 @@ impl Worker {
         key
     }
 
-    /// The move has failed: what was buffered is held by nobody.
+    /// Refuses the buffered messages with `BUSY` after a failed move.
     pub(crate) fn refuse_buffered(&mut self, key: SlotKey) {
         for (_, _, ticket) in self.take_buffer(key).waiting {
             if let Some(ticket) = ticket {
@@ -197,7 +201,8 @@ impl Worker {
         }
     }
 
-    /// A delivery to a session that is not here yet. True: it went into the buffer.
+    /// Buffers a delivery for a session that is still moving here. Returns false if the slot is not
+    /// a placeholder for such a session.
     pub(super) fn buffer_delivery(
         &mut self,
         index: u32,
@@ -221,7 +226,7 @@ impl Worker {
 }
 
 impl Slot {
-    /// Notes a message that a moving session has got here.
+    /// Records the ID of a message that a frozen session has received.
     pub(super) fn note_seen(&mut self, id: MessageId) {
         if let Some(seen) = &mut self.frozen
             && seen.len() < NOTED_MAX

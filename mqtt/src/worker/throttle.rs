@@ -1,5 +1,5 @@
-//! When the node stops reading from a client: it has too much on its way into Raft, or exceeds a rate limit.
-//! Its packets wait in the socket, so nothing is lost and nobody else waits.
+//! Pauses reading from a client that has too many uncommitted Raft commands or exceeds a rate
+//! limit. Its packets stay in the socket, so nothing is lost and other clients are not affected.
 
 use spanmq_clock::Instant;
 use tokio::sync::oneshot;
@@ -9,16 +9,16 @@ use super::slot::Conn;
 use super::{Worker, WorkerCell};
 use crate::codec::{Frame, kind};
 
-/// Counted for each command besides its bytes.
+/// Fixed overhead in bytes that each Raft command counts against the budget.
 const COMMAND_WEIGHT: usize = 512;
-/// Weight of the uncommitted commands of one connection (L7).
+/// Maximum total size in bytes of one connection's uncommitted Raft commands (L7).
 const PROPOSED_MAX: usize = 1 << 20;
-/// Beyond this weight in the whole worker, each connection may have one command under way.
+/// Above this total size in the worker, each connection may have only one uncommitted command.
 const WORKER_PROPOSED_MAX: usize = 4 << 20;
-/// The principals of invited sites begin with this.
+/// The prefix of the principals of invited sites.
 const SITE: &str = "site:";
 
-/// The share of one command in the budget of the connection that caused it.
+/// The amount that one Raft command takes from the budget of the connection that caused it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Charge {
     key: SlotKey,
@@ -26,7 +26,7 @@ pub(crate) struct Charge {
     weight: usize,
 }
 
-/// A PUBLISH with the retain flag, or a change of subscriptions.
+/// Whether the packet may cause a Raft command: a retained PUBLISH, SUBSCRIBE or UNSUBSCRIBE.
 pub(super) fn may_propose(frame: Frame) -> bool {
     match frame.kind() {
         kind::PUBLISH => frame.first & 1 != 0,
@@ -35,7 +35,7 @@ pub(super) fn may_propose(frame: Frame) -> bool {
 }
 
 impl Worker {
-    /// Charges a command of `bytes` to the connection of a session, until [`Self::refund`].
+    /// Counts a Raft command of `bytes` against the connection's budget, until [`Self::refund`].
     pub(super) fn charge(&mut self, key: SlotKey, bytes: usize) -> Option<Charge> {
         let (conn, weight) = (self.slots.get_mut(key)?.conn.as_mut()?, COMMAND_WEIGHT + bytes);
         conn.proposed += weight;
@@ -82,14 +82,14 @@ impl Worker {
 }
 
 impl Conn {
-    /// When its rate limits allow the next PUBLISH, if they do not now.
+    /// The time at which the rate limits allow the next PUBLISH, or `None` if they already do.
     fn ready_at(&self, now: Instant) -> Option<Instant> {
         self.limiter.as_ref()?.ready_at(now)
     }
 }
 
-/// Waits until a throttled connection may go on. `None`: the worker has ended it. A client that has closed
-/// its socket meanwhile still gets its last packets handled.
+/// Waits until a throttled connection may continue. Returns `None` if the worker has closed it. If
+/// the client closes its socket meanwhile, its remaining packets are still handled.
 pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Option<()> {
     let ((resume, resumed), now) = (oneshot::channel::<()>(), Instant::now());
     let ready_at = {
@@ -99,7 +99,7 @@ pub(crate) async fn pause(cell: &WorkerCell, key: SlotKey, number: u64) -> Optio
         conn.resume = (ready_at.is_some() || conn.proposed > 0).then_some(resume);
         ready_at
     };
-    // The sender is dropped by a refund, or with the connection.
+    // `resumed` completes when a refund or the end of the connection drops the sender.
     match ready_at {
         Some(at) => drop(tokio::time::timeout(at - now, resumed).await),
         None => drop(resumed.await),

@@ -1,4 +1,4 @@
-//! Tickets: who waits until every destination of a message holds it.
+//! A ticket counts a message's pending destinations and combines their outcomes for its owner.
 
 use spanmq_session::reason::QUOTA_EXCEEDED;
 use spanmq_session::{FlowId, Overflow};
@@ -6,49 +6,50 @@ use spanmq_session::{FlowId, Overflow};
 use super::mail::{SlotKey, TicketAddress};
 use crate::ports::{NOT_RETAINED, Outcome};
 
-/// Stands for "nobody waits" in the list of a batch's tickets.
+/// Placeholder in a batch's ticket list for a message whose outcome is not needed.
 pub(super) const NO_TICKET: u32 = u32::MAX;
 
-/// Who is told in the end.
+/// The recipient of a ticket's combined outcome.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Owner {
-    /// The client that published, on this worker.
+    /// The publishing client, which is connected to this worker.
     Flow { key: SlotKey, flow: FlowId },
-    /// The worker of the publisher.
+    /// A ticket on the worker that sent the delivery.
     Worker(TicketAddress),
-    /// One message of a batch that came from outside of the workers: of somebody who publishes it,
-    /// or of another node.
+    /// One message of a batch from outside the workers: from a local publisher such as the API
+    /// (`is_publisher`), or from another node.
     Batch { batch: u32, index: u32, is_publisher: bool },
-    /// A message for a shared group, of which a member was chosen.
+    /// The dispatch of a message to the chosen member of a shared group.
     GroupDispatch { index: u32 },
-    /// A session of this worker that redelivers a message of a shared group.
+    /// The redelivery of a shared-group message from a session of this worker.
     Redelivery { index: u32 },
-    /// The messages that ended sessions have left to their shared groups.
+    /// The rerouting of a shared-group message that an ended session did not deliver.
     Leftover,
-    /// The directory, which keeps the will until it is out.
+    /// A will, whose publication is then reported to the directory.
     Will { index: u32 },
 }
 
 impl Owner {
-    /// A message in a batch of another node.
+    /// The owner for message `index` of a batch from another node.
     pub(super) fn of_peer(batch: u32, index: usize) -> Self {
         Self::Batch { batch, index: u32::try_from(index).unwrap_or(u32::MAX), is_publisher: false }
     }
 
-    /// The others may know somebody else who takes the message.
+    /// Whether the owner is the original publisher. Other owners need to see every refusal, because
+    /// they may try another destination.
     fn is_publisher(self) -> bool {
         matches!(self, Self::Flow { .. } | Self::Batch { is_publisher: true, .. })
     }
 }
 
-/// What is known of a message when its destinations are found.
+/// The immediate result of routing a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Matched {
-    /// Nobody wants it.
+    /// No subscriber matches.
     Nobody,
-    /// Somebody was asked, who holds the ticket and answers for himself: he may have to refuse.
+    /// Passed to a destination that reports its own outcome to the ticket, and may refuse.
     Asked,
-    /// A subscriber has it.
+    /// At least one subscriber matches.
     Taken,
 }
 
@@ -57,7 +58,7 @@ impl Matched {
         if matched { Self::Taken } else { Self::Nobody }
     }
 
-    /// What the ticket is told by whoever found the destinations.
+    /// The outcome that the routing step itself contributes to the ticket.
     pub(crate) fn outcome(self) -> Outcome {
         if self == Self::Taken { Outcome::Held } else { Outcome::NoSubscribers }
     }
@@ -66,7 +67,7 @@ impl Matched {
 #[derive(Debug)]
 struct Ticket {
     owner: Owner,
-    /// Destinations that have not answered.
+    /// Number of destinations that have not answered.
     open: u32,
     outcome: Outcome,
 }
@@ -83,12 +84,13 @@ impl Tickets {
         Self { entries: slab::Slab::new(), overflow }
     }
 
-    /// A ticket that is held once, by the caller, until it has found all destinations.
+    /// Opens a ticket with one pending count, which the caller releases after routing the message.
     pub(crate) fn open(&mut self, owner: Owner) -> u32 {
         self.insert(Ticket { owner, open: 1, outcome: Outcome::NoSubscribers })
     }
 
-    /// A ticket for a message that is known to have a subscriber. Its first destination holds it.
+    /// Opens a ticket for a message that is known to have a subscriber. Its initial pending count
+    /// belongs to the first destination.
     pub(super) fn open_matched(&mut self, owner: Owner) -> u32 {
         self.insert(Ticket { owner, open: 1, outcome: Outcome::Held })
     }
@@ -97,14 +99,15 @@ impl Tickets {
         u32::try_from(self.entries.insert(ticket)).expect("fewer than 2^32 tickets")
     }
 
-    /// One more destination.
+    /// Adds one pending destination to a ticket.
     pub(crate) fn hold(&mut self, ticket: u32) {
         if let Some(ticket) = self.entries.get_mut(ticket as usize) {
             ticket.open += 1;
         }
     }
 
-    /// A destination answered; the last answer yields the owner and the sum of all.
+    /// Records one destination's outcome. After the last, returns the owner and the combined
+    /// outcome.
     pub(crate) fn release(&mut self, ticket: u32, outcome: Outcome) -> Option<(Owner, Outcome)> {
         let entry = self.entries.get_mut(ticket as usize)?;
         let is_publisher = entry.owner.is_publisher();
@@ -120,14 +123,15 @@ impl Tickets {
     }
 }
 
-/// With `drop_oldest`, a full queue costs only its owner, who counts the loss; the publisher is not told.
+/// With `drop_oldest`, turns a full-queue refusal into success. The subscriber's side counts the
+/// loss, and the publisher is not affected.
 fn despite_full_queues(outcome: Outcome, overflow: Overflow) -> Outcome {
     let ignored = overflow == Overflow::DropOldest && outcome == Outcome::Refused(QUOTA_EXCEEDED);
     if ignored { Outcome::Held } else { outcome }
 }
 
-/// A refusal by any destination refuses the whole, before others one that passes, and last that it is
-/// not retained; one that holds it makes it matched.
+/// Combines two outcomes. A refusal wins over `Held`, which wins over `NoSubscribers`. Among
+/// refusals, a temporary one has the highest priority and `NOT_RETAINED` the lowest.
 fn sum(a: Outcome, b: Outcome) -> Outcome {
     match (a, b) {
         (Outcome::Refused(_), Outcome::Refused(NOT_RETAINED)) => a,
@@ -144,7 +148,7 @@ mod tests {
     use crate::ports::BUSY;
 
     #[test]
-    fn a_publisher_hears_of_full_queues_only_where_these_refuse() {
+    fn full_queue_refuses_the_publisher_only_with_drop_newest() {
         let full = Outcome::Refused(QUOTA_EXCEEDED);
         assert_eq!(despite_full_queues(full, Overflow::DropOldest), Outcome::Held);
         assert_eq!(despite_full_queues(full, Overflow::DropNewest), full);
@@ -155,7 +159,7 @@ mod tests {
     const OWNER: Owner = Owner::Batch { batch: 1, index: 0, is_publisher: true };
 
     #[test]
-    fn the_owner_is_told_when_the_last_destination_has_answered() {
+    fn ticket_completes_after_the_last_destination_answers() {
         let mut tickets = Tickets::new(Overflow::DropNewest);
         let ticket = tickets.open(OWNER);
         tickets.hold(ticket);
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn one_refusal_refuses_the_whole() {
+    fn one_refusing_destination_refuses_the_publish() {
         let mut tickets = Tickets::new(Overflow::DropNewest);
         let ticket = tickets.open(OWNER);
         tickets.hold(ticket);
@@ -176,18 +180,18 @@ mod tests {
     }
 
     #[test]
-    fn whoever_can_try_again_is_told_so() {
+    fn temporary_refusal_takes_priority_over_a_final_one() {
         let (full, busy) = (Outcome::Refused(0x97), Outcome::Refused(BUSY));
         assert_eq!((sum(full, busy), sum(busy, full)), (busy, busy));
     }
 
     #[test]
-    fn where_the_oldest_gives_way_a_full_queue_is_no_refusal_but_for_who_knows_others() {
+    fn drop_oldest_hides_full_queues_from_publishers_but_not_group_dispatch() {
         let full = Outcome::Refused(0x97);
         let mut tickets = Tickets::new(Overflow::DropOldest);
-        for (owner, told) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)] {
+        for (owner, expected) in [(OWNER, Outcome::Held), (Owner::GroupDispatch { index: 0 }, full)] {
             let ticket = tickets.open(owner);
-            assert_eq!(tickets.release(ticket, full).unwrap().1, told);
+            assert_eq!(tickets.release(ticket, full).unwrap().1, expected);
         }
         let ticket = tickets.open(OWNER);
         tickets.hold(ticket);

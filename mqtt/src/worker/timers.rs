@@ -1,4 +1,4 @@
-//! Time on a worker: keep-alive, slow readers, session ends, delayed wills.
+//! A worker's timers: keep-alive, slow readers, session expiry and delayed wills.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,16 +12,17 @@ use super::slot::Conn;
 use super::{Worker, WorkerCell};
 use crate::net::progress::{Sampler, is_nearly_silent};
 
-/// Pause between two looks at the clock.
+/// Interval between two housekeeping passes.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// All connections are looked at every so many housekeeping passes.
+/// Number of housekeeping passes between two scans of all connections.
 const SCAN_EVERY: u32 = 5;
-/// Sessions are swept for expired messages every so many housekeeping passes.
+/// Number of housekeeping passes between two sweeps for expired messages.
 const SWEEP_EVERY: u32 = 300;
-/// A pause between two housekeeping passes in which clients may have said something that is still to be read.
+/// A gap between housekeeping passes of at least this length means that the worker was paused, and
+/// that client input may still be unread.
 const MISSED: Duration = Duration::from_secs(1);
 
-/// What is due.
+/// The kind of a timer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Due {
     Will,
@@ -37,8 +38,8 @@ struct Timer {
     generation: u32,
 }
 
-/// Timers that are looked at when they are due and checked against the session then: a cancelled
-/// one simply finds nothing to do.
+/// A heap of timers. They are never cancelled: a timer that fires is checked against the session's
+/// state, and does nothing if it is obsolete.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Timer>>,
@@ -52,8 +53,8 @@ impl Timers {
         self.heap.push(Reverse(Timer { at, due, index, generation }));
     }
 
-    /// Time that has passed since the last pass, if that is so much that nobody was listened to: the
-    /// machine has slept, or the process stood still.
+    /// The time since the last housekeeping pass if the worker was paused (the machine slept or the
+    /// process was stopped), and zero otherwise.
     fn missed(&mut self, now: Instant) -> Duration {
         let before = self.last_pass.replace(now).unwrap_or(now);
         Some(now - before).filter(|passed| *passed >= MISSED).unwrap_or_default()
@@ -68,7 +69,7 @@ impl Timers {
     }
 }
 
-/// The clock task of a worker.
+/// The task that runs a worker's periodic housekeeping.
 pub(super) async fn run(worker: WorkerCell) {
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -101,7 +102,7 @@ impl Worker {
         }
     }
 
-    /// Nobody is silent or slow for what this worker has missed.
+    /// Extends the keep-alive and stall timeouts by the time that this worker was paused.
     fn discount_pause(&mut self, missed: Duration) {
         if missed.is_zero() {
             return;
@@ -137,8 +138,8 @@ impl Worker {
         }
     }
 
-    /// Ends connections that are silent for too long (L5), do not read (L9) or whose login has
-    /// expired, and forgets QoS 2 ids that are not released (L7).
+    /// Closes connections that exceed their keep-alive (L5), do not read (L9) or whose login has
+    /// expired. Also expires QoS 2 packet IDs whose PUBREL never arrived (L7).
     fn scan_connections(&mut self, now: Instant) {
         let (mut ended, mut suspects, mut unreleased) = (Vec::new(), Vec::new(), Vec::new());
         let unix_ms = crate::clock::unix_ms();
@@ -153,7 +154,7 @@ impl Worker {
             if conn.sampler.is_some() || conn.is_suspect(now) {
                 suspects.push(key);
             }
-            // A PUBREL is not read while the output is full.
+            // Skip stalled connections: their PUBREL is not read while the write buffer is full.
             if conn.stalled_since.is_none() && slot.session.awaits_release() {
                 unreleased.push(key);
             }
@@ -173,7 +174,7 @@ impl Worker {
         }
     }
 
-    /// Drops expired messages of sessions whose clients are away.
+    /// Drops the expired messages of offline sessions.
     fn sweep(&mut self, now: Instant) {
         let keys: Vec<SlotKey> =
             self.slots.iter().filter(|(_, slot)| slot.conn.is_none()).map(|(key, _)| key).collect();
@@ -188,21 +189,22 @@ impl Worker {
 }
 
 impl Conn {
-    /// Whether its output is full or its keep-alive is about to run out.
+    /// Whether the write buffer is full or the keep-alive is about to expire.
     fn is_suspect(&self, now: Instant) -> bool {
         self.stalled_since.is_some() || is_nearly_silent(self.silence(now), self.silence_max)
     }
 
     fn silence(&self, now: Instant) -> Duration {
-        // Of a client whose packets wait in the socket nothing is read.
-        let is_paused = self.waits_for_room || self.resume.is_some();
+        // A client does not count as idle while the broker has paused reading from it.
+        let is_paused = self.is_backpressured || self.resume.is_some();
         if is_paused || self.lookups.as_ref().is_some_and(|it| it.is_waiting()) {
             return Duration::ZERO;
         }
         now.saturating_duration_since(self.last_seen)
     }
 
-    /// Samples the connection, and restarts its timeouts if it has moved. Returns the one that has run out.
+    /// Samples the connection's traffic, and restarts its timeouts if it has made progress. Returns
+    /// the close reason if a timeout has expired.
     fn check_progress(&mut self, now: Instant) -> Option<Close> {
         let (traffic, is_stalled) = (self.socket.traffic(), self.stalled_since.is_some());
         let mut sampler = self.sampler.take();
@@ -219,7 +221,7 @@ impl Conn {
             return Some(Close::keep_alive());
         }
         let stall = self.stalled_since.map(|since| now.saturating_duration_since(since));
-        // The task of a throttled connection does not notice that its output has drained.
+        // Ignore a stall while throttled: the paused task cannot notice that its output drained.
         let stall = stall.filter(|_| self.resume.is_none());
         if stall.is_some_and(|stall| stall >= sampler.stall_max(self.silence_max)) {
             return Some(Close::slow());
@@ -234,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_worker_has_missed_is_told_once() {
+    fn worker_pause_is_reported_only_once() {
         let (mut timers, start) = (Timers::default(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
         assert_eq!(timers.missed(start), Duration::ZERO);
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn timers_come_in_the_order_of_their_time() {
+    fn timers_fire_in_deadline_order() {
         let now = Instant::now();
         let key = |index| SlotKey { index, generation: 0 };
         let mut timers = Timers::default();

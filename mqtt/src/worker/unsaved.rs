@@ -1,8 +1,8 @@
-//! Sessions of which the journal lacks something, because the disk took no more.
+//! Handles sessions whose journal is incomplete because a disk write failed.
 //!
-//! What came for such a session was refused to its sender, but is in its queue: it is known there when
-//! it comes again. Until the whole of the session is written the session takes nothing else that its
-//! sender counts on; otherwise each attempt of a peer would leave one more copy.
+//! The affected messages were refused to their senders but remain in the session's queue, so a
+//! retry is recognised as a duplicate. Until a full snapshot of the session is written, it refuses
+//! all other QoS 1/2 messages. Otherwise each retry by a peer would add another copy.
 
 use std::collections::VecDeque;
 
@@ -11,13 +11,13 @@ use super::mail::SlotKey;
 use crate::ports::{BUSY, Outcome};
 use crate::session_store::Unwritten;
 
-/// Sessions written in one go once the disk has room again.
+/// Number of sessions rewritten per batch once the disk accepts writes again.
 const AT_ONCE: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Unsaved {
     waiting: VecDeque<SlotKey>,
-    /// Under way with the batch of this number.
+    /// The sessions being rewritten, and the number of their store batch.
     trying: Option<(u64, Vec<SlotKey>)>,
 }
 
@@ -28,7 +28,7 @@ impl Unsaved {
 }
 
 impl Worker {
-    /// The store has answered everything up to `batch`.
+    /// Updates the set of unsaved sessions from the store's result for all batches up to `batch`.
     pub(super) fn settle_unsaved(&mut self, batch: u64, unwritten: Option<Vec<Unwritten>>) {
         if let Some((_, tried)) = self.unsaved.trying.take_if(|(of, _)| *of <= batch) {
             for key in tried {
@@ -44,7 +44,7 @@ impl Worker {
     }
 
     fn note_unsaved(&mut self, Unwritten { client_id, messages }: Unwritten) {
-        // A session that has left is written by its next place.
+        // Skip a session that has moved: its new worker writes a full snapshot.
         let place = self.shared.clients.place(&client_id).filter(|place| place.worker == self.id);
         let Some(key) = place.map(|place| place.key) else { return };
         let Some(slot) = self.slots.get_mut(key) else { return };
@@ -54,7 +54,8 @@ impl Worker {
         }
     }
 
-    /// With each housekeeping pass one of them is written, to see whether the disk has room again.
+    /// Rewrites one unsaved session per housekeeping pass, to probe whether the disk accepts
+    /// writes.
     pub(super) fn try_to_save(&mut self) {
         self.save(1);
     }
@@ -75,7 +76,7 @@ impl Worker {
         self.unsaved.trying = Some((self.stored_last(), keys));
     }
 
-    /// The sender is to come again later.
+    /// Refuses a message with `BUSY`, so that its sender retries later.
     pub(super) fn refuse_for_now(&mut self, ticket: u32) {
         self.tickets.hold(ticket);
         self.release(ticket, Outcome::Refused(BUSY));

@@ -1,6 +1,6 @@
-//! MQTT 3.1.1 has no word for a refused message. A client that waits for an acknowledgement which never
-//! comes is stuck as soon as it has as many of them as it allows itself. So its connection ends: it comes
-//! again, and sends the message again. That waits until it would be let in again.
+//! MQTT 3.1.1 cannot report a refused publish. Without an acknowledgement, the client would stall
+//! once its in-flight window is full. The broker therefore closes the connection, so that the
+//! client reconnects and resends. The close is delayed until a reconnect would be accepted.
 
 use spanmq_session::reason::NOT_AUTHORIZED;
 
@@ -9,16 +9,17 @@ use super::close_reason::Close;
 use super::mail::SlotKey;
 use crate::ports::{NOT_RETAINED, Outcome};
 
-/// A connection that is owed an answer which it cannot be given.
+/// An MQTT 3.x connection that must be closed because a refusal cannot be reported to it.
 pub(super) struct V3Refusal {
     key: SlotKey,
-    /// Of the connection.
+    /// The connection number.
     number: u64,
     close: Close,
 }
 
-/// Whether a 3.1.1 client is answered all the same. Without the right to publish it would send again
-/// and again [MQTT-3.3.5-2]; so it would where only the retained copy found no room.
+/// Whether an MQTT 3.1.1 client gets a normal acknowledgement for this outcome. That includes an
+/// unauthorized publish [MQTT-3.3.5-2] and one that only failed to be retained, because the client
+/// would otherwise resend them forever.
 pub(super) fn is_answered(outcome: Outcome) -> bool {
     match outcome {
         Outcome::Held | Outcome::NoSubscribers => true,
@@ -40,8 +41,8 @@ impl Worker {
         self.flusher.arm();
     }
 
-    /// Ends these connections, if their clients can connect again: not without a majority, without
-    /// memory, or while a disk is full. Looked at with each tick.
+    /// Closes the connections with an unreportable refusal, once their clients could reconnect: the
+    /// node has a lease, enough memory and a writable disk. Called in every tick.
     pub(super) fn close_v3_refused(&mut self) {
         let can_return = |worker: &mut Self| {
             let memory_is_high = worker.shared.config.connections.memory_is_high.is_high();

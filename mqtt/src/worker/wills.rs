@@ -1,5 +1,5 @@
-//! Wills on their way. The directory keeps a will until it is out: should this node die, somebody else
-//! publishes it, and the next connection of its client waits until then.
+//! Publishes wills. The directory keeps a will until it is published, so that another node can
+//! publish it if this one fails. The client's next connection waits until then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::ports::{Action, Client, OrphanedWill, Outcome, UNCLAIMED};
 pub(crate) struct PendingWill {
     client_id: Arc<str>,
     epoch: Epoch,
-    /// Everybody who wants it has it.
-    is_out: bool,
+    /// Whether all destinations of the will have answered.
+    is_published: bool,
 }
 
 impl Worker {
-    /// Publishes the will, if its client still may (A6). Yields what the directory is to do with it
-    /// when it hears of the end of the connection.
+    /// Publishes the session's will, if the client is still authorized (A6). Returns whether the
+    /// directory must keep or discard the will when it records the disconnect.
     pub(super) fn publish_will(&mut self, key: SlotKey) -> WillFate {
         let Some(slot) = self.slots.get_mut(key) else { return WillFate::Discard };
         slot.will_due = None;
@@ -39,7 +39,7 @@ impl Worker {
         self.send_will(&client, epoch, message)
     }
 
-    /// The wills of former connections, whose nodes cannot publish them any more.
+    /// Publishes the wills of the client's earlier connections, whose nodes can no longer do so.
     pub(crate) fn publish_orphaned_wills(&mut self, client: &Client, left: &[OrphanedWill]) {
         if left.is_empty() {
             return;
@@ -61,7 +61,7 @@ impl Worker {
 
     fn send_will(&mut self, client: &Client, epoch: Epoch, message: Message) -> WillFate {
         let client_id = client.client_id.clone();
-        let leaving = PendingWill { client_id: client_id.clone(), epoch, is_out: false };
+        let leaving = PendingWill { client_id: client_id.clone(), epoch, is_published: false };
         let index = u32::try_from(self.wills.insert(leaving)).expect("fewer than 2^32 wills");
         self.shared.wills.begin(client_id, epoch);
         let action = Action::Publish { qos: message.qos, retain: message.retain };
@@ -72,37 +72,38 @@ impl Worker {
         } else {
             self.shared.metrics.wills_denied.inc();
             self.log_denied_will(client, action, &message.topic);
-            self.on_will_out(index, Outcome::NoSubscribers);
+            self.on_will_published(index, Outcome::NoSubscribers);
         }
         match self.wills.get(index as usize) {
-            Some(will) if will.is_out => WillFate::Discard,
+            Some(will) if will.is_published => WillFate::Discard,
             _ => WillFate::Publish,
         }
     }
 
-    /// Everybody who wants the will has it, or has refused it.
-    pub(super) fn on_will_out(&mut self, index: u32, outcome: Outcome) {
+    /// Called when all destinations have accepted or refused the will.
+    pub(super) fn on_will_published(&mut self, index: u32, outcome: Outcome) {
         let Some(will) = self.wills.get_mut(index as usize) else { return };
-        will.is_out = true;
+        will.is_published = true;
         let (client_id, epoch) = (will.client_id.clone(), will.epoch);
         if epoch == UNCLAIMED || !outcome.is_final() {
-            // It stays in the directory: the leader sees to it, unless its client is back.
-            return self.will_is_over(index);
+            // Any stored will stays in the directory: the leader retries unless the client returns.
+            return self.finish_will(index);
         }
         let command = SessionCommand::WillDone { client_id, epoch };
         self.outbox.command(Command::Session(command), CommandWaiter::Will { index });
         self.flusher.arm();
     }
 
-    /// The directory knows, or cannot be told.
-    pub(super) fn will_is_over(&mut self, index: u32) {
+    /// Stops tracking a will, after the directory has recorded it as published or cannot be
+    /// updated.
+    pub(super) fn finish_will(&mut self, index: u32) {
         if let Some(will) = self.wills.try_remove(index as usize) {
             self.shared.wills.end(will.client_id, will.epoch);
         }
     }
 
-    /// The oldest connection of a client whose will this worker has still to publish: it does so when
-    /// the next one takes the place of the session, ahead of all that that one says.
+    /// The epoch of the client's connection whose will this worker still holds. The will is handled
+    /// when the next connection takes over the session, before any of that connection's messages.
     pub(crate) fn holds_will(&self, client_id: &str) -> Option<Epoch> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
         let slot = self.slots.get(place.key).filter(|slot| slot.will.is_some())?;

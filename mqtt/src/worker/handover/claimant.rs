@@ -1,21 +1,26 @@
-//! A session moves here from another node without missing or repeating a message (docs/guarantees.md).
-//! The steps are those of `worker::takeover`, with fences in the place of barriers: a fence of each node,
-//! behind all that it has routed, comes to one node.
+//! Moves a session from another node to this one without losing or duplicating a message
+//! (docs/guarantees.md). The steps are those of `worker::takeover`, with fences instead of
+//! barriers. A fence is a marker that a node sends to a target node after all messages that it has
+//! routed there.
 //!
-//! 1. The former owner closes the connection and notes which messages the session still gets.
-//! 2. Fences to this node: a message that was sent to both nodes and comes here from now on is
-//!    noted there. (This node may be known for the same filters already, through other clients.)
-//! 3. This node takes the subscriptions, buffers what it gets for them, and waits until their
-//!    routes are visible everywhere.
-//! 4. Fences to the former owner: after these it gets nothing that this node does not get too. Nodes
-//!    that cannot reach it are told to it: what they bring later follows the session (`late_messages`).
-//! 5. It hands a copy over; the buffer follows, but for what the session has got already.
-//! 6. The copy is in the store here before `Installed` says so; the former owner keeps its own
-//!    until then. So a crash at any point leaves the session with one of them.
-//! 7. Last fences to this node: behind them no copy of what was noted comes any more.
+//! 1. The former owner closes the connection and records which messages the session still receives.
+//! 2. All nodes fence to this node. From then on, any message that arrives here and was also sent
+//!    to the former owner is recorded there. (This node may already have routes for the same
+//!    filters, through other clients.)
+//! 3. This node adds the subscriptions, buffers their messages, and waits until their routes are
+//!    visible everywhere.
+//! 4. All nodes fence to the former owner. From then on, this node gets every message that the
+//!    former owner gets. The former owner is given the list of nodes that could not reach it, and
+//!    forwards the messages that they deliver later (`late_messages`).
+//! 5. The former owner sends a copy of the session. The buffered messages are then delivered,
+//!    except those that the session already has.
+//! 6. This node stores the copy before it proposes `Installed`, and the former owner keeps its own
+//!    until then. So after a crash at any point, one of them has the session.
+//! 7. All nodes fence to this node again. After that, no duplicate of a recorded message can
+//!    arrive.
 //!
-//! A former owner that does not answer leaves only what the directory knows (`WithoutOwner`), and is
-//! not waited for in step 3.
+//! If the former owner does not respond, only the state in the directory survives (`WithoutOwner`),
+//! and step 3 does not wait for that node.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -46,14 +51,14 @@ use crate::worker::shared::Shared;
 use crate::worker::slot::Subscriptions;
 use crate::worker::takeover::Transfer;
 
-/// Version of [`encode_transfer`].
+/// Format version written by [`encode_transfer`].
 const VERSION: u8 = 1;
 
-/// Moves the session of a claim here and installs it; then it waits on this worker, without a
-/// connection. To be run to its end, whatever becomes of the connection that asked for it.
+/// Moves a claimed session to this node and installs it on this worker, without a connection. The
+/// future must run to completion even if the connection that requested the move ends.
 ///
 /// # Errors
-/// The code for CONNACK.
+/// The reason code for CONNACK.
 pub(crate) async fn take_from_node(
     worker: &WorkerCell,
     shared: &Arc<Shared>,
@@ -62,22 +67,22 @@ pub(crate) async fn take_from_node(
     claimed: &Claimed,
     previous: Holder,
 ) -> Result<(), u8> {
-    leave_here(shared, &client.client_id).await;
+    remove_stale_copy(shared, &client.client_id).await;
     let here = worker.borrow().id;
     let (client_id, epoch) = (&client.client_id, claimed.epoch);
     let (me, peers) = (shared.ports.identity.node, &shared.ports.handover);
     let frozen = peers.freeze(previous, client_id.clone(), epoch).await;
-    let frozen = frozen.and_then(|bytes| readable(decode_export(&bytes, Instant::now())));
+    let frozen = frozen.and_then(|bytes| ok_or_log(decode_export(&bytes, Instant::now())));
     let known = || claimed.subscriptions.iter().filter_map(from_stored).collect();
     let subscriptions = frozen.as_ref().map_or_else(known, subscriptions_of);
     if frozen.is_some() {
         fence_all(shared, me).await;
-        // Ends only with the worker.
+        // Fails only if the worker has stopped.
         let _ = Barrier::raise(&shared.workers, here).await;
     }
     let (buffer, batch, visible) = {
         let mut worker = worker.borrow_mut();
-        worker.comes_from_elsewhere(client_id);
+        worker.reset_qos2_history(client_id);
         let (buffer, batch) = worker.expect_session(client, subscriptions.clone());
         (buffer, batch, worker.when_visible(batch))
     };
@@ -100,7 +105,7 @@ pub(crate) async fn take_from_node(
     }
     let handover = if transfer.is_some() { Handover::Complete } else { Handover::WithoutOwner };
     if handover == Handover::WithoutOwner {
-        tracing::warn!(%client_id, node = previous.node, "taken over without its former owner");
+        tracing::warn!(%client_id, node = previous.node, "session taken over without state from its former node");
     }
     let (key, stored) = {
         let mut worker = worker.borrow_mut();
@@ -108,11 +113,11 @@ pub(crate) async fn take_from_node(
         (key, worker.when_stored())
     };
     settle(worker.clone(), shared.clone(), client_id.clone());
-    // Refused: the store cannot write, and the session is in memory only, like any other then.
+    // Continue after a write failure: the session is then in memory only, like all others.
     let _ = stored.await;
     match install(shared, client_id, claimed, handover).await {
         Install::Done => Ok(()),
-        // Nobody knows whether it was committed: the directory's events will tell.
+        // It is unknown whether the install was committed. Directory events will resolve that.
         Install::Unknown => Err(SERVER_UNAVAILABLE),
         Install::Stale => {
             worker.borrow_mut().drop_copy(key);
@@ -121,24 +126,24 @@ pub(crate) async fn take_from_node(
     }
 }
 
-/// Ends a copy that lost its ownership while this node could not hear of it. What only this node has
-/// follows the session, which is on its way to this node again.
-async fn leave_here(shared: &Shared, client_id: &Arc<str>) {
+/// Removes a stale local copy of the session, which lost ownership while this node was unreachable.
+/// Messages that only this copy has are forwarded to the session, which is moving back here.
+async fn remove_stale_copy(shared: &Shared, client_id: &Arc<str>) {
     let whole = shared.ports.handover.owes(client_id);
     forget(shared, client_id, Epoch::MAX, true, whole).await;
 }
 
-/// What came of [`install`].
+/// The result of [`install`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Install {
     Done,
-    /// Somebody claimed the session later.
+    /// A newer claim has superseded this one.
     Stale,
-    /// No answer: it may be committed or not.
+    /// There was no reply, so the command may or may not be committed.
     Unknown,
 }
 
-/// Tells the directory that this node holds the state.
+/// Records in the directory that this node holds the session state.
 async fn install(
     shared: &Shared,
     client_id: &Arc<str>,
@@ -154,7 +159,7 @@ async fn install(
     }
 }
 
-/// The session stays where it is; yields the code for CONNACK.
+/// Aborts the move, leaving the session with its current owner. Returns the CONNACK reason code.
 async fn give_up(
     worker: &WorkerCell,
     shared: &Shared,
@@ -166,15 +171,16 @@ async fn give_up(
     SERVER_UNAVAILABLE
 }
 
-/// Whether the routes of a batch are visible on all nodes but the former owner, if that is silent.
-/// While it may still acknowledge, which takes seconds, it does so for its own copy of the session,
-/// which follows when it is back.
+/// Waits until a batch of routes is visible on all nodes except the unresponsive former owner. That
+/// node may keep acknowledging publishes for a few seconds, but it queues them in its own copy of
+/// the session and forwards them when it is reachable again.
 async fn visible_without(shared: &Shared, (worker, batch): (u16, u64), former: NodeId) -> bool {
     shared.routes.proposed.applied(worker, batch).await.is_ok()
         && shared.ports.propose.visible_without(former).await.is_ok()
 }
 
-/// Step 7. By name, as the session gets another place when its connection takes it.
+/// Step 7 of the hand-over: clears the duplicate filter after a final fence. Looks the session up
+/// by client ID, because its slot changes when the connection attaches.
 fn settle(worker: WorkerCell, shared: Arc<Shared>, client_id: Arc<str>) {
     tokio::task::spawn_local(async move {
         fence_all(&shared, shared.ports.identity.node).await;
@@ -188,8 +194,8 @@ fn settle(worker: WorkerCell, shared: Arc<Shared>, client_id: Arc<str>) {
     });
 }
 
-/// Waits until everything that any node had routed to `to` has come there. Yields the nodes of
-/// which that is not certain.
+/// Waits until all messages that any node has routed to `to` have arrived there. Returns the nodes
+/// that did not confirm this.
 async fn fence_all(shared: &Arc<Shared>, to: NodeId) -> Vec<NodeId> {
     let others = shared.ports.handover.fence(to);
     let passed = fence(shared, to).await;
@@ -198,36 +204,37 @@ async fn fence_all(shared: &Arc<Shared>, to: NodeId) -> Vec<NodeId> {
     pending_sources
 }
 
-/// Waits until everything that this node had routed to `to` has come there: a message for nobody
-/// follows it, behind the tick of each worker. False: it is held here.
+/// Waits until all messages that this node has routed to `to` have arrived there, by sending a
+/// marker message after each worker's pending output. Returns false if the marker is still queued
+/// on this node.
 pub(crate) async fn fence(shared: &Arc<Shared>, to: NodeId) -> bool {
     if to == shared.ports.identity.node {
         return true;
     }
     let mut passed = Vec::with_capacity(shared.workers.len());
     for worker in &shared.workers {
-        let (tell, told) = oneshot::channel();
-        passed.push(told);
+        let (sender, receiver) = oneshot::channel();
+        passed.push(receiver);
         worker.send(Mail::Task(Box::new(move |worker| {
             let done = Done::new(move |outcomes: Option<Outcomes>| {
-                // It has come to a node where nobody wants it; a spool would hold it.
+                // `NoSubscribers` proves arrival at the node; a local spool would answer `Held`.
                 let outcome = outcomes.map(|outcomes| outcomes.get(0));
-                // Nobody waits any more: the claimant has given up.
-                let _ = tell.send(outcome == Some(Outcome::NoSubscribers));
+                // Sending fails only if the hand-over was aborted.
+                let _ = sender.send(outcome == Some(Outcome::NoSubscribers));
             });
-            worker.send_fence(to, nothing(), done);
+            worker.send_fence(to, fence_marker(), done);
         })));
     }
     let mut all = true;
-    for told in passed {
-        // Dropped: the worker has ended, and routes nothing more.
-        all &= told.await.unwrap_or(true);
+    for receiver in passed {
+        // A dropped sender means that the worker has stopped and routes no more messages.
+        all &= receiver.await.unwrap_or(true);
     }
     all
 }
 
-/// A message that nobody wants; it only has a place in the order.
-fn nothing() -> Forward {
+/// The marker message of a fence. It has no subscribers; only its position in the stream matters.
+fn fence_marker() -> Forward {
     let message = Message {
         id: MessageId(rand::random()),
         topic: TopicName::new("$SYS/fence").expect("a topic name"),
@@ -246,29 +253,29 @@ fn nothing() -> Forward {
     Forward::to_groups(message, groups, 0, false)
 }
 
-/// The subscriptions alone, in the form of a hand-over.
+/// Encodes only the subscriptions of a frozen session, in the session export format.
 pub(crate) fn encode_frozen(client_id: &Arc<str>, frozen: Subscriptions) -> Option<Vec<u8>> {
     let ops = frozen.into_iter().map(|(filter, options)| JournalOp::Subscribed { filter, options });
     let (client_id, ops) = (client_id.clone(), ops.collect());
     let export = SessionExport { client_id, ops, messages: Vec::new() };
-    readable(encode_export(&export, Instant::now()))
+    ok_or_log(encode_export(&export, Instant::now()))
 }
 
-/// A hand-over in bytes: version, count and ids of what the session got while it moved, the
-/// session.
+/// Encodes a hand-over: the format version, the count and IDs of the messages that the session
+/// received during the move, and the session export.
 pub(crate) fn encode_transfer(transfer: &Transfer) -> Option<Vec<u8>> {
     let count = u32::try_from(transfer.seen.len()).ok()?;
     let mut out = vec![VERSION];
     out.extend(count.to_be_bytes());
     transfer.seen.iter().for_each(|id| out.extend(id.0));
-    out.extend(readable(encode_export(&transfer.export, Instant::now()))?);
+    out.extend(ok_or_log(encode_export(&transfer.export, Instant::now()))?);
     Some(out)
 }
 
 fn decode_transfer(bytes: &[u8]) -> Option<Transfer> {
     let (version, rest) = bytes.split_first()?;
     if *version != VERSION {
-        tracing::error!(version, "a hand-over has a version that we do not know");
+        tracing::error!(version, "unknown format version in a session hand-over");
         return None;
     }
     let (count, rest) = rest.split_first_chunk::<4>()?;
@@ -276,12 +283,12 @@ fn decode_transfer(bytes: &[u8]) -> Option<Transfer> {
     let (ids, export) = rest.split_at_checked(ids)?;
     let (ids, _) = ids.as_chunks::<16>();
     let seen: HashSet<MessageId> = ids.iter().map(|id| MessageId(*id)).collect();
-    let export = Box::new(readable(decode_export(export, Instant::now()))?);
+    let export = Box::new(ok_or_log(decode_export(export, Instant::now()))?);
     Some(Transfer { export, seen })
 }
 
-fn readable<T, E: std::fmt::Display>(result: Result<T, E>) -> Option<T> {
-    result.inspect_err(|error| tracing::error!(%error, "a hand-over cannot be used")).ok()
+fn ok_or_log<T, E: std::fmt::Display>(result: Result<T, E>) -> Option<T> {
+    result.inspect_err(|error| tracing::error!(%error, "cannot encode or decode a session hand-over")).ok()
 }
 
 #[cfg(test)]
@@ -289,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hand_over_keeps_what_the_session_got_while_it_moved() {
+    fn transfer_encoding_round_trips_and_rejects_truncation() {
         let export = SessionExport { client_id: "c".into(), ops: Vec::new(), messages: Vec::new() };
         let seen: HashSet<MessageId> = [MessageId([1; 16]), MessageId([2; 16])].into();
         let bytes =

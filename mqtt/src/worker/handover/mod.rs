@@ -1,7 +1,7 @@
-//! The hand-over of single sessions between nodes, as 0.1.0 does it.
+//! The hand-over of single sessions between nodes, compatible with release 0.1.0.
 //!
 //! **To be deleted one release after session homes**; `docs/session-homes.md`, *The old hand-over*,
-//! lists what goes with it. Add nothing here. A session with copies never comes this way.
+//! lists the code to delete with it. Add nothing here. Replicated sessions never use this module.
 
 pub(crate) mod claimant;
 pub(crate) mod owner;

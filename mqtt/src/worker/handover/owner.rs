@@ -1,4 +1,5 @@
-//! The former owner's side: what the claimant asks of it, and what follows the session later.
+//! The former owner's side of a hand-over: serves the claiming node's requests, and keeps late
+//! messages for forwarding.
 
 use std::sync::Arc;
 
@@ -6,7 +7,7 @@ use spanmq_session::SessionExport;
 use spanmq_state::{Epoch, NodeId};
 use tokio::sync::oneshot;
 
-use super::steps::{Parting, keep_for, queued, subscriptions_of};
+use super::steps::{ForwardingState, keep_for, queued, subscriptions_of};
 use crate::session_store::{LATE_MESSAGES_MARK, Update, Updates, is_late_messages_id};
 use crate::worker::ask;
 use crate::worker::barrier::Barrier;
@@ -14,51 +15,51 @@ use crate::worker::late_messages::{is_acknowledged, sources_of};
 use crate::worker::shared::Shared;
 use crate::worker::takeover::Transfer;
 
-/// Ends what this node has of a session, if it is older than `epoch`. `goes_on`: another node has it,
-/// and what only this one has follows it; all of it if `whole`. For whoever holds the claim of the
-/// client id.
+/// Removes the local copy of a session if it is older than `epoch`. If `has_moved` is true, another
+/// node has the session, and the messages that only this node has are forwarded to it; with
+/// `whole`, the entire queue is. The caller must hold the lock on the client ID.
 pub(crate) async fn forget(
     shared: &Shared,
     client_id: &Arc<str>,
     epoch: Epoch,
-    goes_on: bool,
+    has_moved: bool,
     whole: bool,
 ) {
     let Some(place) = shared.clients.place(client_id) else { return };
     let (mailbox, name) = (&shared.workers[usize::from(place.worker)], client_id.clone());
-    let parting = ask(mailbox, move |worker| worker.parting(&name, epoch)).await.flatten();
-    let Some(Parting { subscriptions, mut pending_sources, whole: unsure }) = parting else {
+    let forwarding_state = ask(mailbox, move |worker| worker.forwarding_state(&name, epoch)).await.flatten();
+    let Some(ForwardingState { subscriptions, mut pending_sources, whole: needs_all }) = forwarding_state else {
         return;
     };
-    let mut waits = Vec::new();
-    if goes_on && (whole || unsure) {
+    let mut backlog = Vec::new();
+    if has_moved && (whole || needs_all) {
         pending_sources = shared.ports.handover.others();
         let Some(transfer) = copy(shared, client_id, epoch, pending_sources.clone()).await else {
             return;
         };
-        waits = queued(&transfer.export, 0);
-        waits.retain(|(message, options)| is_acknowledged(message, options));
+        backlog = queued(&transfer.export, 0);
+        backlog.retain(|(message, options)| is_acknowledged(message, options));
     }
-    if goes_on && !(pending_sources.is_empty() && waits.is_empty()) {
-        keep_for(shared, client_id, subscriptions, pending_sources, waits);
-        // What another worker sends to the session's from now on may find it gone: it follows, too.
+    if has_moved && !(pending_sources.is_empty() && backlog.is_empty()) {
+        keep_for(shared, client_id, subscriptions, pending_sources, backlog);
+        // A delivery from another worker may arrive after the removal, so forward those too.
         shared.late_messages.leaving(client_id, true);
         let _ = Barrier::raise(&shared.workers, place.worker).await;
     }
     let name = client_id.clone();
-    let forgotten = ask(mailbox, move |worker| worker.forget_copy(&name, epoch, goes_on)).await;
+    let forgotten = ask(mailbox, move |worker| worker.forget_copy(&name, epoch, has_moved)).await;
     if let Some(mut unread) = forgotten.flatten() {
         complete(shared, &mut unread.export).await;
         unread.keep(shared, queued(&unread.export, 0));
         let name = client_id.clone();
-        // Ends only with the worker.
+        // Fails only if the worker has stopped.
         let _ = ask(mailbox, move |worker| worker.forget_in_store(&name)).await;
     }
     shared.late_messages.leaving(client_id, false);
 }
 
-/// A copy of a session that is here and older than `epoch`, with the messages that only the store
-/// has. For whoever holds the claim of the client id.
+/// Copies a local session that is older than `epoch`, including messages spilled to the store. The
+/// caller must hold the lock on the client ID.
 pub(crate) async fn copy(
     shared: &Shared,
     client_id: &Arc<str>,
@@ -66,7 +67,7 @@ pub(crate) async fn copy(
     pending_sources: Vec<NodeId>,
 ) -> Option<Transfer> {
     let place = shared.clients.place(client_id)?;
-    // What has come to this node is with the session's worker after this.
+    // After this barrier, all messages received by this node have reached the session's worker.
     Barrier::raise(&shared.workers, place.worker).await.ok()?;
     let mailbox = &shared.workers[usize::from(place.worker)];
     let name = client_id.clone();
@@ -75,12 +76,12 @@ pub(crate) async fn copy(
     complete(shared, &mut transfer.export).await.then_some(transfer)
 }
 
-/// Adds the messages that only the store has. False: the store has ended.
+/// Adds the messages that were spilled to the store. Returns false if the store has stopped.
 pub(crate) async fn complete(shared: &Shared, export: &mut SessionExport) -> bool {
     let missing = export.missing();
     if let Some(store) = shared.store.as_ref().filter(|_| !missing.is_empty()) {
         let (tell, loaded) = oneshot::channel();
-        // Nobody waits any more: the asking node has gone.
+        // Sending fails only if the requesting node no longer waits.
         store.load(missing, move |messages| drop(tell.send(messages)));
         let Ok(loaded) = loaded.await else { return false };
         export.messages.extend(loaded.into_iter().filter_map(|(_, message)| message));
@@ -88,7 +89,7 @@ pub(crate) async fn complete(shared: &Shared, export: &mut SessionExport) -> boo
     true
 }
 
-/// Takes up what an earlier run had kept, before anything comes from other nodes.
+/// Restores the late messages journaled by an earlier run. Must run before peers deliver messages.
 pub(crate) async fn recover(shared: &Shared, found: &mut Updates) {
     let kept: Updates =
         found.extract_if(.., |(client_id, _)| is_late_messages_id(client_id)).collect();
@@ -103,9 +104,9 @@ pub(crate) async fn recover(shared: &Shared, found: &mut Updates) {
         let pending_sources = sources_of(session.meta());
         let mut export = session.export();
         complete(shared, &mut export).await;
-        let (subscriptions, waits) = (subscriptions_of(&export), queued(&export, 0));
-        tracing::info!(%client_id, ?pending_sources, waiting = waits.len(), "a session had left; messages may follow it");
-        // Nobody waits for an answer yet.
-        let _ = shared.late_messages.keep(&client_id, subscriptions, pending_sources, waits);
+        let (subscriptions, backlog) = (subscriptions_of(&export), queued(&export, 0));
+        tracing::info!(%client_id, ?pending_sources, waiting = backlog.len(), "resuming the forwarding of late messages to a moved session");
+        // No sender waits for an outcome yet, so the returned list is empty.
+        let _ = shared.late_messages.keep(&client_id, subscriptions, pending_sources, backlog);
     }
 }

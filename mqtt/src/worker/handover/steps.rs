@@ -16,18 +16,19 @@ use crate::worker::attach::rebuild;
 use crate::worker::late_messages::is_acknowledged;
 use crate::worker::mail::{Mail, SlotKey, TicketAddress};
 use crate::worker::shared::Shared;
-use crate::worker::slot::{Handed, Slot, Subscriptions};
+use crate::worker::slot::{SentCopy, Slot, Subscriptions};
 use crate::worker::takeover::Transfer;
 
 impl Worker {
-    /// The session's place, if it is here and older than `epoch`.
+    /// The session's slot, if it is on this worker and older than `epoch`.
     fn older_than(&self, client_id: &str, epoch: Epoch) -> Option<SlotKey> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
         let slot = self.slots.get(place.key)?;
         (slot.session.meta().epoch < epoch).then_some(place.key)
     }
 
-    /// Step 1, on the former owner. The session stays until [`Worker::forget_copy`].
+    /// Hand-over step 1, on the former owner: freezes the session, which stays on this node until
+    /// [`Worker::forget_copy`].
     pub(crate) fn freeze_for(&mut self, client_id: &str, epoch: Epoch) -> Option<Subscriptions> {
         self.begin();
         let key = self.older_than(client_id, epoch)?;
@@ -35,8 +36,9 @@ impl Worker {
         self.freeze(client_id)
     }
 
-    /// A node without a lease may be late by any time: the claimant has not waited for it, and has said
-    /// "gone" itself. The directory keeps the will until somebody has.
+    /// Drops the local will if this node has no lease. Such a node may lag arbitrarily, so the
+    /// claiming node publishes the will without waiting for it. The directory keeps the will until
+    /// it has been published.
     fn leave_will_to_claimant(&mut self, key: SlotKey) {
         if !self.routes.has_lease()
             && let Some(slot) = self.slots.get_mut(key)
@@ -45,18 +47,18 @@ impl Worker {
         }
     }
 
-    /// The claim was given up: the session waits here for its client as before.
+    /// Unfreezes a session after the claim was abandoned, so that it stays on this worker.
     pub(crate) fn thaw(&mut self, client_id: &str) {
         if let Some(place) = self.shared.clients.place(client_id)
             && place.worker == self.id
             && let Some(slot) = self.slots.get_mut(place.key)
         {
-            (slot.frozen, slot.handed) = (None, None);
+            (slot.frozen, slot.sent_copy) = (None, None);
         }
     }
 
-    /// Step 5, on the former owner: a copy, but for messages that only the store has. `pending_sources`: nodes
-    /// that may still hold something for the session.
+    /// Hand-over step 5, on the former owner: copies the session, without the messages spilled to
+    /// the store. `pending_sources` are the nodes that may still hold messages for it.
     pub(crate) fn copy_for(
         &mut self,
         client_id: &str,
@@ -65,34 +67,34 @@ impl Worker {
     ) -> Option<Transfer> {
         let key = self.older_than(client_id, epoch)?;
         self.cancel_redeliveries(key);
-        // Whoever completes the copy finds in the store what it names.
+        // Flush first, so that `complete` finds all spilled messages of the copy in the store.
         self.send_store_now();
         let limits = self.shared.limits.clone();
         let slot = self.slots.get_mut(key)?;
         let seen = slot.frozen.clone().unwrap_or_default();
         let next = slot.session.next_seq();
         let export = slot.session.export();
-        // An exported session takes nothing; should the claimant fail, this one goes on.
+        // An exported session accepts no messages. Rebuild it in case the hand-over fails.
         if let Some(mut session) = rebuild(&export, limits) {
             session.number_from(next);
             slot.session = session;
         }
-        slot.note_handed(Handed { epoch, pending_sources, from: next });
+        slot.note_sent_copy(SentCopy { epoch, pending_sources, from: next });
         Some(Transfer { export: Box::new(export), seen })
     }
 
-    /// Behind all that this worker has routed to a node.
+    /// Sends a fence to node `to`, after all messages that this worker has routed to it.
     pub(crate) fn send_fence(&mut self, to: NodeId, fence: Forward, done: Done<Outcomes>) {
         self.send_store();
         self.send_peers();
-        // A fence passes nothing; that the journal may be a moment behind matters only to a crash
-        // in this moment.
+        // A fence must not overtake messages, so also send those that wait for the journal. Sending
+        // them early matters only if the node crashes at this very moment.
         self.send_peers_stored(u64::MAX);
         self.shared.ports.peers.forward(to, vec![fence], done);
     }
 
-    /// Step 5, on the new owner: the session gets its place, and what was buffered. Without what
-    /// the former owner left, only its subscriptions go on.
+    /// Hand-over step 5, on the new owner: installs the session and delivers the buffered messages.
+    /// Without a `transfer` from the former owner, only the subscriptions are restored.
     pub(crate) fn arrive(
         &mut self,
         buffer: SlotKey,
@@ -120,7 +122,7 @@ impl Worker {
             let mut session = Session::new(client.client_id.clone(), meta, limits);
             let mut ignored = Vec::new();
             for (filter, options) in subscriptions {
-                // They were accepted once; a limit that is lower now loses the last ones.
+                // Ignore errors: if the subscription limit was lowered, the last ones are lost.
                 let _ = session.subscribe(filter, options, &mut ignored);
             }
             session
@@ -128,93 +130,95 @@ impl Worker {
         self.install(session, client, &messages, buffer, seen)
     }
 
-    /// Somebody claimed the session before this node had installed it.
+    /// Discards a received session because a newer claim arrived before it was installed.
     pub(crate) fn drop_copy(&mut self, key: SlotKey) {
         self.begin();
         self.forget(key);
     }
 
-    /// What a session that has just come passes over.
+    /// Removes and returns a newly moved session's duplicate filter: the message IDs it already
+    /// has.
     pub(crate) fn take_seen(&mut self, client_id: &str) -> Option<HashSet<MessageId>> {
         let place = self.shared.clients.place(client_id).filter(|place| place.worker == self.id)?;
         self.slots.get_mut(place.key)?.seen.take()
     }
 
-    /// The same, for its next place.
+    /// Sets the duplicate filter from `take_seen` on the session's new slot.
     pub(crate) fn put_seen(&mut self, key: SlotKey, seen: Option<HashSet<MessageId>>) {
         if let Some(slot) = self.slots.get_mut(key) {
             slot.seen = seen;
         }
     }
 
-    /// What another owner of the session still lacks of what is here, if it is older than `epoch`.
-    pub(crate) fn parting(&self, client_id: &str, epoch: Epoch) -> Option<Parting> {
+    /// Describes the messages that the session's new owner may still lack, if the local copy is
+    /// older than `epoch`.
+    pub(crate) fn forwarding_state(&self, client_id: &str, epoch: Epoch) -> Option<ForwardingState> {
         let slot = self.slots.get(self.older_than(client_id, epoch)?)?;
         let subscriptions = slot.session.subscriptions();
-        Some(Parting {
+        Some(ForwardingState {
             subscriptions: subscriptions.map(|(of, options)| (of.clone(), *options)).collect(),
             pending_sources: slot
-                .handed
+                .sent_copy
                 .as_ref()
-                .map_or_else(Vec::new, |handed| handed.pending_sources.clone()),
-            // An earlier run may have given a copy away; what that lacked is not known any more.
-            whole: slot.recovered && slot.handed.is_none(),
+                .map_or_else(Vec::new, |sent_copy| sent_copy.pending_sources.clone()),
+            // An earlier run may have handed out a copy, and its contents are no longer known.
+            whole: slot.recovered && slot.sent_copy.is_none(),
         })
     }
 
-    /// Another node has the session, or it has ended: what is here and older than `epoch` goes.
-    /// `keep`: the session goes on elsewhere, and what came behind the copy that was given away
-    /// follows it. Yields what of that is still to be read from the store.
+    /// Removes the local copy of a session that has moved or ended, if it is older than `epoch`.
+    /// With `keep`, the session continues elsewhere, and messages that arrived after it was copied
+    /// are forwarded. Returns those that must first be loaded from the store.
     pub(crate) fn forget_copy(
         &mut self,
         client_id: &Arc<str>,
         epoch: Epoch,
         keep: bool,
-    ) -> Option<Unread> {
+    ) -> Option<UnloadedMessages> {
         self.begin();
         let key = self.older_than(client_id, epoch)?;
         self.leave_will_to_claimant(key);
         let slot = self.slots.get_mut(key)?;
-        let (journaled, handed) = (slot.journaled, slot.handed.take());
+        let (journaled, sent_copy) = (slot.journaled, slot.sent_copy.take());
         let export = self.give_up(client_id, keep);
-        let unread = export.zip(handed).and_then(|(export, handed)| self.follow(*export, *handed));
+        let unread = export.zip(sent_copy).and_then(|(export, sent_copy)| self.follow(*export, *sent_copy));
         if keep && journaled && unread.is_none() {
             self.forget_in_store(client_id);
         }
         unread
     }
 
-    /// Sees to it that what came behind the copy of a session follows it.
-    fn follow(&self, mut export: SessionExport, handed: Handed) -> Option<Unread> {
-        let Handed { pending_sources, from, .. } = handed;
+    /// Schedules forwarding of the messages that arrived after the session was copied.
+    fn follow(&self, mut export: SessionExport, sent_copy: SentCopy) -> Option<UnloadedMessages> {
+        let SentCopy { pending_sources, from, .. } = sent_copy;
         let client_id = export.client_id.clone();
         if !pending_sources.is_empty() {
             tracing::info!(%client_id, ?pending_sources, "a session left; these nodes may hold messages for it");
         }
-        let (subscriptions, came) = (subscriptions_of(&export), queued(&export, from));
+        let (subscriptions, arrived) = (subscriptions_of(&export), queued(&export, from));
         let missing: HashSet<MessageId> = export.missing().into_iter().collect();
         export.messages.clear();
         export.ops.retain(|op| match op {
             JournalOp::Enqueued(entry) => entry.seq >= from && missing.contains(&entry.message),
             _ => false,
         });
-        let unread = Unread { subscriptions, pending_sources, export };
-        unread.keep(&self.shared, came);
+        let unread = UnloadedMessages { subscriptions, pending_sources, export };
+        unread.keep(&self.shared, arrived);
         (!unread.export.ops.is_empty()).then_some(unread)
     }
 
-    /// The late batch of a former owner that was unreachable when its session was taken over: into the
-    /// queue, in its order, behind what came since.
+    /// Appends a batch of late messages from the session's former owner to its queue, in order.
+    /// That node was unreachable when the session was taken over.
     pub(crate) fn take_late(&mut self, export: &SessionExport) -> bool {
         self.begin();
         let place = self.shared.clients.place(&export.client_id);
         let Some(place) = place.filter(|place| place.worker == self.id) else { return false };
-        // The next owner has its copy already.
-        if self.slots.get(place.key).is_none_or(|slot| slot.handed.is_some()) {
+        // The session was already copied to its next owner, which would miss these messages.
+        if self.slots.get(place.key).is_none_or(|slot| slot.sent_copy.is_some()) {
             return false;
         }
         for (message, options) in queued(export, 0) {
-            // The new owner may have had it: what comes at most once does not follow.
+            // Skip QoS 0: the new owner may already have delivered it, and it must not repeat.
             if is_acknowledged(&message, &options) {
                 self.deliver_one(place.key.index, &message, &options, None);
             }
@@ -222,7 +226,8 @@ impl Worker {
         true
     }
 
-    /// A message of another node, for sessions that have left this one. True: there is one.
+    /// Queues a peer's message for forwarding to sessions that have moved away from this node.
+    /// Returns whether any such session matches.
     pub(crate) fn take_late_message(
         &mut self,
         from: NodeId,
@@ -251,56 +256,58 @@ impl Worker {
     }
 }
 
-/// See [`Worker::parting`].
-pub(crate) struct Parting {
+/// The state needed to forward late messages to a moved session. See [`Worker::forwarding_state`].
+pub(crate) struct ForwardingState {
     pub(crate) subscriptions: Subscriptions,
-    /// Nodes that may hold something for the session.
+    /// Nodes that may still hold messages for the session.
     pub(crate) pending_sources: Vec<NodeId>,
-    /// It may lack everything.
+    /// Whether the new owner may lack all queued messages, so that all must be forwarded.
     pub(crate) whole: bool,
 }
 
-/// What follows a session, and is still to be read from the store.
-pub(crate) struct Unread {
+/// Late messages for a moved session that must still be loaded from the store.
+pub(crate) struct UnloadedMessages {
     subscriptions: Subscriptions,
     pending_sources: Vec<NodeId>,
     pub(crate) export: SessionExport,
 }
 
-impl Unread {
-    /// Gives `came` on to wherever the session is.
-    pub(crate) fn keep(&self, shared: &Shared, mut came: Vec<(Arc<Message>, MatchedOptions)>) {
+impl UnloadedMessages {
+    /// Queues the messages in `arrived` for forwarding to the session's current node.
+    pub(crate) fn keep(&self, shared: &Shared, mut arrived: Vec<(Arc<Message>, MatchedOptions)>) {
         let Self { subscriptions, pending_sources, export } = self;
-        // When each node has let a fence pass, what came after the copy has come to the new owner
-        // too; but what this member of a shared group was picked for came here only.
+        // If every node's fence has arrived, the new owner also received the messages that came
+        // after the copy. Shared-group messages are the exception: they were sent only here.
         let only_here =
             |options: &MatchedOptions| !pending_sources.is_empty() || options.shared.is_some();
-        came.retain(|(message, options)| is_acknowledged(message, options) && only_here(options));
-        if !pending_sources.is_empty() || !came.is_empty() {
+        arrived.retain(|(message, options)| is_acknowledged(message, options) && only_here(options));
+        if !pending_sources.is_empty() || !arrived.is_empty() {
             keep_for(
                 shared,
                 &export.client_id,
                 subscriptions.clone(),
                 pending_sources.clone(),
-                came,
+                arrived,
             );
         }
     }
 }
 
-/// Gives messages on to wherever a session is now, and what the nodes `pending_sources` bring for it.
+/// Queues messages for forwarding to a session's current node, and also forwards those that later
+/// arrive from the nodes in `pending_sources`.
 pub(crate) fn keep_for(
     shared: &Shared,
     client_id: &Arc<str>,
     subscriptions: Subscriptions,
     pending_sources: Vec<NodeId>,
-    came: Vec<(Arc<Message>, MatchedOptions)>,
+    arrived: Vec<(Arc<Message>, MatchedOptions)>,
 ) {
-    let given_up = shared.late_messages.keep(client_id, subscriptions, pending_sources, came);
+    let given_up = shared.late_messages.keep(client_id, subscriptions, pending_sources, arrived);
     answer_all(shared, given_up, Outcome::Refused(QUOTA_EXCEEDED));
 }
 
-/// What waits in an export from an entry on, as far as its messages are at hand.
+/// The queued messages of an export from sequence number `from` on, skipping those whose body is
+/// not loaded.
 pub(crate) fn queued(export: &SessionExport, from: u64) -> Vec<(Arc<Message>, MatchedOptions)> {
     let messages = export.by_id();
     let entries = export.ops.iter().filter_map(|op| match op {
@@ -321,16 +328,16 @@ pub(crate) fn queued(export: &SessionExport, from: u64) -> Vec<(Arc<Message>, Ma
 }
 
 impl Slot {
-    /// A copy was given away. One for a claimant that somebody has outdone meanwhile is nobody's: what
-    /// came before it is still owed to the newer one.
-    pub(crate) fn note_handed(&mut self, copy: Handed) {
-        if self.handed.as_ref().is_none_or(|newest| newest.epoch <= copy.epoch) {
-            self.handed = Some(Box::new(copy));
+    /// Records that the session was copied for a claim. A copy for a superseded claim is ignored,
+    /// because the newer claimant still needs the messages that arrived before that copy.
+    pub(crate) fn note_sent_copy(&mut self, copy: SentCopy) {
+        if self.sent_copy.as_ref().is_none_or(|newest| newest.epoch <= copy.epoch) {
+            self.sent_copy = Some(Box::new(copy));
         }
     }
 }
 
-/// Answers those who wait for messages that were to follow a session.
+/// Sends `outcome` to the tickets that wait for late messages to be forwarded.
 pub(crate) fn answer_all(shared: &Shared, waiting: Vec<TicketAddress>, outcome: Outcome) {
     let mut answers = vec![Vec::new(); shared.workers.len()];
     for TicketAddress { worker, ticket } in waiting {

@@ -1,7 +1,8 @@
-//! What waits for sessions that have left this node, in the session journal: it outlives this run.
+//! Stores the late messages of moved sessions in the session journal, so that they survive a
+//! restart.
 //!
-//! A session may be back before everything has followed it, so each has a journal of its own here,
-//! under a name that no client can have. Messages that another node still answers for are not in it.
+//! A session may return before all its messages are forwarded, so they are stored under a separate
+//! name that no client ID can have. Messages that the sending node still holds are not stored.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ impl Journal {
         Self(store)
     }
 
-    /// Replaces what was kept for the session.
+    /// Replaces the stored filters, pending sources and messages of a moved session.
     pub(super) fn keep<T>(
         &self,
         client_id: &str,
@@ -44,7 +45,7 @@ impl Journal {
         store.note(records);
     }
 
-    /// These are with the session.
+    /// Removes messages from the journal after they were forwarded or dropped.
     pub(super) fn given<T>(&self, client_id: &str, given: &[LateMessage<T>]) {
         let Some(store) = &self.0 else { return };
         let kept = given.iter().filter(|waiting| waiting.token.is_none());
@@ -79,7 +80,7 @@ fn name_of(client_id: &str) -> Arc<str> {
     format!("{LATE_MESSAGES_MARK}{client_id}").into()
 }
 
-/// In the place of a principal: the nodes that may hold something.
+/// Encodes the pending source nodes in the `owner` field, which normally holds the principal.
 fn meta(pending_sources: &HashSet<NodeId>) -> SessionMeta {
     let mut pending_sources: Vec<_> = pending_sources.iter().map(NodeId::to_string).collect();
     pending_sources.sort_unstable();

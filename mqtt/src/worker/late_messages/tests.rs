@@ -46,7 +46,7 @@ fn parts(left: &LateMessages<u8>) -> Vec<(String, usize)> {
 }
 
 #[test]
-fn what_a_node_that_owes_brings_follows_the_session_and_is_answered_when_it_is_there() {
+fn message_from_a_pending_source_is_acknowledged_after_forwarding() {
     let left = LateMessages::new(None, Overflow::DropOldest);
     assert!(!left.any());
     left.keep(&"c".into(), wants(&["a/+", "a/#", "$share/g/b"]), [2, 3], []);
@@ -54,7 +54,7 @@ fn what_a_node_that_owes_brings_follows_the_session_and_is_answered_when_it_is_t
     assert_eq!(take(&left, 2, "a/1", 1), 1, "once, though two filters match");
     assert_eq!(take(&left, 2, "x", 2), 0);
     assert_eq!(take(&left, 2, "b", 3), 0, "a shared group has other members");
-    assert_eq!(take(&left, 4, "a/1", 4), 0, "its fence has passed");
+    assert_eq!(take(&left, 4, "a/1", 4), 0, "node 4 is not a pending source");
     assert_eq!(take(&left, 3, "a/2", 5), 1);
     let all = left.parts();
     assert_eq!((all.len(), all[0].count), (1, 2));
@@ -62,38 +62,38 @@ fn what_a_node_that_owes_brings_follows_the_session_and_is_answered_when_it_is_t
     assert_eq!(left.given("c", 1), [1]);
     assert_eq!(parts(&left), [("c".to_owned(), 1)]);
     assert_eq!(left.given("c", 9), [5]);
-    assert!(left.any(), "the nodes may bring more");
+    assert!(left.any(), "the pending sources may send more");
 }
 
 #[test]
-fn it_ends_when_each_node_has_let_a_fence_pass_that_was_asked_later() {
+fn forwarding_ends_after_a_later_fence_from_every_source() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     left.keep(&"c".into(), wants(&["a"]), [2, 3], []);
     let (nodes, upto) = left.pending_sources();
     assert_eq!(nodes, [2, 3].into());
     left.keep(&"d".into(), wants(&["a"]), [2], []);
     left.settled(2, upto);
-    assert_eq!(take(&left, 2, "a", 1), 1, "d has left since");
+    assert_eq!(take(&left, 2, "a", 1), 1, "d moved after the mark was taken");
     left.settled(3, upto);
     let (nodes, upto) = left.pending_sources();
     assert_eq!(nodes, [2].into());
     left.settled(2, upto);
-    assert!(left.any(), "one message waits");
-    assert_eq!(left.given("d", 1), [0; 0], "it was not given on yet");
+    assert!(left.any(), "one message is still queued");
+    assert_eq!(left.given("d", 1), [0; 0], "not forwarded yet");
     assert_eq!(parts(&left), [("d".to_owned(), 1)]);
     assert_eq!(left.given("d", 1), [1]);
     assert!(!left.any());
 }
 
 #[test]
-fn what_came_after_the_copy_waits_too_and_a_second_leave_keeps_the_first() {
+fn second_move_keeps_queued_messages_and_replaces_filters() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     let options = MatchedOptions { qos: QoS::AtLeastOnce, ..MatchedOptions::default() };
     left.keep(&"c".into(), wants(&["a"]), [], [(message("a", 1), options)]);
     assert_eq!(parts(&left), [("c".to_owned(), 1)]);
     left.keep(&"c".into(), wants(&["b"]), [2], []);
     assert_eq!(parts(&left), [("c".to_owned(), 1)]);
-    assert_eq!(take(&left, 2, "a", 2), 0, "the filters of the last time");
+    assert_eq!(take(&left, 2, "a", 2), 0, "only the filters of the latest move apply");
     assert_eq!(take(&left, 2, "b", 3), 1);
     assert_eq!(left.forget("c"), [3]);
     assert!(!left.any());
@@ -101,19 +101,19 @@ fn what_came_after_the_copy_waits_too_and_a_second_leave_keeps_the_first() {
 }
 
 #[test]
-fn what_comes_while_a_session_leaves_follows_it_once_and_in_order() {
+fn messages_arriving_during_a_move_are_forwarded_once_in_order() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     let options = MatchedOptions { qos: QoS::AtLeastOnce, ..MatchedOptions::default() };
     let had = |numbers: &[u8]| -> Vec<_> {
         numbers.iter().map(|number| (message("a", *number), options.clone())).collect()
     };
     left.keep(&"c".into(), wants(&["a"]), [2], had(&[1]));
-    assert_eq!(parts(&left), [("c".to_owned(), 1)], "on its way");
+    assert_eq!(parts(&left), [("c".to_owned(), 1)], "being forwarded");
     left.leaving("c", true);
     let here = |_: &str| true;
-    assert_eq!(left.take(2, &message("a", 3), here, || 3).0, 1, "and into the session here");
+    assert_eq!(left.take(2, &message("a", 3), here, || 3).0, 1, "also queued while leaving");
     left.keep(&"c".into(), wants(&["a"]), [2], had(&[2, 3]));
-    assert_eq!(left.take(2, &message("a", 4), here, || 4).0, 0, "it is here again");
+    assert_eq!(left.take(2, &message("a", 4), here, || 4).0, 0, "the session is local again");
     assert!(left.given("c", 1).is_empty());
     let all = left.parts();
     let ids = all[0].export.messages.iter().map(|message| message.id);
@@ -122,7 +122,7 @@ fn what_comes_while_a_session_leaves_follows_it_once_and_in_order() {
 }
 
 #[test]
-fn a_session_that_is_here_again_gets_its_messages_itself() {
+fn nothing_is_forwarded_for_a_session_that_has_returned() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     left.keep(&"c".into(), wants(&["a"]), [2], []);
     let (wanted, _) = left.take(2, &message("a", 1), |client_id| client_id == "c", || 1);
@@ -130,7 +130,7 @@ fn a_session_that_is_here_again_gets_its_messages_itself() {
 }
 
 #[test]
-fn each_session_has_its_turn() {
+fn moved_sessions_are_served_round_robin() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     for number in 0..PARTS + 2 {
         left.keep(&number.to_string().into(), wants(&["a"]), [2], []);
@@ -145,7 +145,7 @@ fn each_session_has_its_turn() {
 }
 
 #[test]
-fn the_oldest_session_is_given_up_for_one_too_many() {
+fn exceeding_the_session_limit_evicts_the_oldest_session() {
     let left = LateMessages::<u8>::new(None, Overflow::DropOldest);
     for number in 0..=SESSIONS_MAX {
         let refused = left.keep(&number.to_string().into(), wants(&["a"]), [2], []);
@@ -158,7 +158,7 @@ fn the_oldest_session_is_given_up_for_one_too_many() {
 }
 
 #[test]
-fn when_too_much_waits_the_session_with_the_most_loses_its_oldest() {
+fn overflow_drops_the_oldest_message_of_the_fullest_session() {
     let message = message("a", 1);
     let full = |overflow| {
         let left = LateMessages::new(None, overflow);
@@ -174,7 +174,7 @@ fn when_too_much_waits_the_session_with_the_most_loses_its_oldest() {
     let left = full(Overflow::DropOldest);
     assert_eq!(left.take(2, &message, |_| false, || 200), (1, vec![1]));
     assert_eq!(left.take(2, &message, |_| false, || 201), (1, vec![2]));
-    assert_eq!(left.given("few", 1), [0; 0], "not under way yet");
+    assert_eq!(left.given("few", 1), [0; 0], "not forwarded yet");
     assert_eq!(parts(&left)[0], ("few".to_owned(), 1));
     assert_eq!(left.given("few", 1), [7]);
     let left = full(Overflow::DropNewest);
