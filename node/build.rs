@@ -1,26 +1,26 @@
-//! Gives the program its commit as `SPANMQ_COMMIT`. Only this crate knows it, so a new commit
-//! rebuilds no library.
+//! Passes the Git commit to the program as `SPANMQ_COMMIT`. Only this crate reads it, so a new
+//! commit rebuilds no library.
 #![allow(clippy::print_stdout, reason = "cargo reads a build script's output")]
 
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
-    // For builds from a source archive, which has no repository.
+    // The variable supplies the commit for builds from a source archive, which has no repository.
     println!("cargo::rerun-if-env-changed=SPANMQ_COMMIT");
     let given = std::env::var("SPANMQ_COMMIT").ok().filter(|commit| !commit.is_empty());
     let commit = given.or_else(checked_out).unwrap_or_else(|| "unknown".to_owned());
     println!("cargo::rustc-env=SPANMQ_COMMIT={commit}");
 }
 
-/// The commit of the workspace's own repository, not of one that it was unpacked into.
+/// Returns the commit of the workspace's own repository, ignoring any enclosing repository.
 fn checked_out() -> Option<String> {
     let commit = git(&["rev-parse", "--short=7", "HEAD"])?;
     // The reflog changes with each commit and checkout, also when the branch is a packed ref.
     let branch = git(&["symbolic-ref", "HEAD"]);
     for name in ["HEAD", "logs/HEAD"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name])?;
-        // Cargo would run this script at every build for a file that does not exist.
+        // If a watched file does not exist, Cargo reruns this script at every build.
         if Path::new(&path).exists() {
             println!("cargo::rerun-if-changed={path}");
         }

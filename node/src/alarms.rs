@@ -1,6 +1,6 @@
-//! Alarms of this node about its own limits (L4, L8, L10): raised at the first hit, ended
-//! after a minute without one. Those about full queues name whose they are, and end when these have room
-//! again; there is one for all of them, however many there are.
+//! Alarms about this node's own limits (L4, L8, L10). An alarm is raised when its limit is first
+//! hit, and cleared after a minute without a hit. An alarm about full queues names their sessions,
+//! and is cleared when the queues have space again. One alarm covers all such queues.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,12 +17,12 @@ use crate::wiring::access::Access;
 use crate::wiring::peers::PeerPort;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long a limit must not have been hit.
-const CALM: Duration = Duration::from_secs(60);
-/// Letters of a client id in an alarm.
+/// An alarm is cleared once its limit has not been hit for this long.
+const CLEAR_AFTER: Duration = Duration::from_secs(60);
+/// Maximum number of characters of a client ID in an alarm.
 const NAME_CHARS_MAX: usize = 64;
-/// The names in an alarm are renewed no more often.
-const RENEWED: Duration = Duration::from_secs(10);
+/// Minimum interval between updates of the names listed in an active alarm.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One limit whose hits raise an alarm.
 struct Limit {
@@ -31,13 +31,13 @@ struct Limit {
     trigger: Trigger,
 }
 
-/// How a limit shows that it was reached.
+/// How to detect that a limit was reached.
 enum Trigger {
-    /// Hits so far.
+    /// Returns a counter of the times that the limit was hit.
     Hits(fn(&Sources) -> u64),
-    /// Queues that are full now, by the name of their node.
+    /// Returns the queues that are currently full, by node name.
     Queues(fn(&Sources) -> Full),
-    /// What is wrong now.
+    /// Returns descriptions of the current problems.
     Problems(fn(&Sources) -> Vec<String>),
 }
 
@@ -87,7 +87,7 @@ const LIMITS: [Limit; 11] = [
     },
     Limit {
         name: "session_queue_full",
-        message: "queues of sessions are full, and messages are lost or refused: a client is away or \
+        message: "queues of sessions are full, and messages are lost or refused: a client is offline or \
                   slow for too long, or mqtt.max_mqueue_len and limits.session_stored_* are too small",
         trigger: Trigger::Queues(Sources::full_sessions),
     },
@@ -122,14 +122,14 @@ const LIMITS: [Limit; 11] = [
     },
     Limit {
         name: "worker_inbox_full",
-        message: "the node has more messages to route than its cores can do",
+        message: "the node has more messages to route than its cores can handle",
         trigger: Trigger::Hits(|of| of.metrics.worker_inbox_full.get()),
     },
     Limit {
         name: "memory_high",
         message: "memory is above limits.memory_high_percent: new connections and publishes are \
                   refused",
-        // Each look above the mark counts.
+        // The counter grows with each memory sample above the threshold.
         trigger: Trigger::Hits(|of| of.broker.looks_above_memory_mark()),
     },
     Limit {
@@ -146,52 +146,52 @@ const LIMITS: [Limit; 11] = [
     },
 ];
 
-/// When a limit was hit last, and whether its alarm stands.
+/// The state of one alarm: when its limit was last hit, and whether it is active.
 #[derive(Debug, Default, Clone)]
 struct Watch {
     hits: u64,
     last: Option<Instant>,
-    stands: bool,
-    /// What the alarm names, and since when.
-    told: Option<(String, Instant)>,
+    is_active: bool,
+    /// The names listed in the alarm, and when they were last updated.
+    reported: Option<(String, Instant)>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
     Raise,
-    /// It stands, and says something else now.
+    /// The alarm stays active, but its text has changed.
     Renew,
     End,
 }
 
 impl Watch {
-    fn look(&mut self, now: Instant, hits: u64) -> Option<Change> {
+    fn check(&mut self, now: Instant, hits: u64) -> Option<Change> {
         if hits > self.hits {
             self.hits = hits;
             self.last = Some(now);
         }
-        let calm = self.last.is_none_or(|last| now.saturating_duration_since(last) >= CALM);
-        match (self.stands, calm) {
+        let is_quiet = self.last.is_none_or(|last| now.saturating_duration_since(last) >= CLEAR_AFTER);
+        match (self.is_active, is_quiet) {
             (false, false) => Some(Change::Raise),
             (true, true) => Some(Change::End),
             _ => None,
         }
     }
 
-    fn look_at_names(&mut self, now: Instant, names: &str) -> Option<Change> {
-        let is_news = self.told.as_ref().is_none_or(|(told, at)| {
-            told != names && now.saturating_duration_since(*at) >= RENEWED
+    fn check_names(&mut self, now: Instant, names: &str) -> Option<Change> {
+        let needs_update = self.reported.as_ref().is_none_or(|(reported, at)| {
+            reported != names && now.saturating_duration_since(*at) >= RENEW_INTERVAL
         });
-        match (self.stands, names.is_empty()) {
+        match (self.is_active, names.is_empty()) {
             (true, true) => Some(Change::End),
             (false, false) => Some(Change::Raise),
-            (true, false) if is_news => Some(Change::Renew),
+            (true, false) if needs_update => Some(Change::Renew),
             _ => None,
         }
     }
 }
 
-/// Watches until the node stops.
+/// Starts the task that raises and clears the alarms until the node stops.
 pub(crate) fn watch(
     raft: &RaftNode,
     broker: &BrokerHandle,
@@ -205,16 +205,16 @@ pub(crate) fn watch(
     let metrics = broker.metrics();
     let sources = Sources { raft: raft.clone(), metrics, peers, broker, access, crls };
     let sources = Arc::new(sources);
-    supervisor.spawn("alarms", move || look(raft.clone(), sources.clone()));
+    supervisor.spawn("alarms", move || monitor(raft.clone(), sources.clone()));
 }
 
-async fn look(raft: RaftNode, sources: Arc<Sources>) {
-    // Those of an earlier run are ended by the first look, unless they are raised anew.
+async fn monitor(raft: RaftNode, sources: Arc<Sources>) {
+    // The first check clears alarms left by a previous run, unless their cause persists.
     let mut watches = LIMITS.each_ref().map(|limit| {
         let state = raft.state();
         let mut standing = state.alarms().standing();
-        let stands = standing.any(|of| of.node == raft.id() && &*of.name == limit.name);
-        Watch { stands, ..Watch::default() }
+        let is_active = standing.any(|of| of.node == raft.id() && &*of.name == limit.name);
+        Watch { is_active, ..Watch::default() }
     });
     loop {
         tokio::time::sleep(PERIOD).await;
@@ -230,28 +230,29 @@ async fn look(raft: RaftNode, sources: Arc<Sources>) {
                 Trigger::Problems(problems) => (Full::new(), bracketed(&problems(&sources))),
             };
             let change = match limit.trigger {
-                Trigger::Hits(hits) => watch.look(now, hits(&sources)),
-                Trigger::Queues(_) | Trigger::Problems(_) => watch.look_at_names(now, &names),
+                Trigger::Hits(hits) => watch.check(now, hits(&sources)),
+                Trigger::Queues(_) | Trigger::Problems(_) => watch.check_names(now, &names),
             };
             let Some(change) = change else { continue };
             let command = command(limit, &change, &full, &names, raft.id());
-            // Without a quorum nothing is stored; the next look tries again.
+            // Without a quorum the proposal fails, and the next check retries.
             if raft.propose(vec![Command::Alarm(command)]).await.is_ok() {
-                watch.stands = change != Change::End;
+                watch.is_active = change != Change::End;
                 match change {
                     Change::Raise => {
                         tracing::warn!(alarm = limit.name, "{}{names}", limit.message);
                     }
                     Change::Renew => {}
-                    Change::End => tracing::info!(alarm = limit.name, "not hit any more"),
+                    Change::End => tracing::info!(alarm = limit.name, "alarm cleared"),
                 }
-                watch.told = Some((names, now));
+                watch.reported = Some((names, now));
             }
         }
     }
 }
 
-/// Whose queues are full, as the end of a sentence: ` ("a", "b" and 3 more on n1@host)`.
+/// Formats the sessions with full queues as a suffix for an alarm message: ` ("a", "b" and 3 more
+/// on n1@host)`.
 fn named(full: &Full) -> String {
     let of_node = |(node, queues): &(Arc<str>, FullQueues)| {
         let names: Vec<_> =
@@ -269,7 +270,7 @@ fn bracketed(parts: &[String]) -> String {
     if parts.is_empty() { String::new() } else { format!(" ({})", parts.join("; ")) }
 }
 
-/// Client ids may have 64 KiB.
+/// Truncates a client ID for display; IDs can be up to 64 KiB long.
 fn shortened(name: &str) -> String {
     let mut short: String = name.chars().take(NAME_CHARS_MAX).collect();
     if short.len() < name.len() {
@@ -304,24 +305,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_stands_from_the_first_hit_to_a_minute_after_the_last() {
+    fn alarm_is_raised_at_first_hit_and_cleared_a_minute_after_the_last() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut watch = Watch::default();
-        assert_eq!(watch.look(at(0), 0), None);
-        assert_eq!(watch.look(at(1), 3), Some(Change::Raise));
-        // It could not be stored.
-        assert_eq!(watch.look(at(2), 3), Some(Change::Raise));
-        watch.stands = true;
-        assert_eq!(watch.look(at(50), 4), None);
-        assert_eq!(watch.look(at(109), 4), None);
-        assert_eq!(watch.look(at(110), 4), Some(Change::End));
-        watch.stands = false;
-        assert_eq!(watch.look(at(111), 4), None);
+        assert_eq!(watch.check(at(0), 0), None);
+        assert_eq!(watch.check(at(1), 3), Some(Change::Raise));
+        // The alarm was not committed, so it is raised again.
+        assert_eq!(watch.check(at(2), 3), Some(Change::Raise));
+        watch.is_active = true;
+        assert_eq!(watch.check(at(50), 4), None);
+        assert_eq!(watch.check(at(109), 4), None);
+        assert_eq!(watch.check(at(110), 4), Some(Change::End));
+        watch.is_active = false;
+        assert_eq!(watch.check(at(111), 4), None);
     }
 
     #[test]
-    fn an_alarm_about_full_queues_names_them_and_ends_when_they_have_room() {
+    fn full_queue_alarm_lists_the_queues_and_clears_when_they_drain() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let full = |count: usize| {
@@ -330,13 +331,13 @@ mod tests {
             vec![(Arc::from("n1@h"), queues)]
         };
         let mut watch = Watch::default();
-        assert_eq!(watch.look_at_names(at(0), &named(&Full::new())), None);
-        assert_eq!(watch.look_at_names(at(1), &named(&full(2))), Some(Change::Raise));
-        (watch.stands, watch.told) = (true, Some((named(&full(2)), at(1))));
-        assert_eq!(watch.look_at_names(at(2), &named(&full(3))), None, "not with each look");
-        assert_eq!(watch.look_at_names(at(11), &named(&full(2))), None);
-        assert_eq!(watch.look_at_names(at(11), &named(&full(3))), Some(Change::Renew));
-        assert_eq!(watch.look_at_names(at(12), &named(&Full::new())), Some(Change::End));
+        assert_eq!(watch.check_names(at(0), &named(&Full::new())), None);
+        assert_eq!(watch.check_names(at(1), &named(&full(2))), Some(Change::Raise));
+        (watch.is_active, watch.reported) = (true, Some((named(&full(2)), at(1))));
+        assert_eq!(watch.check_names(at(2), &named(&full(3))), None, "updates are rate-limited");
+        assert_eq!(watch.check_names(at(11), &named(&full(2))), None);
+        assert_eq!(watch.check_names(at(11), &named(&full(3))), Some(Change::Renew));
+        assert_eq!(watch.check_names(at(12), &named(&Full::new())), Some(Change::End));
         assert_eq!(named(&full(2)), r#" ("s0000", "s0001" on n1@h)"#);
         assert!(named(&full(5_000)).ends_with(r#""s0009" and 4990 more on n1@h)"#));
         let long = vec![(Arc::from("n1@h"), {
@@ -348,8 +349,8 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_of_an_earlier_run_ends() {
-        let mut watch = Watch { stands: true, ..Watch::default() };
-        assert_eq!(watch.look(Instant::now(), 0), Some(Change::End));
+    fn alarm_left_by_a_previous_run_is_cleared() {
+        let mut watch = Watch { is_active: true, ..Watch::default() };
+        assert_eq!(watch.check(Instant::now(), 0), Some(Change::End));
     }
 }

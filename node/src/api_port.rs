@@ -1,4 +1,4 @@
-//! The node as the REST API sees it.
+//! Implements the `Node` trait through which the REST API accesses this node.
 
 pub(crate) mod certificates;
 
@@ -25,10 +25,10 @@ use spanmq_state::{Applied, Command, NodeId, State};
 
 use crate::disk::Disk;
 
-/// Kind of the API's questions on the query stream.
+/// Query kind for API requests from one node to another.
 pub(crate) const QUESTION: u16 = spanmq_raft::APPLICATION_KINDS + 2;
 
-/// What the handlers reach.
+/// The components of the node that REST handlers use.
 pub(crate) struct ApiPort {
     pub(crate) raft: RaftNode,
     pub(crate) linking: Arc<Linking>,
@@ -45,22 +45,23 @@ pub(crate) struct ApiPort {
     pub(crate) homes: Arc<crate::homes::Homes>,
 }
 
-/// How long callers wait for a majority that was there a moment ago, such as during an election.
+/// How long requests keep waiting for a quorum that was just lost, such as during an election.
 const ELECTION: Duration = Duration::from_secs(5);
-/// What was seen longer ago says nothing about the time since.
-const SEEN_LATELY: Duration = Duration::from_secs(10);
+/// An observation of quorum loss expires after this long, because the quorum may have returned in
+/// between.
+const OBSERVATION_TTL: Duration = Duration::from_secs(10);
 
-/// Since when there has been no majority whenever somebody asked. Once that is longer than an election
-/// takes, nobody is kept waiting for it.
+/// The first and the latest time at which requests found no quorum. Once the loss has lasted longer
+/// than an election, requests fail immediately instead of waiting.
 #[derive(Default)]
 pub(crate) struct QuorumLoss(Mutex<Option<(Instant, Instant)>>);
 
 impl QuorumLoss {
-    fn looked(&self, quorum: bool, now: Instant) -> bool {
+    fn observe(&self, quorum: bool, now: Instant) -> bool {
         let mut quorum_loss = self.0.lock();
         *quorum_loss = match *quorum_loss {
             _ if quorum => None,
-            Some((since, seen)) if now - seen < SEEN_LATELY => Some((since, now)),
+            Some((since, seen)) if now - seen < OBSERVATION_TTL => Some((since, now)),
             _ => Some((now, now)),
         };
         quorum_loss.is_some_and(|(since, _)| now - since >= ELECTION)
@@ -68,8 +69,8 @@ impl QuorumLoss {
 }
 
 impl ApiPort {
-    fn is_alone(&self) -> bool {
-        self.quorum_loss.looked(self.cluster().quorum, Instant::now())
+    fn has_lost_quorum(&self) -> bool {
+        self.quorum_loss.observe(self.cluster().quorum, Instant::now())
     }
 }
 
@@ -92,7 +93,7 @@ impl Node for ApiPort {
 
     fn ready(&self) -> Result<(), String> {
         match self.broker.is_draining() {
-            true => Err("its clients are sent to other nodes, for maintenance".to_owned()),
+            true => Err("it is draining for maintenance: its clients are sent to other nodes".to_owned()),
             false => self.disk.ready(),
         }
     }
@@ -135,7 +136,7 @@ impl Node for ApiPort {
     }
 
     fn propose(&self, commands: Vec<Command>) -> BoxFuture<Result<Applied, NotMade>> {
-        if self.is_alone() {
+        if self.has_lost_quorum() {
             return Box::pin(std::future::ready(Err(NotMade::NoQuorum)));
         }
         let raft = self.raft.clone();
@@ -155,15 +156,15 @@ impl Node for ApiPort {
             (),
             NoQuorum,
         >(()))));
-        if self.is_alone() {
+        if self.has_lost_quorum() {
             return Box::pin(std::future::ready(Err(NoQuorum)));
         }
         let raft = self.raft.clone();
         Box::pin(async move { raft.read_barrier().await.map(|_| ()).map_err(|_| NoQuorum) })
     }
 
-    fn read(&self, look: &mut dyn FnMut(&State)) {
-        look(&self.raft.state());
+    fn read(&self, visit: &mut dyn FnMut(&State)) {
+        visit(&self.raft.state());
     }
 
     fn cluster(&self) -> ClusterView {
@@ -194,7 +195,8 @@ impl Node for ApiPort {
             applied: status.applied.unwrap_or(0),
             settled: status.settled,
             failures_tolerated: status.failures_left.unwrap_or(0),
-            // A leader that is cut off goes on calling itself one: those that answer are counted.
+            // A partitioned leader still considers itself the leader, so also require a reachable
+            // majority.
             quorum: status.leader.is_some() && status.failures_left.is_some(),
         }
     }
@@ -227,7 +229,7 @@ impl Node for ApiPort {
         let secret = given.map_or_else(|| Ok(ClusterSecret::generate()), ClusterSecret::parse);
         secret
             .map(|it| it.reveal())
-            .map_err(|_| "give a whole line of `spanmq cluster secret`".to_owned())
+            .map_err(|_| "pass the complete line that `spanmq cluster secret` printed".to_owned())
     }
 
     fn update_bans(&self, name: Option<String>) -> BoxFuture<()> {
@@ -250,7 +252,7 @@ impl Node for ApiPort {
     }
 
     fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<Result<(), NotChanged>> {
-        if self.is_alone() {
+        if self.has_lost_quorum() {
             let refused = Err(NotChanged::NotMade(NotMade::NoQuorum));
             return Box::pin(std::future::ready(refused));
         }
@@ -303,12 +305,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn callers_wait_for_an_election_and_not_for_a_majority_that_is_gone() {
+    fn requests_wait_for_an_election_but_not_after_lasting_quorum_loss() {
         let (quorum_loss, t0) = (QuorumLoss::default(), Instant::now());
         let at = |seconds| t0 + Duration::from_secs(seconds);
-        assert!(!quorum_loss.looked(false, t0) && !quorum_loss.looked(false, at(4)));
-        assert!(quorum_loss.looked(false, at(5)) && quorum_loss.looked(false, at(14)));
-        assert!(!quorum_loss.looked(true, at(15)) && !quorum_loss.looked(false, at(16)));
-        assert!(!quorum_loss.looked(false, at(60)), "another election, as far as is known");
+        assert!(!quorum_loss.observe(false, t0) && !quorum_loss.observe(false, at(4)));
+        assert!(quorum_loss.observe(false, at(5)) && quorum_loss.observe(false, at(14)));
+        assert!(!quorum_loss.observe(true, at(15)) && !quorum_loss.observe(false, at(16)));
+        assert!(!quorum_loss.observe(false, at(60)), "the old observation expired");
     }
 }

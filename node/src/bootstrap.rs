@@ -1,5 +1,6 @@
-//! The time between the start of a node and its first client: it may belong to no cluster yet, or
-//! its cluster may have no majority. Who asks meanwhile is told so, where the API will be.
+//! The startup phase before a node serves clients: it may belong to no cluster yet, or its cluster
+//! may have no majority. Meanwhile, a temporary HTTP server on the API's address reports the
+//! reason.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -18,17 +19,18 @@ use spanmq_raft::{JoinError, Phase, RaftNode};
 use crate::systemd;
 use crate::wiring::{access, settings};
 
-/// Who serves within this time need not say what it waits for.
+/// A node that becomes ready within this time skips the temporary API and the "not serving yet"
+/// message.
 const QUIET_START: Duration = Duration::from_millis(500);
 const JOIN_TIMEOUT_S: u64 = 60;
 const KEY: &str = "data-folder";
 
-/// Waits until the node belongs to its cluster and knows its state; gives the settings of the API,
-/// and the sockets on which the node was asked meanwhile. Those stay open, or another program could take
-/// their ports before the API starts.
+/// Waits until the node is a cluster member and has the replicated state. Returns the API settings,
+/// and the sockets of the temporary API if it was started. The sockets stay open so that no other
+/// program can take their ports before the real API starts.
 ///
 /// # Errors
-/// Why that will not come about.
+/// The API cannot be set up, or the node cannot become a member.
 pub(crate) async fn until_member(
     raft: &RaftNode,
     config: &Config,
@@ -36,7 +38,7 @@ pub(crate) async fn until_member(
 ) -> anyhow::Result<(ApiConfig, Option<Sockets>)> {
     let api = settings::api(config, https)?;
     let path = BootstrapKey::path(&config.node.data_dir);
-    // One that a killed process has left names a secret that nobody takes any more.
+    // A key file left by a killed process holds a secret that is no longer valid.
     let _ = std::fs::remove_file(&path);
     let mut ready = std::pin::pin!(raft.ready());
     if let Ok(ready) = tokio::time::timeout(QUIET_START, &mut ready).await {
@@ -64,7 +66,7 @@ pub(crate) async fn until_member(
     let bootstrap_key = BootstrapKey { api: address.clone(), key: KEY.to_owned(), secret };
     if let Err(error) = spanmq_segment::replace_file(&path, &serde_json::to_vec(&bootstrap_key)?) {
         let error = &error as &dyn std::error::Error;
-        tracing::error!(error, "`spanmq cluster init --data-dir DIR` does not find this node");
+        tracing::error!(error, "cannot write the bootstrap key, so `spanmq cluster init --data-dir DIR` will not find this node");
     }
     tracing::info!(api = %address, %why, "not serving yet");
     systemd::ready(&format!("not serving yet: {why}"));
@@ -76,10 +78,11 @@ pub(crate) async fn until_member(
 }
 
 pub(crate) fn bind(api: &ApiConfig) -> anyhow::Result<Sockets> {
-    Sockets::bind(api).context("the API cannot listen where `dashboard.listeners` says")
+    Sockets::bind(api).context("the API cannot listen on the address in `dashboard.listeners`")
 }
 
-/// Where other members reach what listens at `address`, if they do.
+/// Returns the address at which other members reach a listener bound to `address`, or `None` if
+/// they cannot reach it.
 pub(crate) fn seen_by_others(config: &Config, mut address: SocketAddr) -> Option<String> {
     let host = config.node.name.host();
     let here = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
@@ -95,7 +98,7 @@ pub(crate) fn seen_by_others(config: &Config, mut address: SocketAddr) -> Option
     (here || !address.ip().is_loopback()).then(|| address.to_string())
 }
 
-/// From this machine.
+/// Replaces a wildcard IP with loopback, so that programs on this machine can connect to it.
 fn reachable(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -120,11 +123,11 @@ impl WaitingNode for PendingNode {
                 "it belongs to no cluster; `spanmq cluster init` makes one, `spanmq cluster join HOST:PORT --join-token TOKEN` joins one"
             }
             Phase::Joining => {
-                "no node of --join has let it in yet; if there is no cluster, `spanmq cluster init` on one of them makes it"
+                "no node in --join has admitted it yet; if there is no cluster, run `spanmq cluster init` on one of them"
             }
             Phase::Member => "no majority of its cluster answers",
             Phase::Removed => "it was removed from its cluster",
-            Phase::Failed(_) => "it could not come to its cluster; see its log",
+            Phase::Failed(_) => "it could not join its cluster; see its log",
         };
         text.to_owned()
     }

@@ -1,16 +1,16 @@
-//! The memory limit of this process's control group, of version 1 or 2.
+//! Reads the memory limit of this process's cgroup (v1 or v2).
 
 use std::path::{Path, PathBuf};
 
-/// Version 1 shows a number near 2^63 where there is no limit.
+/// cgroup v1 reports a value near 2^63 if there is no limit.
 const UNLIMITED_FROM: u64 = 1 << 60;
 
-/// The names that differ between the versions.
+/// The paths and keys that differ between cgroup v1 and v2.
 struct Layout {
     mount: &'static str,
     limit: &'static str,
     usage: &'static str,
-    /// In `memory.stat`.
+    /// The key of the page cache size in `memory.stat`.
     cached: &'static str,
 }
 
@@ -27,15 +27,16 @@ const V2: Layout = Layout {
     cached: "file ",
 };
 
-/// In bytes.
+/// Memory limit and usage of a cgroup, in bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Memory {
     pub(crate) limit: u64,
-    /// Without cached files, which make room when it is needed.
+    /// Usage without the page cache, which the kernel reclaims on demand.
     pub(crate) used: u64,
 }
 
-/// The tightest limit of the group and its parents. `root` is `/`, except in tests.
+/// Returns the lowest memory limit of this process's cgroup and its ancestors. `root` is `/`,
+/// except in tests.
 pub(crate) fn memory(root: &Path) -> Option<Memory> {
     let groups = std::fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     // Lines are ID:CONTROLLERS:PATH. A container may see its own group at the mount point instead.
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_on_version_1_finds_its_limit_at_the_mount_point() {
+    fn cgroup_v1_limit_of_a_pod_is_found_at_the_mount_point() {
         let groups = "5:cpu,cpuacct:/kubepods/p\n4:memory:/kubepods/p\n0::/\n";
         let files = [
             ("memory/memory.limit_in_bytes", "1000\n"),
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_on_version_2_is_bound_by_the_tightest_group_above_it() {
+    fn cgroup_v2_uses_the_lowest_limit_of_all_ancestors() {
         let groups = "0::/system.slice/spanmq.service\n";
         let files = [
             ("system.slice/spanmq.service/memory.max", "max\n"),

@@ -1,6 +1,6 @@
-//! A configuration together with what the files say that it names: rules, users, keys, certificates,
-//! addresses. `spanmq start`, `config check` and `doctor` all ask here, so that none promises what
-//! another refuses.
+//! Validates a configuration together with everything that it refers to: rules, users, keys,
+//! certificates and addresses. `spanmq start`, `config check` and `doctor` all use this module, so
+//! they accept the same configurations.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,32 +14,32 @@ use spanmq_mqtt::config::Transport;
 use crate::wiring::access::{self, Access};
 use crate::wiring::settings::{self, https, oidc};
 
-/// What a node can be started with.
+/// A validated configuration that a node can start with.
 pub(crate) struct Checked {
     pub(crate) loaded: Loaded,
     pub(crate) access: Arc<Access>,
 }
 
-/// Reads the configuration and all that it names.
+/// Reads the configuration and all files that it refers to.
 ///
 /// # Errors
-/// Everything that keeps a node from starting with it.
+/// All problems that would prevent a node from starting.
 pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
-    // Every TLS user in this process takes ring; a second installation is refused and harmless.
+    // All TLS code in this process uses `ring`. A second installation fails harmlessly.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut loaded = load(inputs, spanmq_text::read)?;
-    let doubts = doubts(&loaded.config).into_iter().map(|(key, message)| Warning::Advice {
+    let advice = file_warnings(&loaded.config).into_iter().map(|(key, message)| Warning::Advice {
         origin: origin_of(&loaded, &key),
         key,
         message,
     });
-    let doubts = Vec::from_iter(doubts);
-    loaded.warnings.extend(doubts);
+    let advice = Vec::from_iter(advice);
+    loaded.warnings.extend(advice);
     let (access, mut wrong) = match Access::load(&loaded.config) {
         Ok(access) => (Some(access), vec![]),
         Err(wrong) => (None, wrong),
     };
-    wrong.extend(others(&loaded.config));
+    wrong.extend(other_errors(&loaded.config));
     match access {
         Some(access) if wrong.is_empty() => Ok(Checked { loaded, access }),
         _ => {
@@ -54,8 +54,9 @@ pub(crate) fn read(inputs: &Inputs) -> Result<Checked, ConfigErrors> {
     }
 }
 
-/// What the files of keys and users say that their authors probably do not mean, each with its key.
-fn doubts(config: &Config) -> Vec<(KeyPath, String)> {
+/// Returns warnings about likely mistakes in the API key and user files, each with its
+/// configuration key.
+fn file_warnings(config: &Config) -> Vec<(KeyPath, String)> {
     let of = |key: &str, path: &PathBuf, find: fn(&str) -> Vec<String>| {
         let found = find(&spanmq_text::read(path).unwrap_or_default());
         Vec::from_iter(
@@ -82,8 +83,8 @@ fn doubts(config: &Config) -> Vec<(KeyPath, String)> {
     .collect()
 }
 
-/// What is wrong besides rules and users, each with its key.
-fn others(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
+/// Returns the errors in everything except access rules and users, each with its configuration key.
+fn other_errors(config: &Config) -> Vec<(KeyPath, anyhow::Error)> {
     let mut wrong = vec![];
     let mut check = |key: &str, error: Option<anyhow::Error>| {
         wrong.extend(error.map(|error| (KeyPath::of(key), error)));

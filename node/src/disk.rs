@@ -1,6 +1,6 @@
-//! The disk under the data folder: whether there is room, and whether the folder is still the one that
-//! this node has opened. A full disk is told where it can be seen although nothing can be written:
-//! `/readyz`, and an alarm that the node keeps to itself. Some room is kept back for the next start.
+//! Monitors the data folder: whether its disk has free space, and whether the folder was removed or
+//! replaced. A full disk is reported in ways that need no write: `/readyz`, and an alarm that is
+//! kept in memory. Some disk space is reserved for the next start.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -21,48 +21,50 @@ use spanmq_supervisor::{Critical, Supervisor};
 
 use crate::wiring::settings;
 
-/// How often the disk is looked at.
+/// Interval between disk checks.
 const PERIOD: Duration = Duration::from_secs(1);
-/// With less than this free the disk counts as full: files grow by such steps.
-const ROOM_MIN: u64 = 1 << 20;
-/// What a start writes although the disk is full: identity, vote, the first entries of a leader.
+/// The disk counts as full with less free space than this, because files grow in steps of this
+/// size.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+/// Bytes reserved for the writes that a start needs even on a full disk: identity, vote, and a
+/// leader's first log entries.
 const RESERVE: usize = 2 << 20;
 const RESERVE_FILE: &str = "reserve";
-/// The alarm.
+/// Name of the alarm for a full disk.
 const NAME: &str = "disk_full";
 const FULL: &str = "the disk is full: new clients and messages that must be kept are refused until \
-                    there is room";
+                    space is freed";
 
-/// What one look has found.
+/// The result of one disk check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct DiskStatus {
-    /// Bytes that may still be written, where the system tells.
+    /// Free bytes, if the operating system reports them.
     free: Option<u64>,
-    /// The Raft log and the session journal take what comes.
-    written: bool,
+    /// Whether writes to the Raft log and the session journal succeed.
+    is_writable: bool,
 }
 
 impl DiskStatus {
     fn is_full(self) -> bool {
-        !self.written || self.free.is_some_and(|free| free < ROOM_MIN)
+        !self.is_writable || self.free.is_some_and(|free| free < FREE_BYTES_MIN)
     }
 }
 
-/// What the node knows of its disk. Cheap to clone.
+/// The Unix time in milliseconds since which the disk has been full, if it is. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk(Arc<Mutex<Option<u64>>>);
 
 impl Disk {
-    /// Since when the disk is full, if it is.
-    fn note(&self, look: DiskStatus, now_ms: u64) {
+    /// Records the result of a check, and logs when the disk fills up or recovers.
+    fn note(&self, status: DiskStatus, now_ms: u64) {
         let mut since = self.0.lock();
-        match (look.is_full(), *since) {
+        match (status.is_full(), *since) {
             (true, None) => {
-                tracing::error!(free = look.free, "{FULL}");
+                tracing::error!(free = status.free, "{FULL}");
                 *since = Some(now_ms);
             }
             (false, Some(_)) => {
-                tracing::info!("the disk has room again");
+                tracing::info!("the disk has free space again");
                 *since = None;
             }
             _ => {}
@@ -70,7 +72,7 @@ impl Disk {
     }
 
     /// # Errors
-    /// A sentence for whoever asks whether the node is ready.
+    /// The reason for the readiness probe, if the disk is full.
     pub(crate) fn ready(&self) -> Result<(), String> {
         self.0.lock().map_or(Ok(()), |_| Err(FULL.to_owned()))
     }
@@ -81,7 +83,7 @@ impl Disk {
         since.map(alarm).into_iter().collect()
     }
 
-    /// Looks until the node stops, and ends it when its folder is gone.
+    /// Starts checking the disk periodically. Exits the process if the data folder disappears.
     pub(crate) fn watch(
         dir: &Path,
         raft: &RaftNode,
@@ -96,11 +98,11 @@ impl Disk {
             let folder = folder.clone();
             async move {
                 loop {
-                    let looking = folder.clone();
-                    let free = tokio::task::spawn_blocking(move || looking.free());
-                    let written = !raft.is_disk_full() && broker.keeps();
+                    let checked = folder.clone();
+                    let free = tokio::task::spawn_blocking(move || checked.free());
+                    let is_writable = !raft.is_disk_full() && broker.keeps();
                     kept.note(
-                        DiskStatus { free: free.await.ok().flatten(), written },
+                        DiskStatus { free: free.await.ok().flatten(), is_writable },
                         spanmq_clock::wall_ms(),
                     );
                     tokio::time::sleep(PERIOD).await;
@@ -111,10 +113,10 @@ impl Disk {
     }
 }
 
-/// The data folder as it was when the node had opened it.
+/// Identifies the data folder that the node opened, to detect its removal or replacement.
 struct Folder {
     dir: PathBuf,
-    /// The lock of the running node: device and number.
+    /// Device and inode number of the node's lock file.
     lock: Option<(u64, u64)>,
 }
 
@@ -123,8 +125,8 @@ impl Folder {
         Self { dir: dir.to_owned(), lock: lock_of(dir).ok() }
     }
 
-    /// What is free, if the folder is still there. What this node writes into files without a name is
-    /// lost with it, so it must not go on.
+    /// Returns the free bytes. Exits the process if the folder was removed or replaced, because
+    /// data written to unlinked files would be lost.
     fn free(&self) -> Option<u64> {
         let now = lock_of(&self.dir);
         let is_gone = match (&now, self.lock) {
@@ -145,20 +147,20 @@ fn lock_of(dir: &Path) -> io::Result<(u64, u64)> {
     fs::metadata(dir.join("raft").join("lock")).map(|lock| (lock.dev(), lock.ino()))
 }
 
-/// Makes the data folder, for nobody else's eyes (A8).
+/// Creates the data folder, accessible only to its owner (A8).
 ///
 /// # Errors
-/// Which folder cannot be used, and why.
+/// The folder cannot be used; the error gives its path and the cause.
 pub(crate) fn private_dir(dir: &Path) -> anyhow::Result<()> {
     spanmq_segment::create_private_dir(dir)
         .with_context(|| format!("the data folder {} cannot be used", dir.display()))
 }
 
-/// Starts Raft; on a full disk with the room that was kept back for that, and when there is none, as
-/// soon as there is.
+/// Starts Raft. On a full disk, releases the reserved space first. If that is not enough, retries
+/// until space is available.
 ///
 /// # Errors
-/// Whatever else keeps it from starting.
+/// Any startup error other than a full disk.
 pub(crate) async fn start_raft(config: &Config) -> anyhow::Result<RaftNode> {
     let dir = &config.node.data_dir;
     let free = statvfs(dir).ok().map(|stat| stat.blocks_available() * stat.fragment_size());
@@ -167,18 +169,18 @@ pub(crate) async fn start_raft(config: &Config) -> anyhow::Result<RaftNode> {
     {
         tracing::warn!(
             free,
-            "the disk is nearly full; the node starts with the room it had kept back"
+            "the disk is nearly full; the node starts by using its reserved space"
         );
     }
-    let mut told = false;
+    let mut is_reported = false;
     loop {
         match RaftNode::start(settings::raft(config)?) {
             Err(error) if is_no_space(&error) => {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut is_reported, true) {
                     let error = &error as &dyn Error;
                     tracing::error!(
                         error,
-                        "the disk is full; free some space, the start waits for it"
+                        "the disk is full; free some space, and the node will start"
                     );
                     crate::systemd::ready(&format!(
                         "not serving yet: the disk of {} is full; free some space",
@@ -198,19 +200,19 @@ fn is_no_space(error: &StartError) -> bool {
     kinds.any(|kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
 }
 
-/// Keeps room back for the next start: all of it, or what there is.
+/// Writes the file that reserves disk space for the next start, or as much of it as fits.
 pub(crate) fn keep_reserve(dir: &Path) {
     let path = dir.join(RESERVE_FILE);
     if fs::metadata(&path).is_ok_and(|reserve| reserve.len() >= RESERVE as u64) {
         return;
     }
     let kept = File::create(&path).and_then(|mut file| {
-        // Not zeros: some file systems store these in no room at all.
+        // Use random bytes, because some file systems allocate no space for zeros.
         let block: Vec<u8> = (0..64 << 10).map(|_| rand::random()).collect();
         (0..RESERVE / block.len()).try_for_each(|_| file.write_all(&block))
     });
     if let Err(error) = kept {
-        tracing::debug!(%error, "less room than wanted is kept back for the next start");
+        tracing::debug!(%error, "cannot reserve enough disk space for the next start");
     }
 }
 
@@ -219,21 +221,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_told_from_the_first_look_to_the_first_with_room() {
+    fn full_disk_is_reported_until_space_is_available_again() {
         let disk = Disk::default();
-        let look = |free, written| DiskStatus { free: Some(free), written };
-        disk.note(look(ROOM_MIN, true), 1);
+        let status = |free, is_writable| DiskStatus { free: Some(free), is_writable };
+        disk.note(status(FREE_BYTES_MIN, true), 1);
         assert!(disk.ready().is_ok() && disk.alarms().is_empty());
-        disk.note(look(ROOM_MIN - 1, true), 2);
-        disk.note(look(1 << 40, false), 3);
+        disk.note(status(FREE_BYTES_MIN - 1, true), 2);
+        disk.note(status(1 << 40, false), 3);
         assert!(disk.ready().is_err_and(|why| why.contains("the disk is full")));
         assert_eq!(disk.alarms().iter().map(|alarm| alarm.since_ms).collect::<Vec<_>>(), [2]);
-        disk.note(DiskStatus { free: None, written: true }, 4);
+        disk.note(DiskStatus { free: None, is_writable: true }, 4);
         assert!(disk.ready().is_ok() && disk.alarms().is_empty());
     }
 
     #[test]
-    fn room_is_kept_back_once() {
+    fn reserve_file_is_written_only_once() {
         let dir = tempfile::tempdir().unwrap();
         keep_reserve(dir.path());
         let reserve = dir.path().join(RESERVE_FILE);

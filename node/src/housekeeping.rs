@@ -1,5 +1,5 @@
-//! What the leader does for all: ends what has expired, and publishes the wills of nodes that are
-//! gone. The replicated state has no clock of its own.
+//! Periodic tasks of the Raft leader: it removes expired sessions and retained messages, and
+//! publishes the wills left by dead nodes. The replicated state has no clock of its own.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{Hash, Hasher};
@@ -26,20 +26,23 @@ use crate::wiring::access::AccessPort;
 use crate::wiring::sessions::countdown::{self, Key};
 use crate::wiring::sessions::lost_clients;
 
-/// Pause between two looks at sessions and wills.
+/// Interval between housekeeping rounds for sessions and wills.
 const PAUSE: Duration = Duration::from_secs(5);
-/// The node of a session ends it and publishes its will itself, if it lives: it gets this longer.
+/// Extra time before the leader acts, so that a session's own node can expire it and publish its
+/// will first.
 const GRACE_MS: u64 = 5_000;
-/// A node that is alive and has not published a will for so long has forgotten it, with its last run.
+/// If a live node leaves a due will unpublished for this long, it is assumed to have lost the will
+/// in a restart.
 const FORGOTTEN: Duration = Duration::from_secs(5);
-/// Expired things in one command.
+/// Maximum number of sessions or retained messages per batch.
 const PORTION: usize = 1_000;
-/// Wills published at one look.
+/// Maximum number of wills published per round.
 const WILLS: usize = 256;
-/// How long one look waits for them. One that waits for a home without a server must not stop the rest.
+/// How long a round waits for its wills to be accepted. A will for a home without a primary must
+/// not block the others.
 const WILLS_LIMIT: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops.
+/// Starts the housekeeping tasks, which run until the node stops.
 pub(crate) fn start(
     raft: &RaftNode,
     broker: &BrokerHandle,
@@ -69,7 +72,7 @@ pub(crate) fn start(
             swept: None,
             waiting: HashMap::new(),
             running: 0,
-            under_way: HashMap::new(),
+            in_flight: HashMap::new(),
         }
         .run()
     });
@@ -81,7 +84,8 @@ async fn clear_retained(raft: &RaftNode) {
         let count = messages.len();
         for messages in portions(messages) {
             let command = Command::Retained(RetainedCommand::Expire { messages });
-            // Without a quorum they stay, hidden from readers, until the next look.
+            // Without a quorum the expired messages remain until the next round, hidden from
+            // readers.
             if raft.propose(vec![command]).await.is_err() {
                 return;
             }
@@ -97,14 +101,15 @@ struct Housekeeping {
     broker: BrokerHandle,
     port: Arc<ApiPort>,
     absent: WithoutLease,
-    /// The members in reach when connections of others were looked for last.
+    /// The live members and their homes at the last sweep for connections of lost nodes.
     swept: Option<BTreeSet<NodeId>>,
-    /// Wills that were due at the last look, and since when they were seen.
+    /// Wills that were due in the last round, and when each was first seen to be due.
     waiting: HashMap<Key, Instant>,
-    /// Sessions that were due by our clock only, at the last look.
+    /// Number of sessions in the last round that had expired by the leader's clock, but not by
+    /// their own node's.
     running: usize,
-    /// Wills that were published and are not answered yet; no more than are due at one look.
-    under_way: HashMap<Key, oneshot::Receiver<bool>>,
+    /// Published wills whose outcome is pending. Bounded by the number of wills per round.
+    in_flight: HashMap<Key, oneshot::Receiver<bool>>,
 }
 
 /// Members without a lease, and since when.
@@ -118,8 +123,9 @@ impl WithoutLease {
         Self { after, since: HashMap::new() }
     }
 
-    /// Those that have been away for long enough.
-    fn look(&mut self, now: Instant, without_lease: Vec<NodeId>) -> Vec<NodeId> {
+    /// Records which members have no lease, and returns those that have had none for at least
+    /// `after`.
+    fn update(&mut self, now: Instant, without_lease: Vec<NodeId>) -> Vec<NodeId> {
         self.since.retain(|node, _| without_lease.contains(node));
         let is_lost = |node: &NodeId| {
             let since = *self.since.entry(*node).or_insert(now);
@@ -129,7 +135,7 @@ impl WithoutLease {
     }
 }
 
-/// A will whose node does not publish it any more.
+/// A due will that the leader must publish, because its own node will not.
 struct DueWill {
     principal: Arc<str>,
     client_id: Arc<str>,
@@ -153,11 +159,11 @@ impl Housekeeping {
         }
     }
 
-    /// Ends the connections of nodes that are no members any more, or have been out of reach for too
-    /// long: nobody else says that they have ended. A node that lives says later which are still
-    /// there. One pass over the directory for each change of the members, and for each new leader.
+    /// Marks as ended the connections of nodes that were removed or have been unreachable for too
+    /// long, because no other node would. If such a node is still alive, it later reports its open
+    /// connections again. Scans the directory once per membership change and once per new leader.
     async fn detach_of_lost(&mut self) {
-        let absent = self.absent.look(Instant::now(), self.raft.members_without_lease());
+        let absent = self.absent.update(Instant::now(), self.raft.members_without_lease());
         let members = self.raft.status().members.into_iter().map(|member| member.id);
         let members = self.with_guests(members.filter(|node| !absent.contains(node)).collect());
         if self.swept.as_ref() == Some(&members) {
@@ -168,7 +174,7 @@ impl Housekeeping {
             let (last, commands) = self.detachments(&members, &absent, after.as_deref());
             for commands in portions(commands) {
                 if !lost_clients::detach(&self.raft, &self.broker, commands).await {
-                    // Again at the next look.
+                    // Retry in the next round.
                     return;
                 }
             }
@@ -178,7 +184,8 @@ impl Housekeeping {
         self.swept = Some(members);
     }
 
-    /// One page of the directory: its last client id, and what it leads to.
+    /// Scans one page of the session directory. Returns its last client ID, and `Detached` commands
+    /// for the connections of lost nodes.
     fn detachments(
         &self,
         members: &BTreeSet<NodeId>,
@@ -206,13 +213,13 @@ impl Housekeeping {
         (last, detach.collect())
     }
 
-    /// Ends sessions whose time is over and whose node has not done it.
+    /// Removes expired sessions that their own nodes have not removed.
     async fn end_sessions(&mut self) {
         let at_ms = expiry_clock_ms();
         let due: Vec<_> = {
             let state = self.raft.state();
             let sessions = state.sessions();
-            // Those that are not over yet must not hide others.
+            // Fetch extra entries, so that sessions still live on their nodes do not fill the page.
             let due = sessions.due(at_ms.saturating_sub(GRACE_MS), PORTION + self.running);
             let node = |key: Key| Some((sessions.get(&key.0)?.owner.node, key));
             due.into_iter().filter_map(node).collect()
@@ -227,25 +234,26 @@ impl Housekeeping {
         self.propose(expire.collect()).await;
     }
 
-    /// A crash between the two steps publishes a will again, under the same id. What is refused for the
-    /// moment, or not answered, is tried again at the next look.
+    /// Publishes due wills, then removes them from the directory. A crash between the two steps
+    /// publishes a will again, with the same message ID. A will that is temporarily refused or
+    /// unanswered is retried in the next round.
     async fn publish_wills(&mut self) {
-        let (mut done, mut under_way) = (Vec::new(), Vec::new());
-        let mut earlier = std::mem::take(&mut self.under_way);
+        let (mut done, mut in_flight) = (Vec::new(), Vec::new());
+        let mut earlier = std::mem::take(&mut self.in_flight);
         let running = self.running_wills().await;
-        for DueWill { client_id, epoch, message, principal } in self.left_wills(&running) {
+        for DueWill { client_id, epoch, message, principal } in self.abandoned_wills(&running) {
             let key = (client_id, epoch);
             match message.filter(|message| self.is_allowed(message, &principal)) {
-                Some(message) => under_way
+                Some(message) => in_flight
                     .push((earlier.remove(&key).unwrap_or_else(|| self.publish(message)), key)),
                 None => done.push(key),
             }
         }
         let deadline = tokio::time::Instant::now() + WILLS_LIMIT;
-        for (mut taken, key) in under_way {
+        for (mut taken, key) in in_flight {
             match tokio::time::timeout_at(deadline, &mut taken).await {
                 Ok(taken) => done.extend((taken == Ok(true)).then_some(key)),
-                Err(_) => drop(self.under_way.insert(key, taken)),
+                Err(_) => drop(self.in_flight.insert(key, taken)),
             }
         }
         let will_done =
@@ -253,23 +261,25 @@ impl Housekeeping {
         self.propose(done.into_iter().map(will_done).collect()).await;
     }
 
-    /// Whether it was taken, once that is known.
+    /// Publishes a will. The receiver yields true if the outcome is final, and false if the will
+    /// must be retried.
     fn publish(&self, message: Message) -> oneshot::Receiver<bool> {
-        tracing::info!(client = ?message.from, topic = %message.topic, "the will of a lost node");
-        let (tell, told) = oneshot::channel();
+        tracing::info!(client = ?message.from, topic = %message.topic, "publishing a will on behalf of a lost node");
+        let (sender, receiver) = oneshot::channel();
         let answered = Done::new(move |outcomes: Option<Outcomes>| {
             let outcome = outcomes.map(|outcomes| outcomes.get(0));
-            // One queue that is full must not bring the will to all others again and again.
+            // A full queue is final: retrying would resend the will to all other subscribers.
             let taken = outcome.is_some_and(Outcome::is_final);
-            // Nobody waits any more: another leader goes on.
-            let _ = tell.send(taken);
+            // The receiver may be gone, in which case a later round or another leader handles the
+            // will.
+            let _ = sender.send(taken);
         });
         self.broker.publish(vec![Arc::new(message)], answered);
-        told
+        receiver
     }
 
-    /// Of the wills that a living node seems to have forgotten, those that it has not: their time is
-    /// over by our clock only.
+    /// Returns the overdue wills whose delay is still running on their own node. They are due only
+    /// by the leader's clock.
     async fn running_wills(&self) -> HashSet<Key> {
         let now = Instant::now();
         let due: Vec<_> = {
@@ -285,7 +295,7 @@ impl Housekeeping {
         countdown::running(&self.raft, &self.broker, due, |countdown| countdown.will).await
     }
 
-    fn left_wills(&mut self, running: &HashSet<Key>) -> Vec<DueWill> {
+    fn abandoned_wills(&mut self, running: &HashSet<Key>) -> Vec<DueWill> {
         let alive = self.alive();
         let state = self.raft.state();
         let due = state.sessions().due_wills(expiry_clock_ms().saturating_sub(GRACE_MS), WILLS);
@@ -299,11 +309,11 @@ impl Housekeeping {
             self.waiting.insert(key, since);
             let session = state.sessions().get(&client_id);
             let is_back = session.is_some_and(|session| session.detached_at_ms.is_none());
-            // The new node of a client that is back says it before the client says anything.
+            // Leave the will to its live node, or to the node that the client has reconnected to.
             if (alive.contains(&pending.node) || is_back) && !is_forgotten {
                 continue;
             }
-            // "Gone" must not follow what a client says that is here again.
+            // Drop the will of a reconnected client: it must not follow the client's new messages.
             let message = match is_back {
                 true => None,
                 false => decoded(&client_id, epoch, &pending.will.message.0),
@@ -320,21 +330,22 @@ impl Housekeeping {
         )
     }
 
-    /// These nodes, and the homes that they serve.
+    /// Returns `nodes` plus the IDs of the homes that they serve.
     fn with_guests(&self, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let state = self.raft.state();
         let served = state.cluster().homes().filter(|home| nodes.contains(&home.server));
         served.map(|home| home.id).chain(nodes.iter().copied()).collect()
     }
 
-    /// Rights are asked for again when a will is published (A6), as far as its node told
-    /// who the client was.
+    /// Authorizes a will again when it is published (A6), using the client details that its node
+    /// stored.
     fn is_allowed(&self, message: &Message, principal: &str) -> bool {
         let access = AccessPort { access: self.port.access.clone(), raft: self.raft.clone() };
         if access.access.has_external_sources()
             || access.access.rules.in_force.load().acl.needs_connection()
         {
-            // Its token, listener and certificate were known to that node only: the check at CONNECT stands.
+            // Only the client's node knew its token, listener and certificate, so rely on the
+            // CONNECT check.
             return true;
         }
         let publisher = &message.publisher;
@@ -357,7 +368,7 @@ impl Housekeeping {
     async fn propose(&self, commands: Vec<Command>) {
         for commands in portions(commands) {
             if let Err(error) = self.raft.propose(commands).await {
-                tracing::debug!(%error, "what has expired stays until the next look");
+                tracing::debug!(%error, "expiry was not committed; retrying in the next round");
                 return;
             }
         }
@@ -373,10 +384,11 @@ fn decoded(client_id: &Arc<str>, epoch: Epoch, bytes: &[u8]) -> Option<Message> 
     Some(message)
 }
 
-/// The same each time that the same will is published.
+/// Derives a deterministic message ID, so that a republished will has the same ID.
 fn id_of(client_id: &str, epoch: Epoch) -> MessageId {
     let half = |salt: u8| {
-        // Not std's default hasher: it may change between compilers, and nodes must agree.
+        // Avoid std's default hasher: it may change between Rust versions, and all nodes must
+        // agree.
         let mut hasher = SipHasher13::new();
         (salt, client_id, epoch).hash(&mut hasher);
         hasher.finish().to_be_bytes()
@@ -393,12 +405,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_lost_when_it_was_away_all_the_time() {
+    fn member_is_lost_only_after_continuous_time_without_a_lease() {
         let (now, after) = (Instant::now(), Duration::from_secs(60));
         let mut absent = WithoutLease::new(after);
-        assert!(absent.look(now, vec![2]).is_empty());
-        assert!(absent.look(now + after / 2, vec![]).is_empty());
-        assert!(absent.look(now + after, vec![2, 3]).is_empty(), "it was back in between");
-        assert_eq!(absent.look(now + after * 2, vec![3]), vec![3_u64]);
+        assert!(absent.update(now, vec![2]).is_empty());
+        assert!(absent.update(now + after / 2, vec![]).is_empty());
+        assert!(absent.update(now + after, vec![2, 3]).is_empty(), "node 2 had a lease in between");
+        assert_eq!(absent.update(now + after * 2, vec![3]), vec![3_u64]);
     }
 }

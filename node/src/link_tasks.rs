@@ -1,4 +1,4 @@
-//! The tasks that keep linking in step with the replicated state and with the leader.
+//! Background tasks that pass replicated state to `linking`, and remote heartbeats to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use spanmq_supervisor::Supervisor;
 use crate::watch;
 use crate::wiring::links::{self, LinkPort};
 
-/// Heartbeats of remote actors are reported to the leader so often (W-28).
+/// Interval at which heartbeats of remote actors are reported to the leader (W-28).
 const HEARTBEATS_PERIOD: Duration = Duration::from_secs(2);
-/// Kind of heartbeat reports on the query stream.
+/// Query kind for heartbeat reports.
 const HEARTBEATS: u16 = spanmq_raft::APPLICATION_KINDS + 3;
 
-/// Hands the replicated link list to linking whenever it has changed; after the first one, what
-/// clients have published meanwhile goes into the buffers of its links.
+/// Passes the replicated link list to `linking` whenever it changes. After the first list, messages
+/// that clients have published in the meantime go into the link buffers.
 pub(crate) fn follow_links(
     raft: &RaftNode,
     linking: &Arc<Linking>,
@@ -33,7 +33,7 @@ pub(crate) fn follow_links(
     });
 }
 
-/// Tells linking of remotes that introduce themselves, to whichever node.
+/// Notifies `linking` whenever a remote completes a handshake with any node of this cluster.
 pub(crate) fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, supervisor: &Supervisor) {
     let (raft, linking) = (raft.clone(), linking.clone());
     supervisor.spawn("remotes", move || remotes(raft.clone(), linking.clone()));
@@ -42,7 +42,7 @@ pub(crate) fn follow_remotes(raft: &RaftNode, linking: &Arc<Linking>, supervisor
 async fn remotes(raft: RaftNode, linking: Arc<Linking>) {
     let mut events = raft.events(|event| matches!(event, Event::Remote { .. }));
     loop {
-        // Who was missed is tried again after its pause.
+        // Missed events are harmless: a link retries after its backoff anyway.
         let Heard::Events(events) = events.next().await else { continue };
         for event in events {
             if let Event::Remote { peer } = event {
@@ -67,7 +67,8 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
         };
         if let Some((entries, version)) = found {
             if entries.iter().any(|entry| entry.config.mqtt.is_some()) {
-                // An MQTT link subscribes to what the state has; a cluster link asks the broker.
+                // An MQTT link reads routes from the replicated state; a cluster link asks the
+                // broker.
                 raft.need_routes();
             }
             port.policy.follow_links(&entries);
@@ -81,7 +82,7 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
             }
             seen = Some(version);
         }
-        // One change is seen at once; of many in a row, one look sees them all.
+        // Debounce: a single change is handled immediately, and rapid changes are handled together.
         tokio::time::sleep(watch::DEBOUNCE).await;
         if applied.changed().await.is_err() {
             return;
@@ -89,14 +90,14 @@ async fn link_list(raft: RaftNode, linking: Arc<Linking>, port: Arc<LinkPort>, c
     }
 }
 
-/// Sends what was heard of remote actors to the leader, all actors together.
+/// Periodically sends the heartbeats of all remote actors to the leader, in one batch.
 pub(crate) fn report_heartbeats(
     raft: &RaftNode,
     linking: &Arc<Linking>,
     actor_ttl: Duration,
     supervisor: &Supervisor,
 ) {
-    // Two reports must fit between a heartbeat and the end of the actor's time.
+    // At least two reports must fit between a heartbeat and the expiry of the actor's TTL.
     let period = HEARTBEATS_PERIOD.min(actor_ttl / 6);
     let receiving = linking.clone();
     raft.peers().on_query(HEARTBEATS, move |_, body| {
@@ -124,7 +125,7 @@ async fn gather_heartbeats(raft: RaftNode, linking: Arc<Linking>, period: Durati
             linking.heard(heartbeats);
         } else if let Some(leader) = raft.status().leader {
             let body = serde_json::to_vec(&heartbeats).unwrap_or_default().into();
-            // Lost reports are made up for by the next ones.
+            // The next report makes up for a lost one.
             let _ = raft.peers().query(leader, HEARTBEATS, body, HEARTBEATS_PERIOD).await;
         }
     }

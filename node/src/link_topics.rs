@@ -1,5 +1,6 @@
-//! The links of this node under `$SYS` (O-2): `$SYS/brokers/NODE/links/LINK/status` when it
-//! changes, and with `…/metrics` every `$SYS` interval.
+//! Publishes the state of this node's links under `$SYS` (O-2).
+//! `$SYS/brokers/NODE/links/LINK/status` is published when it changes, and together with
+//! `…/metrics` at every `$SYS` interval.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +11,10 @@ use spanmq_api::ports::Node;
 use spanmq_mqtt::BrokerHandle;
 use spanmq_supervisor::Supervisor;
 
-/// How often states are looked at.
+/// Interval between checks for changes in link status.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Publishes until the runtime ends.
+/// Starts the task that publishes the links' `$SYS` topics until the runtime shuts down.
 pub(crate) fn publish(node: Arc<dyn Node>, broker: BrokerHandle, supervisor: &Supervisor) {
     let interval = broker.sys_interval();
     if interval.is_zero() {
@@ -40,7 +41,8 @@ async fn run(node: Arc<dyn Node>, broker: BrokerHandle, interval: Duration) {
     }
 }
 
-/// The topics to be published, below `$SYS/brokers/NODE/`; `published` is what the last states were.
+/// Returns the topics, relative to `$SYS/brokers/NODE/`, and payloads to publish. `published` holds
+/// the last published status of each link.
 fn changes(
     published: &mut BTreeMap<String, String>,
     links: Vec<spanmq_api::LinkValues>,
@@ -77,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_published_when_it_changes_and_ended_with_its_link() {
+    fn link_status_is_published_on_change_and_cleared_on_deletion() {
         let mut published = BTreeMap::new();
         let mut step = |links: Vec<spanmq_api::LinkValues>, whole| {
             let values = changes(&mut published, links, whole).into_iter();

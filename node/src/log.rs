@@ -1,6 +1,5 @@
-//! Where log lines go: standard error, through a thread of their own. A thread that says something
-//! never waits for whoever reads it, nor for the disk behind: a file system that is busy with other
-//! writers may hold a write back for many seconds.
+//! Writes log lines to standard error through a dedicated thread. A thread that logs never waits
+//! for the log's reader or for the disk: a busy file system can block a write for many seconds.
 
 use std::time::Duration;
 
@@ -16,20 +15,20 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-/// Lines that may wait; more are lost, and their number is told.
+/// Maximum number of buffered log lines. Further lines are dropped, and their count is logged.
 const LINES_WAITING_MAX: usize = 32_768;
-/// How often it is looked whether lines were lost.
+/// Interval between checks for dropped log lines.
 const POLL_PERIOD: Duration = Duration::from_secs(10);
 
-/// Writes the lines, as long as it is here.
+/// Keeps the log writer thread running. Dropping the guard flushes the buffered lines.
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
-/// Writes what waits. For whoever ends the process at once; later lines are lost.
+/// Flushes the buffered log lines. Call it right before exiting the process; later lines are lost.
 pub(crate) fn finish() {
     drop(WRITER.lock().take());
 }
 
-/// While it lives, the log is written; its end writes what waits.
+/// Guard that keeps logging active. Dropping it flushes the buffered lines.
 #[derive(Default)]
 pub(crate) struct Log {
     lost: Option<ErrorCounter>,
@@ -42,7 +41,7 @@ impl Drop for Log {
 }
 
 impl Log {
-    /// Also gives what changes the level later.
+    /// Starts logging. Also returns a callback that changes the log level.
     pub(crate) fn start(config: &Config) -> (Self, SetLevel) {
         let console = &config.log.console;
         if !console.enable {
@@ -62,9 +61,10 @@ impl Log {
             LogFormatter::Text => lines.boxed(),
             LogFormatter::Json => lines.json().boxed(),
         };
-        // A second subscriber (in tests) is refused and harmless; without one there is no level to set.
+        // Installing a second subscriber (in tests) fails harmlessly; setting the level then has no
+        // effect.
         let _ = tracing_subscriber::registry().with(level).with(lines).try_init();
-        if let Some(Err(error)) = asked() {
+        if let Some(Err(error)) = env_filter() {
             tracing::warn!(%error, "RUST_LOG is not a list of target=level and is ignored");
         }
         let set_level = Box::new(move |config: &Config| drop(handle.reload(filter(config))));
@@ -72,22 +72,22 @@ impl Log {
         (Self { lost: Some(lost) }, set_level)
     }
 
-    /// Says when lines were lost.
+    /// Starts a task that warns about dropped log lines.
     pub(crate) fn watch(&self, runtime: &tokio::runtime::Handle) {
         let Some(lost) = self.lost.clone() else { return };
         Supervisor::new(runtime.clone()).spawn("lost log lines", move || {
             let lost = lost.clone();
             async move {
-                let mut told = 0;
+                let mut reported = 0;
                 loop {
                     tokio::time::sleep(POLL_PERIOD).await;
                     let lines = lost.dropped_lines();
-                    if lines > told {
+                    if lines > reported {
                         tracing::warn!(
-                            lines = lines - told,
-                            "log lines were lost: whatever takes standard error is too slow"
+                            lines = lines - reported,
+                            "log lines were lost: the reader of standard error is too slow"
                         );
-                        told = lines;
+                        reported = lines;
                     }
                 }
             }
@@ -95,14 +95,14 @@ impl Log {
     }
 }
 
-/// What `RUST_LOG` says.
-fn asked() -> Option<Result<Targets, ParseError>> {
+/// Parses `RUST_LOG`, if it is set.
+fn env_filter() -> Option<Result<Targets, ParseError>> {
     std::env::var("RUST_LOG").ok().map(|levels| levels.parse())
 }
 
 fn filter(config: &Config) -> Targets {
-    if let Some(Ok(asked)) = asked() {
-        return asked;
+    if let Some(Ok(targets)) = env_filter() {
+        return targets;
     }
     let level = match config.log.console.level {
         LogLevel::Error => LevelFilter::ERROR,
@@ -111,7 +111,7 @@ fn filter(config: &Config) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // The libraries below us report what we handle and log ourselves.
+    // These libraries log errors that we already handle and log ourselves.
     let quiet = ["ntex", "ntex_io", "actix_server", "mio"];
     Targets::new()
         .with_default(level)
@@ -120,5 +120,5 @@ fn filter(config: &Config) -> Targets {
         .with_targets(quiet.map(|library| (library, LevelFilter::WARN)))
 }
 
-/// Changes what is logged.
+/// Callback that applies the log level of a reloaded configuration.
 pub(crate) type SetLevel = Box<dyn Fn(&Config) + Send>;

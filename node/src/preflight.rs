@@ -1,5 +1,5 @@
-//! Problems of the machine that a start runs into: ports, memory and file ownership. Each is told in
-//! one line, with its remedy.
+//! Startup checks for problems with the machine: ports, memory and file ownership. Each problem is
+//! reported in one line, with its remedy.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -10,7 +10,7 @@ use std::path::Path;
 use nix::errno::Errno;
 use spanmq_config::Config;
 
-/// About twice what an idle node has resident.
+/// About twice the resident memory of an idle node.
 const MEMORY_MIN_MIB: u64 = 64;
 
 /// Tries every port before the data folder is opened, so that a node which cannot serve neither
@@ -48,7 +48,8 @@ pub(crate) fn ports(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Warns in advance, because a process that runs out of memory gets no last word.
+/// Warns at startup about low memory, because a process that is killed for lack of memory cannot
+/// log the cause.
 pub(crate) fn memory() {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &groups);
@@ -69,9 +70,9 @@ fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
     own.ancestors().filter_map(limit).min()
 }
 
-/// Adds the remedy to a start that was denied a file in its data folder.
+/// Adds advice to a startup error if permission was denied for a file in the data folder.
 pub(crate) fn advise(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
-    // Causes that crossed a thread arrive as text.
+    // Match on the text, because errors from other threads arrive as strings.
     let text = format!("{error:#}");
     let missing = !data_dir.exists();
     let ours = missing || text.contains(&*data_dir.join("").to_string_lossy());
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_memory_limit_of_a_slice_counts_for_its_services() {
+    fn memory_limit_of_a_systemd_slice_applies_to_its_services() {
         let mount = tempfile::tempdir().unwrap();
         let service = mount.path().join("system.slice/spanmq.service");
         fs::create_dir_all(&service).unwrap();
@@ -109,11 +110,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_denied_data_file_gets_advice_about_its_owner() {
-        let told = |text: &'static str| advise(anyhow::anyhow!(text), Path::new(".")).to_string();
-        assert!(told("cannot create ./raft: Permission denied").contains("chown -R"));
-        assert!(!told("cannot listen on 0.0.0.0:80: Permission denied").contains("chown"));
-        assert!(!told("./raft/identity is damaged").contains("chown"));
+    fn only_permission_errors_in_the_data_folder_get_chown_advice() {
+        let advised = |text: &'static str| advise(anyhow::anyhow!(text), Path::new(".")).to_string();
+        assert!(advised("cannot create ./raft: Permission denied").contains("chown -R"));
+        assert!(!advised("cannot listen on 0.0.0.0:80: Permission denied").contains("chown"));
+        assert!(!advised("./raft/identity is damaged").contains("chown"));
         let missing = advise(anyhow::anyhow!("Permission denied"), Path::new("no/such/folder"));
         assert!(missing.to_string().contains("create it for user"));
     }

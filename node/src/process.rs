@@ -1,4 +1,4 @@
-//! What the operating system reports about this process and its memory, and what it is asked for.
+//! Reads this process's resource usage from the operating system, and reserves file descriptors.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,28 +9,30 @@ use spanmq_api::ports::ProcessView;
 
 use crate::cgroup;
 
-/// Descriptors that the kernel's table has room for from the start; that takes 1 MiB.
+/// Number of file descriptors for which the kernel's table is sized at startup. This takes 1 MiB.
 const DESCRIPTORS_RESERVED: u64 = 131_072;
 
-/// Grows the table of descriptors now. Call it before there is a second thread.
+/// Grows the file descriptor table in advance. Call it before a second thread starts.
 ///
-/// Linux doubles the table when it is full, and with several threads then waits for an RCU grace period:
-/// 10 to 20 ms in which nobody can accept a connection or open a file.
+/// Linux doubles the table when it is full, and in a multi-threaded process then waits for an RCU
+/// grace period: 10 to 20 ms in which no thread can accept a connection or open a file.
 pub(crate) fn reserve_descriptors() {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
     if let Ok(last) = i32::try_from(limit.min(DESCRIPTORS_RESERVED).saturating_sub(1)) {
-        // The table stays when the copy is closed. Without it, the node is only slower.
+        // The table keeps its size after the duplicate is closed. A failure only makes the node
+        // slower.
         let _ = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), last);
     }
 }
 
-/// Of the container, else of the machine; none where neither can be read.
+/// Returns the container's memory limit or the machine's total memory in bytes, whichever is lower.
+/// `None` if neither can be read.
 pub(crate) fn machine_memory() -> Option<u64> {
     let container = cgroup::memory(Path::new("/")).map(|memory| memory.limit);
     container.into_iter().chain(kibibytes("/proc/meminfo", "MemTotal:")).min()
 }
 
-/// What could still be used, of the container or of the machine, whichever has less.
+/// Returns the available memory in bytes, of the container or the machine, whichever is lower.
 pub(crate) fn available_memory() -> Option<u64> {
     let container = cgroup::memory(Path::new("/")).map(|it| it.limit.saturating_sub(it.used));
     container.into_iter().chain(kibibytes("/proc/meminfo", "MemAvailable:")).min()
@@ -40,7 +42,8 @@ pub(crate) fn resident_memory() -> Option<u64> {
     kibibytes("/proc/self/status", "VmRSS:")
 }
 
-/// What the process uses, as far as the system tells.
+/// Returns this process's CPU, memory and file descriptor usage, as far as the operating system
+/// reports it.
 pub(crate) fn process() -> ProcessView {
     let usage = getrusage(UsageWho::RUSAGE_SELF).ok();
     let time = |at: nix::sys::time::TimeVal| {
@@ -51,7 +54,7 @@ pub(crate) fn process() -> ProcessView {
     ProcessView {
         cpu: usage.map(|usage| time(usage.user_time()) + time(usage.system_time())),
         memory_bytes: resident_memory(),
-        // Reading the folder takes one itself.
+        // Subtract the descriptor that is used to read the directory.
         descriptors: descriptors.map(|open| open.count().saturating_sub(1) as u64),
         descriptors_max: getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft),
     }
@@ -69,13 +72,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_uses_less_memory_than_there_is() {
+    fn resident_memory_is_positive_and_below_total_memory() {
         let (used, total) = (resident_memory().unwrap(), machine_memory().unwrap());
         assert!(used > 0 && used < total);
     }
 
     #[test]
-    fn this_process_has_used_time_and_descriptors() {
+    fn process_reports_cpu_time_and_open_descriptors() {
         let process = process();
         assert!(process.cpu.unwrap() > Duration::ZERO);
         let (open, max) = (process.descriptors.unwrap(), process.descriptors_max.unwrap());

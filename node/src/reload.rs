@@ -1,6 +1,7 @@
-//! SIGHUP: the configuration is read again, and what can change while clients are connected does: access
-//! rules, users, anonymous access, API keys, certificates of listeners, the log level (A7). What
-//! is wrong changes nothing; what counts from the next start only is named.
+//! Reloads the configuration on SIGHUP, and applies the settings that can change while clients are
+//! connected: access rules, users, anonymous access, API keys, listener certificates and the log
+//! level (A7). An invalid configuration changes nothing. Changed settings that need a restart are
+//! logged.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,8 +19,8 @@ use crate::seed::seed_keys;
 use crate::wiring::access::Access;
 use crate::wiring::settings;
 
-/// Keys that are followed, with all below them.
-const FOLLOWED: &[&str] = &[
+/// Configuration keys that a reload applies, including all keys below them.
+const RELOADABLE: &[&str] = &[
     "authentication",
     "authentication_settings",
     "authorization",
@@ -27,20 +28,20 @@ const FOLLOWED: &[&str] = &[
     "api_key",
     LOG_LEVEL,
 ];
-/// Below a followed key, but read only at the start.
+/// This key is below a reloadable key, but is read only at startup.
 const DENY_ACTION: &str = "authorization.deny_action";
 const LOG_LEVEL: &str = "log.console.level";
 
-/// What a reload reaches.
+/// The state needed to reload the configuration.
 pub(crate) struct Reload {
     pub(crate) inputs: Inputs,
-    /// As the node runs with them.
+    /// The settings that the node was started with.
     pub(crate) effective: Vec<Effective>,
     pub(crate) client_cas: ClientCas,
     pub(crate) set_level: SetLevel,
 }
 
-/// The files by which listeners verify client certificates, with their content at the start.
+/// The CA files with which listeners verify client certificates, and their content at startup.
 #[derive(Clone)]
 pub(crate) struct ClientCas(BTreeMap<PathBuf, Option<Vec<u8>>>);
 
@@ -64,17 +65,17 @@ impl ClientCas {
     }
 }
 
-/// The parts that follow.
+/// The components to which a reload applies new settings.
 #[derive(Clone)]
-pub(crate) struct Followers {
+pub(crate) struct ReloadTargets {
     raft: RaftNode,
     access: Arc<Access>,
     broker: BrokerHandle,
-    /// Of the API.
+    /// The certificate of the API's HTTPS listener.
     https: Option<Arc<ServerCertificate>>,
 }
 
-impl Followers {
+impl ReloadTargets {
     pub(crate) fn new(
         raft: &RaftNode,
         access: &Arc<Access>,
@@ -86,23 +87,23 @@ impl Followers {
 }
 
 impl Reload {
-    /// Waits for SIGHUP, again and again.
-    pub(crate) fn on_hangup(self, followers: Followers) {
-        actix_rt::spawn(async move { restarting("reload", || self.run(&followers)).await });
+    /// Starts a task that reloads the configuration on each SIGHUP.
+    pub(crate) fn on_hangup(self, targets: ReloadTargets) {
+        actix_rt::spawn(async move { restarting("reload", || self.run(&targets)).await });
     }
 
-    async fn run(&self, followers: &Followers) {
+    async fn run(&self, targets: &ReloadTargets) {
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         while hangup.recv().await.is_some() {
-            let (inputs, raft) = (self.inputs.clone(), followers.raft.clone());
-            let (followers, client_cas) = (followers.clone(), self.client_cas.clone());
-            // The disk may be slow.
+            let (inputs, raft) = (self.inputs.clone(), targets.raft.clone());
+            let (targets, client_cas) = (targets.clone(), self.client_cas.clone());
+            // Read the files on a blocking thread, because the disk may be slow.
             let read = tokio::task::spawn_blocking(move || {
                 for file in client_cas.changed() {
                     let file = file.display().to_string();
                     tracing::warn!(file, "changed client CAs take effect only after a restart");
                 }
-                follow(&inputs, &followers)
+                apply(&inputs, &targets)
             })
             .await;
             if let Ok(Some(loaded)) = read {
@@ -110,7 +111,7 @@ impl Reload {
                 let keys = changed(&self.effective, &loaded.effective);
                 if !keys.is_empty() {
                     let keys = keys.join(", ");
-                    tracing::warn!(keys, "these settings count from the next start only");
+                    tracing::warn!(keys, "these settings take effect only after a restart");
                 }
                 if let Err(error) = seed_keys(&raft, &loaded.config).await {
                     let error = format!("{error:#}");
@@ -121,30 +122,31 @@ impl Reload {
     }
 }
 
-/// Reads everything and hands it on; none when the configuration or its rules are of no use.
-fn follow(inputs: &Inputs, followers: &Followers) -> Option<Loaded> {
+/// Reads the configuration and applies it. Returns `None` if the configuration or its access rules
+/// are invalid.
+fn apply(inputs: &Inputs, targets: &ReloadTargets) -> Option<Loaded> {
     let loaded = match load(inputs, spanmq_text::read) {
         Ok(loaded) => loaded,
         Err(errors) => {
             for error in &errors.errors {
                 let (place, error) = (error.origin.to_string(), error.problem.to_string());
-                tracing::error!(place, error, "nothing was reloaded; the former settings hold");
+                tracing::error!(place, error, "nothing was reloaded; the previous settings stay in effect");
             }
             return None;
         }
     };
-    match followers.access.reload(&loaded.config) {
+    match targets.access.reload(&loaded.config) {
         Ok(rules) => {
             tracing::info!(rules, "rules and users reloaded; subscriptions they forbid now end");
-            followers.broker.rights_changed();
+            targets.broker.rights_changed();
         }
         Err(error) => {
             let error = format!("{error:#}");
-            tracing::error!(error, "the rules were not reloaded; the former ones hold");
+            tracing::error!(error, "the rules were not reloaded; the previous rules stay in effect");
             return None;
         }
     }
-    for certificate in followers.broker.certificates().chain(&followers.https) {
+    for certificate in targets.broker.certificates().chain(&targets.https) {
         let file = certificate.file().display().to_string();
         match certificate.renew() {
             Ok(true) => tracing::info!(file, "certificate renewed"),
@@ -154,7 +156,7 @@ fn follow(inputs: &Inputs, followers: &Followers) -> Option<Loaded> {
                 tracing::error!(
                     file,
                     error,
-                    "the certificate was not renewed; the former one holds"
+                    "the certificate was not renewed; the previous one stays in use"
                 );
             }
         }
@@ -162,20 +164,20 @@ fn follow(inputs: &Inputs, followers: &Followers) -> Option<Loaded> {
     Some(loaded)
 }
 
-/// Keys whose value is another one and that nobody follows.
+/// Returns the keys whose value has changed but that take effect only after a restart.
 fn changed(before: &[Effective], now: &[Effective]) -> Vec<String> {
     let by_key = |values: &[Effective]| -> BTreeMap<String, serde_json::Value> {
         values.iter().map(|one| (one.key.to_string(), one.value.clone())).collect()
     };
     let (before, now) = (by_key(before), by_key(now));
     let keys = before.keys().chain(now.keys().filter(|key| !before.contains_key(*key)));
-    let followed = |key: &str| {
+    let is_reloadable = |key: &str| {
         key != DENY_ACTION
-            && FOLLOWED.iter().any(|start| {
+            && RELOADABLE.iter().any(|start| {
                 key.strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
             })
     };
-    let differs = |key: &&String| before.get(*key) != now.get(*key) && !followed(key);
+    let differs = |key: &&String| before.get(*key) != now.get(*key) && !is_reloadable(key);
     keys.filter(differs).cloned().collect()
 }
 
@@ -189,13 +191,13 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_deny_action_is_named_although_the_rules_are_reloaded() {
+    fn changed_deny_action_is_reported_as_needing_a_restart() {
         let now = effective("authorization { deny_action = disconnect, no_match = allow }");
         assert_eq!(changed(&effective(""), &now), [DENY_ACTION]);
     }
 
     #[test]
-    fn a_file_of_client_cas_with_new_content_is_named() {
+    fn changed_client_ca_file_is_detected() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let cas = ClientCas::read([file.path().to_owned()]);
         assert_eq!(cas.changed().count(), 0);
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_wait_for_a_start_are_named() {
+    fn changed_settings_that_need_a_restart_are_listed() {
         let before = effective("mqtt.max_inflight = 7\nlog.console.level = info");
         let now = effective("log.console.level = debug\nallow_anonymous = true\nnode.workers = 2");
         assert_eq!(changed(&before, &now), ["mqtt.max_inflight", "node.workers"]);

@@ -1,4 +1,5 @@
-//! Keeps the certificate revocation lists of the listeners up to date, and knows what is wrong with them.
+//! Keeps the listeners' certificate revocation lists (CRLs) up to date, and tracks problems with
+//! them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::MetadataExt as _;
@@ -14,15 +15,15 @@ use spanmq_supervisor::Supervisor;
 use spanmq_tls::RevocationList;
 use tokio::task::JoinSet;
 
-/// How often the file is looked at.
+/// Interval between checks of the CRL file for changes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Pause before a list that could not be fetched is asked for again.
+/// Delay before a failed CRL download is retried.
 const RETRY: Duration = Duration::from_secs(10);
 const LIST_BYTES_MAX: u64 = 64 << 20;
-/// Problems that an alarm names.
+/// Maximum number of problems listed in the alarm.
 const NAMED_MAX: usize = 3;
 
-/// What is wrong with the lists now, by listener.
+/// The current CRL problems, by listener name.
 #[derive(Default)]
 pub(crate) struct CrlProblems(Mutex<BTreeMap<Arc<str>, Vec<String>>>);
 
@@ -36,7 +37,7 @@ impl CrlProblems {
     }
 }
 
-/// Watches until the node stops.
+/// Starts a task for each listener that refreshes its CRLs until the node stops.
 pub(crate) fn watch(
     broker: &BrokerHandle,
     cache: &CrlCache,
@@ -49,26 +50,27 @@ pub(crate) fn watch(
         supervisor.spawn("revocation lists", move || {
             let (sources, fetches) = Default::default();
             let (revocation, cache) = (revocation.clone(), cache.clone());
-            let keeper =
-                Keeper { revocation, cache, file: None, file_problem: None, sources, fetches };
-            keeper.run(listener.clone(), problems.clone())
+            let updater =
+                CrlUpdater { revocation, cache, file: None, file_problem: None, sources, fetches };
+            updater.run(listener.clone(), problems.clone())
         });
     }
     problems
 }
 
-/// A list that is fetched.
+/// The download state of a CRL that is fetched from a URL.
 struct Source {
     issuer: CertificateDer<'static>,
-    /// `None` while it is being fetched.
+    /// When to fetch the CRL next; `None` while a download is in progress.
     due: Option<Instant>,
     problem: Option<String>,
 }
 
-/// Changes with the content of a file, also when it is replaced through a symbolic link.
+/// Inode, size and change time of a file. Changes with the file's content, even if the file is
+/// replaced through a symbolic link.
 type FileVersion = (u64, u64, i64, i64);
 
-struct Keeper {
+struct CrlUpdater {
     revocation: Arc<Revocation>,
     cache: CrlCache,
     file: Option<FileVersion>,
@@ -77,7 +79,7 @@ struct Keeper {
     fetches: JoinSet<(String, Result<RevocationList, String>)>,
 }
 
-impl Keeper {
+impl CrlUpdater {
     async fn run(mut self, listener: Arc<str>, problems: Arc<CrlProblems>) {
         let (revocation, mut interval) = (self.revocation.clone(), tokio::time::interval(PERIOD));
         loop {
@@ -114,7 +116,8 @@ impl Keeper {
                 problem: None,
             });
         } else if !self.sources.contains_key(&url) {
-            // Its clients are refused. Only a trusted authority can make the table grow.
+            // The cache is full, so clients that need this CRL are refused. Only a trusted CA can
+            // add URLs.
             self.revocation.lists.send_modify(|all| drop(all.fetched.insert(url, None)));
         }
     }
@@ -132,7 +135,7 @@ impl Keeper {
         }
     }
 
-    /// A failure, and an older list than the one at hand, leave that one in force.
+    /// Stores a downloaded CRL. The current CRL stays in force if the download failed or is older.
     fn on_fetched(&mut self, url: String, result: Result<RevocationList, String>) {
         let Some(source) = self.sources.get_mut(&url) else { return };
         let pause = self.cache.refresh_interval;
@@ -141,10 +144,10 @@ impl Keeper {
         self.revocation.lists.send_if_modified(|all| {
             let is_first = !all.fetched.contains_key(&url);
             let known = all.fetched.entry(url).or_default();
-            let is_news = |new: &RevocationList| {
+            let is_newer = |new: &RevocationList| {
                 known.as_ref().is_none_or(|it| it != new && it.issued_s <= new.issued_s)
             };
-            result.ok().filter(is_news).map(|new| *known = Some(new)).is_some() || is_first
+            result.ok().filter(is_newer).map(|new| *known = Some(new)).is_some() || is_first
         });
     }
 
@@ -164,7 +167,8 @@ fn version(path: &Path) -> Option<FileVersion> {
     std::fs::metadata(path).ok().map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
 }
 
-/// Follows no redirect: only the address that the authority has signed is asked.
+/// Downloads a CRL and verifies its signature. Follows no redirects, so that only the URL signed by
+/// the CA is contacted.
 fn fetch(
     url: &str,
     issuer: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! What the configuration puts into the replicated state when a node starts.
+//! Seeds the replicated state from the configuration when a node starts.
 
 pub(crate) mod bans;
 mod invitation;
@@ -18,8 +18,8 @@ use spanmq_state::{Command, Reply, SecretText, State};
 use crate::api_port::ApiPort;
 use crate::wiring::{access, settings};
 
-/// No default password anywhere: the first one comes from the configuration, or is random and
-/// printed once (A1, D-4).
+/// Creates the first administrator. There is no default password: it comes from the configuration,
+/// or is random and printed once (A1, D-4).
 pub(crate) async fn first_administrator(port: &ApiPort, config: &Config) -> anyhow::Result<()> {
     let dashboard = &config.dashboard;
     let password = match &dashboard.default_password {
@@ -40,13 +40,13 @@ pub(crate) async fn first_administrator(port: &ApiPort, config: &Config) -> anyh
     Ok(())
 }
 
-/// Pause before what needed a leader is tried again.
+/// Delay before seeding is retried after a transient Raft error.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Adds what [`seed_once`] does. A leader that is lost while this node starts is no reason to give up.
+/// Runs [`seed_once`], and retries on transient errors such as the loss of the leader.
 ///
 /// # Errors
-/// What the cluster refuses.
+/// The cluster rejects the configured data, or a file cannot be used.
 pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     use ProposeError::{Busy, DiskFull, NoQuorum, NotVisible, Unknown};
     loop {
@@ -55,13 +55,13 @@ pub(crate) async fn seed(raft: &RaftNode, config: &Config) -> anyhow::Result<()>
             Some(NoQuorum | Unknown | DiskFull | Busy | NotVisible) => {}
             _ => return Err(error),
         }
-        tracing::warn!(error = format!("{error:#}"), "tried again");
+        tracing::warn!(error = format!("{error:#}"), "cannot store the configuration in the cluster yet; retrying");
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Makes the API keys of files those of their lines, and adds the links of the file: at the first start,
-/// or at each one if the file is the truth about them.
+/// Syncs the API keys with their bootstrap files, and stores the configured bans and links. Links
+/// are stored at the first start only, or at every start with `cluster.links_source = file`.
 async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     #[cfg(feature = "testing")]
     fail::fail_point!("node::seed", |_| Err(ProposeError::Unknown.into()));
@@ -84,7 +84,7 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
             tracing::info!(
                 links = differing.join(", "),
                 "cluster.links of the file only seeds the list at the first start; these differ, and the \
-                 replicated ones count (`spanmq link apply FILE` takes over those of the file)"
+                 replicated ones apply (`spanmq link apply FILE` applies those of the file)"
             );
         }
     }
@@ -104,7 +104,7 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
             .context("the links of the configuration cannot be stored")?;
         let is_refused = |reply: &&Reply| {
             use LinkReply::{AlreadyExists, Done, Unchanged};
-            // An attempt before this one may have come through without an answer.
+            // An earlier attempt may have been committed although its response was lost.
             let done =
                 matches!(reply, Reply::Link(Done { .. } | Unchanged { .. } | AlreadyExists { .. }));
             matches!(reply, Reply::Link(_)) && !done
@@ -116,11 +116,11 @@ async fn seed_once(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     invitation::store(raft).await
 }
 
-/// Makes the API keys of files those of their lines. Looks again after each change, as another node may
-/// have started at the same time.
+/// Syncs the stored API keys with the members' bootstrap files. Checks again after each change,
+/// because another node may have started at the same time.
 ///
 /// # Errors
-/// The file cannot be used, or the cluster cannot decide.
+/// The file cannot be used, or the cluster cannot commit the change.
 pub(crate) async fn seed_keys(raft: &RaftNode, config: &Config) -> anyhow::Result<()> {
     let lines = access::api_keys(config)?;
     loop {
@@ -130,17 +130,18 @@ pub(crate) async fn seed_keys(raft: &RaftNode, config: &Config) -> anyhow::Resul
         }
         if !plan.removed.is_empty() {
             let keys = plan.removed.join(", ");
-            tracing::warn!(keys, "these API keys end, as no file of API keys has their lines now");
+            tracing::warn!(keys, "these API keys are revoked, because no API key file lists them any more");
         }
         for (key, node) in plan.elsewhere {
-            tracing::warn!(key, node, "the API key stays valid, as the file of that node has it");
+            tracing::warn!(key, node, "the API key stays valid, because that node's API key file still lists it");
         }
         let stored = raft.propose(plan.commands).await;
         stored.context("the API keys of the configuration cannot be stored")?;
     }
 }
 
-/// Links of the file that are not as the cluster has them.
+/// Returns the names of the configured links that are missing from the replicated state or differ
+/// from it.
 fn differing(specs: &[LinkSpec], state: &State) -> Vec<String> {
     let config = |text: &SecretText, enable: bool| {
         let mut config: Value = serde_json::from_str(text.reveal()).unwrap_or_default();
@@ -159,8 +160,9 @@ fn differing(specs: &[LinkSpec], state: &State) -> Vec<String> {
     specs.iter().filter(is_other).map(|spec| spec.name.to_string()).collect()
 }
 
-/// The caps that the replicated state keeps itself (L8, K6) are one for all nodes: those of
-/// the node that started last. Without a quorum the ones from before stay in force.
+/// Stores this node's values for the limits that the replicated state enforces (L8, K6). These
+/// limits are cluster-wide, so the node that started last wins. Without a quorum the previous
+/// limits stay in force.
 pub(crate) async fn put_limits(raft: &RaftNode, config: &Config) {
     let now = *raft.state().cluster().limits();
     let wanted = settings::replicated_limits(config, now);
@@ -169,10 +171,10 @@ pub(crate) async fn put_limits(raft: &RaftNode, config: &Config) {
     }
     let command = Command::Cluster(ClusterCommand::PutLimits(wanted));
     match raft.propose(vec![command]).await {
-        Ok(_) => tracing::info!(?wanted, "the configured caps are now those of the cluster"),
+        Ok(_) => tracing::info!(?wanted, "the configured limits now apply to the cluster"),
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(error, ?now, "the configured caps are not in force; start again to try");
+            tracing::warn!(error, ?now, "the configured limits are not in force; restart the node to retry");
         }
     }
 }
@@ -182,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_links_that_differ_from_the_replicated_ones_are_named() {
+    fn only_links_that_differ_from_the_replicated_ones_are_listed() {
         let spec = |name: &str, topic: &str| LinkSpec {
             name: name.into(),
             server: "h:1".into(),

@@ -1,4 +1,4 @@
-//! `spanmq start`: the parts in the order in which they need each other, until a signal ends them.
+//! `spanmq start`: starts the node's components in dependency order, and stops them on a signal.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -23,7 +23,7 @@ use crate::disk::{self, Disk};
 use crate::homes::{Homes, Launcher};
 use crate::link_tasks::{follow_links, follow_remotes, report_heartbeats};
 use crate::log::Log;
-use crate::reload::{ClientCas, Followers, Reload};
+use crate::reload::{ClientCas, ReloadTargets, Reload};
 use crate::seed::{first_administrator, put_limits, seed};
 use crate::wiring::Slot;
 use crate::wiring::access::{Access, AccessPort};
@@ -38,13 +38,13 @@ use crate::{
     watch,
 };
 
-/// How long clients may take to be told good-bye.
+/// How long shutdown waits for clients to be disconnected cleanly.
 const STOP_LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it is asked to stop.
 ///
 /// # Errors
-/// What kept it from starting.
+/// The node could not start, or its cluster membership failed.
 pub(crate) fn run(
     inputs: Inputs,
     checked: Checked,
@@ -52,7 +52,7 @@ pub(crate) fn run(
     dashboard_dir: Option<PathBuf>,
 ) -> anyhow::Result<()> {
     let Checked { loaded: Loaded { config, warnings, effective }, access } = checked;
-    // What FAILPOINTS names holds from here on; later ones come through `/debug/fail-points`.
+    // Activate the fail points in `FAILPOINTS`. Others are set through `/debug/fail-points`.
     #[cfg(feature = "testing")]
     let _fail_points = fail::FailScenario::setup();
     let (log, set_level) = Log::start(&config);
@@ -66,7 +66,7 @@ pub(crate) fn run(
             false => tracing::warn!("configuration: {warning}"),
         }
     }
-    // A damaged token is reported now, not after the wait for a cluster.
+    // Report an invalid link token now, before waiting for a cluster.
     spanmq_cli::link_token::from_environment()?;
     preflight::memory();
     preflight::ports(&config)?;
@@ -86,7 +86,7 @@ pub(crate) fn run(
         let node = tokio::select! {
             node = starting => node.map_err(|error| preflight::advise(error, &data_dir))?,
             never = systemd::while_starting() => match never {},
-            // It may wait for its cluster for ever.
+            // Startup can wait for the cluster indefinitely, so it must be interruptible.
             () = &mut stop => return Ok(()),
         };
         node.announce()?;
@@ -102,10 +102,11 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Ends when this node no longer belongs to its cluster: its clients have to go elsewhere.
+/// Completes when this node no longer belongs to its cluster, so its clients must connect
+/// elsewhere.
 ///
 /// # Errors
-/// Why the cluster cannot have it, if nobody removed it.
+/// The membership failed for a reason other than removal from the cluster.
 async fn expelled(raft: &RaftNode) -> anyhow::Result<()> {
     let mut phase = raft.phase();
     loop {
@@ -119,7 +120,7 @@ async fn expelled(raft: &RaftNode) -> anyhow::Result<()> {
         }
     }
     tracing::warn!(
-        "this node has left its cluster and ends; to join again, start it with an empty data folder"
+        "this node has left its cluster and stops; to join again, start it with an empty data folder"
     );
     Ok(())
 }
@@ -155,7 +156,7 @@ impl Node {
         let name: Arc<str> = config.node.name.as_str().into();
         let link_port = Arc::new(LinkPort::new(linking_slot.clone(), &raft));
         let access_port = AccessPort { access: access.clone(), raft: raft.clone() };
-        // Before the first client.
+        // Load the cluster's access rules and bans before the first client connects.
         access.rules.follow(spanmq_api::ClusterRules::find(&raft.state()));
         access.bans.update(&raft, None);
         let launcher =
@@ -164,7 +165,7 @@ impl Node {
         let homes = Homes::start(&config, launcher).await?;
         let broker = homes.broker.clone();
         broker_slot.get_or_init(|| broker.clone());
-        reload.on_hangup(Followers::new(&raft, &access, &broker, https.clone()));
+        reload.on_hangup(ReloadTargets::new(&raft, &access, &broker, https.clone()));
         watch::follow_rules(&raft, &access, &broker, &supervisor);
 
         let linking = start_linking(&config, &raft, &homes, &runtime, &supervisor)?;
@@ -203,7 +204,8 @@ impl Node {
         Ok(Self { config, raft, broker, linking, homes, audit, api })
     }
 
-    /// Says where the node listens: in the log, and for scripts in `addresses.json`.
+    /// Reports the node's listen addresses: to the cluster, on standard output, and in
+    /// `addresses.json` for scripts.
     fn announce(&self) -> anyhow::Result<()> {
         #[derive(Serialize)]
         struct Addresses {
@@ -223,7 +225,7 @@ impl Node {
         let dir = self.config.node.data_dir.clone();
         if let Err(error) = spanmq_segment::replace_file(&dir.join("addresses.json"), &text) {
             let error = &error as &dyn std::error::Error;
-            tracing::error!(error, "scripts do not find the addresses of this node");
+            tracing::error!(error, "cannot write addresses.json, so scripts will not find this node");
         }
         tokio::task::spawn_blocking(move || disk::keep_reserve(&dir));
         let seen = |address: &SocketAddr| bootstrap::seen_by_others(&self.config, *address);
@@ -231,9 +233,9 @@ impl Node {
             Some(format!("{}://{}", listener.transport, seen(&listener.address)?))
         });
         let (api, mqtt) = (self.api.address.or(self.api.https_address), mqtt.collect());
-        self.raft.announce(|told| {
-            told.api_addr = api.as_ref().and_then(seen).unwrap_or_default();
-            told.mqtt_addrs = mqtt;
+        self.raft.announce(|announced| {
+            announced.api_addr = api.as_ref().and_then(seen).unwrap_or_default();
+            announced.mqtt_addrs = mqtt;
         });
         let status = self.raft.status();
         tracing::info!(
@@ -261,7 +263,7 @@ impl Node {
         Ok(())
     }
 
-    /// Links, sessions, listeners, HTTP, Raft, in this order.
+    /// Stops links, sessions, listeners, HTTP and Raft, in this order.
     async fn stop(self) {
         tracing::info!("stopping");
         systemd::stopping();
@@ -281,7 +283,8 @@ impl Node {
     }
 }
 
-/// Everything that the MQTT side needs of the others.
+/// Builds the launcher, which holds everything that broker instances need from the rest of the
+/// node.
 fn launcher(
     config: &Config,
     runtime: &tokio::runtime::Handle,
@@ -326,8 +329,9 @@ fn serve_questions(raft: &RaftNode, port: Arc<ApiPort>) {
     });
 }
 
-/// SIGTERM or SIGINT; a second one ends the process at once. With `--exit-with-stdin` also the end
-/// of standard input, so that a node does not outlive whoever started it.
+/// Completes on SIGTERM or SIGINT; a second signal exits the process immediately. With
+/// `--exit-with-stdin` it also completes at the end of standard input, so that a node does not
+/// outlive its parent process.
 fn stop_requests(exit_with_stdin: bool) -> impl Future<Output = ()> {
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel::<()>();
     if exit_with_stdin {
@@ -356,7 +360,7 @@ fn stop_requests(exit_with_stdin: bool) -> impl Future<Output = ()> {
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
             }
-            tracing::warn!("second signal: ending at once");
+            tracing::warn!("second signal: exiting immediately");
             crate::log::finish();
             std::process::exit(130);
         });

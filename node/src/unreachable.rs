@@ -1,5 +1,5 @@
-//! The alarms about members and copies that are missing. The leader raises and ends them:
-//! who is away cannot.
+//! Alarms about unreachable members and missing session copies. The leader raises and clears them,
+//! because an unreachable node cannot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use spanmq_supervisor::Supervisor;
 use crate::homes::Homes;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// A restart is no alarm.
+/// Delay before an alarm is raised, so that a normal restart raises none.
 const GRACE: Duration = Duration::from_secs(10);
 
 /// One kind of alarm.
@@ -27,7 +27,7 @@ struct Kind {
 const UNREACHABLE: Kind = Kind {
     name: "member_unreachable",
     reason: "unreachable",
-    message: "the member does not answer on its cluster port: start it again, mend its network, or \
+    message: "the member does not answer on its cluster port: start it again, fix its network, or \
               remove it from the cluster",
 };
 const COPIES_MISSING: Kind = Kind {
@@ -37,19 +37,19 @@ const COPIES_MISSING: Kind = Kind {
               status` says which are missing, and why",
 };
 
-/// Since when members are silent, as this leader has seen it.
+/// Tracks since when each member has been affected, as seen by this leader.
 #[derive(Debug, Default)]
 struct Unreachable {
     since: BTreeMap<NodeId, Instant>,
 }
 
 impl Unreachable {
-    /// For whom the alarm is to be raised, and for whom it is to end.
-    fn look(
+    /// Returns the nodes whose alarm must be raised, and the nodes whose alarm must be cleared.
+    fn check(
         &mut self,
         now: Instant,
         silent: &BTreeSet<NodeId>,
-        standing: &BTreeSet<NodeId>,
+        alarmed: &BTreeSet<NodeId>,
     ) -> (Vec<NodeId>, Vec<NodeId>) {
         self.since.retain(|node, _| silent.contains(node));
         for node in silent {
@@ -57,12 +57,12 @@ impl Unreachable {
         }
         let lasts = |since: Instant| now.saturating_duration_since(since) >= GRACE;
         let long = self.since.iter().filter(|(_, since)| lasts(**since)).map(|(node, _)| *node);
-        let raise = long.filter(|node| !standing.contains(node)).collect();
-        (raise, standing.difference(silent).copied().collect())
+        let raise = long.filter(|node| !alarmed.contains(node)).collect();
+        (raise, alarmed.difference(silent).copied().collect())
     }
 }
 
-/// Watches until the node stops.
+/// Starts the tasks that raise and clear both alarms until the node stops.
 pub(crate) fn watch(raft: &RaftNode, homes: &Arc<Homes>, supervisor: &Supervisor) {
     let node = raft.clone();
     supervisor.spawn("members away", move || monitor(node.clone(), UNREACHABLE, silent));
@@ -82,7 +82,7 @@ async fn monitor(raft: RaftNode, kind: Kind, affected: impl Fn(&RaftNode) -> BTr
             continue;
         }
         let (raise, end) =
-            unreachable.look(Instant::now(), &affected(&raft), &standing(&raft, kind));
+            unreachable.check(Instant::now(), &affected(&raft), &alarmed_nodes(&raft, kind));
         raise.iter().for_each(|node| tracing::warn!(node, alarm = kind.name, "{}", kind.message));
         let commands: Vec<Command> = raise
             .into_iter()
@@ -90,7 +90,7 @@ async fn monitor(raft: RaftNode, kind: Kind, affected: impl Fn(&RaftNode) -> BTr
             .chain(end.into_iter().map(|node| deactivate(node, kind)))
             .collect();
         if !commands.is_empty() {
-            // Without a quorum nothing is stored; the next look tries again.
+            // Without a quorum the proposal fails, and the next check retries.
             let _ = raft.propose(commands).await;
         }
     }
@@ -101,8 +101,8 @@ fn silent(raft: &RaftNode) -> BTreeSet<NodeId> {
     members.iter().filter(|member| !member.reachable).map(|member| member.id).collect()
 }
 
-/// For whom the alarm stands.
-fn standing(raft: &RaftNode, kind: Kind) -> BTreeSet<NodeId> {
+/// Returns the nodes for which this kind of alarm is active.
+fn alarmed_nodes(raft: &RaftNode, kind: Kind) -> BTreeSet<NodeId> {
     let state = raft.state();
     let mine = state.alarms().standing().filter(|alarm| &*alarm.name == kind.name);
     mine.map(|alarm| alarm.node).collect()
@@ -133,17 +133,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_stands_from_ten_seconds_of_silence_until_the_member_answers_or_is_removed() {
+    fn alarm_is_raised_after_ten_seconds_unreachable_and_cleared_on_return() {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let (nobody, two) = (BTreeSet::new(), BTreeSet::from([2]));
         let mut unreachable = Unreachable::default();
-        assert_eq!(unreachable.look(at(0), &two, &nobody), (vec![], vec![]));
-        // It was back for a moment.
-        assert_eq!(unreachable.look(at(9), &nobody, &nobody), (vec![], vec![]));
-        assert_eq!(unreachable.look(at(10), &two, &nobody), (vec![], vec![]));
-        assert_eq!(unreachable.look(at(20), &two, &nobody), (vec![2], vec![]));
-        assert_eq!(unreachable.look(at(21), &two, &two), (vec![], vec![]));
-        assert_eq!(unreachable.look(at(22), &nobody, &two), (vec![], vec![2]));
+        assert_eq!(unreachable.check(at(0), &two, &nobody), (vec![], vec![]));
+        // The member is briefly reachable, which restarts the grace period.
+        assert_eq!(unreachable.check(at(9), &nobody, &nobody), (vec![], vec![]));
+        assert_eq!(unreachable.check(at(10), &two, &nobody), (vec![], vec![]));
+        assert_eq!(unreachable.check(at(20), &two, &nobody), (vec![2], vec![]));
+        assert_eq!(unreachable.check(at(21), &two, &two), (vec![], vec![]));
+        assert_eq!(unreachable.check(at(22), &nobody, &two), (vec![], vec![2]));
     }
 }

@@ -1,5 +1,5 @@
-//! What a running node watches beside its work: the access rules of its cluster (A7), its
-//! own memory (L10), and the clock by which sessions end.
+//! Background monitors of a running node: the cluster's access rules (A7), the node's memory usage
+//! (L10), and the clock used for session expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use spanmq_supervisor::{Supervisor, restarting};
 use crate::process::{machine_memory, resident_memory};
 use crate::wiring::access::Access;
 
-/// Between two looks at a state that changes all the time.
+/// Minimum interval between two reads of the replicated state, which changes constantly.
 pub(crate) const DEBOUNCE: Duration = Duration::from_millis(10);
-/// How often it is seen whether a restart would find the clock where it is.
+/// Interval between checks that the persisted expiry clock is still accurate.
 const CLOCK_PERIOD: Duration = Duration::from_secs(10);
-/// How often memory is looked at.
+/// Interval between memory usage samples.
 const MEMORY_PERIOD: Duration = Duration::from_secs(1);
-/// Below so many percent of the mark, memory counts as low again.
+/// Memory usage counts as normal again below this percentage of the threshold.
 const LOW_PERCENT: u64 = 90;
 
-/// Takes over the rules and bans of the cluster whenever they change; what they forbid ends. Also keeps the
-/// keys of JWKS endpoints fresh.
+/// Applies the cluster's access rules and bans whenever they change, and ends the subscriptions and
+/// connections that they forbid. Also refreshes the keys of JWKS endpoints.
 pub(crate) fn follow_rules(
     raft: &RaftNode,
     access: &Arc<Access>,
@@ -54,7 +54,7 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
             tracing::info!("the cluster's rules have changed; subscriptions they forbid now end");
             broker.rights_changed();
         }
-        // One change is seen at once; of many in a row, one look sees them all.
+        // Debounce: a single change is handled immediately, and rapid changes are handled together.
         tokio::time::sleep(DEBOUNCE).await;
         if applied.changed().await.is_err() {
             return;
@@ -62,7 +62,7 @@ async fn rules(raft: RaftNode, access: Arc<Access>, broker: BrokerHandle) {
     }
 }
 
-/// The time by which sessions end goes on from the run before.
+/// Resumes the session expiry clock from the previous run, and keeps persisting it.
 pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
     let clock = Arc::new(Mutex::new(KeptClock::resume(config.node.data_dir.join("clock"))));
     supervisor.spawn("clock", move || {
@@ -70,7 +70,7 @@ pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
         async move {
             loop {
                 let clock = clock.clone();
-                // A panic would be told by the clock itself; the next look tries again.
+                // A panic here is already logged, and the next iteration retries.
                 let _ = tokio::task::spawn_blocking(move || clock.lock().note()).await;
                 tokio::time::sleep(CLOCK_PERIOD).await;
             }
@@ -78,7 +78,8 @@ pub(crate) fn persist_clock(config: &Config, supervisor: &Supervisor) {
     });
 }
 
-/// Above the mark, new connections and publishes over quota are refused until memory is low again.
+/// Monitors memory usage. Above the threshold, new connections and publishes over quota are refused
+/// until usage is low again.
 pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
     let limits = &config.limits;
     let total = limits.memory.finite().map(|size| size.0).or_else(machine_memory);
@@ -89,12 +90,12 @@ pub(crate) fn watch_memory(config: &Config, gauge: MemoryGauge) {
             loop {
                 actix_rt::time::sleep(MEMORY_PERIOD).await;
                 let was_high = gauge.is_high();
-                // The allocator returns freed memory to the system only while it is being used.
+                // Force a collection: an idle allocator does not return freed memory to the system.
                 mimalloc::collect(was_high);
                 let Some(used) = resident_memory() else { continue };
                 let high = if was_high { used > mark / 100 * LOW_PERCENT } else { used > mark };
                 if high != was_high {
-                    tracing::warn!(used, mark, high, "memory crossed its mark");
+                    tracing::warn!(used, mark, high, "memory usage crossed its threshold");
                 }
                 gauge.set(high);
             }

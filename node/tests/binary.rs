@@ -1,5 +1,5 @@
-//! The program as a user calls it. That this test is here also makes `cargo test` build the program,
-//! with the same libraries as all other tests; the tests of `cluster-tests` start it.
+//! Tests the binary from the command line. This file also makes `cargo test` build the binary with
+//! the same libraries as all other tests, which `cluster-tests` needs in order to start it.
 #![allow(clippy::unwrap_used)]
 
 use std::process::{Command, Output};
@@ -14,7 +14,7 @@ fn printed(output: Output) -> String {
 }
 
 #[test]
-fn the_version_names_the_release_and_the_commit() {
+fn version_output_includes_the_release_and_the_commit() {
     let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("SPANMQ_COMMIT"));
     assert_eq!(printed(run(&["--version"])), format!("spanmq {version} (commit {commit})\n"));
     assert!(printed(run(&["version"])).ends_with(&format!(", commit {commit})\n")));
@@ -24,7 +24,7 @@ fn the_version_names_the_release_and_the_commit() {
 }
 
 #[test]
-fn a_build_in_a_clone_knows_its_commit() {
+fn build_in_a_git_clone_embeds_a_valid_commit() {
     let repository = concat!(env!("CARGO_MANIFEST_DIR"), "/../.git");
     let commit = env!("SPANMQ_COMMIT");
     let verify = ["--git-dir", repository, "cat-file", "-t", commit];

@@ -1,18 +1,19 @@
-//! Records on their way from a server to a mirror.
+//! The message that carries journal records from a primary to a mirror.
 
-/// A run of records. On the wire: the two numbers, then each record behind its length, all big-endian.
+/// Consecutive journal records. Wire format: `from`, `keep`, then each record prefixed with its
+/// length, all big-endian.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append<'a> {
-    /// Number of the first record.
+    /// Sequence number of the first record.
     pub from: u64,
-    /// A copy that has these records needs none before this number.
+    /// Once a copy has this append, it may purge the records before this sequence number.
     pub keep: u64,
-    /// In order.
+    /// The records, in journal order.
     pub records: Vec<&'a [u8]>,
 }
 
 impl<'a> Append<'a> {
-    /// Bytes for the wire.
+    /// Encodes the append in its wire format.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let bytes: usize = self.records.iter().map(|record| 4 + record.len()).sum();
@@ -20,14 +21,14 @@ impl<'a> Append<'a> {
         out.extend(self.from.to_be_bytes());
         out.extend(self.keep.to_be_bytes());
         for record in &self.records {
-            // A journal takes no record above 32 MiB.
+            // Journal records are at most 32 MiB, so the length fits into a `u32`.
             out.extend((record.len() as u32).to_be_bytes());
             out.extend_from_slice(record);
         }
         out
     }
 
-    /// `None`: the bytes are cut off.
+    /// Returns `None` if the input is truncated.
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (from, rest) = bytes.split_first_chunk()?;
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_stay_as_they_are_and_a_cut_record_is_refused() {
+    fn encoding_is_stable_and_truncated_input_is_rejected() {
         let append = Append { from: 7, keep: 2, records: vec![b"", b"ab"] };
         let golden = b"\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x02ab";
         assert_eq!(append.encode(), golden);

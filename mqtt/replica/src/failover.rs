@@ -1,36 +1,38 @@
-//! Who serves a home next.
+//! Chooses the next primary of a home.
 
 use serde::{Deserialize, Serialize};
 use spanmq_state::{Home, NodeId, Replica};
 
 use crate::history::Position;
 
-/// What a node says of its copy when it is asked.
+/// The state of a node's copy of a journal, as the node reports it to its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
-    /// Which copy.
+pub struct CopyStatus {
+    /// Identifies the copy by its node and run ID.
     pub copy: Replica,
-    /// How far it has come.
+    /// The end of the copy's journal.
     pub position: Position,
-    /// The epoch in which it serves or follows a server right now; 0 if it does neither.
+    /// The epoch in which the copy is currently the primary or follows one; 0 if it does neither.
     pub active_in: u64,
 }
 
-/// The register with which `own` takes over, if it should. `answers` are those of the other copies that
-/// are in sync, asked *after* `home` was read. `waits`: copies that have not answered may still do so.
+/// Returns the register that makes `own` the primary, or `None` if `own` should not take over.
+/// `answers` are the statuses of the other in-sync copies, queried *after* `home` was read. `waits`
+/// is true while copies that have not answered may still do so.
 ///
-/// A copy whose run the register names has every confirmed record. One that was opened again since may
-/// not: its machine lost power, or its folder was restored from a backup. So it gives way to the former
-/// kind, and to any copy that is further on.
+/// A copy whose run ID is in the register has every confirmed record. A copy that was reopened
+/// since may not: its machine may have lost power, or its folder may have been restored from a
+/// backup. A reopened copy therefore defers to any copy with a registered run ID, and to any copy
+/// that is further ahead.
 #[must_use]
-pub fn take_over(home: &Home, own: &Standing, answers: &[Standing], waits: bool) -> Option<Home> {
+pub fn take_over(home: &Home, own: &CopyStatus, answers: &[CopyStatus], waits: bool) -> Option<Home> {
     let is_served = answers.iter().any(|other| other.active_in >= home.epoch);
     if is_served || !home.is_on(own.copy.node) {
         return None;
     }
     if !home.in_sync.contains(&own.copy) {
         let is_better =
-            |other: &Standing| home.in_sync.contains(&other.copy) || other.position > own.position;
+            |other: &CopyStatus| home.in_sync.contains(&other.copy) || other.position > own.position;
         if waits || answers.iter().any(is_better) {
             return None;
         }
@@ -41,8 +43,8 @@ pub fn take_over(home: &Home, own: &Standing, answers: &[Standing], waits: bool)
     Some(next)
 }
 
-/// The register with which the in-sync copy on `to` serves next. It does so only if it is still the run
-/// that the register names.
+/// Returns the register that makes the in-sync copy on node `to` the next primary. That copy starts
+/// serving only if its run ID still matches the register.
 #[must_use]
 pub fn hand_over(home: &Home, to: NodeId) -> Home {
     Home { version: home.version + 1, epoch: home.epoch + 1, server: to, ..home.clone() }

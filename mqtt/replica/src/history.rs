@@ -1,37 +1,40 @@
-//! Which epoch wrote which records. An epoch has one writer, so two copies that know the same epoch are
-//! equal up to where it ends in either.
+//! Tracks which epoch wrote which journal records. Each epoch has a single writer, so two copies
+//! that share an epoch are identical up to the earlier of their two ends of that epoch.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// Epochs that are remembered. A copy that missed more is filled from the start.
+/// Maximum number of epochs in a history. A copy that has missed more is rebuilt from scratch.
 const EPOCHS_MAX: usize = 1_024;
 
-/// Each epoch with the number of its first record, oldest first. A mirror keeps that of its server, so it
-/// may reach beyond the records that the mirror has.
+/// The epochs of a journal, each with the number of its first record, oldest first. A mirror stores
+/// its primary's history, which may extend beyond the mirror's own records.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     epochs: Vec<(u64, u64)>,
 }
 
-/// How far a copy has come. Of two copies, the one further on has every confirmed record of the other.
+/// The end of a copy's journal. Of two copies, the one with the greater position has every
+/// confirmed record of the other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// The last epoch whose beginning it has reached; 0 if nothing is known of its records.
+    /// The latest epoch whose start the copy has reached; 0 if the origin of its records is
+    /// unknown.
     pub epoch: u64,
-    /// Number behind its last record.
+    /// The number of the copy's last record, plus one.
     pub next: u64,
 }
 
-/// What a mirror does before it follows a server.
+/// What a mirror must do with its journal before it follows a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resume {
-    /// Nothing: it knows of a later server, or has heard more from this one since.
+    /// Reject the primary: the mirror knows a later epoch, or already has more records from this
+    /// primary than the handshake names.
     Refuse,
-    /// It removes its records from this number on.
+    /// Remove all records from this number on.
     Truncate(u64),
-    /// It removes all, and goes on with this number.
+    /// Remove all records and continue at this number.
     Reset(u64),
 }
 
@@ -49,7 +52,8 @@ impl History {
         Position { epoch: reached.map_or(0, |(epoch, _)| *epoch), next }
     }
 
-    /// The history of a copy that begins to serve. `None`: that epoch is over, or was begun before.
+    /// Returns the history of a copy that becomes primary in `epoch`, or `None` if that epoch or a
+    /// later one has already begun.
     #[must_use]
     pub fn begin(&self, epoch: u64, next: u64) -> Option<Self> {
         let mut epochs = self.epochs.clone();
@@ -59,15 +63,16 @@ impl History {
         (epoch > self.epoch()).then_some(Self { epochs })
     }
 
-    /// Compares a mirror that has the records `own` with a server that has `served`.
+    /// Decides how a mirror with the records `own` resumes from a primary with the records
+    /// `served`.
     #[must_use]
-    pub fn resume(&self, own: Range<u64>, server: &Self, served: Range<u64>) -> Resume {
-        // Within an epoch a journal only grows, so a shorter one is a greeting that was overtaken.
-        if (server.epoch(), served.end) < (self.epoch(), own.end) {
+    pub fn resume(&self, own: Range<u64>, primary: &Self, served: Range<u64>) -> Resume {
+        // Within an epoch a journal only grows, so a shorter journal indicates a stale handshake.
+        if (primary.epoch(), served.end) < (self.epoch(), own.end) {
             return Resume::Refuse;
         }
         let common = self.epochs.iter().rev().find_map(|(epoch, _)| {
-            Some(self.end_of(*epoch, own.end)?.min(server.end_of(*epoch, served.end)?))
+            Some(self.end_of(*epoch, own.end)?.min(primary.end_of(*epoch, served.end)?))
         });
         match common {
             Some(common) if common >= own.start.max(served.start) => Resume::Truncate(common),
@@ -90,34 +95,34 @@ mod tests {
     }
 
     #[test]
-    fn a_former_server_drops_what_only_it_had_written() {
+    fn former_primary_truncates_its_unreplicated_records() {
         let (old, new) = (history(&[(1, 0)]), history(&[(1, 0), (2, 8)]));
         assert_eq!(old.resume(0..10, &new, 0..20), Resume::Truncate(8));
         assert_eq!(new.resume(0..20, &old, 0..10), Resume::Refuse);
     }
 
     #[test]
-    fn a_late_greeting_of_the_same_server_cuts_nothing_off() {
+    fn stale_handshake_from_the_same_primary_truncates_nothing() {
         let same = history(&[(1, 0)]);
         assert_eq!(same.resume(0..10, &same, 0..7), Resume::Refuse);
         assert_eq!(same.resume(0..10, &same, 0..10), Resume::Truncate(10));
     }
 
     #[test]
-    fn copies_that_each_missed_an_epoch_of_the_other_part_where_the_first_of_these_began() {
+    fn diverged_copy_is_truncated_at_the_first_unshared_epoch() {
         let (one, other) = (history(&[(1, 0), (2, 5)]), history(&[(1, 0), (3, 9)]));
         assert_eq!(one.resume(0..12, &other, 0..15), Resume::Truncate(5));
     }
 
     #[test]
-    fn a_copy_that_is_unknown_or_behind_what_the_server_keeps_starts_over() {
-        let server = history(&[(1, 0)]);
-        assert_eq!(server.resume(0..10, &server, 11..20), Resume::Reset(11));
-        assert_eq!(History::default().resume(0..15, &server, 11..20), Resume::Reset(11));
+    fn copy_without_history_or_too_far_behind_is_reset() {
+        let primary = history(&[(1, 0)]);
+        assert_eq!(primary.resume(0..10, &primary, 11..20), Resume::Reset(11));
+        assert_eq!(History::default().resume(0..15, &primary, 11..20), Resume::Reset(11));
     }
 
     #[test]
-    fn an_epoch_counts_only_for_a_copy_that_has_reached_it_and_is_begun_once() {
+    fn unreached_epochs_are_ignored_and_no_epoch_begins_twice() {
         let known = history(&[(1, 0), (2, 8)]);
         assert_eq!([7, 8].map(|next| known.position(next).epoch), [1, 2]);
         assert_eq!(known.begin(3, 7), Some(history(&[(1, 0), (3, 7)])));

@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use spanmq_state::NodeId;
 
-/// A node that could have one.
+/// A node that could hold a copy of a home.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// Which.
     pub node: NodeId,
-    /// `node.zone`. A node without one shares its zone with no other.
+    /// The node's `node.zone` setting. A node without a zone shares its zone with no other node.
     pub zone: Option<Arc<str>>,
 }
 
-/// Up to `copies` nodes: the server, the home's own node, then those that follow it in the ring of ids,
-/// from zones with the fewest copies first. Without zones, all nodes get the same number of copies.
+/// Chooses up to `copies` nodes: the primary, the home's own node, then the nodes that follow it in
+/// the ring of node IDs, preferring the zones with the fewest copies. Without zones, all nodes get
+/// the same number of copies.
 #[must_use]
-pub fn place(home: NodeId, server: NodeId, candidates: &[Candidate], copies: usize) -> Vec<NodeId> {
-    // The own node needs a copy to get its home back, however few are wanted.
+pub fn place(home: NodeId, primary: NodeId, candidates: &[Candidate], copies: usize) -> Vec<NodeId> {
+    // The home's own node always gets a copy, even beyond `copies`, so that the home can move back.
     let (mut chosen, mut left): (Vec<_>, Vec<_>) =
-        candidates.iter().partition(|it| it.node == server || it.node == home);
+        candidates.iter().partition(|it| it.node == primary || it.node == home);
     while chosen.len() < copies {
         let rank = |at: &usize| {
             let it = left[*at];
@@ -42,14 +42,14 @@ mod tests {
     }
 
     #[test]
-    fn every_node_gets_the_same_share() {
+    fn copies_are_spread_evenly_across_nodes() {
         let all: Vec<_> =
             (1..=7).flat_map(|home| place(home, home, &nodes("-------"), 3)).collect();
         assert!((1..=7).all(|node| all.iter().filter(|it| **it == node).count() == 3), "{all:?}");
     }
 
     #[test]
-    fn copies_keep_to_different_zones_as_far_as_there_are_any() {
+    fn copies_go_to_different_zones_where_possible() {
         assert_eq!(place(1, 1, &nodes("aabbcc"), 3), [1, 3, 5]);
         assert_eq!(place(1, 1, &nodes("aaab"), 3), [1, 4, 2]);
         assert_eq!(place(1, 1, &nodes("aa"), 3), [1, 2]);

@@ -1,55 +1,62 @@
-//! The server of a home in one epoch: what is confirmed, and which copies are in sync.
+//! The primary of a home during one epoch: tracks which records are confirmed and which copies are
+//! in sync.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use spanmq_state::{Home, NodeId, Replica};
 
-/// A mirror that lags by so much is dropped, if enough others remain. A new server waits as long for its
-/// mirrors to connect.
+/// A mirror that lags by this much leaves the in-sync set, if enough others remain. A new primary
+/// also waits this long for its mirrors to connect.
 const LAG_MAX: Duration = Duration::from_secs(1);
-/// A mirror that lags by less is about to join.
+/// A mirror that lags by less than this starts joining the in-sync set.
 const LAG_NEAR: Duration = Duration::from_millis(300);
-/// A mirror that was too slow stays out so long, unless it is needed.
+/// How long a mirror that was too slow stays out of the in-sync set, unless it is needed.
 const PROBATION: Duration = Duration::from_secs(10);
-/// However many copies fail, a record is confirmed by no fewer, unless fewer are wanted.
+/// Minimum number of copies that must confirm a record, however many copies fail, unless fewer
+/// copies are configured.
 const IN_SYNC_MIN: usize = 2;
 
 #[derive(Debug)]
 struct Mirror {
     run: u64,
-    /// It has the records before this one.
+    /// The mirror has acknowledged all records before this number.
     acked: u64,
-    /// Where the journal ended at `marked_at`; renewed once the mirror is there.
+    /// The end of the journal at `marked_at`, used to measure lag. Renewed when the mirror reaches
+    /// it.
     mark: u64,
     marked_at: Instant,
-    /// Confirmations wait for it already: under steady load it would otherwise stay just behind for ever.
+    /// Confirmations already wait for this mirror although it is not in sync yet. Under steady load
+    /// it would otherwise never quite catch up.
     joining: bool,
     slow_at: Option<Instant>,
 }
 
-/// The decisions of a server. It confirms nothing once the register shows a later epoch.
+/// The state machine of a home's primary. It stops confirming records once the home's register in
+/// Raft shows a later epoch.
 #[derive(Debug)]
-pub struct Server {
+pub struct Primary {
     home: Home,
-    /// A change whose outcome is not known yet. The copies of both registers count meanwhile.
+    /// A proposed register whose outcome is unknown. Meanwhile, confirmations wait for the copies
+    /// of both the current and the proposed register.
     proposed: Option<Home>,
     deposed: bool,
     began_at: Instant,
-    /// An earlier server may have confirmed anything before this record.
+    /// An earlier primary may have confirmed any record before this number.
     inherited: u64,
     end: u64,
     confirmed: u64,
     mirrors: BTreeMap<NodeId, Mirror>,
-    /// In sync by the register, and neither connected nor found dead yet.
+    /// Nodes that the register lists as in sync, but that have neither connected nor been found
+    /// dead yet.
     expected: BTreeSet<NodeId>,
 }
 
-impl Server {
+impl Primary {
     /// Begins the epoch of `home` with a journal whose records end before `end`.
     #[must_use]
     pub fn new(now: Instant, home: Home, end: u64) -> Self {
-        let mut server = Self {
+        let mut primary = Self {
             expected: home.in_sync.iter().map(|copy| copy.node).collect(),
             home,
             proposed: None,
@@ -60,23 +67,23 @@ impl Server {
             confirmed: 0,
             mirrors: BTreeMap::new(),
         };
-        server.confirm();
-        server
+        primary.confirm();
+        primary
     }
 
-    /// Number behind the last record.
+    /// The number of the journal's last record, plus one.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.end
     }
 
-    /// Records before this one are on every copy that could serve next.
+    /// All records before this number are on every copy that could become the next primary.
     #[must_use]
     pub fn confirmed(&self) -> u64 {
         self.confirmed
     }
 
-    /// How far a connected mirror has come.
+    /// The record number up to which a mirror has acknowledged; `None` if it is not connected.
     #[must_use]
     pub fn acked_by(&self, node: NodeId) -> Option<u64> {
         self.mirrors.get(&node).map(|mirror| mirror.acked)
@@ -88,19 +95,19 @@ impl Server {
         self.home.in_sync.iter().any(|copy| copy.node == node && self.mirror(copy).is_some())
     }
 
-    /// Whether a mirror has lagged too much of late.
+    /// Whether a mirror is on probation because it recently lagged too much.
     #[must_use]
     pub fn is_slow(&self, now: Instant, node: NodeId) -> bool {
         self.mirrors.get(&node).is_some_and(|mirror| mirror.is_on_probation(now))
     }
 
-    /// The server's own copy has the records before `end`.
+    /// Notes that the primary's own journal has the records before `end`.
     pub fn appended(&mut self, end: u64) {
         self.end = self.end.max(end);
         self.confirm();
     }
 
-    /// A mirror follows, and equals this journal before `acked`.
+    /// Notes that a mirror has connected, and that its journal matches ours before record `acked`.
     pub fn connected(&mut self, now: Instant, copy: Replica, acked: u64) {
         let mirror = Mirror {
             run: copy.run,
@@ -115,7 +122,7 @@ impl Server {
         self.confirm();
     }
 
-    /// A mirror has the records before `next`.
+    /// Notes that a mirror has acknowledged the records before `next`.
     pub fn acked(&mut self, node: NodeId, next: u64) {
         if let Some(mirror) = self.mirrors.get_mut(&node) {
             mirror.acked = next;
@@ -123,14 +130,15 @@ impl Server {
         self.confirm();
     }
 
-    /// A mirror cannot be reached, or cannot write.
+    /// Notes that a mirror is unreachable or cannot write.
     pub fn lost(&mut self, node: NodeId) {
         self.expected.remove(&node);
         self.mirrors.remove(&node);
         self.confirm();
     }
 
-    /// The register as it was read. Any later version settles the open proposal.
+    /// Applies the home's register as read from Raft. Any newer version settles the pending
+    /// proposal.
     pub fn registered(&mut self, home: &Home) {
         if home.version > self.home.version {
             self.deposed |= home.epoch != self.home.epoch;
@@ -139,11 +147,12 @@ impl Server {
         }
     }
 
-    /// The register to propose, if it should change; the same one until that is settled. `wanted` are the
-    /// nodes that should have copies now, `copies` how many there would be if all nodes were well.
+    /// Returns the register to propose if the in-sync set should change, and keeps returning it
+    /// until the proposal is settled. `wanted` lists the nodes that should hold copies now.
+    /// `copies` is the number of copies if all nodes were healthy.
     pub fn plan(&mut self, now: Instant, wanted: &[NodeId], copies: usize) -> Option<Home> {
         for (node, mirror) in &mut self.mirrors {
-            mirror.look(now, self.end, wanted.contains(node));
+            mirror.update_lag(now, self.end, wanted.contains(node));
         }
         if self.proposed.is_none() && !self.deposed {
             let in_sync = self.next_in_sync(now, wanted, copies.min(IN_SYNC_MIN));
@@ -157,27 +166,27 @@ impl Server {
     }
 
     fn next_in_sync(&self, now: Instant, wanted: &[NodeId], min: usize) -> Vec<Replica> {
-        let is_well = |copy: &Replica| {
+        let is_healthy = |copy: &Replica| {
             copy.node == self.home.server || self.mirror(copy).is_some_and(|it| !it.lags(now))
         };
-        let well = |copies: &[Replica]| copies.iter().filter(|copy| is_well(copy)).count();
+        let count_healthy = |copies: &[Replica]| copies.iter().filter(|copy| is_healthy(copy)).count();
         let mut next = self.home.in_sync.clone();
         for (node, mirror) in &self.mirrors {
             let copy = Replica { node: *node, run: mirror.run };
             let has_all = mirror.acked >= self.confirmed.max(self.inherited);
-            let is_welcome = wanted.contains(node) && !mirror.is_on_probation(now);
-            if has_all && !next.contains(&copy) && (is_welcome || well(&next) < min) {
+            let is_eligible = wanted.contains(node) && !mirror.is_on_probation(now);
+            if has_all && !next.contains(&copy) && (is_eligible || count_healthy(&next) < min) {
                 next.retain(|other| other.node != *node);
                 next.push(copy);
             }
         }
-        if well(&next) >= min {
+        if count_healthy(&next) >= min {
             let is_new = now.duration_since(self.began_at) < LAG_MAX;
-            next.retain(|copy| is_well(copy) || is_new && self.expected.contains(&copy.node));
+            next.retain(|copy| is_healthy(copy) || is_new && self.expected.contains(&copy.node));
         }
         let mut placed = next.clone();
         placed.retain(|copy| copy.node == self.home.server || wanted.contains(&copy.node));
-        if well(&placed) >= wanted.len().max(min) { placed } else { next }
+        if count_healthy(&placed) >= wanted.len().max(min) { placed } else { next }
     }
 
     fn mirror(&self, copy: &Replica) -> Option<&Mirror> {
@@ -205,7 +214,7 @@ impl Mirror {
         self.slow_at.is_some_and(|at| now.duration_since(at) < PROBATION)
     }
 
-    fn look(&mut self, now: Instant, end: u64, is_wanted: bool) {
+    fn update_lag(&mut self, now: Instant, end: u64, is_wanted: bool) {
         if self.acked >= self.mark {
             let is_near = self.joining || now.duration_since(self.marked_at) < LAG_NEAR;
             self.joining = is_near && is_wanted && !self.is_on_probation(now);

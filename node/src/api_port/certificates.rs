@@ -1,5 +1,6 @@
-//! The certificates of this node with their last day, for `GET /certificates`. Listeners report the
-//! one that they serve, which after a renewal without a reload is not the one in the file.
+//! Lists this node's certificates with their expiry dates, for `GET /certificates`. Listeners
+//! report the certificate that they serve, which differs from the file after a renewal without a
+//! reload.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl Certificates {
         Arc::new(Self { node: config.node.name.as_str().to_owned(), https, files })
     }
 
-    /// Reads files.
+    /// Lists all certificates. Blocks, because it reads files.
     pub(crate) fn list(
         &self,
         broker: &BrokerHandle,

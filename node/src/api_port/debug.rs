@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use spanmq_raft::Status;
 
-/// Everything that P9 and P10 compare.
+/// Returns the Raft status fields that the chaos properties P9 and P10 compare.
 pub(crate) fn state(status: &Status) -> Value {
     let role = format!("{:?}", status.role).to_lowercase();
     let members: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
@@ -24,7 +24,7 @@ pub(crate) fn state(status: &Status) -> Value {
         "digest": format!("{:016x}", status.digest.total),
         "lease": status.lease_held,
         "disk_full": status.disk_full,
-        // The wall clock, which the suite sets (N10).
+        // The wall clock, which the chaos suite manipulates (N10).
         "clock_ms": spanmq_mqtt::unix_ms(),
         "mutants": cfg!(feature = "mutants"),
     })

@@ -1,4 +1,5 @@
-//! This node's copy of one journal: its files, and who may write them. Whatever touches files blocks.
+//! This node's copy of one journal: owns its files and controls write access to them. All methods
+//! that touch files block.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,50 +9,53 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use spanmq_mqtt::HomeJournal;
-use spanmq_replica::{Append, History, Position, Resume, Standing};
+use spanmq_replica::{Append, History, Position, Resume, CopyStatus};
 use spanmq_segment::{SegmentError, SegmentLog};
 use spanmq_state::{NodeId, Replica};
 
 use super::feed::Feeds;
 use super::preparation::Preparation;
-use super::wire::{Answer, Hello, json};
+use super::wire::{MirrorReply, Hello, json};
 
 /// File beside the segments that holds the [`History`].
 const HISTORY: &str = "epochs.json";
-/// An empty file that marks a copy that started over and has not caught up yet.
+/// Name of an empty marker file that exists while a copy is being rebuilt from scratch.
 const FILLING: &str = "filling";
-/// A node that failed at serving a home is not given it back for so long.
+/// After this node fails to serve a home, it declines to be its primary for this long.
 const UNFIT_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct JournalCopy {
     dir: PathBuf,
     files: Mutex<Files>,
-    /// Apart from `files`, so that nobody who asks waits for the disk.
-    standing: Mutex<Standing>,
-    /// The latest epoch that a server has greeted this copy with.
-    greeted_in: AtomicU64,
-    /// What is on disk has been looked at.
+    /// Has its own lock, separate from `files`, so that status queries never wait for the disk.
+    status: Mutex<CopyStatus>,
+    /// The latest epoch that a primary has sent to this copy in a handshake.
+    handshake_epoch: AtomicU64,
+    /// Whether the files have been read since the node started, so that `status` is valid.
     is_read: AtomicBool,
-    /// When this node last failed at serving it.
+    /// When this node last failed to serve the home.
     failed_at: Mutex<Option<Instant>>,
-    /// While this node serves.
+    /// The replication streams to the mirrors, while this node is the primary.
     pub(super) feeds: Mutex<Weak<Feeds>>,
     pub(super) preparation: Preparation,
 }
 
 #[derive(Default)]
 struct Files {
-    /// None until they are opened, and while a broker has them.
+    /// `None` until the files are opened, and while a broker instance owns them.
     log: Option<SegmentLog>,
-    /// What was read of them ahead of time. It goes when records that it may have read do.
+    /// The index that was built ahead of time from the files. Dropped when the log is truncated or
+    /// reset.
     journal: Option<Arc<HomeJournal>>,
-    /// Somebody else writes them, or the node stops.
+    /// Set while a broker instance writes the files, and when the node stops. Mirroring is refused
+    /// then.
     is_lent: bool,
     history: History,
-    /// Number of the one stream that may append.
+    /// Number of the only replication stream that may append.
     stream: u64,
-    /// Where that stream makes a copy with the mark [`FILLING`] whole.
-    whole_at: Option<u64>,
+    /// The record number at which the current stream has caught up, and the [`FILLING`] marker can
+    /// be removed.
+    complete_at: Option<u64>,
 }
 
 impl JournalCopy {
@@ -60,12 +64,12 @@ impl JournalCopy {
         #[cfg(feature = "mutants")]
         let copy =
             fail::eval("mutant::lost-tail-counts", |_| Replica { node, run: 0 }).unwrap_or(copy);
-        let standing = Mutex::new(Standing { copy, position: Position::default(), active_in: 0 });
+        let status = Mutex::new(CopyStatus { copy, position: Position::default(), active_in: 0 });
         Self {
             dir,
             files: Mutex::default(),
-            standing,
-            greeted_in: AtomicU64::new(0),
+            status,
+            handshake_epoch: AtomicU64::new(0),
             is_read: AtomicBool::new(false),
             failed_at: Mutex::default(),
             feeds: Mutex::default(),
@@ -73,13 +77,14 @@ impl JournalCopy {
         }
     }
 
-    pub(super) fn standing(&self) -> Standing {
-        *self.standing.lock()
+    pub(super) fn status(&self) -> CopyStatus {
+        *self.status.lock()
     }
 
-    /// None while the files are read at the start: they may hold more than any other copy.
-    pub(super) fn known_standing(&self) -> Option<Standing> {
-        self.is_read.load(Ordering::Acquire).then(|| self.standing())
+    /// Returns `None` until the files have been read at startup, because they may hold more than
+    /// any other copy.
+    pub(super) fn known_status(&self) -> Option<CopyStatus> {
+        self.is_read.load(Ordering::Acquire).then(|| self.status())
     }
 
     pub(super) fn note_failure(&self) {
@@ -91,14 +96,14 @@ impl JournalCopy {
     }
 
     pub(super) fn set_active_in(&self, epoch: u64) {
-        self.standing.lock().active_in = epoch;
+        self.status.lock().active_in = epoch;
     }
 
-    pub(super) fn greeted_in(&self) -> u64 {
-        self.greeted_in.load(Ordering::Acquire)
+    pub(super) fn handshake_epoch(&self) -> u64 {
+        self.handshake_epoch.load(Ordering::Acquire)
     }
 
-    /// Reads what is on disk, if anything is.
+    /// Opens the copy's files, if they exist.
     ///
     /// # Errors
     /// The files are damaged.
@@ -115,20 +120,22 @@ impl JournalCopy {
             Some(log) => log,
             None => {
                 let log = HomeJournal::open_files(&self.dir)?;
-                // Without one, as after `spanmq repair`, every other copy counts for more.
+                // Without a history, as after `spanmq repair`, this copy ranks below every other
+                // copy.
                 let stored = std::fs::read(self.dir.join(HISTORY)).unwrap_or_default();
                 files.history = serde_json::from_slice(&stored).unwrap_or_default();
-                self.standing.lock().position = files.history.position(log.next());
+                self.status.lock().position = files.history.position(log.next());
                 log
             }
         };
         Ok(files.log.insert(log))
     }
 
-    /// After a failed write nobody knows what the files hold: they are read again, as another run.
+    /// Closes the files and picks a new run ID. After a failed write their content is unknown, so
+    /// they must be read again.
     fn distrust(&self, files: &mut Files) {
         (files.log, files.journal) = (None, None);
-        self.standing.lock().copy.run = rand::random();
+        self.status.lock().copy.run = rand::random();
     }
 
     fn write_history(&self, files: &mut Files, history: History) -> Result<(), SegmentError> {
@@ -139,29 +146,30 @@ impl JournalCopy {
         Ok(())
     }
 
-    /// The broker opens the files itself: they have never had copies.
+    /// Leaves the files for the broker to open. Used for a journal that has never been replicated.
     pub(super) fn lend_unopened(&self) {
         self.files.lock().is_lent = true;
         self.is_read.store(true, Ordering::Release);
     }
 
-    /// Makes all records of such a journal those of the first epoch.
+    /// Assigns all records of a journal that has never been replicated to epoch 1.
     pub(super) fn begin_first(&self) -> anyhow::Result<History> {
         let history = History::default().begin(1, 0).context("there is no first epoch")?;
         self.write_history(&mut self.files.lock(), history.clone())?;
         Ok(history)
     }
 
-    /// Stops following, and lends the files to the broker that serves `epoch`, if they are still `run`.
+    /// Stops mirroring and lends the files to the broker instance that serves `epoch`. Fails if the
+    /// copy's run ID no longer matches `run`.
     pub(super) fn begin(
         &self,
         epoch: u64,
         run: Replica,
     ) -> anyhow::Result<(Arc<HomeJournal>, History)> {
         let mut files = self.files.lock();
-        ensure!(!files.is_lent && self.standing().copy == run, "the copy was closed meanwhile");
+        ensure!(!files.is_lent && self.status().copy == run, "the copy was closed meanwhile");
         let next = self.opened(&mut files)?.next();
-        let history = files.history.begin(epoch, next).context("a later server has begun")?;
+        let history = files.history.begin(epoch, next).context("a newer primary has started")?;
         self.write_history(&mut files, history.clone())?;
         let log = files.log.take().context("the copy is not open")?;
         (files.is_lent, files.stream) = (true, files.stream + 1);
@@ -172,14 +180,15 @@ impl JournalCopy {
         Ok((journal, history))
     }
 
-    /// The journal that [`Self::begin`] will lend, unless the copy is cut or closed before.
+    /// Returns the journal that [`Self::begin`] will lend, unless the copy is truncated or closed
+    /// first.
     pub(super) fn journal(&self) -> Option<Arc<HomeJournal>> {
         let mut files = self.files.lock();
         let reader = files.log.as_ref()?.reader();
         Some(files.journal.get_or_insert_with(|| Arc::new(HomeJournal::of(reader))).clone())
     }
 
-    /// Frees what was read ahead.
+    /// Frees the journal index that was built ahead of time.
     pub(super) fn forget_journal(&self) {
         let _freed_without_the_lock = self.files.lock().journal.take();
     }
@@ -188,26 +197,27 @@ impl JournalCopy {
         self.files.lock().log.as_ref().map_or(0, SegmentLog::bytes_on_disk)
     }
 
-    /// Takes the files back from a broker.
+    /// Takes the files back from the broker instance that they were lent to.
     pub(super) fn end(&self, journal: &HomeJournal) {
         let mut files = self.files.lock();
         (files.is_lent, files.log) = (false, journal.take_files());
         match &files.log {
-            Some(log) => self.standing.lock().position = files.history.position(log.next()),
+            Some(log) => self.status.lock().position = files.history.position(log.next()),
             None => self.distrust(&mut files),
         }
         self.set_active_in(0);
     }
 
-    /// Begins to follow a server; yields the number of its stream.
-    pub(super) fn follow(&self, hello: &Hello) -> anyhow::Result<(u64, Answer)> {
-        self.greeted_in.fetch_max(hello.history.epoch(), Ordering::AcqRel);
+    /// Handles the handshake of a primary. Returns the number of the new replication stream, and
+    /// the reply.
+    pub(super) fn follow(&self, hello: &Hello) -> anyhow::Result<(u64, MirrorReply)> {
+        self.handshake_epoch.fetch_max(hello.history.epoch(), Ordering::AcqRel);
         let mut files = self.files.lock();
         ensure!(!files.is_lent, "its node still serves this home, or is stopping");
         if let Err(error @ (SegmentError::Damaged { .. } | SegmentError::Gap { .. })) =
             self.opened(&mut files)
         {
-            tracing::error!(%error, "a damaged copy is made anew from its server");
+            tracing::error!(%error, "a damaged copy is rebuilt from its primary");
             std::fs::remove_dir_all(&self.dir)?;
         }
         let own = self.opened(&mut files).map(|log| log.first()..log.next())?;
@@ -216,10 +226,11 @@ impl JournalCopy {
             files.journal = None;
         }
         let resumed = match resume {
-            Resume::Refuse => bail!("it follows a later server, or a later connection"),
+            Resume::Refuse => bail!("it follows a newer primary, or a newer connection"),
             Resume::Truncate(next) => self.opened(&mut files)?.truncate_from(next).map(|()| next),
             Resume::Reset(next) => {
-                // Or a crash would leave an empty copy that seems to be far ahead.
+                // Clear the history first, or a crash could leave an empty copy that appears far
+                // ahead.
                 self.write_history(&mut files, History::default())?;
                 spanmq_segment::replace_file(&self.dir.join(FILLING), &[])?;
                 self.opened(&mut files)?.reset(next).map(|()| next)
@@ -229,15 +240,15 @@ impl JournalCopy {
         self.set_active_in(0);
         let next = resumed.inspect_err(|_| self.distrust(&mut files))?;
         self.write_history(&mut files, hello.history.clone())?;
-        files.whole_at = Some(hello.records.end);
+        files.complete_at = Some(hello.records.end);
         self.reached(&mut files, next);
-        let mut standing = self.standing.lock();
-        (standing.position, standing.active_in) =
+        let mut status = self.status.lock();
+        (status.position, status.active_in) =
             (files.history.position(next), files.history.epoch());
-        Ok((files.stream, Answer::Follows { run: standing.copy.run, next }))
+        Ok((files.stream, MirrorReply::Follows { run: status.copy.run, next }))
     }
 
-    /// Writes what a stream has brought; yields the number behind the last record.
+    /// Appends records from a replication stream. Returns the number of the next expected record.
     pub(super) fn append(
         &self,
         stream: u64,
@@ -245,38 +256,38 @@ impl JournalCopy {
         fsync: bool,
     ) -> anyhow::Result<u64> {
         let mut files = self.files.lock();
-        ensure!(files.stream == stream, "it follows a later server");
+        ensure!(files.stream == stream, "it follows a newer primary");
         let log = self.opened(&mut files)?;
         ensure!(
             log.next() == append.from,
-            "record {} came where {} was due",
+            "received record {} but expected {}",
             append.from,
             log.next()
         );
         let next = write(log, append, fsync).inspect_err(|error| {
-            // A write that found no room has left the files as they were.
+            // A write that failed for lack of space leaves the files unchanged.
             if !error.is_no_space() {
                 self.distrust(&mut files);
             }
         })?;
-        self.standing.lock().position = files.history.position(next);
+        self.status.lock().position = files.history.position(next);
         self.reached(&mut files, next);
         Ok(next)
     }
 
     fn reached(&self, files: &mut Files, next: u64) {
-        if files.whole_at.take_if(|end| next >= *end).is_some() {
-            // Most often there is none.
+        if files.complete_at.take_if(|end| next >= *end).is_some() {
+            // Usually the marker file does not exist.
             let _ = std::fs::remove_file(self.dir.join(FILLING));
         }
     }
 
-    /// Whether it is known to lack records.
+    /// Whether this copy is known to be incomplete.
     pub(super) fn is_partial(&self) -> bool {
-        self.standing().position.epoch == 0 || self.dir.join(FILLING).exists()
+        self.status().position.epoch == 0 || self.dir.join(FILLING).exists()
     }
 
-    /// A stream has ended.
+    /// Marks the copy as inactive when its current replication stream ends.
     pub(super) fn unfollow(&self, stream: u64) {
         let files = self.files.lock();
         if files.stream == stream {
@@ -284,30 +295,31 @@ impl JournalCopy {
         }
     }
 
-    /// Deletes a copy that nobody writes or needs any more.
+    /// Deletes the copy's files, unless the copy is in use.
     pub(super) fn delete(&self) {
         let mut files = self.files.lock();
-        if self.standing().active_in > 0 || files.is_lent || !self.dir.exists() {
+        if self.status().active_in > 0 || files.is_lent || !self.dir.exists() {
             return;
         }
         self.distrust(&mut files);
-        self.standing.lock().position = Position::default();
-        // First, so that what a crash leaves counts for nothing.
+        self.status.lock().position = Position::default();
+        // Remove the history first, so that files left by a crash rank below every other copy.
         let _ = std::fs::remove_file(self.dir.join(HISTORY));
         match std::fs::remove_dir_all(&self.dir) {
             Ok(()) => tracing::info!(dir = %self.dir.display(), "a spare copy was deleted"),
-            Err(error) => tracing::warn!(%error, dir = %self.dir.display(), "a spare copy stays"),
+            Err(error) => tracing::warn!(%error, dir = %self.dir.display(), "cannot delete a spare copy"),
         }
     }
 
-    /// The node stops: whatever is missing at the next start is damage.
+    /// Closes the files cleanly at shutdown, so that the next start treats missing records as
+    /// damage.
     pub(super) fn close(&self) {
         let mut files = self.files.lock();
         (files.is_lent, files.stream) = (true, files.stream + 1);
         self.set_active_in(0);
         let served = || self.feeds.lock().upgrade()?.journal.take_files();
         if let Some(Err(error)) = files.log.take().or_else(served).map(|mut log| log.close()) {
-            tracing::warn!(%error, "the end of a session journal could not be noted");
+            tracing::warn!(%error, "cannot mark a session journal as cleanly closed");
         }
     }
 }
@@ -315,7 +327,7 @@ impl JournalCopy {
 fn write(log: &mut SegmentLog, append: &Append<'_>, fsync: bool) -> Result<u64, SegmentError> {
     log.append_batch(&append.records)?;
     let purges = log.frees_file(append.keep);
-    // Old records go only when those that replace them would survive a power loss.
+    // Purge old records only after the records that replace them are synced to disk.
     if fsync || purges {
         log.sync()?;
     }

@@ -1,7 +1,8 @@
-//! The sending end of a journal's streams.
+//! The primary's side of journal replication: one stream to each mirror.
 //!
-//! A mirror that has been sent everything is *live*: the store's thread puts each round on its wire. One
-//! that is behind, or whose wire is full, is fed from the files by its task, so it costs no memory.
+//! A mirror that has been sent all records is *live*: the session store's thread writes each new
+//! batch directly to its wire. A mirror that is behind, or whose wire is full, is fed from the
+//! files by its own task, so its backlog needs no memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,21 +15,21 @@ use spanmq_config::Durability;
 use spanmq_mqtt::metrics::Metrics;
 use spanmq_mqtt::{HomeJournal, Mirrors};
 use spanmq_port::{WireSession, WireTx};
-use spanmq_replica::{Append, History, Server};
+use spanmq_replica::{Append, History, Primary};
 use spanmq_segment::SegmentReader;
 use spanmq_state::{Home, NodeId, Replica};
 use tokio::sync::Notify;
 
-use super::wire::{Answer, Hello, LAST, MORE, PIECE_BYTES, json};
+use super::wire::{MirrorReply, Hello, LAST, MORE, PIECE_BYTES, json};
 use super::{Homes, blocking};
-use crate::wiring::home_router::Lane;
+use crate::wiring::home_router::Channel;
 
 /// Bytes read from the files at a time.
 const READ_BYTES: u64 = 512 << 10;
-/// Pauses before a mirror is tried again: the first one, and the longest.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// Initial and maximum backoff before reconnecting to a mirror.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
-/// The streams of one home in one epoch.
+/// The replication streams of one home during one epoch.
 pub(super) struct Feeds {
     homes: Arc<Homes>,
     home: Home,
@@ -37,20 +38,20 @@ pub(super) struct Feeds {
     reader: SegmentReader,
     metrics: Arc<Metrics>,
     state: Mutex<State>,
-    /// A mirror has come or gone.
+    /// Notified when a mirror connects or disconnects.
     pub(super) changed: Notify,
 }
 
 struct State {
-    server: Server,
+    primary: Primary,
     feeds: BTreeMap<NodeId, Feed>,
-    /// Why the last stream to a node ended, until one works.
+    /// The last stream error of each node, kept until replication to that node works again.
     problems: BTreeMap<NodeId, String>,
 }
 
 struct Feed {
     wire: WireTx,
-    /// The records before this one are on the wire.
+    /// All records before this number have been sent.
     sent: u64,
     is_live: bool,
     behind: Arc<Notify>,
@@ -62,7 +63,7 @@ impl Mirrors for Feeds {
         let append = Append { from, keep: self.reader.first(), records };
         let mut encoded = None;
         self.with(|state| {
-            state.server.appended(end);
+            state.primary.appended(end);
             for feed in state.feeds.values_mut().filter(|feed| feed.is_live) {
                 let bytes = encoded.get_or_insert_with(|| Bytes::from(append.encode()));
                 if feed.sent == from && feed.wire.try_send(LAST, bytes.clone()).is_ok() {
@@ -82,7 +83,8 @@ impl Mirrors for Feeds {
 }
 
 impl Feeds {
-    /// From now on the journal's answers wait for the copies that `home` names.
+    /// Attaches replication to the journal. From then on, its acknowledgements wait for the in-sync
+    /// copies of `home`.
     pub(super) fn attach(
         homes: Arc<Homes>,
         home: Home,
@@ -90,8 +92,8 @@ impl Feeds {
         journal: Arc<HomeJournal>,
     ) -> anyhow::Result<Arc<Self>> {
         let reader = journal.reader().context("there is no journal")?;
-        let server = Server::new(Instant::now(), home.clone(), reader.next());
-        let state = Mutex::new(State { server, feeds: BTreeMap::new(), problems: BTreeMap::new() });
+        let primary = Primary::new(Instant::now(), home.clone(), reader.next());
+        let state = Mutex::new(State { primary, feeds: BTreeMap::new(), problems: BTreeMap::new() });
         let metrics = homes.broker.metrics();
         let feeds = Arc::new(Self {
             homes,
@@ -104,34 +106,35 @@ impl Feeds {
             changed: Notify::new(),
         });
         feeds.journal.replicate(Arc::<Self>::downgrade(&feeds));
-        // A broker that runs already may have written more in between.
-        feeds.server(|server| server.appended(feeds.reader.next()));
+        // A running broker may have appended more records in the meantime.
+        feeds.primary(|primary| primary.appended(feeds.reader.next()));
         Ok(feeds)
     }
 
-    /// Tells or asks the machine, and releases the answers that it has confirmed.
-    pub(super) fn server<T>(&self, step: impl FnOnce(&mut Server) -> T) -> T {
-        self.with(|state| step(&mut state.server))
+    /// Runs `step` on the primary's state machine, then releases the acknowledgements of confirmed
+    /// records.
+    pub(super) fn primary<T>(&self, step: impl FnOnce(&mut Primary) -> T) -> T {
+        self.with(|state| step(&mut state.primary))
     }
 
     fn with<T>(&self, step: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         let result = step(&mut state);
-        let confirmed = state.server.confirmed();
+        let confirmed = state.primary.confirmed();
         drop(state);
         self.journal.confirm(confirmed);
         result
     }
 
-    /// The part of the records that a mirror has, and what is wrong with it.
+    /// Returns the fraction of the journal that a mirror has, and its current problem, if any.
     pub(super) fn progress(&self, node: NodeId) -> (f64, Option<String>) {
         let (state, first) = (self.state.lock(), self.reader.first());
         let kept = |next: u64| next.saturating_sub(first) as f64 + 1.0;
         let part =
-            state.server.acked_by(node).map_or(0.0, |acked| kept(acked) / kept(state.server.end()));
+            state.primary.acked_by(node).map_or(0.0, |acked| kept(acked) / kept(state.primary.end()));
         let problem = if !self.homes.is_up(node) {
             Some("its node does not answer".to_owned())
-        } else if state.server.is_slow(Instant::now(), node) {
+        } else if state.primary.is_slow(Instant::now(), node) {
             Some("its disk or network is too slow: it lagged by more than a second".to_owned())
         } else {
             state.problems.get(&node).cloned()
@@ -139,13 +142,13 @@ impl Feeds {
         (part, problem)
     }
 
-    /// Nodes that are being sent the journal, or were until something went wrong.
+    /// Returns the nodes with an active or a failed replication stream.
     pub(super) fn nodes(&self) -> Vec<NodeId> {
         let state = self.state.lock();
         state.feeds.keys().chain(state.problems.keys()).copied().collect()
     }
 
-    /// A node is not tried any more.
+    /// Drops all state of a node that is no longer a replication target.
     pub(super) fn forget(&self, node: NodeId) {
         self.lose(node);
         self.state.lock().problems.remove(&node);
@@ -154,13 +157,13 @@ impl Feeds {
     fn lose(&self, node: NodeId) {
         self.with(|state| {
             state.feeds.remove(&node);
-            state.server.lost(node);
+            state.primary.lost(node);
         });
     }
 
-    /// Keeps the copy on `node` up to date, until this is dropped.
+    /// Replicates the journal to `node` and reconnects after errors, until the future is dropped.
     pub(super) async fn feed(self: Arc<Self>, node: NodeId) {
-        let mut pause = PAUSES.0;
+        let mut pause = BACKOFF.0;
         loop {
             let began = Instant::now();
             let Err(error) = self.stream(node).await;
@@ -168,25 +171,25 @@ impl Feeds {
             self.changed.notify_one();
             let problem = format!("{error:#}");
             if self.state.lock().problems.insert(node, problem.clone()).is_none() {
-                tracing::info!(home = %self.home.name, node, problem, "a copy does not follow");
+                tracing::info!(home = %self.home.name, node, problem, "replication to a mirror failed");
             }
-            pause = if began.elapsed() > PAUSES.1 { PAUSES.0 } else { PAUSES.1.min(pause * 2) };
+            pause = if began.elapsed() > BACKOFF.1 { BACKOFF.0 } else { BACKOFF.1.min(pause * 2) };
             tokio::time::sleep(pause).await;
         }
     }
 
     async fn stream(&self, node: NodeId) -> anyhow::Result<std::convert::Infallible> {
-        let wire = self.homes.raft.peers().wire(node, Lane::Journal.of_home(self.home.number));
-        let mut session = wire.context("its node is no member")?.connect().await?;
+        let wire = self.homes.raft.peers().wire(node, Channel::Journal.of_home(self.home.number));
+        let mut session = wire.context("its node is not a member")?.connect().await?;
         let wire = session.tx().clone();
-        let records = self.reader.first()..self.server(|server| server.end());
+        let records = self.reader.first()..self.primary(|primary| primary.end());
         let (backlog, fsync) = (records.end, self.homes.durability == Durability::LocalFsync);
         let hello = Hello { home: self.home.id, history: self.history.clone(), records, fsync };
         wire.send(LAST, json(&hello)).await?;
-        let (run, next) = answer(&session.ack().await?.body)?;
+        let (run, next) = parse_reply(&session.ack().await?.body)?;
         let behind = Arc::new(Notify::new());
         let is_in_sync = self.with(|state| {
-            state.server.connected(Instant::now(), Replica { node, run }, next);
+            state.primary.connected(Instant::now(), Replica { node, run }, next);
             state.feeds.insert(
                 node,
                 Feed { wire: wire.clone(), sent: next, is_live: false, behind: behind.clone() },
@@ -194,12 +197,12 @@ impl Feeds {
             if next >= backlog {
                 state.problems.remove(&node);
             }
-            state.server.is_in_sync(node)
+            state.primary.is_in_sync(node)
         });
         self.changed.notify_one();
         let sending = async {
             loop {
-                // Publishers wait for a copy that is in sync, so no limit holds for that.
+                // Publishers wait for an in-sync copy, so its catch-up is not rate-limited.
                 self.catch_up(node, &wire, if is_in_sync { 0 } else { backlog }).await?;
                 behind.notified().await;
             }
@@ -218,23 +221,24 @@ impl Feeds {
         loop {
             let ack = session.ack().await?;
             if !ack.body.is_empty() {
-                answer(&ack.body)?;
+                parse_reply(&ack.body)?;
             }
             self.with(|state| {
                 state.problems.remove(&node);
-                state.server.acked(node, ack.seq);
+                state.primary.acked(node, ack.seq);
             });
         }
     }
 
-    /// Sends from the files until the mirror is live. Records before `backlog` go at `session.copy_rate`;
-    /// newer ones do not, or a busy home would never be caught up with.
+    /// Sends records from the files until the mirror has caught up. Records before `backlog` are
+    /// limited to `session.copy_rate`. Newer ones are not, or a mirror of a busy home would never
+    /// catch up.
     async fn catch_up(&self, node: NodeId, wire: &WireTx, backlog: u64) -> anyhow::Result<()> {
         loop {
             let keep = self.reader.first();
             let (from, end) = self
                 .with(|state| {
-                    let (feed, end) = (state.feeds.get_mut(&node)?, state.server.end());
+                    let (feed, end) = (state.feeds.get_mut(&node)?, state.primary.end());
                     feed.is_live = feed.sent >= end;
                     Some((feed.sent, end))
                 })
@@ -263,9 +267,9 @@ impl Feeds {
     }
 }
 
-fn answer(body: &[u8]) -> anyhow::Result<(u64, u64)> {
+fn parse_reply(body: &[u8]) -> anyhow::Result<(u64, u64)> {
     match serde_json::from_slice(body)? {
-        Answer::Follows { run, next } => Ok((run, next)),
-        Answer::Failed(why) => bail!(why),
+        MirrorReply::Follows { run, next } => Ok((run, next)),
+        MirrorReply::Failed(why) => bail!(why),
     }
 }

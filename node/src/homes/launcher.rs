@@ -1,4 +1,4 @@
-//! Starts and retires instances of the broker, each connected to the rest of the node.
+//! Starts and stops broker instances, and connects each to the rest of the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +22,15 @@ use crate::wiring::sessions::directory::DirectoryFollower;
 use crate::wiring::sessions::handover::HandoverPort;
 use crate::wiring::{Fence, settings};
 
-/// The id of a gateway. No node has it, so every route leads elsewhere.
+/// The home ID of a gateway instance. No node has this ID, so every route is treated as non-local.
 const NO_HOME: NodeId = 0;
-/// Routes of a registered home are told under this plus its epoch: above any count of a node's starts.
+/// A home with a register announces its routes with this offset plus its epoch as the incarnation.
+/// The offset is higher than any node's restart count.
 const EPOCH_INCARNATIONS: u64 = 1 << 32;
-/// How long the clients of a retired instance may take to leave.
+/// How long a stopping broker instance waits for its clients to disconnect.
 const RETIRE_LIMIT: Duration = Duration::from_secs(3);
 
-/// What every instance is connected to.
+/// The node components that all broker instances share.
 pub(crate) struct Launcher {
     pub(crate) raft: RaftNode,
     pub(crate) name: Arc<str>,
@@ -40,18 +41,18 @@ pub(crate) struct Launcher {
     pub(crate) lost_after: Duration,
     pub(crate) runtime: Handle,
     pub(crate) supervisor: Supervisor,
-    /// Each instance that is still ending holds a receiver.
+    /// Each broker instance that is still shutting down holds a receiver.
     pub(crate) retiring: watch::Sender<()>,
 }
 
-/// What is known of an instance before it runs.
+/// The per-instance state that is created before a broker instance starts.
 struct Planned {
     home: NodeId,
     fence: Fence,
     inherited: Inherited,
 }
 
-/// An instance that is ready to serve one epoch of a home from one journal.
+/// A standby broker instance that is ready to serve one epoch of a home from one journal.
 pub(super) struct Prepared {
     pub(super) standby: Standby,
     planned: Planned,
@@ -65,14 +66,14 @@ impl Prepared {
     }
 }
 
-/// A node's own home before it has a register.
+/// A node's own home before it has a register in Raft, so before it is replicated.
 pub(super) struct Unregistered {
     pub(super) served: Served,
     pub(super) journal: Arc<HomeJournal>,
 }
 
 impl Launcher {
-    /// Opens the listeners, with the first instance behind them.
+    /// Opens the listeners and starts the first broker instance.
     pub(super) async fn start(
         &self,
         config: &Config,
@@ -91,7 +92,7 @@ impl Launcher {
         Ok((broker, Some(Unregistered { served, journal })))
     }
 
-    /// Starts the threads of an instance for a home.
+    /// Starts the threads of a standby broker instance for a home.
     pub(super) fn prepare(
         &self,
         all: &BrokerHandle,
@@ -109,7 +110,8 @@ impl Launcher {
         })
     }
 
-    /// Reads what is left of a home's journal, and serves it.
+    /// Reads the rest of a home's journal and starts serving the home, using the prepared standby
+    /// if it matches.
     pub(super) async fn serve(
         &self,
         all: &BrokerHandle,
@@ -132,7 +134,8 @@ impl Launcher {
         Ok(self.open(planned, broker, is_in_step).await)
     }
 
-    /// Puts a gateway behind the listeners, in the place of the node's own home.
+    /// Attaches the listeners to a gateway instance, which relays clients while the node's own home
+    /// is served elsewhere.
     pub(super) async fn gateway(
         &self,
         all: &BrokerHandle,
@@ -143,7 +146,7 @@ impl Launcher {
         Ok(blocking(move || all.prepare(ports, role)?.serve()).await.map(drop)?)
     }
 
-    /// Lets an instance end in the background.
+    /// Stops a broker instance in the background, after a delay.
     pub(super) fn retire(&self, broker: BrokerHandle, after: Duration) {
         let retiring = self.retiring.subscribe();
         self.runtime.spawn(async move {
@@ -182,7 +185,7 @@ impl Launcher {
         (ports, planned)
     }
 
-    /// Lets messages and carried clients come to an instance that runs.
+    /// Registers a running broker instance, so that peers can send it messages and relayed clients.
     async fn open(&self, planned: Planned, broker: BrokerHandle, is_in_step: bool) -> Served {
         let Planned { home, fence, .. } = planned;
         let served =

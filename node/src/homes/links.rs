@@ -1,6 +1,6 @@
-//! Copies of link buffers. What a buffer writes to disk also goes into the journal of its node's home.
-//! Whoever serves that home asks the buffer how far it has come, forgets what has crossed, and puts into
-//! its own buffer what the other one has lost.
+//! Replicates link buffers. Every batch that a buffer writes to disk also goes into the journal of
+//! its node's home. The home's primary polls the buffer's progress, releases the batches that the
+//! remote has received, and moves batches that the buffer has lost into its own buffer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,19 +15,22 @@ use tokio::task::JoinSet;
 use super::wire::json;
 use super::{Homes, TICK, blocking};
 
-/// On the query stream: a [`LinkBatch`] for the home of the node that asks; whether it is safe.
+/// Query kind: stores a [`LinkBatch`] in the home of the requesting node. The response says whether
+/// the batch is safely stored.
 const KEEP: u16 = spanmq_raft::APPLICATION_KINDS + 17;
-/// On the query stream: the name in a [`BufferId`]; the progress of that log, if that is known.
+/// Query kind: the request is the name from a [`BufferId`], and the response is the progress of
+/// that log, if known.
 const PROGRESS: u16 = spanmq_raft::APPLICATION_KINDS + 18;
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// Pause between two looks at the buffers. What crossed since the last one comes twice if its node is lost.
+/// Interval between polls of the buffers' progress. If a node is lost, messages that it delivered
+/// since the last poll are sent again.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Bytes that wait for their copies; publishers of more are refused (0x97).
+/// Maximum bytes waiting for replication. Beyond this, publishes are refused (0x97).
 const WAITING_BYTES_MAX: usize = 256 << 20;
-/// What a batch takes besides its content while it waits.
+/// Estimated memory overhead of a waiting batch, in addition to its content.
 const BATCH_BYTES: usize = 2 << 10;
 
-/// The link and the log that a [`BufferId`] names. A link's name has no `/`.
+/// Splits the name in a [`BufferId`] into link name and log name. Link names contain no `/`.
 fn split(name: &str) -> (&str, Option<&str>) {
     name.split_once('/').map_or((name, None), |(link, log)| (link, Some(log)))
 }
@@ -36,14 +39,15 @@ fn split(name: &str) -> (&str, Option<&str>) {
 struct LinkCopies {
     homes: Arc<Homes>,
     linking: Arc<Linking>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 impl Homes {
-    /// Gives link buffers the copies that sessions have. To be called before the first link runs.
+    /// Enables replication of link buffers through the session journal. Must be called before the
+    /// first link starts.
     pub(crate) fn copy_link_buffers(self: &Arc<Self>, linking: &Arc<Linking>) {
-        let room = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
-        let copies = LinkCopies { homes: self.clone(), linking: linking.clone(), room };
+        let capacity = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
+        let copies = LinkCopies { homes: self.clone(), linking: linking.clone(), capacity };
         linking.copy_buffers_with(Box::new(copies.clone()));
         let asked = copies.clone();
         self.raft.peers().on_query(KEEP, move |_, body| {
@@ -76,8 +80,8 @@ impl BufferCopies for LinkCopies {
 
     fn keep(&self, batches: Vec<(Arc<str>, CopiedBatch)>, done: Box<dyn FnOnce(bool) + Send>) {
         let bytes: usize = batches.iter().map(|(_, batch)| BATCH_BYTES + batch.bytes.len()).sum();
-        let Ok(room) =
-            self.room.clone().try_acquire_many_owned(bytes.min(WAITING_BYTES_MAX) as u32)
+        let Ok(capacity) =
+            self.capacity.clone().try_acquire_many_owned(bytes.min(WAITING_BYTES_MAX) as u32)
         else {
             self.homes.broker.metrics().link_copies_refused.inc();
             return done(false);
@@ -86,7 +90,7 @@ impl BufferCopies for LinkCopies {
         self.homes.launcher.runtime.spawn(async move {
             copies.keep_all(batches).await;
             done(true);
-            drop(room);
+            drop(capacity);
         });
     }
 }
@@ -107,7 +111,7 @@ impl LinkCopies {
         keeping.collect::<JoinSet<()>>().join_all().await;
     }
 
-    /// Until this node's home has it, wherever that is served.
+    /// Retries until this node's home has stored the batch, whichever node is its primary.
     async fn keep_one(self, batch: LinkBatch) {
         let me = batch.buffer.node;
         while !self.keep_here(batch.clone()).await
@@ -188,7 +192,8 @@ impl LinkCopies {
             let served: Vec<_> =
                 homes.router.served.borrow().values().map(|it| it.broker.clone()).collect();
             for broker in served {
-                // Listed before the buffers are asked, so that no batch is of a later run than the answer.
+                // List the batches before querying progress, so that none is from a later run than
+                // the response.
                 for (buffer, oldest) in broker.link_buffers() {
                     let is_lost = seen
                         .get(&buffer.node)
@@ -210,7 +215,8 @@ impl LinkCopies {
         }
     }
 
-    /// Moves the batches that end behind `lost` into this node's buffer, as far as that has room.
+    /// Moves the batches that end after position `lost` into this node's link buffer, as far as
+    /// they fit.
     async fn adopt(&self, broker: &BrokerHandle, buffer: &BufferId, lost: u64) {
         let mut after = lost;
         loop {
@@ -226,7 +232,7 @@ impl LinkCopies {
             after = last;
         }
         if after > lost {
-            tracing::warn!(link = %buffer.link, node = buffer.node, "messages of a lost link buffer are sent from here");
+            tracing::warn!(link = %buffer.link, node = buffer.node, "this node forwards the messages of a lost link buffer");
         }
     }
 }

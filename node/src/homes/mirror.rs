@@ -1,4 +1,5 @@
-//! The receiving end of a journal's stream. Each has a thread, so a slow disk holds up nothing else.
+//! The mirror's side of journal replication. Each stream has its own thread, so a slow disk blocks
+//! nothing else.
 
 use std::sync::Arc;
 
@@ -9,21 +10,23 @@ use spanmq_replica::Append;
 use tokio::runtime::Handle;
 
 use super::copy::JournalCopy;
-use super::wire::{Answer, Hello, LAST, json};
+use super::wire::{MirrorReply, Hello, LAST, json};
 use super::{Homes, TICK, blocking};
 
-/// Frames that go into one write.
+/// Maximum number of frames that are combined into one disk write.
 const FRAMES_AT_ONCE: usize = 256;
-/// An append in pieces has a few records, of 32 MiB at most.
+/// Size limit of an append that spans several frames. It holds only a few records, each at most 32
+/// MiB.
 const APPEND_BYTES_MAX: usize = 64 << 20;
 
-/// Follows a server until its wire ends, or a later server begins.
+/// Mirrors a primary's journal until the wire closes or a newer primary takes over.
 pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
     let Some(first) = wire.recv().await else { return };
     let Ok(hello) = serde_json::from_slice::<Hello>(&first.body) else {
         return tracing::error!("a peer offers a session journal in a form that we cannot read");
     };
-    // The server dials again, and by then the register has come here too.
+    // Ignore an unknown home: the primary reconnects, and by then this node has the home's
+    // register.
     let Some(copy) = homes.copies.lock().get(&hello.home).cloned() else { return };
     let runtime = Handle::current();
     let (followed, wire) = blocking(move || {
@@ -38,9 +41,9 @@ pub(super) async fn follow(homes: Arc<Homes>, mut wire: WireInbound) {
     })
     .await;
     if let Err(error) = followed
-        && wire.acker().try_ack(0, json(&Answer::Failed(format!("{error:#}")))).is_ok()
+        && wire.acker().try_ack(0, json(&MirrorReply::Failed(format!("{error:#}")))).is_ok()
     {
-        // Closing the wire at once would take the reason with it.
+        // Closing the wire immediately would discard the error reply.
         tokio::time::sleep(TICK).await;
     }
 }
@@ -49,7 +52,7 @@ struct Stream<'a> {
     copy: &'a JournalCopy,
     number: u64,
     fsync: bool,
-    /// The beginning of an append that takes several frames.
+    /// The frames received so far of an append that spans several frames.
     pieces: BytesMut,
 }
 
@@ -58,7 +61,7 @@ impl Stream<'_> {
         &mut self,
         runtime: &Handle,
         wire: &mut WireInbound,
-        answer: &Answer,
+        answer: &MirrorReply,
     ) -> anyhow::Result<()> {
         runtime.block_on(wire.acker().ack(0, json(answer)))?;
         let mut frames = Vec::new();
@@ -84,10 +87,10 @@ impl Stream<'_> {
     }
 }
 
-/// Appends that follow each other, as one.
+/// Decodes consecutive appends and merges them into one.
 fn merge(encoded: &[Bytes]) -> anyhow::Result<Option<Append<'_>>> {
     let mut appends =
-        encoded.iter().map(|bytes| Append::decode(bytes).context("an append is cut off"));
+        encoded.iter().map(|bytes| Append::decode(bytes).context("an append is truncated"));
     let Some(mut all) = appends.next().transpose()? else { return Ok(None) };
     for next in appends {
         let next = next?;

@@ -1,8 +1,9 @@
-//! Session homes: each node's session journal has copies on other nodes, and one of those serves its
-//! sessions when the node fails (`docs/session-homes.md`). `spanmq-replica` decides; this performs.
+//! Session homes: each node's session journal has copies on other nodes, and one of those nodes
+//! serves its sessions if it fails (`docs/session-homes.md`). `spanmq-replica` makes the decisions,
+//! and this module does the I/O.
 //!
-//! Each node runs one task for each home (`role`). It either serves the home (`serving`, `feed`), or keeps
-//! a copy (`copy`, `mirror`) and gets ready to take over (`standby`).
+//! Each node runs one task per home (`role`). The task either acts as the home's primary
+//! (`serving`, `feed`), or keeps a copy (`copy`, `mirror`) and prepares for failover (`standby`).
 
 mod copy;
 mod feed;
@@ -33,38 +34,38 @@ use spanmq_supervisor::Critical;
 
 use self::copy::JournalCopy;
 pub(crate) use self::launcher::Launcher;
-use crate::wiring::home_router::{HomeRouter, Lane};
+use crate::wiring::home_router::{HomeRouter, Channel};
 use role::HomeRole;
 
-/// How often a home is looked at when nothing happens.
+/// Interval between checks of a home when no event occurs.
 const TICK: Duration = Duration::from_millis(100);
-/// Copies of each home unless `session.copies` says otherwise; smaller clusters make none.
+/// Default for `session.copies`. Clusters with fewer nodes do not replicate homes.
 const COPIES: usize = 3;
-/// How long a node that starts waits for its home before it serves clients as a gateway.
+/// How long a starting node waits for its home to move back before it relays clients as a gateway.
 const RETURN_LIMIT: Duration = Duration::from_secs(5);
-/// How long a node that stops waits until others have taken its homes.
+/// How long a stopping node waits for other nodes to take over its homes.
 const LEAVE_LIMIT: Duration = Duration::from_secs(3);
 
-/// The homes of the cluster, as one node takes part in them.
+/// This node's part in serving and mirroring the homes of the cluster.
 pub(crate) struct Homes {
     raft: RaftNode,
     router: Arc<HomeRouter>,
     launcher: Launcher,
-    /// All instances of the broker.
+    /// Handle to all broker instances on this node.
     pub(crate) broker: BrokerHandle,
     data_dir: PathBuf,
     /// `session.copies`, if it is set.
     asked: Option<usize>,
     durability: Durability,
-    /// Bytes per second with which one new copy is filled.
+    /// Rate limit for filling one new copy, in bytes per second.
     copy_rate: u64,
     copies: Mutex<BTreeMap<NodeId, Arc<JournalCopy>>>,
     stopping: AtomicBool,
 }
 
 impl Homes {
-    /// Starts the broker: with this node's own home if that never had copies, else as a gateway until the
-    /// cluster has given it back.
+    /// Starts the broker. If this node's home has never been replicated, the broker serves it
+    /// immediately. Otherwise it acts as a gateway until the home moves back to this node.
     ///
     /// # Errors
     /// A listener, or this node's own journal, cannot be opened.
@@ -95,23 +96,23 @@ impl Homes {
         report::serve(&homes);
         standby::serve(&homes);
         homes.spawn(homes.router.clone().follow());
-        homes.spawn(homes.clone().tell_zone(config.node.zone.clone()));
+        homes.spawn(homes.clone().announce_zone(config.node.zone.clone()));
         homes.spawn(HomeRole::new(homes.clone(), me, own).run(first));
         homes.spawn(homes.clone().follow());
         let mut served = homes.router.served.subscribe();
         let back = served.wait_for(|served| served.contains_key(&me));
         if tokio::time::timeout(RETURN_LIMIT, back).await.is_err() {
-            tracing::warn!("this node's home is not back yet; clients are carried to its server");
+            tracing::warn!("this node's home is not back yet; clients are relayed to its current primary");
         }
         Ok(homes)
     }
 
-    /// Publishers wait for these tasks, so a panic in one ends the node.
+    /// Spawns a critical task: publishers wait for these tasks, so a panic in one stops the node.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.launcher.runtime.spawn(Critical::of("a task of the session homes", task));
     }
 
-    /// Starts a task for each home in the register, and for each copy on disk.
+    /// Starts a task for each home that has a register in Raft or a copy on disk.
     async fn follow(self: Arc<Self>) {
         let dir = self.data_dir.join("homes");
         let on_disk = std::fs::read_dir(&dir).into_iter().flatten().flatten();
@@ -133,11 +134,11 @@ impl Homes {
         }
     }
 
-    async fn tell_zone(self: Arc<Self>, zone: Option<String>) {
+    async fn announce_zone(self: Arc<Self>, zone: Option<String>) {
         while self.zone_of(self.raft.id()) != zone {
             let key = zone_key(self.raft.id()).into();
             let value = zone.as_ref().map(|zone| serde_json::json!(zone).to_string().into());
-            // Without a majority it is tried again.
+            // Without a quorum the proposal fails, and the loop retries.
             let _ = self
                 .raft
                 .propose(vec![Command::Cluster(ClusterCommand::PutSetting { key, value })])
@@ -164,7 +165,8 @@ impl Homes {
             || self.raft.peers().state(node).is_some_and(|it| it.borrow().is_up())
     }
 
-    /// A home without persistent sessions has nothing that could go on elsewhere, and stays where it is.
+    /// Whether a home has persistent sessions. A home without any gains nothing from moving to
+    /// another node.
     fn has_sessions(&self, home: NodeId) -> bool {
         self.raft.state().sessions().persistent_in(home) > 0
     }
@@ -173,19 +175,20 @@ impl Homes {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Whether this node takes homes that others could serve as well.
+    /// Whether this node volunteers as primary for homes that other nodes could also serve.
     fn is_willing(&self) -> bool {
         !self.is_stopping() && !self.broker.is_draining() && !self.raft.is_disk_full()
     }
 
-    /// Proposes the next version of a register. False: it was not taken, or nobody knows.
+    /// Proposes the next version of a home's register. Returns false if it was rejected or the
+    /// outcome is unknown.
     async fn put(&self, home: Home) -> bool {
         let replies =
             self.raft.propose(vec![Command::Cluster(ClusterCommand::PutHome(home))]).await;
         matches!(replies.as_deref(), Ok([Reply::Cluster(ClusterReply::Done { .. })]))
     }
 
-    /// Homes that this node serves and should give to others before it stops.
+    /// Returns the homes that this node serves and should move to other nodes before it stops.
     fn to_hand_over(&self) -> Vec<Home> {
         let me = self.raft.id();
         let mut homes: Vec<_> = self.router.registers.borrow().values().cloned().collect();
@@ -195,19 +198,20 @@ impl Homes {
         homes
     }
 
-    /// Hands homes over as far as others can take them, then stops the broker and closes all copies.
+    /// Moves homes to other nodes where possible, then stops the broker and closes all journal
+    /// copies.
     pub(crate) async fn stop(&self, limit: Duration) {
         self.stopping.store(true, Ordering::Release);
-        let has_heir = |home: &Home| {
+        let has_successor = |home: &Home| {
             home.in_sync.iter().any(|it| it.node != home.server && self.is_up(it.node))
         };
         let leaving = async {
-            while self.to_hand_over().iter().any(has_heir) {
+            while self.to_hand_over().iter().any(has_successor) {
                 tokio::time::sleep(TICK / 10).await;
             }
         };
         if tokio::time::timeout(LEAVE_LIMIT, leaving).await.is_err() {
-            tracing::warn!("no other node has taken the homes that this one serves");
+            tracing::warn!("stopping before other nodes have taken over this node's homes");
         }
         self.broker.stop(limit).await;
         self.launcher.wait_for_retired().await;
@@ -216,22 +220,22 @@ impl Homes {
     }
 }
 
-/// A setting of the replicated state.
+/// Returns the key under which a node's zone is stored in the replicated settings.
 fn zone_key(node: NodeId) -> String {
     format!("node.{node}.zone")
 }
 
-/// Does work on files away from the runtime's threads.
+/// Runs blocking file I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The node stops.
+        // The task was cancelled because the node is shutting down.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// Takes the wires that other nodes open.
+/// Accepts the wires that other nodes open.
 struct Wires(Arc<Homes>);
 
 impl WireHandler for Wires {
@@ -239,15 +243,15 @@ impl WireHandler for Wires {
         Some(self.0.launcher.runtime.clone())
     }
 
-    fn open(&self, from: PeerId, lane: u16, wire: WireInbound) {
+    fn open(&self, from: PeerId, channel: u16, wire: WireInbound) {
         let homes = &self.0;
-        match Lane::parse(lane) {
-            Some((Lane::Journal, _)) => homes.spawn(mirror::follow(homes.clone(), wire)),
-            Some((lane, number)) => {
+        match Channel::parse(channel) {
+            Some((Channel::Journal, _)) => homes.spawn(mirror::follow(homes.clone(), wire)),
+            Some((channel, number)) => {
                 let from = (from.node_id.0, from.node_name.as_str().into());
-                homes.launcher.runtime.spawn(homes.router.clone().accept(from, lane, number, wire));
+                homes.launcher.runtime.spawn(homes.router.clone().accept(from, channel, number, wire));
             }
-            None => tracing::warn!(lane, node = %from.node_id, "a wire of an unknown kind"),
+            None => tracing::warn!(lane = channel, node = %from.node_id, "a peer opened a wire on an unknown channel"),
         }
     }
 }

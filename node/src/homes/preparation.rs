@@ -1,4 +1,4 @@
-//! A standby instance of the broker, and whether one is wanted.
+//! Holds the standby broker instance of a home, and tracks requests for one.
 
 use std::time::{Duration, Instant};
 
@@ -7,25 +7,26 @@ use tokio::sync::{Notify, watch};
 
 use super::launcher::Prepared;
 
-/// How long the answer waits for that.
+/// How long a request for a standby waits for it to become ready.
 pub(crate) const READY_LIMIT: Duration = Duration::from_millis(500);
-/// A standby ends when its server has not asked for it for so long.
+/// A standby is stopped if it has not been requested for this long.
 pub(crate) const WANTED_FOR: Duration = Duration::from_secs(5);
 
-/// The standby of one copy.
+/// The standby broker instance of one journal copy, and the requests for it.
 #[derive(Default)]
 pub(super) struct Preparation {
-    /// For which epoch it was last asked for, and when.
+    /// The epoch and time of the latest request for a standby.
     pub(crate) wanted: Mutex<Option<(u64, Instant)>>,
     pub(crate) asked: Notify,
-    /// With its rounds so far. Locked during each of them.
+    /// The standby and its number of catch-up rounds so far. Locked during each round.
     pub(crate) standby: Mutex<Option<(Prepared, u32)>>,
-    /// The epoch that it is ready for.
+    /// The epoch that the standby is ready to serve.
     pub(crate) ready: watch::Sender<Option<u64>>,
 }
 
 impl Preparation {
-    /// Waits for the round that is under way. Call it once the copy is lent, so that no other begins.
+    /// Takes the standby, after waiting for its current catch-up round. Call this after the copy's
+    /// files are lent to the broker, so that no further round starts.
     pub(super) fn take(&self) -> Option<Prepared> {
         #[cfg(feature = "testing")]
         fail::fail_point!("homes::serve");
@@ -39,7 +40,7 @@ impl Preparation {
         self.wanted.lock().filter(|(_, at)| at.elapsed() < WANTED_FOR).map(|(epoch, _)| epoch)
     }
 
-    /// Starts the standby, or keeps it for longer.
+    /// Requests a standby for `epoch`, or extends the lifetime of the existing one.
     pub(super) fn want(&self, epoch: u64) {
         *self.wanted.lock() = Some((epoch, Instant::now()));
         self.asked.notify_one();

@@ -1,4 +1,4 @@
-//! What a node says about a home: to a node that may take over, and to people.
+//! Status reports about homes, for peers that consider a failover and for operators.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use spanmq_api::{HomeCopy, HomeInfo, HomeState, HomesInfo};
 use spanmq_port::RequestError;
-use spanmq_replica::Standing;
+use spanmq_replica::CopyStatus;
 use spanmq_state::command::HOMES_LEVEL;
 use spanmq_state::{Home, NodeId};
 use tokio::task::JoinSet;
@@ -15,23 +15,23 @@ use tokio::task::JoinSet;
 use super::wire::json;
 use super::{COPIES, Homes};
 
-/// Kind of the question on the query stream; its body is the id of a home, as JSON.
+/// Query kind for a status report. The request body is a home ID, as JSON.
 const REPORT: u16 = spanmq_raft::APPLICATION_KINDS + 16;
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Report {
-    pub(super) standing: Standing,
-    /// It would serve.
+    pub(super) standing: CopyStatus,
+    /// Whether the node is willing to become the home's primary.
     pub(super) is_willing: bool,
-    /// All copies, if it serves.
+    /// The state of all copies if the node is the primary, otherwise empty.
     copies: Vec<HomeCopy>,
 }
 
 pub(super) enum Unanswered {
-    /// The node is dead or cut off.
+    /// The node is dead or unreachable.
     Gone,
-    /// It is busy, or is still reading its copy.
+    /// The node is busy, or is still reading its copy from disk.
     Slow,
 }
 
@@ -62,7 +62,7 @@ impl Homes {
         let copies = feeds.map(|feeds| {
             let nodes = self.place(&home, &self.members()).into_iter().chain(feeds.nodes());
             let one = |node| {
-                let in_sync = node == home.server || feeds.server(|it| it.is_in_sync(node));
+                let in_sync = node == home.server || feeds.primary(|it| it.is_in_sync(node));
                 let (progress, problem) = if in_sync { (1.0, None) } else { feeds.progress(node) };
                 HomeCopy { in_sync, progress, problem, ..self.copy_on(node) }
             };
@@ -70,7 +70,7 @@ impl Homes {
         });
         let is_willing = self.is_willing() && self.raft.lease_held() && copy.is_fit();
         Some(Report {
-            standing: copy.known_standing()?,
+            standing: copy.known_status()?,
             is_willing,
             copies: copies.unwrap_or_default(),
         })
@@ -84,7 +84,7 @@ impl Homes {
             .map_or_else(|| node.to_string(), |it| it.name.to_string())
     }
 
-    /// A copy that was in sync when it was last heard of.
+    /// Describes the copy on `node`, assuming that it is in sync.
     fn copy_on(&self, node: NodeId) -> HomeCopy {
         let problem = (!self.is_up(node)).then(|| "its node does not answer".to_owned());
         HomeCopy {
@@ -96,7 +96,7 @@ impl Homes {
         }
     }
 
-    /// Copies below which a home counts as short of them.
+    /// A home with fewer copies than this counts as under-replicated.
     fn copies_due(&self) -> usize {
         if self.asked.is_none() && self.members().len() < COPIES { 1 } else { self.copies_asked() }
     }
@@ -105,7 +105,7 @@ impl Homes {
         self.raft.state().cluster().members().all(|it| it.features >= HOMES_LEVEL)
     }
 
-    /// All homes, each as its server sees it.
+    /// Returns the status of all homes, each as reported by its primary.
     pub(crate) async fn status(self: Arc<Self>) -> HomesInfo {
         let mut ids: BTreeSet<_> = self.members().into_iter().collect();
         ids.extend(self.router.registers.borrow().keys());
@@ -153,7 +153,7 @@ impl Homes {
             _ if copies.is_empty() => {
                 copies = home.in_sync.iter().map(|copy| self.copy_on(copy.node)).collect();
                 let advice = if self.has_sessions(home.id) {
-                    "Nobody serves it. If this lasts, start a majority of the nodes, and one that has a copy."
+                    "No node serves it. If this persists, start a majority of the nodes, including one that has a copy."
                 } else {
                     "It has no persistent sessions, and waits for its node."
                 };
@@ -189,7 +189,7 @@ impl Homes {
             && self.ask(home.id, home.id).await.is_ok_and(|it| it.is_willing)
     }
 
-    /// The servers of homes that have fewer copies than they should.
+    /// Returns the primaries of all under-replicated homes.
     pub(crate) fn short_of_copies(&self) -> BTreeSet<NodeId> {
         let (due, registers) = (self.copies_due(), self.router.registers.borrow().clone());
         let is_short =
@@ -198,7 +198,8 @@ impl Homes {
         registers.values().filter(is_short).map(|home| home.server).chain(alone).collect()
     }
 
-    /// Homes that still need this node: it serves them, or they would be left with a single copy.
+    /// Counts the homes that still depend on this node: it is their primary, or too few in-sync
+    /// copies are on other nodes.
     pub(crate) fn depending(&self) -> usize {
         let (me, registers) = (self.raft.id(), self.router.registers.borrow().clone());
         let elsewhere = (self.copies_asked() - 1).min(self.members().len().saturating_sub(1));
@@ -214,4 +215,4 @@ impl Homes {
 }
 
 const TOO_FEW: &str = "Three copies need three nodes. Add nodes, or set `session.copies = 1`.";
-const UNEQUAL: &str = "If this lasts, give all nodes the same `session.copies` and `durability`.";
+const UNEQUAL: &str = "If this persists, give all nodes the same `session.copies` and `durability`.";

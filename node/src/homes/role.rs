@@ -1,9 +1,10 @@
-//! What one node does for one home: it serves when the register says so, and otherwise stands by.
+//! The task that each node runs for each home. It serves the home when the home's register names
+//! this node as primary, and otherwise watches for a failover.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use spanmq_replica::{Position, Standing, hand_over, take_over};
+use spanmq_replica::{Position, CopyStatus, hand_over, take_over};
 use spanmq_state::command::{ClusterCommand, HOMES_LEVEL, RouteCommand};
 use spanmq_state::{Command, Home, NodeId, Replica};
 use tokio::sync::watch;
@@ -14,14 +15,15 @@ use super::report::{Report, Unanswered};
 use super::{COPIES, Homes, TICK, blocking};
 use crate::wiring::home_router::Registers;
 
-/// How long a copy is without its server before it asks the others whether they are too.
-const SUSPICION: Duration = Duration::from_millis(400);
-/// Each further copy waits so much longer, so that they seldom compete.
+/// How long a mirror is without a primary before it asks the other copies whether they have lost it
+/// too.
+const SUSPECT_AFTER: Duration = Duration::from_millis(400);
+/// Additional failover delay per rank of a copy, so that copies rarely compete.
 const STAGGER: Duration = Duration::from_millis(200);
-/// How long a copy that was restarted waits for others that may have more than it has. A node that should
-/// not serve gives the others as long.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// A copy that is not in sync and is not being filled is deleted after so long.
+/// How long a restarted copy waits for other copies that may have more records. A node that is
+/// unfit to be primary also delays its failover attempt by this long.
+const DEFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A copy that is neither in sync nor being filled is deleted after this long.
 const SPARE_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) struct HomeRole {
@@ -29,9 +31,9 @@ pub(super) struct HomeRole {
     pub(super) id: NodeId,
     pub(super) copy: Arc<JournalCopy>,
     registers: watch::Receiver<Registers>,
-    /// The last epoch that this node began to serve; none is begun twice.
+    /// The last epoch in which this node became primary. No epoch is started twice.
     served: u64,
-    /// The epoch that was seen last, and since when this copy has had no server in it.
+    /// The last epoch seen, and since when this copy has had no primary in that epoch.
     quiet: (u64, Instant),
 }
 
@@ -57,7 +59,7 @@ impl HomeRole {
             if self.homes.is_stopping() {
                 return;
             }
-            if self.is_server(&home) && home.epoch > self.served {
+            if self.is_primary(&home) && home.epoch > self.served {
                 self.served = home.epoch;
                 self.serve(home).await;
                 self.quiet.1 = Instant::now();
@@ -67,26 +69,27 @@ impl HomeRole {
             }
         }
         if self.id == self.homes.raft.id() {
-            // This node was removed, and its data stays on its disk.
+            // This node was removed from the cluster. Keep its own journal on disk.
             return;
         }
         self.homes.copies.lock().remove(&self.id);
-        while self.copy.standing().active_in > 0 {
+        while self.copy.status().active_in > 0 {
             tokio::time::sleep(TICK).await;
         }
         blocking(move || self.copy.delete()).await;
     }
 
-    pub(super) fn is_server(&self, home: &Home) -> bool {
-        home.server == self.homes.raft.id() && home.in_sync.contains(&self.copy.standing().copy)
+    pub(super) fn is_primary(&self, home: &Home) -> bool {
+        home.server == self.homes.raft.id() && home.in_sync.contains(&self.copy.status().copy)
     }
 
-    /// Waits until a register changes, or the time has passed.
+    /// Waits until any home's register changes, or until `time` has passed.
     pub(super) async fn pause(&mut self, time: Duration) {
         let _ = tokio::time::timeout(time, self.registers.changed()).await;
     }
 
-    /// Gives this node's own home a register, once the cluster is large and new enough for copies.
+    /// Creates the Raft register of this node's own home, once the cluster has enough members and
+    /// all of them support replication.
     async fn register(&mut self) -> Home {
         loop {
             if let Some(home) = self.homes.router.register(self.id) {
@@ -103,7 +106,8 @@ impl HomeRole {
         let state = self.homes.raft.state();
         let cluster = state.cluster();
         let is_ready = cluster.features() >= HOMES_LEVEL && cluster.members().len() >= COPIES;
-        // A node that has just joined runs a moment before the state lists it.
+        // A node that has just joined runs briefly before the replicated state lists it as a
+        // member.
         if !is_ready || cluster.member(self.id).is_none() || self.homes.copies_asked() == 1 {
             return None;
         }
@@ -114,12 +118,12 @@ impl HomeRole {
             version: 1,
             epoch: 1,
             server: self.id,
-            in_sync: vec![self.copy.standing().copy],
+            in_sync: vec![self.copy.status().copy],
         })
     }
 
     async fn stand_by(&mut self, home: Home) {
-        let (homes, own) = (self.homes.clone(), self.copy.standing());
+        let (homes, own) = (self.homes.clone(), self.copy.status());
         if own.active_in >= home.epoch || self.quiet.0 != home.epoch {
             self.quiet = (home.epoch, Instant::now());
             return;
@@ -130,12 +134,12 @@ impl HomeRole {
         if holders.is_empty() {
             return self.salvage(home, own).await;
         }
-        // The home's own node first, if it is among them.
+        // Failover order: the home's own node first, and the current primary last.
         holders
             .sort_by_key(|node| (*node != home.id || *node == home.server, *node == home.server));
         let Some(rank) = holders.iter().position(|node| *node == me) else {
-            let well = holders.iter().filter(|node| homes.is_up(**node)).count();
-            if quiet >= SPARE_AFTER && self.id != me && well >= homes.copies_asked() {
+            let healthy = holders.iter().filter(|node| homes.is_up(**node)).count();
+            if quiet >= SPARE_AFTER && self.id != me && healthy >= homes.copies_asked() {
                 self.quiet.1 = Instant::now();
                 let copy = self.copy.clone();
                 blocking(move || copy.delete()).await;
@@ -144,7 +148,7 @@ impl HomeRole {
         };
         let is_fit = homes.is_willing() && self.copy.is_fit();
         if quiet
-            < SUSPICION + STAGGER * rank as u32 + if is_fit { Duration::ZERO } else { PATIENCE }
+            < SUSPECT_AFTER + STAGGER * rank as u32 + if is_fit { Duration::ZERO } else { DEFER_TIMEOUT }
         {
             return;
         }
@@ -152,15 +156,16 @@ impl HomeRole {
             return;
         }
         if rank == 0 && is_fit && home.in_sync.contains(&own.copy) && !homes.is_up(home.server) {
-            // If the server was also the leader, the sessions are built during the election.
+            // Start a standby now: if the primary was also the Raft leader, it loads during the
+            // election.
             self.copy.preparation.want(home.epoch + 1);
         }
         holders.remove(rank);
         self.try_to_take_over(&home, &holders).await;
     }
 
-    /// Whether nothing is gained by serving the home while its own node is away. If that node has only
-    /// paused, its clients keep their connections.
+    /// Whether to skip failover because nothing is gained by serving the home while its own node is
+    /// down. If that node has only paused, its clients then keep their connections.
     fn waits_for_its_node(&self, home: &Home) -> bool {
         let homes = &self.homes;
         let may_owe_links =
@@ -175,11 +180,12 @@ impl HomeRole {
         let mut answers = Vec::new();
         for node in others {
             match self.homes.ask(*node, self.id).await {
-                // One that has had its chance and cannot serve counts only by how far it has come.
+                // Invalidate the run ID of a copy that stays unwilling to serve: only its position
+                // counts.
                 Ok(Report { standing, is_willing: false, .. })
-                    if self.quiet.1.elapsed() >= PATIENCE * 2 =>
+                    if self.quiet.1.elapsed() >= DEFER_TIMEOUT * 2 =>
                 {
-                    answers.push(Standing {
+                    answers.push(CopyStatus {
                         copy: Replica { run: !standing.copy.run, ..standing.copy },
                         ..standing
                     })
@@ -189,27 +195,28 @@ impl HomeRole {
                     return;
                 }
                 Err(Unanswered::Gone) => {}
-                // A node that is merely busy keeps what it has.
+                // Do not fail over while a node with a copy is only slow.
                 Err(Unanswered::Slow) => return,
             }
         }
-        let own = self.copy.standing();
+        let own = self.copy.status();
         let waits = answers.len() < others.len()
-            && (self.quiet.1.elapsed() < PATIENCE || self.copy.is_partial());
+            && (self.quiet.1.elapsed() < DEFER_TIMEOUT || self.copy.is_partial());
         if own.active_in < home.epoch
             && let Some(next) = take_over(home, &own, &answers, waits)
             && self.homes.put(next).await
         {
-            tracing::warn!(home = %home.name, from = home.server, "a home has lost its server; this node takes over");
+            tracing::warn!(home = %home.name, from = home.server, "a home has lost its primary; this node takes over");
             self.homes.broker.metrics().home_takeovers.inc();
         }
     }
 
-    /// The operator has removed every node with a copy in sync: the home goes on from the best of the older
-    /// ones, once all members have said what they have. If nobody has any, its sessions begin empty.
-    async fn salvage(&self, home: Home, own: Standing) {
+    /// Recovers a home after the operator has removed every node with an in-sync copy. Once all
+    /// members have reported, the most advanced stale copy becomes primary. If no node has a copy,
+    /// the home's sessions start empty.
+    async fn salvage(&self, home: Home, own: CopyStatus) {
         if self.homes.copies_asked() == 1 && own.position != Position::default() {
-            // It dates from a time with three copies, and would bring back what was delivered since.
+            // This copy dates from when replication was on, and would restore delivered messages.
             let copy = self.copy.clone();
             return blocking(move || copy.delete()).await;
         }
@@ -227,7 +234,7 @@ impl HomeRole {
 }
 
 impl Homes {
-    /// Forgets the home of a former member. Without a majority it stays, and this is tried again.
+    /// Removes the home of a former member. Without a quorum this fails, and the caller retries.
     pub(super) async fn remove(&self, id: NodeId) {
         let routes = RouteCommand::NodeGone { node: id, incarnation: u64::MAX };
         let _ = self

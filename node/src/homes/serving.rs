@@ -1,4 +1,4 @@
-//! One epoch of a home on the node that serves it: keeps its copies, and gives it up at the right time.
+//! Runs a home's primary for one epoch: maintains the home's copies, and decides when to step down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,50 +16,53 @@ use super::role::HomeRole;
 use super::{Homes, TICK, blocking};
 use crate::wiring::home_router::Served;
 
-/// A copy that has been out of order so long is replaced, if there is a node to spare. A restart is quicker.
+/// A copy that has been unhealthy for this long is replaced, if another node is available. A normal
+/// restart takes less time.
 const REPLACE_AFTER: Duration = Duration::from_secs(30);
-/// A server that cannot write its journal or change its register for so long lets the others take over.
+/// A primary that cannot write its journal or update the home's register for this long lets a
+/// mirror take over.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
-/// A disk that takes so long for one write counts as failed.
+/// A disk that takes this long for one write counts as failed.
 const DISK_LIMIT: Duration = Duration::from_secs(5);
-/// How long a hand-over waits for wills, and for the last records to be confirmed.
+/// How long a planned move waits for wills to be published, and for the last records to be
+/// confirmed.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
-/// Freeing so many sessions keeps a core busy, so it waits until the move is over.
+/// Freeing this many sessions keeps a core busy, so it is delayed until the move is complete.
 const MANY_SESSIONS: u64 = 10_000;
 const FREE_AFTER: Duration = Duration::from_secs(1);
 
 /// Why an epoch ends.
 enum End {
     Deposed,
-    HandOver(NodeId),
+    MoveTo(NodeId),
 }
 
-/// The copies of a home, as its server keeps them.
+/// The primary's state for maintaining the copies of a home.
 struct Serving {
     homes: Arc<Homes>,
     feeds: Arc<Feeds>,
     streams: BTreeMap<NodeId, JoinHandle<()>>,
-    /// Since when nodes have been unable to keep a copy.
-    unwell: BTreeMap<NodeId, Instant>,
-    /// At most one proposal.
+    /// The time since which each node has been unable to keep a copy.
+    unhealthy: BTreeMap<NodeId, Instant>,
+    /// The pending proposal to change the home's register, if any.
     proposing: JoinSet<()>,
-    /// At most one search for the next server.
+    /// The running search for the next primary, if any.
     searching: JoinSet<Option<NodeId>>,
     stuck_since: Option<Instant>,
-    /// What the node's gauge counts for this home.
+    /// This home's contribution to the node's `home_copies_missing` gauge.
     missing: i64,
 }
 
 impl HomeRole {
-    /// Begins to make copies of a journal that the broker has been writing all along.
+    /// Starts replicating a journal that the running broker has so far written without copies.
     pub(super) async fn serve_first(&mut self, home: Home, first: Unregistered) {
         let Unregistered { served, journal } = first;
-        // Otherwise an earlier run of the node has asked for this register.
-        while self.is_server(&home) {
+        // If this node is not the primary, a previous run of it proposed this register.
+        while self.is_primary(&home) {
             let copy = self.copy.clone();
             match blocking(move || copy.begin_first()).await {
                 Ok(history) => return self.serve_epoch(home, history, journal, Some(served)).await,
-                Err(error) => tracing::error!("the session journal gets no copies yet: {error:#}"),
+                Err(error) => tracing::error!("cannot start replicating the session journal yet: {error:#}"),
             }
             tokio::time::sleep(STUCK_AFTER).await;
         }
@@ -98,7 +101,7 @@ impl HomeRole {
         *self.copy.feeds.lock() = Arc::downgrade(&feeds);
         let mut serving = Serving::new(homes.clone(), feeds);
         // The mirrors connect while the journal is read.
-        serving.look(&home, None).await;
+        serving.reconcile(&home, None).await;
         let served = match running {
             Some(served) => Ok(served),
             None => {
@@ -107,34 +110,34 @@ impl HomeRole {
                 homes.launcher.serve(&homes.broker, &home, journal.clone(), prepared).await
             }
         };
-        let mut heir = None;
+        let mut successor = None;
         match served {
             Ok(served) => {
                 tracing::info!(home = %home.name, epoch = home.epoch, "this node serves a home");
                 match self.until_end(&home, &mut serving, &served).await {
                     End::Deposed => served.fence.raise(),
-                    End::HandOver(node) => heir = Some(node),
+                    End::MoveTo(node) => successor = Some(node),
                 }
-                tracing::info!(home = %home.name, heir, "this node no longer serves a home");
-                self.close(served, heir.map(|_| &serving)).await;
+                tracing::info!(home = %home.name, heir = successor, "this node no longer serves a home");
+                self.close(served, successor.map(|_| &serving)).await;
             }
             Err(error) => self.fail(&home, &error),
         }
         serving.end().await;
         self.copy.end(&journal);
-        // If this fails, the copies see that nobody serves, and one takes over.
-        if let Some((heir, now)) = heir.zip(homes.router.register(self.id))
+        // If this proposal fails, the mirrors notice that there is no primary, and one takes over.
+        if let Some((successor, now)) = successor.zip(homes.router.register(self.id))
             && now.epoch == home.epoch
-            && now.is_on(heir)
+            && now.is_on(successor)
         {
-            homes.put(hand_over(&now, heir)).await;
+            homes.put(hand_over(&now, successor)).await;
         }
     }
 
     async fn until_end(&mut self, begun: &Home, serving: &mut Serving, served: &Served) -> End {
         loop {
             let home = self.homes.router.register(self.id).filter(|home| home.epoch == begun.epoch);
-            let Some(home) = home.filter(|home| self.copy.greeted_in() <= home.epoch) else {
+            let Some(home) = home.filter(|home| self.copy.handshake_epoch() <= home.epoch) else {
                 #[cfg(feature = "mutants")]
                 if fail::eval("mutant::old-server-answers", |_| ()).is_some() {
                     serving.feeds.journal.confirm(u64::MAX);
@@ -142,23 +145,23 @@ impl HomeRole {
                 }
                 return End::Deposed;
             };
-            let goes_on = serving.look(&home, Some(served)).await;
-            self.copy.set_active_in(if goes_on { home.epoch } else { 0 });
+            let continues = serving.reconcile(&home, Some(served)).await;
+            self.copy.set_active_in(if continues { home.epoch } else { 0 });
             if cannot_write(served) {
                 self.copy.note_failure();
             }
-            serving.search_heir(&home);
+            serving.search_successor(&home);
             tokio::select! {
                 () = self.pause(TICK) => {}
                 () = serving.feeds.changed.notified() => {}
-                Some(Ok(Some(heir))) = serving.searching.join_next() => return End::HandOver(heir),
+                Some(Ok(Some(successor))) = serving.searching.join_next() => return End::MoveTo(successor),
             }
         }
     }
 
-    /// Sends the clients away, and frees the journal's files. A hand-over first finishes what is under way, so
-    /// that little comes twice.
-    async fn close(&self, served: Served, handing_over: Option<&Serving>) {
+    /// Disconnects the home's clients and releases the journal's files. A planned move first
+    /// finishes the work in flight, to minimise duplicates.
+    async fn close(&self, served: Served, moving: Option<&Serving>) {
         let homes = &self.homes;
         homes.router.served.send_modify(|all| drop(all.remove(&self.id)));
         if self.id == homes.raft.id() {
@@ -167,8 +170,8 @@ impl HomeRole {
                 Critical("the node").end(&format!("has nothing behind its listeners: {error:#}"));
             }
         }
-        served.broker.release(handing_over.map_or(Duration::ZERO, |_| FLUSH_LIMIT)).await;
-        if let Some(serving) = handing_over {
+        served.broker.release(moving.map_or(Duration::ZERO, |_| FLUSH_LIMIT)).await;
+        if let Some(serving) = moving {
             serving.flush().await;
         }
         served.fence.raise();
@@ -188,7 +191,7 @@ impl Serving {
             homes,
             feeds,
             streams: BTreeMap::new(),
-            unwell: BTreeMap::new(),
+            unhealthy: BTreeMap::new(),
             proposing: JoinSet::new(),
             searching: JoinSet::new(),
             stuck_since: None,
@@ -196,35 +199,35 @@ impl Serving {
         }
     }
 
-    /// Brings streams and register into line with where copies should be. False: this node is stuck, and
-    /// has ended its streams so that the mirrors take over.
-    async fn look(&mut self, home: &Home, served: Option<&Served>) -> bool {
+    /// Reconciles the replication streams and the home's register with the desired placement.
+    /// Returns false if this node is stuck and has closed its streams so that a mirror takes over.
+    async fn reconcile(&mut self, home: &Home, served: Option<&Served>) -> bool {
         let (homes, now) = (self.homes.clone(), Instant::now());
         let members = homes.members();
         let copies = homes.copies_asked().min(members.len());
-        self.feeds.server(|server| server.registered(home));
-        let well = 1 + self
+        self.feeds.primary(|primary| primary.registered(home));
+        let healthy = 1 + self
             .feeds
-            .server(|server| members.iter().filter(|node| server.is_in_sync(**node)).count());
-        self.count_missing(copies.saturating_sub(well));
-        let usable = self.usable(&members, now, well == 1);
+            .primary(|primary| members.iter().filter(|node| primary.is_in_sync(**node)).count());
+        self.count_missing(copies.saturating_sub(healthy));
+        let usable = self.usable(&members, now, healthy == 1);
         let wanted = homes.place(home, &usable);
-        // Those that are out of order are tried on, and get their place back.
+        // Keep trying unhealthy nodes, so that they get their copy back when they recover.
         let mut fed = [wanted.clone(), homes.place(home, &members)].concat();
         fed.extend(home.in_sync.iter().map(|copy| copy.node));
         fed.retain(|node| *node != home.server);
-        let change = self.feeds.server(|server| {
-            let dead = |node: &&NodeId| server.acked_by(**node).is_none() && !homes.is_up(**node);
+        let change = self.feeds.primary(|primary| {
+            let dead = |node: &&NodeId| primary.acked_by(**node).is_none() && !homes.is_up(**node);
             let dead: Vec<_> = fed.iter().filter(dead).collect();
-            dead.into_iter().for_each(|node| server.lost(*node));
-            server.plan(now, &wanted, copies)
+            dead.into_iter().for_each(|node| primary.lost(*node));
+            primary.plan(now, &wanted, copies)
         });
         let is_stuck =
             change.is_some() && !homes.raft.lease_held() || served.is_some_and(cannot_write);
         let could_move = home.in_sync.len() > 1 && homes.has_sessions(home.id);
         self.stuck_since = (is_stuck && could_move).then(|| self.stuck_since.unwrap_or(now));
-        let goes_on = self.stuck_since.is_none_or(|since| now - since < STUCK_AFTER);
-        self.feed(if goes_on { &fed } else { &[] }).await;
+        let continues = self.stuck_since.is_none_or(|since| now - since < STUCK_AFTER);
+        self.feed(if continues { &fed } else { &[] }).await;
         self.proposing.try_join_next();
         if self.proposing.is_empty() {
             let id = home.id;
@@ -244,21 +247,22 @@ impl Serving {
                 });
             }
         }
-        goes_on
+        continues
     }
 
-    /// Members that can keep a copy, or are expected to again soon unless one is needed `at_once`.
+    /// Returns the members that can hold a copy. Includes recently failed members, unless a copy is
+    /// needed `at_once`.
     fn usable(&mut self, members: &[NodeId], now: Instant, at_once: bool) -> Vec<NodeId> {
-        let unwell = members.iter().filter(|node| self.feeds.progress(**node).1.is_some());
-        self.unwell =
-            unwell.map(|node| (*node, self.unwell.get(node).copied().unwrap_or(now))).collect();
+        let unhealthy = members.iter().filter(|node| self.feeds.progress(**node).1.is_some());
+        self.unhealthy =
+            unhealthy.map(|node| (*node, self.unhealthy.get(node).copied().unwrap_or(now))).collect();
         let is_usable = |node: &NodeId| {
-            self.unwell.get(node).is_none_or(|since| !at_once && now - *since < REPLACE_AFTER)
+            self.unhealthy.get(node).is_none_or(|since| !at_once && now - *since < REPLACE_AFTER)
         };
         members.iter().copied().filter(is_usable).collect()
     }
 
-    /// Runs streams to these nodes, and to no others.
+    /// Starts and stops replication streams so that exactly `nodes` have one.
     async fn feed(&mut self, nodes: &[NodeId]) {
         let ended: Vec<_> = self.streams.extract_if(.., |node, _| !nodes.contains(node)).collect();
         for (node, stream) in ended {
@@ -273,23 +277,24 @@ impl Serving {
         }
     }
 
-    /// Asks who would take the home: its own node, or anybody if this one is about to stop.
-    fn search_heir(&mut self, home: &Home) {
+    /// Starts a search for the next primary: the home's own node, or any in-sync mirror if this
+    /// node is stopping or drained.
+    fn search_successor(&mut self, home: &Home) {
         let (homes, id) = (self.homes.clone(), home.id);
         let leaves = (homes.is_stopping() || homes.broker.is_drained())
             && (id != home.server || homes.has_sessions(id));
-        let mut heirs: Vec<_> = home.in_sync.iter().map(|copy| copy.node).collect();
-        heirs
-            .retain(|node| (leaves || *node == id) && self.feeds.server(|it| it.is_in_sync(*node)));
-        heirs.sort_by_key(|node| node.wrapping_sub(id));
-        if heirs.is_empty() || !self.searching.is_empty() || !homes.raft.lease_held() {
+        let mut successors: Vec<_> = home.in_sync.iter().map(|copy| copy.node).collect();
+        successors
+            .retain(|node| (leaves || *node == id) && self.feeds.primary(|it| it.is_in_sync(*node)));
+        successors.sort_by_key(|node| node.wrapping_sub(id));
+        if successors.is_empty() || !self.searching.is_empty() || !homes.raft.lease_held() {
             return;
         }
         let home = home.clone();
         self.searching.spawn(async move {
-            // Clients would wait for as long as an election takes.
+            // Require a working Raft leader, or clients would wait for an election during the move.
             homes.raft.read_barrier().await.ok()?;
-            for node in heirs {
+            for node in successors {
                 if homes.ask(node, id).await.is_ok_and(|report| report.is_willing) {
                     return homes.prepare_on(node, &home).await.then_some(node);
                 }
@@ -300,7 +305,7 @@ impl Serving {
 
     async fn flush(&self) {
         let flushed = async {
-            while self.feeds.server(|server| server.confirmed() < server.end()) {
+            while self.feeds.primary(|primary| primary.confirmed() < primary.end()) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -320,7 +325,7 @@ impl Serving {
 }
 
 impl Homes {
-    /// Those of `nodes` that should have a copy of a home.
+    /// Chooses which of `nodes` should hold a copy of a home.
     pub(super) fn place(&self, home: &Home, nodes: &[NodeId]) -> Vec<NodeId> {
         let candidate =
             |node: &NodeId| Candidate { node: *node, zone: self.zone_of(*node).map(Arc::from) };

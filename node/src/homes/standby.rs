@@ -1,7 +1,9 @@
-//! What a mirror does ahead of time, so that a move does not wait for the journal to be read.
+//! Work that a mirror does in advance, so that a home can move to it without waiting for the
+//! journal to be read.
 //!
-//! It always keeps an index of a large copy. Before a planned move it also starts a *standby*: an instance of
-//! the broker that has all sessions, and follows the copy until the server lets go.
+//! A mirror always keeps an index of a large copy. Before a planned move it also starts a
+//! *standby*: a broker instance that has loaded all sessions, and tails the copy until the primary
+//! steps down.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,18 +17,20 @@ use super::preparation::{READY_LIMIT, WANTED_FOR};
 use super::wire::json;
 use super::{Homes, blocking};
 
-/// Kind of the question on the query stream: a home and the epoch to prepare for, as JSON. The answer says
-/// whether the standby is ready.
+/// Query kind that requests a standby. The request is a home ID and the epoch to prepare for, as
+/// JSON. The response says whether the standby is ready.
 const PREPARE: u16 = spanmq_raft::APPLICATION_KINDS + 19;
-/// Pause between the rounds of a standby. It is ready when a round takes no longer.
+/// Pause between a standby's catch-up rounds. The standby is ready once a round takes no longer
+/// than this.
 const ROUND: Duration = Duration::from_millis(5);
-/// After so many rounds it is as close as it will get.
+/// After this many catch-up rounds a standby counts as ready, because it will get no closer.
 const ROUNDS_MAX: u32 = 10;
-/// A smaller copy is read in a moment. A busy home with short queues stays below this, so its mirrors only write.
+/// Size in bytes from which a mirror indexes its copy in advance; smaller copies load quickly. A
+/// busy home with short queues stays below this, so its mirrors only write.
 const READ_AHEAD_FROM: u64 = 64 << 20;
-/// Reading waits so long after a move, while clients reconnect.
+/// Indexing pauses for this long after a home has moved, while its clients reconnect.
 const AFTER_A_MOVE: Duration = Duration::from_secs(3);
-/// Pause between two reads of a larger one.
+/// Interval between index updates of a large copy.
 const READ_AHEAD_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) fn serve(homes: &Arc<Homes>) {
@@ -42,17 +46,17 @@ pub(super) fn serve(homes: &Arc<Homes>) {
 }
 
 impl Homes {
-    /// Asks `heir` to start a standby. False: it is not ready yet.
-    pub(super) async fn prepare_on(&self, heir: NodeId, home: &Home) -> bool {
+    /// Asks `successor` to start a standby. Returns false if the standby is not ready yet.
+    pub(super) async fn prepare_on(&self, successor: NodeId, home: &Home) -> bool {
         let question = json(&(home.id, home.epoch + 1));
-        match self.raft.peers().query(heir, PREPARE, question, READY_LIMIT * 2).await {
+        match self.raft.peers().query(successor, PREPARE, question, READY_LIMIT * 2).await {
             Ok(answer) => serde_json::from_slice(&answer).unwrap_or(false),
-            // An older build reads the journal when it gets the home.
+            // An older release has no standbys, and reads the journal when it becomes primary.
             Err(error) => matches!(error, RequestError::UnknownKind { .. }),
         }
     }
 
-    /// Runs for as long as this node has the copy.
+    /// Keeps the copy's index and standby up to date for as long as this node has the copy.
     pub(super) async fn read_ahead(self: Arc<Self>, home: NodeId, copy: Arc<JournalCopy>) {
         let (mut pause, mut location) = (READ_AHEAD_EVERY, self.router.location(home));
         while self.copies.lock().contains_key(&home) && !self.is_stopping() {
@@ -64,7 +68,7 @@ impl Homes {
             }
             let (homes, copy) = (self.clone(), copy.clone());
             pause = blocking(move || {
-                homes.read_on(home, &copy).unwrap_or_else(|error| {
+                homes.catch_up_once(home, &copy).unwrap_or_else(|error| {
                     tracing::error!(
                         home,
                         "the copy of a session journal cannot be read: {error:#}"
@@ -79,12 +83,13 @@ impl Homes {
         blocking(move || drop(copy.preparation.take())).await;
     }
 
-    /// One round; yields the pause before the next.
-    fn read_on(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Duration> {
+    /// Runs one catch-up round, and returns the pause before the next one.
+    fn catch_up_once(&self, home: NodeId, copy: &JournalCopy) -> anyhow::Result<Duration> {
         let (preparation, began) = (&copy.preparation, Instant::now());
         let mut standby = preparation.standby.lock();
         let (journal, wanted) = (copy.journal(), preparation.wanted());
-        // Without a journal the copy is closed, or has just been lent for this standby.
+        // No journal means that the copy is closed or was just lent to this standby, so keep the
+        // standby.
         let fits = |it: &Prepared, epoch| journal.as_ref().is_none_or(|of| it.is_for(epoch, of));
         if standby.take_if(|(it, _)| !wanted.is_some_and(|epoch| fits(it, epoch))).is_some() {
             preparation.ready.send_replace(None);

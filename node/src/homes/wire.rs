@@ -1,8 +1,9 @@
-//! What a server and a mirror say to each other.
+//! The replication protocol between a primary and a mirror.
 //!
-//! The server sends [`Hello`] and gets an [`Answer`], both as JSON. Then it sends
-//! [`Append`](spanmq_replica::Append)s, and each acknowledgement carries the number behind the mirror's last
-//! record. One with a body is an [`Answer::Failed`], and the last.
+//! The primary sends [`Hello`] and receives a [`MirrorReply`], both as JSON. Then it sends
+//! [`Append`](spanmq_replica::Append)s, and each acknowledgement carries the number of the next
+//! record that the mirror expects. An acknowledgement with a body is a [`MirrorReply::Failed`], and
+//! ends the stream.
 
 use std::ops::Range;
 
@@ -11,29 +12,29 @@ use serde::{Deserialize, Serialize};
 use spanmq_replica::History;
 use spanmq_state::NodeId;
 
-/// Bytes in one frame. A longer append is cut into pieces.
+/// Maximum bytes in one frame. A longer append is split across frames.
 pub(super) const PIECE_BYTES: usize = 4 << 20;
-/// The number of a frame that ends a message.
+/// The sequence number that marks the last frame of a message.
 pub(super) const LAST: u64 = 0;
-/// The number of a frame that is continued by the next.
+/// The sequence number that marks a frame whose message continues in the next frame.
 pub(super) const MORE: u64 = 1;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hello {
     pub(super) home: NodeId,
-    /// Its last epoch is the server's.
+    /// The primary's epoch history. Its last entry is the current epoch.
     pub(super) history: History,
-    /// The records that the server has.
+    /// The range of record numbers in the primary's journal.
     pub(super) records: Range<u64>,
-    /// Whether to sync before each acknowledgement.
+    /// Whether the mirror must fsync before each acknowledgement.
     pub(super) fsync: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Answer {
-    /// The copy equals the server's before `next`, and has nothing else.
+pub(super) enum MirrorReply {
+    /// The mirror's journal matches the primary's before record `next`, and has no later records.
     Follows { run: u64, next: u64 },
-    /// Why it does not follow, for the status.
+    /// The reason why the mirror cannot replicate, shown in the home's status.
     Failed(String),
 }
 

@@ -1,4 +1,5 @@
-//! `banned.bootstrap_file`. Each content of the file is added once, so a ban that was lifted stays lifted.
+//! Imports `banned.bootstrap_file`. Each version of the file is imported only once, so a ban that
+//! was lifted stays lifted.
 
 use anyhow::Context as _;
 use siphasher::sip::SipHasher13;
@@ -9,13 +10,14 @@ use spanmq_raft::RaftNode;
 use spanmq_state::Command;
 use spanmq_state::command::ClusterCommand;
 
-/// Bans in one proposal.
+/// Maximum number of bans per Raft proposal.
 const PORTION: usize = 100;
 
-/// The bans of the file, and the setting that marks them as added.
+/// Returns the bans in the file, and the key of the setting that marks this version of the file as
+/// imported.
 ///
 /// # Errors
-/// The file, the line and what is wrong.
+/// The file is unreadable or invalid; the error names the file, the line and the problem.
 pub(crate) fn read(config: &Config) -> anyhow::Result<Option<(Vec<Ban>, String)>> {
     let Some(path) = &config.banned.bootstrap_file else { return Ok(None) };
     let name = || path.display().to_string();

@@ -1,5 +1,6 @@
-//! `SPANMQ_LINK_TOKEN`: the link is stored without asking the hub, so a site starts while the hub is
-//! unreachable. A refusal shows in the status of the link.
+//! Creates a link from the invitation in `SPANMQ_LINK_TOKEN`. The link is stored without contacting
+//! the hub, so a site can start while the hub is unreachable. A refusal by the hub appears in the
+//! link's status.
 
 use anyhow::Context as _;
 use spanmq_api::link_spec;
@@ -9,7 +10,8 @@ use spanmq_sites::Acceptance;
 use spanmq_state::command::{CROSSING_LEVEL, LinkCommand, LinkReply, Member};
 use spanmq_state::{Command, Reply};
 
-/// A conflict with the stored links is logged: it must not keep the site from serving its clients.
+/// Derives the link from the invitation in the environment, if any. A conflict with the stored
+/// links is only logged, because it must not keep the site from serving its clients.
 pub(super) fn acceptance(raft: &RaftNode) -> anyhow::Result<Option<Acceptance>> {
     let Some(invitation) = from_environment()? else { return Ok(None) };
     let is_old = |member: &Member| member.id != raft.id() && member.features < CROSSING_LEVEL;
@@ -39,7 +41,7 @@ pub(super) async fn store(raft: &RaftNode) -> anyhow::Result<()> {
         };
         let replies = raft.propose(vec![Command::Link(command)]).await;
         match replies.context("the link of the invitation cannot be stored")?.first() {
-            // Another node of the site was faster.
+            // Another node of the site changed the link first, so check again.
             Some(Reply::Link(LinkReply::AlreadyExists { .. } | LinkReply::Conflict { .. })) => {
                 continue;
             }

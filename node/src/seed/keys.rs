@@ -1,7 +1,8 @@
-//! API keys of `api_key.bootstrap_file`: a key is valid as long as the file of some member has its line.
+//! Syncs the API keys of `api_key.bootstrap_file`. A key is valid as long as the file of at least
+//! one member lists it.
 //!
-//! Each node notes in the replicated state which keys its file had when it started. The note is a record
-//! in a table that releases without it pass over.
+//! Each node stores a *note* in the replicated state with the keys that its file listed when it
+//! started. The note is a record in the user table, which older releases ignore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +11,10 @@ use spanmq_access::{ApiKey, ApiKeyLine, COMMENT};
 use spanmq_state::command::AccessCommand;
 use spanmq_state::{AccessKind, Command, SecretText, State};
 
-/// Names of the notes: this and the name of the node.
+/// Prefix of the record that lists the keys in a node's file. The node name follows it.
 const NOTE: &str = "key_file/";
 
-/// The keys that the file of one node had.
+/// The API keys that one node's file listed.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "v")]
 enum FileKeys {
@@ -21,18 +22,19 @@ enum FileKeys {
     V1 { keys: BTreeSet<String> },
 }
 
-/// What makes the stored keys those of the files.
+/// The changes that bring the stored API keys in line with the members' files.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) commands: Vec<Command>,
-    /// Keys that end.
+    /// Keys that are revoked.
     pub(super) removed: Vec<String>,
-    /// Keys that end here but for the file of another node, and that node.
+    /// Keys that were removed from this node's file but stay valid, each with the node whose file
+    /// still lists it.
     pub(super) elsewhere: Vec<(String, String)>,
 }
 
-/// Compares the file of `node` with what is stored. Nothing is left to do when the plan is carried out
-/// and no other node has changed the keys meanwhile.
+/// Compares the API key file of `node` with the stored keys. After the plan is applied, the next
+/// plan is empty unless another node has changed the keys in the meantime.
 pub(super) fn plan(
     state: &State,
     node: &str,
@@ -54,8 +56,8 @@ pub(super) fn plan(
         state.cluster().members().map(|member| &*member.name).collect();
     members.insert(node);
     let others = || notes.iter().filter(|(name, _)| **name != node && members.contains(*name));
-    // A member that has told nothing may run a release that does not, with keys of its own.
-    let all_told = members.iter().all(|name| *name == node || notes.contains_key(name));
+    // A member without a stored key list may run an older release and have keys of its own.
+    let all_reported = members.iter().all(|name| *name == node || notes.contains_key(name));
     let before = notes.get(node);
 
     for ((kind, name), record) in state.access().iter() {
@@ -64,15 +66,15 @@ pub(super) fn plan(
         }
         let was_ours = before.is_some_and(|before| before.contains(&**name));
         let holder = others().find(|(_, theirs)| theirs.contains(&**name));
-        // What REST makes has a record of another form.
+        // Keys created over REST have a different record format.
         let of_a_file = ApiKey::from_record(record.record.reveal()).is_ok();
-        // No file can mean these any more.
+        // Older releases stored comment lines as keys. No file can define such a key.
         let is_comment = of_a_file && name.starts_with(COMMENT);
         if let (Some((holder, _)), false) = (holder, is_comment) {
             if was_ours {
                 plan.elsewhere.push((name.to_string(), (*holder).to_owned()));
             }
-        } else if is_comment || was_ours || of_a_file && all_told {
+        } else if is_comment || was_ours || of_a_file && all_reported {
             plan.removed.push(name.to_string());
             plan.commands.push(delete(AccessKind::ApiKey, name));
         }
@@ -87,7 +89,7 @@ pub(super) fn plan(
     plan
 }
 
-/// By node; one that cannot be read names no key.
+/// Returns the stored key list of each node. An unreadable list counts as empty.
 fn notes(state: &State) -> BTreeMap<&str, BTreeSet<String>> {
     let notes = state.access().iter().filter_map(|((kind, name), record)| {
         let node = name.strip_prefix(NOTE).filter(|_| *kind == AccessKind::User)?;
@@ -122,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    /// A cluster whose nodes start one after the other.
+    /// A simulated cluster whose nodes start one after the other.
     #[derive(Default)]
     struct Cluster(State, u64);
 
@@ -151,7 +153,8 @@ mod tests {
             self.0.apply(self.1, &Batch::new(commands), &mut Changes::default());
         }
 
-        /// What a release without notes does with its file, comments included.
+        /// Simulates the start of an older release, which stores no key list and treats comment
+        /// lines as keys.
         fn start_former(&mut self, lines: &[(&str, &str)]) {
             for (key, secret) in lines {
                 let mut line = parse_api_keys("k:s").unwrap().remove(0);
@@ -161,7 +164,7 @@ mod tests {
             }
         }
 
-        /// Gives the keys that ended.
+        /// Simulates the start of `node` with this key file, and returns the revoked keys.
         fn start(&mut self, node: &str, file: &str) -> Vec<String> {
             let mut removed = Vec::new();
             for _ in 0..3 {
@@ -172,7 +175,7 @@ mod tests {
                 removed.extend(plan.removed);
                 self.apply(plan.commands);
             }
-            panic!("it never ends");
+            panic!("the plan does not converge");
         }
 
         fn plan(&self, node: &str, file: &str) -> Plan {
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_ends_with_its_line() {
+    fn key_is_revoked_when_its_line_is_removed() {
         let mut cluster = Cluster::of(&["n1"]);
         assert!(cluster.start("n1", "ops:a\nme:b").is_empty());
         assert_eq!(cluster.keys(), ["me", "ops"]);
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_former_release_made_of_comments_and_lines_that_are_gone_ends() {
+    fn stale_and_commented_out_keys_of_an_older_release_are_revoked() {
         let mut cluster = Cluster::of(&["n1"]);
         cluster.start_former(&[("#ops", "a"), ("old", "b"), ("me", "c")]);
         assert_eq!(cluster.start("n1", "#ops:a\nme:c"), ["#ops", "old"]);
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_valid_while_the_file_of_some_member_has_it() {
+    fn key_stays_valid_while_any_member_file_lists_it() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.start("n1", "both:a\none:a");
         cluster.start("n2", "both:a\ntwo:a");
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_that_start_at_once_leave_no_key_behind() {
+    fn key_removed_on_two_nodes_concurrently_is_revoked() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.start("n1", "k:a");
         cluster.start("n2", "k:a");
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_members_that_have_not_told_theirs_stay_and_those_of_former_members_end() {
+    fn keys_of_older_members_stay_and_keys_of_removed_members_are_revoked() {
         let mut cluster = Cluster::of(&["n1", "n2"]);
         cluster.start_former(&[("two", "a"), ("#old", "b")]);
         assert_eq!(cluster.start("n1", "one:a"), ["#old"]);
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_made_over_rest_are_left_alone_and_a_file_replaces_a_changed_secret() {
+    fn file_updates_a_changed_secret_and_keeps_keys_created_over_rest() {
         let mut cluster = Cluster::of(&["n1"]);
         let named = r#"{"named":"1","name":"n","desc":"","enable":true,"key":"…"}"#.to_owned();
         cluster.apply(vec![put(AccessKind::ApiKey, "#rest", named)]);

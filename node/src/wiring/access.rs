@@ -1,4 +1,4 @@
-//! The access control of a node, and how it authenticates a client; `authorize` has the other half.
+//! A node's access control and client authentication. Authorization is in `authorize`.
 
 pub(crate) mod auth_result;
 pub(crate) mod authorize;
@@ -33,16 +33,16 @@ use logins::{Claim, Logins};
 use passwords::{Busy, Check, Passwords};
 use rules::Rules;
 
-/// Pause between two checks for a JWKS that is due.
+/// Interval between checks for whether a JWKS refresh is due.
 const KEYS_PERIOD: Duration = Duration::from_secs(1);
 
-/// The checks of one node.
+/// The authentication, authorization and ban state of one node.
 pub(crate) struct Access {
     logins: ArcSwap<Logins>,
     stats: ChainStats,
     pub(crate) passwords: Passwords,
     pub(crate) bans: Arc<Bans>,
-    /// Who may do what.
+    /// The authorization rules.
     pub(crate) rules: Rules,
 }
 
@@ -50,8 +50,8 @@ impl Access {
     /// Reads the files that `config` names.
     ///
     /// # Errors
-    /// The keys whose files are wrong, with file, line and what it is; the node must not start then
-    /// (A8).
+    /// The configuration keys whose files are invalid, each with file, line and problem. The node
+    /// must not start in that case (A8).
     pub(crate) fn load(config: &Config) -> Result<Arc<Self>, Vec<(KeyPath, anyhow::Error)>> {
         let stats = ChainStats::default();
         match (Logins::load(config, &stats), Rules::load(config)) {
@@ -70,10 +70,10 @@ impl Access {
         }
     }
 
-    /// Reads all of them again; gives the number of rules. Clients stay connected.
+    /// Reloads the users and rules, and returns the number of rules. Clients stay connected.
     ///
     /// # Errors
-    /// As [`Access::load`]; the former ones hold then.
+    /// Same as [`Access::load`]. The previous users and rules stay in effect.
     pub(crate) fn reload(&self, config: &Config) -> anyhow::Result<usize> {
         let logins = Logins::load(config, &self.stats)?;
         for former in self.logins.load().external.iter().filter_map(External::tokens) {
@@ -98,7 +98,7 @@ impl Access {
         }
     }
 
-    /// Whether tokens or services have a say in what clients may do.
+    /// Whether JWTs or HTTP services take part in access control.
     pub(crate) fn has_external_sources(&self) -> bool {
         self.rules.has_services() || !self.logins.load().external.is_empty()
     }
@@ -112,7 +112,7 @@ impl Access {
     }
 }
 
-/// The port of the broker.
+/// Implements the broker's authentication and authorization traits.
 #[derive(Clone)]
 pub(crate) struct AccessPort {
     pub(crate) access: Arc<Access>,
@@ -166,7 +166,8 @@ impl AccessPort {
                 logins.without_login()
             }
             AuthResult::Unknown(why) => {
-                // Takes as long as a wrong password, so the time does not tell which users exist.
+                // Take as long as for a wrong password, so that timing does not reveal which users
+                // exist.
                 self.by_built_in_users(credentials).await;
                 Authenticated::DeniedBecause(BAD_LOGIN, why)
             }
@@ -205,7 +206,7 @@ impl AccessPort {
             match (checking.await, user) {
                 (Ok(true), Some(user)) => match access.claim(&raft, &credentials) {
                     Claim::Password { user: Some(now), .. } if now == user => user.allowed(),
-                    // Removed, or with another password, while it waited.
+                    // The user was removed, or its password changed, while the check was queued.
                     _ => Authenticated::Denied(BAD_LOGIN),
                 },
                 (Ok(_), _) => Authenticated::Denied(BAD_LOGIN),
@@ -253,7 +254,7 @@ impl Authenticate for AccessPort {
         self.access.has_external_sources()
     }
 
-    /// The name that a password or a certificate has proved.
+    /// Returns the username that a principal authenticated as, by password or certificate.
     fn username(&self, principal: &str) -> Option<Arc<str>> {
         let (principal, _) = mountpoint::split(principal);
         let principal = chain::external_principal(principal).unwrap_or(principal);
@@ -262,10 +263,11 @@ impl Authenticate for AccessPort {
     }
 }
 
-/// The lines of `api_key.bootstrap_file`.
+/// Reads the entries of `api_key.bootstrap_file`.
 ///
 /// # Errors
-/// The file, the line and what is wrong; contents are never shown.
+/// The file is unreadable or invalid. The error names the file, the line and the problem, but never
+/// shows file content.
 pub(crate) fn api_keys(config: &Config) -> anyhow::Result<Vec<spanmq_access::ApiKeyLine>> {
     let Some(path) = &config.api_key.bootstrap_file else { return Ok(Vec::new()) };
     let name = path.display();

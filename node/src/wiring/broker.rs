@@ -1,4 +1,4 @@
-//! What the broker needs of the replicated state.
+//! Implements the broker's access to the replicated state.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,17 +15,19 @@ use spanmq_topic::{TopicFilter, TopicName};
 
 use super::Fence;
 
-/// The Raft node as one instance of the broker sees it.
+/// Gives one broker instance access to the Raft node.
 pub(crate) struct RaftPort {
     pub(crate) raft: RaftNode,
     pub(crate) home: NodeId,
     pub(crate) fence: Fence,
 }
 
-/// A filter that matches few of many topics must not hold a worker for the whole search.
+/// Time limit for one page of retained messages, so that a filter with few matches among many
+/// topics does not block a worker.
 const PAGE_TIME_MAX: Duration = Duration::from_millis(1);
 
-/// Whether a page of retained messages that begins now ends with so many.
+/// Returns a predicate that ends a page of retained messages at `limit` entries or at the time
+/// limit.
 fn is_page_full(limit: usize) -> impl Fn(usize) -> bool {
     let began = Instant::now();
     move |found| found >= limit || began.elapsed() >= PAGE_TIME_MAX
@@ -111,11 +113,11 @@ impl Routes for RaftPort {
     }
 }
 
-/// One worker's reader.
+/// One worker's reader of the routing table.
 struct Reader {
     raft: RaftNode,
     lease: Arc<HeldLease>,
-    /// Behind it, nothing is routed: not even the wills of clients that are served elsewhere by now.
+    /// Once raised, nothing is routed, not even the wills of clients that another node now serves.
     fence: Fence,
     reader: ViewReader,
 }

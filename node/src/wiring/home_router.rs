@@ -1,4 +1,5 @@
-//! The way to a home: which node serves it, and over which lanes of the cluster port it is reached.
+//! Routing to homes: which node is a home's primary, and which channels of the cluster port lead to
+//! it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,42 +17,46 @@ use tokio::sync::watch;
 
 use super::{Fence, inbox};
 
-/// Lanes below this one lead to a node's own home, as they do in releases without homes.
-const HOME_LANES: u16 = 16;
-/// Lanes of each home.
-const LANES_EACH: u16 = 4;
-/// How long a wire waits for a home whose journal is being read; its sender then dials again.
+/// The first per-home channel number. Lower channels lead to a node's own home, as in releases
+/// without homes.
+const FIRST_HOME_CHANNEL: u16 = 16;
+/// Number of channels reserved for each home.
+const CHANNELS_PER_HOME: u16 = 4;
+/// How long an incoming wire waits for a home whose journal is still being read. After that, the
+/// sender reconnects.
 const OPEN_LIMIT: Duration = Duration::from_secs(10);
-/// How long the last packets to carried clients may take when their home has left.
-const FAREWELL: Duration = Duration::from_millis(200);
+/// Time allowed for sending the last packets to relayed clients after their home has moved away.
+const CLOSE_GRACE: Duration = Duration::from_millis(200);
 
 /// What a wire is for. The numbers are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum Channel {
     Messages = 0,
     Clients = 1,
     Journal = 2,
 }
 
-impl Lane {
+impl Channel {
     pub(crate) fn of_home(self, number: u16) -> u16 {
-        HOME_LANES + number * LANES_EACH + self as u16
+        FIRST_HOME_CHANNEL + number * CHANNELS_PER_HOME + self as u16
     }
 
-    /// With the number of the home; none for the node's own.
-    pub(crate) fn parse(lane: u16) -> Option<(Self, Option<u16>)> {
+    /// Splits a channel number into its kind and the home's number. The latter is `None` for the
+    /// node's own home.
+    pub(crate) fn parse(channel: u16) -> Option<(Self, Option<u16>)> {
         let kind =
-            [Self::Messages, Self::Clients, Self::Journal].get(usize::from(lane % LANES_EACH))?;
-        Some((*kind, lane.checked_sub(HOME_LANES).map(|lane| lane / LANES_EACH)))
+            [Self::Messages, Self::Clients, Self::Journal].get(usize::from(channel % CHANNELS_PER_HOME))?;
+        Some((*kind, channel.checked_sub(FIRST_HOME_CHANNEL).map(|channel| channel / CHANNELS_PER_HOME)))
     }
 }
 
-/// Where a home is. When this changes, wires to it are dialled anew.
+/// Where a home is served. When this changes, wires to the home are reconnected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Location {
-    server: NodeId,
+    primary: NodeId,
     epoch: u64,
-    /// None while its own node serves it.
+    /// The home's number, which selects its channels. `None` while the home's own node is its
+    /// primary.
     number: Option<u16>,
 }
 
@@ -60,11 +65,11 @@ pub(crate) struct Location {
 pub(crate) struct Served {
     pub(crate) broker: BrokerHandle,
     pub(crate) fence: Fence,
-    /// What each node has sent to it.
+    /// The receive state for the messages from each peer.
     pub(crate) inboxes: Arc<Mutex<HashMap<NodeId, Arc<Mutex<inbox::Inbox>>>>>,
 }
 
-/// The registers of all homes, by id.
+/// The Raft registers (primary, epoch and in-sync copies) of all homes, by home ID.
 pub(crate) type Registers = BTreeMap<NodeId, Home>;
 
 pub(crate) struct HomeRouter {
@@ -81,7 +86,7 @@ impl HomeRouter {
         Arc::new(router)
     }
 
-    /// Keeps `registers` in step with the replicated state.
+    /// Keeps `registers` in sync with the replicated state.
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut events = self.raft.events(|event| *event == Event::Cluster);
         loop {
@@ -109,50 +114,52 @@ impl HomeRouter {
         location(&self.registers.borrow(), home)
     }
 
-    /// Ends when the way to a home is no longer `known`.
+    /// Completes when the home's location differs from `known`.
     pub(crate) async fn moved(&self, home: NodeId, known: Location) {
-        // The sender is beside it.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.registers.subscribe().wait_for(|all| location(all, home) != known).await;
     }
 
-    /// Dials until there is a wire; none if the server is no member.
+    /// Connects to a home's primary, retrying until it succeeds. Returns `None` if the primary is
+    /// not a member.
     pub(crate) async fn dial(
         self: &Arc<Self>,
         location: Location,
-        lane: Lane,
+        channel: Channel,
     ) -> Option<WireSession> {
-        if location.server == self.raft.id() {
+        if location.primary == self.raft.id() {
             let (session, inbound) = WireSession::local();
             tokio::spawn(self.clone().accept(
-                (location.server, self.name.clone()),
-                lane,
+                (location.primary, self.name.clone()),
+                channel,
                 location.number,
                 inbound,
             ));
             return Some(session);
         }
-        let lane = location.number.map_or(lane as u16, |number| lane.of_home(number));
-        self.raft.peers().wire(location.server, lane)?.connect().await.ok()
+        let channel = location.number.map_or(channel as u16, |number| channel.of_home(number));
+        self.raft.peers().wire(location.primary, channel)?.connect().await.ok()
     }
 
-    /// Serves a wire with messages or clients for as long as its home is here.
+    /// Handles an incoming wire with messages or relayed clients for as long as this node serves
+    /// its home.
     pub(crate) async fn accept(
         self: Arc<Self>,
         (from, name): (NodeId, Arc<str>),
-        lane: Lane,
+        channel: Channel,
         number: Option<u16>,
         wire: WireInbound,
     ) {
         let found = tokio::time::timeout(OPEN_LIMIT, self.until_served(number)).await;
         let Ok(Some(Served { broker, fence, inboxes })) = found else { return };
-        if lane == Lane::Messages {
+        if channel == Channel::Messages {
             let inbox = inboxes.lock().entry(from).or_default().clone();
             return fence.guard(inbox::receive(broker, from, inbox, wire)).await;
         }
         let mut serving = std::pin::pin!(accept_relayed(broker, name, wire));
         tokio::select! {
             () = &mut serving => {}
-            () = fence.raised() => drop(tokio::time::timeout(FAREWELL, serving).await),
+            () = fence.raised() => drop(tokio::time::timeout(CLOSE_GRACE, serving).await),
         }
     }
 
@@ -175,25 +182,26 @@ impl HomeRouter {
 
 fn location(registers: &Registers, id: NodeId) -> Location {
     match registers.get(&id) {
-        // Getting a register changes nothing for those who are connected.
-        None => Location { server: id, epoch: 1, number: None },
+        // Equals the location in a home's first register, so creating that register closes no
+        // wires.
+        None => Location { primary: id, epoch: 1, number: None },
         Some(home) => Location {
-            server: home.server,
+            primary: home.server,
             epoch: home.epoch,
             number: (home.server != id).then_some(home.number),
         },
     }
 }
 
-/// Takes the connections that another node relays here.
+/// Accepts the client connections that another node relays to this one.
 async fn accept_relayed(broker: BrokerHandle, via: Arc<str>, wire: WireInbound) {
-    let opened = |greeting: Bytes, pipe| {
-        broker.accept_relayed(via.clone(), &greeting, Box::new(RelayedPipe(pipe)));
+    let opened = |handshake: Bytes, pipe| {
+        broker.accept_relayed(via.clone(), &handshake, Box::new(RelayedPipe(pipe)));
     };
     serve_pipes(wire, opened).await;
 }
 
-/// A pipe of the cluster port as the broker knows it.
+/// Adapts a pipe of the cluster port to the broker's `Pipe` trait.
 pub(crate) struct RelayedPipe(pub(super) Pipe);
 
 impl ports::Pipe for RelayedPipe {

@@ -1,4 +1,4 @@
-//! Messages from the other nodes, and the answers to them.
+//! Receives messages from peers, and sends back their outcomes as answers.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,11 +14,11 @@ use spanmq_state::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc};
 
-/// Answers that wait for the socket of a peer: one for each frame that it sent, and one for its
-/// repeats.
+/// Maximum number of answer frames queued for a peer's socket. Each received frame causes one, plus
+/// one if it contains duplicates.
 const ANSWERS_WAITING_MAX: usize = 16_384;
 
-/// A frame of answers.
+/// An encoded frame with the outcomes of received messages.
 #[derive(Debug, PartialEq, Eq)]
 struct Reply {
     sequence: u64,
@@ -26,19 +26,20 @@ struct Reply {
     urgency: Urgency,
 }
 
-/// Answers on their way back to one peer.
+/// The queue of answer frames for one wire from a peer.
 struct Answers {
     sender: mpsc::Sender<Reply>,
-    /// Ends the delay.
+    /// Notified to send delayed answers immediately.
     hurry: Arc<Notify>,
     overflow: Notify,
-    /// That of the peer's frames: it reads what it writes.
+    /// The frame version that the peer sends, and therefore also understands.
     version: Mutex<Version>,
 }
 
 impl Answers {
-    /// One that finds no room is dropped with its wire: the peer sends the items again on the next,
-    /// and the receiver knows the answers.
+    /// Queues an answer frame. If the queue is full, the frame is dropped and the wire is closed.
+    /// The peer then resends the items on a new wire, and gets the outcomes that the receiver
+    /// remembers.
     fn give(&self, sequence: u64, frame: &Frame, urgency: Urgency) {
         let reply = Reply { sequence, body: frame.encode(*self.version.lock()), urgency };
         if let Err(TrySendError::Full(_)) = self.sender.try_send(reply) {
@@ -56,7 +57,8 @@ impl Drop for Answers {
     }
 }
 
-/// Answers come from workers, which must not wait for a socket, so this task passes them on.
+/// Writes queued answers to the wire, so that the workers that produce them never wait for a
+/// socket.
 async fn send_answers(
     mut outgoing: mpsc::Receiver<Reply>,
     hurry: Arc<Notify>,
@@ -77,7 +79,7 @@ async fn send_answers(
     }
 }
 
-/// What one peer has sent to one home, over all its wires.
+/// The receive state for the messages from one peer to one home, shared by all its wires.
 #[derive(Default)]
 pub(crate) struct Inbox {
     receiver: Receiver,
@@ -86,7 +88,7 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    /// Adds a wire, for as long as its [`Answers`] are held.
+    /// Registers a wire. It stays registered until its [`Answers`] is dropped.
     fn open(&mut self) -> (Arc<Answers>, mpsc::Receiver<Reply>) {
         let (sender, outgoing) = mpsc::channel(ANSWERS_WAITING_MAX);
         let (hurry, overflow, version) = Default::default();
@@ -96,8 +98,8 @@ impl Inbox {
         (answers, outgoing)
     }
 
-    /// Answers on every wire: the peer may have given up the one that brought the items, and the repeat of
-    /// an item that is under way gets no answer of its own.
+    /// Records outcomes and sends them on every wire. The peer may have abandoned the wire that
+    /// carried the items, and a duplicate of an item in flight gets no answer of its own.
     fn done(&mut self, stream: u64, outcomes: Vec<Answer>, urgency: Urgency) {
         for answer in &outcomes {
             self.receiver.done(stream, answer.clone());
@@ -111,7 +113,7 @@ impl Inbox {
     }
 }
 
-/// Serves a wire with messages until it ends.
+/// Receives a peer's messages from a wire until it closes.
 pub(super) async fn receive(
     broker: BrokerHandle,
     from: NodeId,
@@ -126,7 +128,7 @@ pub(super) async fn receive(
             frame = wire.recv() => frame,
             () = answers.overflow.notified() => {
                 broker.metrics().peer_answers_full.inc();
-                tracing::warn!(node = from, "a peer does not take our answers; the wire is closed");
+                tracing::warn!(node = from, "a peer does not read our answers; closing the wire");
                 return;
             }
         };
@@ -144,7 +146,7 @@ pub(super) async fn receive(
             }
             Ok((Frame::Answers { .. }, _)) => {}
             Err(error) => {
-                tracing::warn!(%error, "a peer sent what we cannot read; the wire is closed");
+                tracing::warn!(%error, "a peer sent an unreadable frame; closing the wire");
                 return;
             }
         }
@@ -161,7 +163,7 @@ fn deliver(
     let sequences: Vec<_> = items.iter().map(Item::sequences).collect();
     let urgency = inbox.lock().delayed.add(&items);
     let arrived = |Item { sequence, lane, plain, groups, message, rest, .. }| {
-        // Sessions that have it already take QoS 2 no second time.
+        // Flag resent items, so that sessions do not accept a QoS 2 message twice.
         let is_repeated = again.binary_search(&sequence).is_ok();
         PeerMessage { record: message, rest, is_repeated, plain, groups, lane }
     };
@@ -169,7 +171,8 @@ fn deliver(
     let (inbox, stopping) = (inbox.clone(), broker.clone());
     let done = Done::new(move |outcomes: Option<Outcomes>| {
         if outcomes.is_none() && stopping.is_stopping() {
-            // Who sent it keeps it for the next run; a refusal would end what was acknowledged.
+            // Do not answer: the sender then retries, whereas a refusal would lose acknowledged
+            // messages.
             return;
         }
         let outcome =
@@ -179,7 +182,8 @@ fn deliver(
             push_answer(&mut known, (sequence..sequence + 1, outcome(index)));
         }
         inbox.lock().done(stream, known, urgency);
-        // Held until now, so that a home that is handed over still gives its last answers.
+        // Keep the wire open until here, so that a home that is moving still sends its last
+        // answers.
         drop(wire);
     });
     broker.receive_peer(from, messages, done);
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_that_was_under_way_when_its_wire_broke_is_answered_on_the_next() {
+    fn in_flight_message_is_answered_on_the_new_wire_after_a_reconnect() {
         let mut inbox = Inbox::default();
         let _broken = inbox.open();
         assert_eq!(inbox.receiver.items(7, vec![item()]).deliver.len(), 1);
@@ -209,7 +213,7 @@ mod tests {
         assert_eq!(outgoing.try_recv(), Ok(Reply { sequence: 1, body, urgency: Urgency::Now }));
     }
 
-    /// The peer's end of a wire, and what holds ours open.
+    /// Opens a local wire. Returns the peer's end, and the handle that keeps our end open.
     fn wire(inbox: &mut Inbox, delay: Duration) -> (WireSession, Arc<Answers>) {
         let (session, wire) = WireSession::local();
         let (answers, outgoing) = inbox.open();
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_waits_for_an_urgent_one_or_the_end_of_its_wire() {
+    async fn delayed_answer_is_flushed_by_an_urgent_one_or_on_close() {
         let mut inbox = Inbox::default();
         let (mut session, answers) = wire(&mut inbox, Duration::from_secs(3_600));
         let urgent = [(Outcome::Held, Urgency::Now), (Outcome::Refused(BUSY), Urgency::Soon)];
@@ -241,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_stays_alone_goes_after_the_delay() {
+    async fn single_delayed_answer_is_sent_when_the_delay_expires() {
         let mut inbox = Inbox::default();
         let (mut session, _answers) = wire(&mut inbox, ANSWER_DELAY);
         inbox.done(7, vec![(1..2, Outcome::Held)], Urgency::Soon);

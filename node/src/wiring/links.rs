@@ -1,4 +1,4 @@
-//! Linking and the rest of the node, in both directions.
+//! Adapters between `linking` and the rest of the node, in both directions.
 
 pub(crate) mod cluster_port;
 pub(crate) mod durable;
@@ -46,17 +46,20 @@ use cluster_port::ClusterPort;
 use durable::DurableHub;
 use policy::LinkPolicy;
 
-/// Messages that wait for the links of a node that has just started; more are refused.
+/// Maximum number of messages held at startup until the links are ready. Further messages are
+/// refused.
 const EARLY_MESSAGES_MAX: usize = 10_000;
 const VISIBLE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
-/// DISCONNECT: busy. A remote that reads it comes again, with all that was not acknowledged.
+/// DISCONNECT reason "server busy". The remote then reconnects and resends all unacknowledged
+/// messages.
 const SERVER_BUSY: u8 = 0x89;
 const NOT_AUTHORIZED: u8 = 0x87;
 
-/// The broker's side: out over links, in over links.
+/// Implements the broker's traits for outbound and inbound link traffic.
 pub(crate) struct LinkPort {
     linking: Slot<Arc<Linking>>,
-    /// What came before the links of this node were known and their buffers open; none: they are.
+    /// Traffic held at startup until the links are loaded and their buffers are open; `None`
+    /// afterwards.
     early: Mutex<Option<Early>>,
     is_open: AtomicBool,
     pub(crate) policy: LinkPolicy,
@@ -64,15 +67,17 @@ pub(crate) struct LinkPort {
 
 #[derive(Default)]
 struct Early {
-    /// Of clients: the learnt routes are there from the first moment on, so it matches.
+    /// Publishes of local clients. They can match a link this early, because learnt routes are
+    /// available from the start.
     published: Vec<(Vec<LinkForward>, Done<Outcomes>)>,
-    /// Of remotes: a node that does not know its links yet would refuse all of it, for good (W-33).
+    /// Publishes from remotes. Before the links are loaded, the node would refuse them permanently
+    /// (W-33).
     received: Vec<Received>,
     messages: usize,
 }
 
 impl Early {
-    fn has_room(&mut self, messages: usize) -> bool {
+    fn try_reserve(&mut self, messages: usize) -> bool {
         let fits = self.messages + messages <= EARLY_MESSAGES_MAX;
         self.messages += if fits { messages } else { 0 };
         fits
@@ -92,16 +97,17 @@ impl LinkPort {
         Self { linking, early, is_open: AtomicBool::new(false), policy: LinkPolicy::new(raft) }
     }
 
-    /// The links are known and their buffers open: what has waited goes ahead of what comes now.
+    /// Call this once the links are loaded and their buffers are open. Processes the held traffic
+    /// ahead of any new traffic.
     pub(crate) fn open(&self) {
         let mut early = self.early.lock();
         let Early { published, received, .. } = early.take().unwrap_or_default();
-        published.into_iter().for_each(|(batch, done)| self.hand_over(batch, done));
+        published.into_iter().for_each(|(batch, done)| self.pass_to_links(batch, done));
         received.into_iter().for_each(|received| self.serve(received));
         self.is_open.store(true, Ordering::Release);
     }
 
-    fn hand_over(&self, batch: Vec<LinkForward>, done: Done<Outcomes>) {
+    fn pass_to_links(&self, batch: Vec<LinkForward>, done: Done<Outcomes>) {
         let Some(linking) = self.linking.get() else {
             return done.answer(Outcomes::All(Outcome::Refused(mqtt::BUSY)));
         };
@@ -165,13 +171,13 @@ impl LinkOut for LinkPort {
         if !self.is_open.load(Ordering::Acquire) {
             let mut early = self.early.lock();
             if let Some(early) = early.as_mut() {
-                if !early.has_room(batch.len()) {
+                if !early.try_reserve(batch.len()) {
                     return done.answer(Outcomes::All(Outcome::Refused(mqtt::BUSY)));
                 }
                 return early.published.push((batch, done));
             }
         }
-        self.hand_over(batch, done);
+        self.pass_to_links(batch, done);
     }
 
     fn choose(
@@ -223,7 +229,7 @@ impl LinkIn for LinkPort {
         if !self.is_open.load(Ordering::Acquire) {
             let mut early = self.early.lock();
             if let Some(early) = early.as_mut() {
-                if !early.has_room(received.batch.len()) {
+                if !early.try_reserve(received.batch.len()) {
                     let busy = mqtt::Verdict::Disconnect(SERVER_BUSY);
                     return received.done.answer(vec![busy; received.batch.len()]);
                 }
@@ -255,7 +261,7 @@ impl LinkIn for LinkPort {
     }
 }
 
-/// Linking's side: the broker and the replicated state.
+/// Implements the traits through which `linking` uses the broker and the replicated state.
 pub(crate) struct LinkingPorts {
     pub(crate) broker: BrokerHandle,
     pub(crate) raft: RaftNode,
@@ -264,7 +270,7 @@ pub(crate) struct LinkingPorts {
 }
 
 impl LinkingPorts {
-    /// All ports, of one object.
+    /// Returns the set of ports for `linking`, backed by this object.
     pub(crate) fn ports(self: &Arc<Self>) -> ports::Ports {
         ports::Ports {
             interest: self.clone(),
@@ -303,7 +309,8 @@ impl LocalInterest for LinkingPorts {
 
 impl LocalPublish for LinkingPorts {
     fn deliver(&self, link: Arc<str>, lane: u64, records: Vec<MessageRecord>, done: OnOutcomes) {
-        // The topics were checked; a record without one counts as unwanted.
+        // Topics are already validated. A record with an invalid topic counts as having no
+        // subscribers.
         let now = (spanmq_clock::wall_ms(), Instant::now());
         let messages: Vec<_> = records
             .into_iter()
@@ -343,7 +350,8 @@ impl Learnt for LinkingPorts {
     fn routes_visible(&self) -> BoxFuture<()> {
         let raft = self.raft.clone();
         Box::pin(async move {
-            // The routes are stored either way, and the remote holds no SUBACK for longer.
+            // Ignore a timeout: the routes are stored anyway, and the remote delays a SUBACK no
+            // longer.
             let _ = tokio::time::timeout(VISIBLE_LIMIT, raft.routes_visible()).await;
         })
     }

@@ -1,4 +1,5 @@
-//! Connects the shells: each declares small traits for what it needs, here they are implemented.
+//! Connects the I/O crates. Each declares small traits for its dependencies, and this module
+//! implements them.
 
 pub(crate) mod access;
 pub(crate) mod broker;
@@ -19,10 +20,10 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-/// A part that another part needs before it exists: set once, before clients are let in.
+/// A late-bound reference to a component that starts after its users. Set once during startup.
 pub(crate) type Slot<T> = Arc<OnceLock<T>>;
 
-/// `usual`, unless a test has set the fail point to `return(ms)`.
+/// Returns `usual`, unless a test has set the fail point to `return(ms)`.
 fn duration_at(point: &str, usual: Duration) -> Duration {
     #[cfg(feature = "testing")]
     if let Some(ms) = fail::eval(point, |ms| ms?.parse().ok()).flatten() {
@@ -32,7 +33,7 @@ fn duration_at(point: &str, usual: Duration) -> Duration {
     usual
 }
 
-/// Raised when an instance of the broker no longer speaks for its home. Cheap to clone.
+/// A flag that is raised when a broker instance may no longer act for its home. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Fence(Arc<(AtomicBool, Notify)>);
 

@@ -1,4 +1,5 @@
-//! Messages to the other nodes: one queue per peer, its decisions in `spanmq-forward`.
+//! Sends messages to other nodes, with one queue per peer. The queue's state machine is in
+//! `spanmq-forward`.
 
 mod batch;
 mod eviction;
@@ -29,22 +30,23 @@ use spanmq_supervisor::Supervisor;
 use tokio::sync::{mpsc, oneshot};
 
 use self::batch::{Batch, Entry, Waiting};
-use super::home_router::{HomeRouter, Lane, Location};
+use super::home_router::{HomeRouter, Channel, Location};
 use super::relay::Relays;
 use super::spool::{Opened, PeerSpool};
 use super::spool_work::{SpoolWork, Work, Written};
 use super::{Slot, duration_at, regroup};
 
-/// Batches that wait for the task of a peer; each is one tick of one worker.
+/// Maximum number of batches waiting for a peer's task. Each batch is one tick of one worker.
 const BATCHES_WAITING_MAX: usize = 4_096;
-/// Frames taken at once from a wire.
-const FRAMES_AT_ONCE: usize = 64;
-/// Parts of the spool for which other members have been found and that are not noted yet.
+/// Maximum number of batches that a peer's task takes from its channel at once.
+const BATCHES_AT_ONCE: usize = 64;
+/// Capacity of the channel that reports spooled messages as reassigned to other shared group
+/// members.
 const CHOSEN_WAITING_MAX: usize = 256;
-/// How often a queue looks at the clock.
+/// Interval at which a peer queue checks its timers.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The wires of this node, sending side.
+/// The sending side of this node's wires to peers: message queues and client relays.
 pub(crate) struct PeerPort {
     common: Arc<Common>,
     runtime: tokio::runtime::Handle,
@@ -53,7 +55,7 @@ pub(crate) struct PeerPort {
     relays: Relays,
 }
 
-/// What all queues use.
+/// State shared by all peer queues.
 struct Common {
     raft: RaftNode,
     router: Arc<HomeRouter>,
@@ -62,32 +64,33 @@ struct Common {
     limits: Limits,
     refused: Counter,
     broker: Slot<BrokerHandle>,
-    /// Peers whose queue is full, with the sessions there that lose messages.
+    /// The peers whose queue is full, each with its sessions that lose messages.
     full: Mutex<BTreeMap<NodeId, FullQueues>>,
-    /// Spools of an earlier run of the node, until their queues take them.
+    /// Spools left by the node's previous run, held here until their queues take them.
     opened: Mutex<HashMap<NodeId, Opened>>,
 }
 
-/// What the queues need of the node.
+/// The dependencies and settings of the peer queues.
 pub(crate) struct Parts {
     pub(crate) raft: RaftNode,
     pub(crate) router: Arc<HomeRouter>,
     pub(crate) runtime: tokio::runtime::Handle,
-    /// There are messages to be routed again only when it is set.
+    /// The broker, used to reroute messages. Empty until the broker has started.
     pub(crate) broker: Slot<BrokerHandle>,
     pub(crate) supervisor: Supervisor,
-    /// What is spooled is synced before it is answered (`durability = local+fsync`).
+    /// Whether spooled messages are synced to disk before they are acknowledged (`durability =
+    /// local+fsync`).
     pub(crate) fsync: bool,
-    /// Bytes of one queue.
+    /// Size limit of one peer queue, in bytes.
     pub(crate) bytes_max: usize,
     pub(crate) overflow: Overflow,
 }
 
 impl PeerPort {
-    /// Spools of peers lie below `data_dir/peers`. Those that are there are opened at once.
+    /// Creates the port, and immediately opens the existing spools in `data_dir/peers`.
     ///
     /// # Errors
-    /// [`SegmentError`]: one of them cannot be read, and it may hold what was acknowledged.
+    /// [`SegmentError`]: a spool cannot be read, and it may hold acknowledged messages.
     pub(crate) fn new(parts: Parts, data_dir: &Path) -> Result<Arc<Self>, SegmentError> {
         let Parts { raft, router, runtime, broker, supervisor, fsync, bytes_max, overflow } = parts;
         let spools = data_dir.join("peers");
@@ -121,7 +124,7 @@ impl PeerPort {
         self.common.refused.get()
     }
 
-    /// The peers whose queue here is full, and who loses messages there.
+    /// Returns the peers whose queue is full, each with its sessions that lose messages.
     pub(crate) fn full(&self) -> Vec<(NodeId, FullQueues)> {
         self.common.full.lock().iter().map(|(node, queues)| (*node, queues.clone())).collect()
     }
@@ -149,18 +152,19 @@ struct PeerQueue {
     node: NodeId,
     location: Location,
     machine: Sender<Waiting>,
-    /// The machine's next sequence number, for the next run of the queue.
+    /// The next sequence number, kept outside the task so that it survives a restart of the queue.
     next: Arc<AtomicU64>,
     stream: u64,
     session: Option<WireSession>,
-    /// A session that is being opened.
+    /// The pending connection attempt to the peer, if any.
     opening: Option<oneshot::Receiver<WireSession>>,
     spool: SpoolWork,
-    /// Sequence numbers of what other members have taken.
+    /// Channel for the sequence numbers of messages that were reassigned to other shared group
+    /// members.
     chosen: (mpsc::Sender<Vec<u64>>, mpsc::Receiver<Vec<u64>>),
-    /// What is evicted is being chosen.
+    /// The running selection of messages to evict, if any.
     choosing: Option<oneshot::Receiver<eviction::Choice>>,
-    /// The machine's numbers when they were counted last.
+    /// The queue's statistics when they were last added to the node's metrics.
     counted: Stats,
 }
 
@@ -171,11 +175,11 @@ impl PeerQueue {
         next: Arc<AtomicU64>,
         files: Arc<tokio::sync::Mutex<()>>,
     ) -> Self {
-        // An earlier run may still have them open.
+        // A previous run of this task may still have the spool files open.
         let lock = files.lock_owned().await;
         let Opened { spool, stream, held } = open_spool(&common, node).await;
         let spool = SpoolWork::new(spool, lock);
-        // An earlier run of the queue may have sent more than the spool knows.
+        // A previous run of this task may have used higher sequence numbers than the spool holds.
         let first = first_sequence(common.raft.incarnation()).max(next.load(Ordering::Acquire));
         let mut machine = Sender::new(common.limits, first);
         machine.restore(Instant::now(), held);
@@ -198,8 +202,8 @@ impl PeerQueue {
         }
     }
 
-    /// Begins with what the spool holds. Who waits for what was in memory only when an earlier run
-    /// panicked has been told that it is refused.
+    /// Runs the queue, starting from the content of its spool. If a previous run panicked, the
+    /// messages that were only in memory have been reported to their publishers as refused.
     async fn run(
         common: Arc<Common>,
         node: NodeId,
@@ -216,8 +220,9 @@ impl PeerQueue {
         let mut waiting = Vec::new();
         loop {
             tokio::select! {
-                // What comes meanwhile waits: it must not push out what the choice would have kept.
-                count = batches.recv_many(&mut waiting, FRAMES_AT_ONCE),
+                // Pause intake during eviction, so that new messages do not push out those it would
+                // keep.
+                count = batches.recv_many(&mut waiting, BATCHES_AT_ONCE),
                     if queue.choosing.is_none() =>
                 {
                     if count == 0 {
@@ -248,7 +253,7 @@ impl PeerQueue {
         fail::fail_point!("peers::queue");
         let (messages, Batch { entries, done }) = (batch.messages(), batch);
         let awaited = entries.iter().map(|entry| &entry.item).filter(|item| item.acknowledged);
-        // One more part, beyond the messages, ends it if nobody waits.
+        // One extra part completes the gather even if no message needs an acknowledgement.
         let parts = awaited.map(Item::messages).sum::<usize>() + 1;
         let gather = Arc::new(Mutex::new(Gather::new(vec![Outcome::Held; messages], parts, done)));
         let waiting = |indexes| Waiting { gather: gather.clone(), indexes };
@@ -262,7 +267,7 @@ impl PeerQueue {
             }
             let commands =
                 self.machine.handle(now, Event::Append { item, token, elsewhere, from_link });
-            // Nothing is sent here: these are refusals, and what the spool may forget later, too.
+            // An append sends nothing. Handle only refusals; trimming the spool can wait.
             for command in commands {
                 if let Command::Done(token, outcome) = command {
                     token.answer(outcome);
@@ -302,7 +307,7 @@ impl PeerQueue {
         let Some(session) = &self.session else { return };
         let last = items.last().map_or(0, |item| item.sequence);
         let frame = Frame::Items { stream: self.stream, items }.encode(self.machine.version());
-        // A session that has ended says so at its acks; what was sent comes again on the next.
+        // A closed wire is detected when reading acks, and the items are resent on the next wire.
         let _ = session.tx().send(last, frame.into()).await;
     }
 
@@ -325,17 +330,17 @@ impl PeerQueue {
         self.perform(commands).await;
     }
 
-    /// Dials in a task of its own, so that the queue goes on meanwhile.
+    /// Connects to the peer in a separate task, so that the queue keeps running meanwhile.
     fn open(&mut self) {
         let (router, location) = (self.common.router.clone(), self.location);
         let (mut sender, opening) = oneshot::channel();
         self.opening = Some(opening);
         tokio::spawn(async move {
             let session = tokio::select! {
-                session = router.dial(location, Lane::Messages) => session,
+                session = router.dial(location, Channel::Messages) => session,
                 () = sender.closed() => None,
             };
-            // The queue may have ended meanwhile.
+            // The queue may have stopped in the meantime.
             let _ = session.map(|session| sender.send(session));
         });
     }
@@ -373,14 +378,15 @@ impl PeerQueue {
         }
     }
 
-    /// Whether messages may be for sessions that are promised more than one disk.
+    /// Whether the destination home has replicated persistent sessions, whose messages must reach
+    /// more than one disk.
     fn is_replicated(&self) -> bool {
         let state = self.common.raft.state();
         let is_replicated = state.cluster().home(self.node).is_some_and(|it| it.is_replicated());
         is_replicated && state.sessions().persistent_in(self.node) > 0
     }
 
-    /// Whether the cluster has removed the peer for good.
+    /// Whether the peer and its home have been permanently removed from the cluster.
     fn is_removed(&self) -> bool {
         let state = self.common.raft.state();
         let cluster = state.cluster();
@@ -394,7 +400,7 @@ fn spool_dir(spools: &Path, node: NodeId) -> PathBuf {
     spools.join(node.to_string())
 }
 
-/// As the node found it when it started; for a later run of the queue as it is now.
+/// Returns the spool that was opened at node startup, or reopens it if the queue has restarted.
 async fn open_spool(common: &Common, node: NodeId) -> Opened {
     if let Some(opened) = common.opened.lock().remove(&node) {
         return opened;
@@ -407,7 +413,7 @@ async fn open_spool(common: &Common, node: NodeId) -> Opened {
     match opening.await {
         Ok(opened) => opened,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The node stops.
+        // The task was cancelled because the node is shutting down.
         Err(_) => std::future::pending().await,
     }
 }

@@ -1,4 +1,4 @@
-//! Messages that a spool held for members of shared groups who have gone meanwhile.
+//! Reassigns spooled messages whose shared group member has left.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,29 +13,30 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Slot;
 
-/// Pause before members are looked for again.
+/// Delay between attempts to find another group member.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often nobody may be found in the whole cluster; a session may be on its way.
-const NOBODY_MAX: u32 = 10;
+/// A message is dropped after this many consecutive attempts find no group member in the cluster.
+/// Retries cover a session that is moving between nodes.
+const EMPTY_ROUNDS_MAX: u32 = 10;
 
-/// Finds other members for them and tells `chosen` what has one. Bounded by what the queue holds:
-/// the items stay there until then.
+/// Finds other group members for `items`, and sends the sequence numbers of settled items to
+/// `chosen`. The items stay in the peer queue until then, so its size bounds this work.
 pub(super) async fn choose_again(
     from: NodeId,
     broker: Slot<BrokerHandle>,
     items: Vec<Item>,
     chosen: mpsc::Sender<Vec<u64>>,
 ) {
-    tracing::info!(node = from, count = items.len(), "held for members that have gone");
+    tracing::info!(node = from, count = items.len(), "reassigning messages of departed group members");
     let mut unreadable = Vec::new();
     let mut left = Vec::new();
     for item in items {
         match forward_of(&item) {
-            Some(forward) => left.push(Held { sequence: item.sequence, forward, nobody: 0 }),
+            Some(forward) => left.push(Held { sequence: item.sequence, forward, empty_rounds: 0 }),
             None => unreadable.push(item.sequence),
         }
     }
-    // The queue ends only with the node.
+    // The receiving queue stops only when the node does.
     let _ = chosen.send(unreadable).await;
     while !left.is_empty() {
         let outcomes = ask(&broker, &left).await;
@@ -46,23 +47,24 @@ pub(super) async fn choose_again(
     }
 }
 
-/// A message that waits for a member.
+/// A message that is waiting to be assigned to a group member.
 struct Held<F> {
     sequence: u64,
     forward: F,
-    /// Rounds in a row in which its groups had no members at all.
-    nobody: u32,
+    /// Number of consecutive attempts in which the message's groups had no members.
+    empty_rounds: u32,
 }
 
-/// Takes out what has found a member, and what none is left for; yields the numbers.
+/// Removes the messages that a member has accepted or that ran out of attempts, and returns their
+/// sequence numbers.
 fn settle<F>(left: &mut Vec<Held<F>>, outcomes: &Outcomes) -> Vec<u64> {
     let (mut index, mut settled, mut dropped) = (0, Vec::new(), 0);
     left.retain_mut(|held| {
         let outcome = outcomes.get(index);
         index += 1;
-        held.nobody = if outcome == Outcome::NoSubscribers { held.nobody + 1 } else { 0 };
-        dropped += usize::from(held.nobody == NOBODY_MAX);
-        let keep = outcome != Outcome::Held && held.nobody < NOBODY_MAX;
+        held.empty_rounds = if outcome == Outcome::NoSubscribers { held.empty_rounds + 1 } else { 0 };
+        dropped += usize::from(held.empty_rounds == EMPTY_ROUNDS_MAX);
+        let keep = outcome != Outcome::Held && held.empty_rounds < EMPTY_ROUNDS_MAX;
         settled.extend((!keep).then_some(held.sequence));
         keep
     });
@@ -83,10 +85,10 @@ fn forward_of(item: &Item) -> Option<Forward> {
 async fn ask(broker: &Slot<BrokerHandle>, left: &[Held<Forward>]) -> Outcomes {
     let refused = Outcomes::All(Outcome::Refused(UNREACHABLE));
     let Some(broker) = broker.get() else { return refused };
-    let (tell, told) = oneshot::channel();
-    let done = Done::new(move |outcomes: Option<Outcomes>| drop(tell.send(outcomes)));
+    let (sender, receiver) = oneshot::channel();
+    let done = Done::new(move |outcomes: Option<Outcomes>| drop(sender.send(outcomes)));
     broker.choose_again(left.iter().map(|held| held.forward.clone()).collect(), done);
-    told.await.ok().flatten().unwrap_or(refused)
+    receiver.await.ok().flatten().unwrap_or(refused)
 }
 
 #[cfg(test)]
@@ -94,12 +96,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_for_a_group_that_is_gone_does_not_wait_for_others() {
-        let held = |sequence| Held { sequence, forward: (), nobody: 0 };
+    fn message_for_an_empty_group_is_dropped_while_others_keep_retrying() {
+        let held = |sequence| Held { sequence, forward: (), empty_rounds: 0 };
         let mut left = vec![held(1), held(2), held(3)];
         let (gone, full) = (Outcome::NoSubscribers, Outcome::Refused(0x97));
         assert_eq!(settle(&mut left, &Outcomes::Each(vec![gone, full, Outcome::Held])), [3]);
-        for _ in 2..NOBODY_MAX {
+        for _ in 2..EMPTY_ROUNDS_MAX {
             assert!(settle(&mut left, &Outcomes::Each(vec![gone, full])).is_empty());
         }
         assert_eq!(settle(&mut left, &Outcomes::Each(vec![gone, full])), [1]);

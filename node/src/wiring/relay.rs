@@ -1,5 +1,5 @@
-//! Clients that connect to one node and have their session on another: their bytes go there and back over
-//! a wire of their own (`mqtt/src/connection/relay.rs`).
+//! Relays clients that connect to one node but have their session on another. Their bytes travel
+//! over a dedicated wire (`mqtt/src/connection/relay.rs`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,14 +15,16 @@ use spanmq_state::command::CARRIED_LEVEL;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::watch;
 
-use super::home_router::{HomeRouter, Lane, RelayedPipe};
+use super::home_router::{HomeRouter, Channel, RelayedPipe};
 
-/// Pause before it is looked again whether a node is a member.
+/// Delay before reconnecting to a node that is not a cluster member.
 const MEMBER_PAUSE: Duration = Duration::from_secs(1);
-/// Pause behind a wire that has ended: a node that starts takes none yet.
+/// Delay before reconnecting after a wire closes, because a starting node does not accept wires
+/// yet.
 const WIRE_PAUSE: Duration = Duration::from_millis(50);
 
-/// The home of a client's session, if that is not `own` and takes clients that connect elsewhere.
+/// Returns the home to relay a client to: the home of its session, if that is not `own` and accepts
+/// relayed clients.
 pub(super) fn node_of(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<NodeId> {
     let node = {
         let state = raft.state();
@@ -31,8 +33,8 @@ pub(super) fn node_of(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<N
         if let Some(home) = home.filter(|home| session.persistent && home.is_replicated()) {
             return (home.id != own).then_some(home.id);
         }
-        // One ends with its connection, and its client begins anew here; the other one is on its way to
-        // another node.
+        // Do not relay: a non-persistent session ends with its connection, so the client starts a
+        // new one here, and a claimed session is already moving to another node.
         if !session.persistent || session.claim.is_some() {
             return None;
         }
@@ -42,7 +44,7 @@ pub(super) fn node_of(raft: &RaftNode, own: NodeId, client_id: &str) -> Option<N
     raft.peers().state(node)?.borrow().is_up().then_some(node)
 }
 
-/// The wires to other homes, each from its first client on.
+/// The relay wires to other homes. Each is opened when its first client arrives.
 pub(super) struct Relays {
     router: Arc<HomeRouter>,
     supervisor: Supervisor,
@@ -67,32 +69,32 @@ impl Relays {
         wire.clone()
     }
 
-    /// Opens a connection to a node; waits while there is no wire.
-    pub(super) fn carry(
+    /// Opens a pipe for one relayed client to a node, waiting until a wire is available.
+    pub(super) fn open_pipe(
         &self,
         node: NodeId,
-        greeting: Bytes,
+        handshake: Bytes,
     ) -> impl Future<Output = Option<Box<dyn ports::Pipe>>> + Send + use<> {
         let mut wire = self.wire(node);
         async move {
             loop {
                 let pipes = wire.wait_for(Option::is_some).await.ok()?.clone()?;
-                if let Some(pipe) = pipes.open(greeting.clone()) {
+                if let Some(pipe) = pipes.open(handshake.clone()) {
                     return Some(Box::new(RelayedPipe(pipe)) as Box<dyn ports::Pipe>);
                 }
-                // It has ended a moment ago.
+                // The wire has just closed, so wait for the next one.
                 wire.changed().await.ok()?;
             }
         }
     }
 }
 
-/// Keeps a wire to a home, wherever it is served.
+/// Keeps a relay wire open to a home's current primary.
 async fn stay_connected(router: Arc<HomeRouter>, home: NodeId, wire: watch::Sender<Option<Pipes>>) {
     loop {
         let location = router.location(home);
-        let carrying = async {
-            let Some(session) = router.dial(location, Lane::Clients).await else {
+        let relaying = async {
+            let Some(session) = router.dial(location, Channel::Clients).await else {
                 return tokio::time::sleep(MEMBER_PAUSE).await;
             };
             let (pipes, run) = Pipes::over(session);
@@ -102,7 +104,7 @@ async fn stay_connected(router: Arc<HomeRouter>, home: NodeId, wire: watch::Send
             tokio::time::sleep(WIRE_PAUSE).await;
         };
         tokio::select! {
-            () = carrying => {}
+            () = relaying => {}
             () = router.moved(home, location) => drop(wire.send_replace(None)),
         }
     }

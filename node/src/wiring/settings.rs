@@ -1,4 +1,4 @@
-//! From the configuration of a node to the settings of its parts.
+//! Translates a node's configuration into the settings of its components.
 
 pub(crate) mod https;
 pub(crate) mod listeners;
@@ -29,7 +29,7 @@ use spanmq_port::{ClusterSecret, Credentials, DialMap, GivenFiles, JoinToken};
 use spanmq_raft::{FatalHook, PortSecurity, RaftOptions, StartMode};
 use spanmq_session::{Limits, Overflow, QoS, SharedStrategy};
 
-/// Descriptors kept for files, peers and the API (L4).
+/// File descriptors reserved for files, peers and the API (L4).
 const DESCRIPTORS_RESERVED: u64 = 256;
 
 pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
@@ -40,7 +40,7 @@ pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
         cluster.name.as_str(),
         cluster.listen.0,
     );
-    // With port 0 the real port is known only after the bind; the host is that of the node.
+    // With port 0, the actual port is known only after binding. The host comes from the node name.
     options.advertise = match (&cluster.advertise, cluster.listen.0.port()) {
         (Some(advertise), _) => Some(advertise.to_string()),
         (None, 0) => None,
@@ -56,14 +56,15 @@ pub(crate) fn raft(config: &Config) -> anyhow::Result<RaftOptions> {
     options.snapshot_after = config.raft.snapshot_after_entries;
     options.voters_max = cluster.voters_max as usize;
     options.on_fatal = FatalHook::new(|_| {
-        // What led to it is in the last lines.
+        // Flush the log first, because its last lines explain the fatal error.
         crate::log::finish();
         std::process::exit(70)
     });
     Ok(options)
 }
 
-/// `--init` is the default for a first start without `--join` in `--dev`.
+/// Chooses how the node enters a cluster. With `--dev` and without `--join`, the default is
+/// `--init`.
 fn start_mode(config: &Config) -> anyhow::Result<(StartMode, Option<ClusterSecret>)> {
     let join = &config.cluster.join;
     let text = join.token.as_ref().map(read_secret).transpose().context("cluster.join.token")?;
@@ -77,7 +78,7 @@ fn start_mode(config: &Config) -> anyhow::Result<(StartMode, Option<ClusterSecre
     let seeds: Vec<String> = join.seeds.iter().map(ToString::to_string).collect();
     anyhow::ensure!(
         !config.cluster.init || token.is_none(),
-        "cluster.join.token: --init makes a new cluster, and this is the join token of one that exists; give it with --join, or a `spanmq cluster secret` with --init"
+        "cluster.join.token: --init creates a new cluster, but this is the join token of an existing one; use the token with --join, or use a `spanmq cluster secret` with --init"
     );
     let start_mode = match (config.cluster.init, seeds.is_empty()) {
         (true, _) => StartMode::Init,
@@ -208,7 +209,7 @@ fn shared_strategy(strategy: ConfigStrategy) -> SharedStrategy {
     }
 }
 
-/// Connections that the descriptor limit allows beside everything else.
+/// Returns how many client connections fit into the file descriptor limit after the reserve.
 fn descriptors() -> usize {
     let limit = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
     let soft = limit.map_or(1024, |(soft, _)| soft);
@@ -250,16 +251,16 @@ fn sessions(config: &Config) -> Limits {
     }
 }
 
-/// Where EMQX writes 0 for a limit, there is none.
+/// Treats a limit of 0 as unlimited, as EMQX does.
 fn unless_zero(limit: u64) -> u64 {
     if limit == 0 { u64::MAX } else { limit }
 }
 
-/// Topic and properties of a retained message beside its payload.
+/// Allowance for the topic and properties of a retained message, in addition to its payload.
 const RETAINED_OVERHEAD_BYTES: u64 = 128 << 10;
 
-/// The caps that the replicated state keeps, as the configuration wants them; the others as in
-/// `now`.
+/// Returns the limits that the replicated state enforces, with the configured values applied. All
+/// other limits keep their value from `now`.
 pub(crate) fn replicated_limits(
     config: &Config,
     now: spanmq_state::command::Limits,

@@ -1,4 +1,4 @@
-//! What waits on disk for a peer that cannot be reached.
+//! The on-disk queue of messages for an unreachable peer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -6,29 +6,31 @@ use std::path::PathBuf;
 use spanmq_forward::{Frame, Item, Version};
 use spanmq_segment::{Replayed, SegmentError, Spool};
 
-/// Records in one write when all of them are written anew.
+/// Number of records per write when the spool is compacted.
 const REWRITTEN_AT_ONCE: usize = 1_024;
 
-/// The spool of one peer: a frame in each record. Its folder is made at the first write.
+/// The spool of one peer, with one frame per record. Its folder is created at the first write.
 pub(super) struct PeerSpool {
     dir: PathBuf,
-    /// Whoever is answered because of it has to find it after a power loss, too.
+    /// Whether to sync writes, so that messages acknowledged from the spool survive a power loss.
     fsync: bool,
     files: Option<Spool>,
-    /// By item that is still needed: the oldest record of it and all later items, and its sequence number.
+    /// One entry per live item: the lowest record number among this and all later items, and the
+    /// item's sequence number.
     records: VecDeque<(u64, u64)>,
 }
 
-/// What a spool holds when it is opened.
+/// An opened spool and the items recovered from it.
 pub(super) struct Opened {
     pub(super) spool: PeerSpool,
-    /// The number of its stream.
+    /// The ID of the stream that the items' sequence numbers belong to.
     pub(super) stream: u64,
     pub(super) held: Vec<Item>,
 }
 
 impl Drop for PeerSpool {
-    /// The node stops, or the queue begins anew: what is missing of the files later is damage.
+    /// Closes the files cleanly when the node stops or the queue restarts, so that the next open
+    /// treats missing records as damage.
     fn drop(&mut self) {
         if let Some(files) = &mut self.files {
             files.close();
@@ -37,14 +39,14 @@ impl Drop for PeerSpool {
 }
 
 impl PeerSpool {
-    /// Opens what is there. An empty spool begins a new stream, because the memory of the old one is
-    /// gone.
+    /// Opens the spool and recovers its items. An empty spool starts a new stream, because the
+    /// state of the old stream is lost.
     ///
     /// # Errors
     /// [`SegmentError`]: its files cannot be read.
     pub(super) fn open(dir: PathBuf, fsync: bool) -> Result<Opened, SegmentError> {
         let mut spool = Self { dir, fsync, files: None, records: VecDeque::new() };
-        // A rewrite that was interrupted leaves items twice, and out of order.
+        // An interrupted rewrite leaves items duplicated and out of order.
         let (mut found, mut done) = (BTreeMap::new(), 0);
         if spool.dir.exists() {
             spool.files = Some(Spool::open(&spool.dir, fsync, |replayed| match replayed {
@@ -68,7 +70,8 @@ impl PeerSpool {
         Ok(Opened { spool, stream, held: found.into_values().map(|(.., item)| item).collect() })
     }
 
-    /// One that nothing can be read from, and perhaps nothing written to.
+    /// Logs the error and returns an empty spool in place of an unreadable one. Writes to it may
+    /// fail too.
     pub(super) fn unread(dir: PathBuf, fsync: bool, error: &SegmentError) -> Opened {
         let error = error as &dyn std::error::Error;
         tracing::error!(error, dir = %dir.display(), "the spool of a peer cannot be read; its messages are not delivered");
@@ -90,12 +93,12 @@ impl PeerSpool {
         Ok(())
     }
 
-    /// Records on disk that are not forgotten, though some may not be needed.
+    /// Returns the number of untrimmed records on disk, including those of evicted items.
     pub(super) fn records(&self) -> usize {
         self.records.len()
     }
 
-    /// Writes what is needed once more, and forgets all that was there before.
+    /// Compacts the spool: appends the live `items` again, and discards all earlier records.
     pub(super) fn rewrite(&mut self, stream: u64, items: &[Item]) -> Result<(), SegmentError> {
         let before = std::mem::take(&mut self.records);
         for items in items.chunks(REWRITTEN_AT_ONCE) {
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_during_a_rewrite_loses_nothing_and_what_is_done_stays_done() {
+    fn interrupted_rewrite_neither_loses_nor_resurrects_items() {
         let dir = tempfile::tempdir().unwrap();
         let open = || PeerSpool::open(dir.path().join("2"), false).unwrap();
         open().spool.append(7, &[1, 2, 3, 4, 1, 2].map(item)).unwrap();
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spool_that_is_damaged_behind_a_clean_stop_is_refused_and_stays_as_it_is() {
+    fn spool_damaged_after_a_clean_stop_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("2");
         let mut spool = PeerSpool::open(dir.clone(), false).unwrap().spool;

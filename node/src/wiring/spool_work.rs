@@ -1,5 +1,5 @@
-//! The spool of a peer on threads that may wait for a disk. A queue goes on meanwhile: it sends, and
-//! hears the peer's answers. What is handed over is done in its order, one round at a time.
+//! Runs the disk operations of a peer's spool on blocking threads, so that the queue keeps sending
+//! and receiving answers meanwhile. Operations run in submission order, one batch at a time.
 
 use spanmq_forward::Item;
 use spanmq_segment::SegmentError;
@@ -8,57 +8,58 @@ use tokio::task::JoinHandle;
 
 use super::spool::PeerSpool;
 
-/// What is to be done with a spool.
+/// A disk operation on a spool.
 pub(super) enum Work {
     Append {
         stream: u64,
         items: Vec<Item>,
     },
-    /// Nothing up to this sequence number is needed any more.
+    /// Discard all items up to this sequence number.
     Forget(u64),
-    /// These are all that is needed.
+    /// Compact the spool so that it holds only these items.
     Rewrite {
         stream: u64,
         items: Vec<Item>,
     },
 }
 
-/// What became of the items up to a sequence number.
+/// Whether the append of the items up to a sequence number succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Written {
     pub(super) upto: u64,
     pub(super) is_kept: bool,
 }
 
-/// A spool whose files nobody else has open.
+/// A spool together with the lock that gives exclusive access to its files.
 struct Held {
     spool: PeerSpool,
     _lock: OwnedMutexGuard<()>,
 }
 
 pub(super) struct SpoolWork {
-    /// None while another thread has it.
+    /// `None` while a blocking thread is using the spool.
     held: Option<Box<Held>>,
     round: Option<JoinHandle<(Box<Held>, Vec<Written>)>>,
     waiting: Vec<Work>,
-    /// On disk after the last round; none while all of them are written anew.
+    /// Number of records on disk after the last batch of operations; reset to 0 when a rewrite is
+    /// queued.
     records: usize,
 }
 
 impl SpoolWork {
-    /// `lock` is given up when the files are closed, also behind a queue that has panicked.
+    /// `lock` is released only after the spool's files are closed, even if the queue panics.
     pub(super) fn new(spool: PeerSpool, lock: OwnedMutexGuard<()>) -> Self {
         let records = spool.records();
         let held = Some(Box::new(Held { spool, _lock: lock }));
         Self { held, round: None, waiting: Vec::new(), records }
     }
 
-    /// Records on disk that are not forgotten, though some may not be needed.
+    /// Returns the number of untrimmed records on disk, including those of evicted items.
     pub(super) fn records(&self) -> usize {
         self.records
     }
 
-    /// Writes what is needed once more, and forgets all that was there before.
+    /// Queues a compaction that keeps only `items`.
     pub(super) fn rewrite(&mut self, stream: u64, items: Vec<Item>) {
         self.records = 0;
         self.add(Work::Rewrite { stream, items });
@@ -81,16 +82,17 @@ impl SpoolWork {
         }));
     }
 
-    /// What the next round has come to; waits as long as there is none.
+    /// Waits for the running batch of operations, and returns the results of its appends. Never
+    /// completes if no batch is running.
     ///
     /// # Panics
-    /// When the round has panicked: the queue begins anew with what is on disk.
+    /// Propagates a panic of the batch. The queue then restarts from the data on disk.
     pub(super) async fn done(&mut self) -> Vec<Written> {
         let Some(round) = &mut self.round else { return std::future::pending().await };
         let (held, mut written) = match round.await {
             Ok(done) => done,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // The node stops.
+            // The task was cancelled because the node is shutting down.
             Err(_) => return std::future::pending().await,
         };
         self.records = held.spool.records();
@@ -110,8 +112,8 @@ impl SpoolWork {
     }
 }
 
-/// Does all of it in order. Behind an append that fails no other one is tried: a spool holds the
-/// beginning of its queue without gaps.
+/// Performs the operations in order. After a failed append, later appends are skipped, because a
+/// spool must hold a prefix of its queue without gaps.
 fn perform<E>(works: Vec<Work>, mut one: impl FnMut(Work) -> Result<(), E>) -> Vec<Written> {
     let mut written: Vec<Written> = Vec::new();
     for work in works {
@@ -139,7 +141,7 @@ impl PeerSpool {
             }
             Work::Rewrite { stream, items } => self.rewrite(stream, &items).inspect_err(|error| {
                 let error = error as &dyn std::error::Error;
-                tracing::warn!(error, "a full spool could not be written anew");
+                tracing::warn!(error, "cannot compact a full spool");
             }),
         }
     }
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_an_append_that_fails_nothing_is_kept_until_the_queue_knows() {
+    fn appends_after_a_failed_append_are_skipped() {
         let mut done = 0;
         let works = vec![append(1), append(2), Work::Forget(1), append(3)];
         let written = perform(works, |_| {
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_handed_over_is_done_in_order_beside_the_queue() {
+    async fn spool_operations_run_in_order_in_the_background() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("2");
         let lock = std::sync::Arc::new(tokio::sync::Mutex::new(()));
@@ -191,7 +193,8 @@ mod tests {
             kept = written.last().map_or(kept, |of| of.upto);
         }
         drop(work);
-        // Whoever comes next waits until the files are closed.
+        // The next user of the spool waits for the lock, which is released once the files are
+        // closed.
         let _lock = lock.lock().await;
         let held = PeerSpool::open(dir, false).unwrap().held;
         assert_eq!(held.last().map(|item| item.sequence), Some(3));

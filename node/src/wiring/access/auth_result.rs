@@ -1,4 +1,4 @@
-//! What an authenticator decides.
+//! The result of an authenticator.
 
 use spanmq_access::Accepted;
 
@@ -7,7 +7,8 @@ use super::services::Failure;
 pub(crate) const SERVER_UNAVAILABLE: u8 = 0x88;
 pub(crate) const SERVER_BUSY: u8 = 0x89;
 
-/// What one authenticator, or a run of them, makes of a client. Numbers are CONNACK codes.
+/// The decision of one authenticator, or of a chain of them, about a client. The numbers are
+/// CONNACK reason codes.
 pub(crate) enum AuthResult<T = Accepted> {
     Accepted(T),
     Denied(u8, String),
@@ -19,7 +20,7 @@ impl AuthResult {
     pub(crate) fn failed(service: &str, failure: &Failure) -> Self {
         let why = format!("{service}: {failure}");
         match failure {
-            // A client could cause these two in order to get past the service.
+            // Deny outright: a client could provoke these two failures to bypass the service.
             Failure::Unsendable(_) => Self::Denied(BAD_LOGIN, why),
             Failure::Busy => Self::Denied(SERVER_BUSY, why),
             _ => Self::Failed(SERVER_UNAVAILABLE, why),

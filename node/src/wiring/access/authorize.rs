@@ -1,5 +1,5 @@
-//! Decides publishes and subscriptions: the ACL of the login first, then the cluster's rules, then
-//! `authorization.sources` in order, then `no_match`.
+//! Authorizes publishes and subscriptions: first by the ACL granted at login, then the cluster's
+//! rules, then `authorization.sources` in order, then `no_match`.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use spanmq_session::QoS;
 use super::AccessPort;
 use super::chain::external_principal;
 use super::rules::{InForce, Source};
-use super::services::{Failure, Lane, Service};
+use super::services::{Failure, Priority, Service};
 
-/// How long a connection remembers that a service failed, so that it does not flood it.
+/// How long a connection caches a service failure, so that it does not flood the failing service.
 const FAILURE_TTL: Duration = Duration::from_secs(1);
 
 fn info(client: &Client) -> ClientInfo {
@@ -43,7 +43,8 @@ fn convert(action: ports::Action) -> Action {
 }
 
 impl InForce {
-    /// The decision, or the service to ask after the first `ignored` ones had no opinion.
+    /// Returns the decision, or as `Err` the next HTTP service to ask. The first `ignored` services
+    /// have already answered `ignore`.
     fn decide(
         &self,
         client: &Client,
@@ -63,7 +64,7 @@ impl InForce {
                     decision if decision.is_final() => return Ok(decision),
                     _ => {}
                 },
-                // A service that allows everything must not open the topics of links.
+                // A service that allows everything must not grant access to the `$LINK` topics.
                 Source::Http(_)
                     if client.is_superuser || is_reserved(topic) && topic.starts_with("$LINK") => {}
                 Source::Http(service) => ignored = ignored.checked_sub(1).ok_or(service)?,
@@ -92,11 +93,11 @@ impl InForce {
                 Ok(decision) => break (decision.cause.to_string(), false),
                 Err(service) => service,
             };
-            match service.call(&values, Lane::Normal, Response::authorization).await {
+            match service.call(&values, Priority::Normal, Response::authorization).await {
                 Ok(HttpDecision::Allow(())) => return None,
                 Ok(HttpDecision::Ignore { .. }) => ignored += 1,
                 Ok(HttpDecision::Deny) => break (format!("{} denied it", service.origin), false),
-                // Going on would let an outage reach a later rule that allows everything.
+                // Deny on failure, or an outage would fall through to a later allow-all rule.
                 Err(failure) => {
                     break (
                         format!("{}: {failure}", service.origin),
@@ -110,12 +111,13 @@ impl InForce {
 }
 
 impl AccessPort {
-    /// The ACL of a login is not stored with its session, so such clients are checked at SUBSCRIBE.
+    /// Whether to authorize this client's subscriptions at delivery. An ACL granted at login is not
+    /// stored with the session, so HTTP, JWT and site clients are checked at SUBSCRIBE instead.
     fn checks_on_delivery(&self, client: &Client) -> bool {
         self.access.rules.checks_on_delivery() && external_principal(&client.principal).is_none()
     }
 
-    /// `None`: it depends on a service.
+    /// Returns `None` if the decision requires asking an HTTP service.
     fn is_allowed(&self, client: &Client, action: ports::Action, topic: &str) -> Option<bool> {
         let rules = self.access.rules.in_force.load();
         let topic = rules.seen(&client.principal, topic);
@@ -135,7 +137,7 @@ impl Authorize for AccessPort {
     }
 
     fn denies(&self, client: &Client, action: ports::Action, topic: &str) -> bool {
-        // After a restart, what a login granted is unknown until its client is back.
+        // After a restart, the ACL granted at login is unknown until the client reconnects.
         let is_unknown = client.grant.is_none() && external_principal(&client.principal).is_some();
         !is_unknown && self.is_allowed(client, action, topic) == Some(false)
     }
@@ -144,8 +146,8 @@ impl Authorize for AccessPort {
         let rules = self.access.rules.in_force.load();
         match rules.decide(client, convert(action), rules.seen(&client.principal, topic), 0) {
             Ok(decision) if !decision.is_allowed() => decision.cause.to_string(),
-            // The broker keeps what is its own, whatever the rules say.
-            _ => "only the broker speaks there".into(),
+            // The broker reserves some topics for itself, regardless of the rules.
+            _ => "the topic is reserved for the broker".into(),
         }
     }
 
@@ -182,7 +184,7 @@ impl Authorize for AccessPort {
         }
         let rules = self.access.rules.in_force.load();
         rules.acl.may_receive(&info(client), qos as u8, rules.seen(&client.principal, topic))
-            // A recovered session knows only its principal until the client is back.
+            // A recovered session knows only its principal until the client reconnects.
             || client.peer.is_none() && self.is_superuser(&client.principal)
     }
 }

@@ -1,4 +1,5 @@
-//! This node's copy of the cluster's bans: it refuses CONNECTs, ends connections, and bans flapping clients.
+//! This node's copy of the cluster's bans. It refuses CONNECTs, closes banned connections, and bans
+//! flapping clients.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,16 +16,17 @@ use spanmq_raft::{Heard, RaftNode};
 use spanmq_state::{Event, State};
 use tokio::sync::Notify;
 
-/// Pause after the connections have been searched, in which further bans gather.
+/// Pause after each scan for banned connections, so that further bans are batched.
 const SWEEP_PAUSE: Duration = Duration::from_millis(100);
-/// How often the leader deletes the bans that have ended, and how many at a time.
+/// How often the leader deletes expired bans, and how many per proposal.
 const EXPIRY: (Duration, usize) = (Duration::from_secs(5), 1_000);
-/// Lets the connect that has reached the flapping limit end, as in EMQX. Later ones are refused meanwhile.
+/// Delay before a flapping client is banned, so that the CONNECT that reached the limit completes,
+/// as in EMQX. Later CONNECTs are refused meanwhile.
 const FLAPPING_GRACE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Bans {
     list: RwLock<BanList>,
-    /// Bans that the open connections have not been compared with.
+    /// Bans that have not yet been checked against the open connections.
     new: Mutex<BanList>,
     has_changed: Notify,
     /// Keeps two updates from applying an older state after a newer one.
@@ -47,7 +49,7 @@ impl Bans {
         Self { list, new, has_changed, updating, flapping, flapping_detected }
     }
 
-    /// The stored name of a ban that holds for this client.
+    /// Returns the stored name of an active ban that matches this client.
     pub(crate) fn find(
         &self,
         client_id: &str,
@@ -59,7 +61,7 @@ impl Bans {
         list.find(client_id, username, peer.map(|peer| peer.ip()), now_s()).map(str::to_owned)
     }
 
-    /// Reads one ban from the replicated state, or all of them.
+    /// Reloads the named ban from the replicated state, or all bans if `name` is `None`.
     pub(crate) fn update(&self, raft: &RaftNode, name: Option<&str>) {
         let _one = self.updating.lock();
         if let Some(name) = name {
@@ -87,7 +89,7 @@ impl Bans {
         self.has_changed.notify_one();
     }
 
-    /// Follows the replicated state until the node stops.
+    /// Applies ban changes from the replicated state until the node stops.
     pub(crate) async fn follow(self: Arc<Self>, raft: RaftNode) {
         let mut events = raft.events(|event| matches!(event, Event::Ban { .. }));
         let mut heard = Heard::Missed;
@@ -106,7 +108,7 @@ impl Bans {
         }
     }
 
-    /// Ends the connections that new bans cover, until the node stops.
+    /// Closes the connections that match new bans, until the node stops.
     pub(crate) async fn sweep(self: Arc<Self>, broker: BrokerHandle) {
         loop {
             self.has_changed.notified().await;
@@ -128,7 +130,7 @@ impl Bans {
         }
     }
 
-    /// On the leader, deletes the bans that have ended.
+    /// Periodically deletes expired bans while this node is the leader.
     pub(crate) async fn expire(self: Arc<Self>, raft: RaftNode) {
         loop {
             tokio::time::sleep(EXPIRY.0).await;
@@ -148,7 +150,7 @@ impl Bans {
         self.flapping.is_some()
     }
 
-    /// Counts a successful login. False: the client connects too often, and is refused.
+    /// Counts a successful login. Returns false if the client is flapping and must be refused.
     pub(crate) fn count_login(self: &Arc<Self>, raft: &RaftNode, client_id: Arc<str>) -> bool {
         let Some((flapping, _)) = &self.flapping else { return true };
         let flap = flapping.lock().connected(spanmq_mqtt::expiry_clock_ms(), &client_id);
@@ -171,7 +173,7 @@ impl Bans {
             until_s: Some(now_s().saturating_add(settings.ban_time.as_secs() + 1)),
         };
         let command = stored::add(&raft.state(), &ban, now_s());
-        // Without a quorum the client stays refused here until its window ends.
+        // Without a quorum, only this node refuses the client, until its flapping window ends.
         if raft.propose(Vec::from_iter(command)).await.is_ok() {
             tracing::warn!(?client_id, reason = ban.reason, "a flapping client is banned");
             self.flapping_detected.fetch_add(1, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! The HTTP and JWT authenticators of the chain. The first one that knows a client decides; one that
-//! fails decides nothing.
+//! The HTTP and JWT authenticators of the authentication chain. The first authenticator that knows
+//! a client decides. If one fails, the chain continues with the next.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use spanmq_config::{AuthBackend, Authenticator, Config, Mechanism, TokenField, U
 use spanmq_mqtt::ports::{Authenticated, Credentials};
 
 use super::auth_result::AuthResult;
-use super::services::{Lane, Service, Settings, Stats};
+use super::services::{Priority, Service, Settings, Stats};
 use super::tokens::Tokens;
 
 const NOT_AUTHORIZED: u8 = 0x87;
@@ -27,14 +27,14 @@ enum Kind {
 
 /// An authenticator other than the built-in users.
 pub(crate) struct External {
-    /// Its position in `authentication`, from 1.
+    /// The authenticator's position in the `authentication` list, starting at 1.
     pub(crate) number: usize,
     user_id_type: UserIdType,
     kind: Kind,
 }
 
 impl External {
-    /// `None` for built-in users.
+    /// Builds the authenticator from its configuration. Returns `None` for the built-in database.
     pub(crate) fn load(
         number: usize,
         of: &Authenticator,
@@ -83,12 +83,14 @@ impl External {
     }
 }
 
-/// The rest of a principal that an HTTP, JWT or site login made.
+/// Strips the prefix from the principal of an HTTP, JWT or site login. Returns `None` for other
+/// principals.
 pub(crate) fn external_principal(principal: &str) -> Option<&str> {
     ["http:", "jwt:", "site:"].into_iter().find_map(|kind| principal.strip_prefix(kind))
 }
 
-/// Asks the authenticators in order. `is_built_in`: the client is a built-in user behind all of them.
+/// Asks the authenticators in order. `is_built_in` is true if the client is a built-in user whose
+/// entry comes after all of them.
 pub(crate) async fn run(
     mut chain: &[External],
     credentials: &Credentials,
@@ -108,14 +110,14 @@ pub(crate) async fn run(
     let (mut failed, mut causes) = (None, Vec::new());
     while let Some((one, later)) = chain.split_first() {
         chain = later;
-        let lane = || {
+        let priority = || {
             let is_known = is_built_in
                 || later.iter().filter_map(External::tokens).any(|tokens| tokens.knows(&values));
-            if is_known { Lane::Passing } else { Lane::Normal }
+            if is_known { Priority::PassThrough } else { Priority::Normal }
         };
         let outcome = match &one.kind {
-            Kind::Http(service) => ask(service, &values, lane()).await,
-            Kind::Jwt(tokens) => tokens.check(&values, lane).await,
+            Kind::Http(service) => ask(service, &values, priority()).await,
+            Kind::Jwt(tokens) => tokens.check(&values, priority).await,
         };
         let cause = |why| format!("authentication.{}: {why}", one.number);
         match outcome {
@@ -136,9 +138,9 @@ pub(crate) async fn run(
     }
 }
 
-async fn ask(service: &Arc<Service>, values: &Values<'_>, lane: Lane) -> AuthResult {
+async fn ask(service: &Arc<Service>, values: &Values<'_>, priority: Priority) -> AuthResult {
     let origin = &service.origin;
-    match service.call(values, lane, Response::authentication).await {
+    match service.call(values, priority, Response::authentication).await {
         Ok(HttpDecision::Allow(accepted)) => match accepted.grant.expires_at_ms() {
             Some(at) if at <= spanmq_mqtt::unix_ms() => {
                 AuthResult::Denied(NOT_AUTHORIZED, format!("{origin}: `expire_at` is in the past"))

@@ -1,4 +1,5 @@
-//! Who may connect: users of files and of the cluster, and their place in the chain.
+//! Built-in users, from files and from the replicated state, and their position in the
+//! authentication chain.
 
 use anyhow::Context as _;
 use spanmq_access::{
@@ -11,42 +12,44 @@ use spanmq_mqtt::ports::{Authenticated, Credentials};
 use super::auth_result::BAD_LOGIN;
 use super::chain::{ChainStats, External};
 
-/// Principal of everybody who did not prove who he is: they cannot be told apart (A6).
+/// The principal shared by all unauthenticated clients, which cannot be told apart (A6).
 const ANONYMOUS: &str = "anonymous";
 
-/// Who may connect.
+/// The configured authenticators, which decide whether a client may connect.
 #[derive(Default)]
 pub(crate) struct Logins {
     files: Vec<Users>,
     pub(crate) external: Vec<External>,
-    /// A client that sends a username is never anonymous, and a certificate replaces the password only
-    /// where it supplies the username.
+    /// If set, a client that sends a username is never anonymous, and a certificate replaces the
+    /// password only if it also supplies the username.
     names_need_proof: bool,
     allow_anonymous: bool,
 }
 
 struct Users {
-    /// Its position in `authentication`, from 1.
+    /// The position of this user file in the `authentication` list, starting at 1.
     number: usize,
     store: UserStore,
-    /// Compared for wrong passwords that took no time, so that guessing does. None where the file has
-    /// quick hashes: whoever has stolen it needs no broker to guess.
+    /// A slow dummy hash that is verified after a cheap check fails, to slow down password
+    /// guessing. `None` if the file itself has fast hashes, because a thief of the file can guess
+    /// offline.
     decoy: Option<PasswordHash>,
 }
 
-/// What a CONNECT comes to.
+/// The result of looking up a CONNECT's credentials among the built-in users.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Claim {
     Decided(Authenticated),
-    /// It goes by the password.
+    /// The result depends on verifying the password.
     Password {
         user: Option<Known>,
-        /// Compared for unknown users, and for known ones whose own hash costs nothing.
+        /// A dummy hash that is verified for unknown users, and for known users with a fast hash,
+        /// so that all failures take equally long.
         decoy: Option<PasswordHash>,
     },
 }
 
-/// The user that a CONNECT names.
+/// The built-in user that a CONNECT names.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Known {
     pub(crate) user_id: String,
@@ -72,7 +75,8 @@ impl From<&User> for Known {
 
 impl Logins {
     /// # Errors
-    /// The file, the line and what is wrong.
+    /// An authenticator or its user file is invalid; the error names the file, the line and the
+    /// problem.
     pub(crate) fn load(config: &Config, stats: &ChainStats) -> anyhow::Result<Self> {
         let mut logins =
             Self { allow_anonymous: config.allow_anonymous || config.dev, ..Self::default() };
@@ -89,8 +93,9 @@ impl Logins {
         Ok(logins)
     }
 
-    /// Where in the chain the client is a built-in user. Those of the cluster belong to the last
-    /// built-in entry, and come first if there is none.
+    /// Returns the position in the authentication chain of the entry that has this client as a
+    /// built-in user. Replicated users belong to the last built-in entry, or come first if there is
+    /// none.
     pub(crate) fn position(
         &self,
         credentials: &Credentials,
@@ -105,8 +110,8 @@ impl Logins {
         file.map(|users| users.number).or_else(|| username.and_then(replicated).map(of_cluster))
     }
 
-    /// `replicated` finds the user of that name that was made over REST; users of the files come first.
-    /// `has_replicated` says whether there are any.
+    /// Looks up the credentials among the built-in users. `replicated` finds a user created over
+    /// REST; users from files take precedence. `has_replicated` says whether any REST users exist.
     pub(crate) fn claim(
         &self,
         credentials: &Credentials,
@@ -116,7 +121,7 @@ impl Logins {
         if let (Some(name), None) = (&credentials.cert_cn, &credentials.password)
             && (credentials.username_is_proved || !self.names_need_proof)
         {
-            // A certificate proves its own name only; rules go by the user name.
+            // A certificate proves only its own name, and rules match on the username.
             let other = credentials.username.as_ref().is_some_and(|username| username != name);
             return Claim::Decided(match other && !credentials.username_is_proved {
                 true => Authenticated::Denied(BAD_LOGIN),
@@ -125,7 +130,7 @@ impl Logins {
         }
         let username = credentials.username.as_deref();
         if credentials.password.is_none() {
-            // Rules go by the username, so an anonymous client must not borrow one.
+            // Rules match on the username, so an anonymous client must not use another user's name.
             let is_borrowed = username.is_some() && self.names_need_proof
                 || self.position(credentials, replicated).is_some();
             return Claim::Decided(if is_borrowed {
@@ -197,7 +202,7 @@ fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Us
     let decoy = match authenticator.bootstrap_type {
         BootstrapType::Plain => Some(HashScheme::Argon2id.decoy()),
         BootstrapType::Hash => Some(scheme.decoy()).filter(|decoy| !decoy.is_quick()),
-        // The result of comparing with a decoy is discarded.
+        // Any slow hash from the file can be the decoy, because the result is discarded.
         BootstrapType::Mosquitto => {
             store.iter().map(|user| &user.password).find(|hash| !hash.is_quick()).cloned()
         }
@@ -205,8 +210,8 @@ fn load_users(number: usize, authenticator: &Authenticator) -> anyhow::Result<Us
     Ok(Users { number, store, decoy })
 }
 
-/// How the passwords of a file are kept. Whoever reads a file of plain ones has them, so a quick hash in
-/// memory gives nothing away, and the node does not make thousands of slow ones before it can start.
+/// Returns the hash scheme for a user file. A plaintext file already reveals its passwords, so a
+/// fast in-memory scheme loses nothing, and avoids computing thousands of slow hashes at startup.
 fn scheme(authenticator: &Authenticator) -> HashScheme {
     let algorithm = &authenticator.password_hash_algorithm;
     let salt_position = match algorithm.salt_position {
@@ -283,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_plain_passwords_costs_nothing_to_read_and_guessing_them_does() {
+    fn plaintext_user_file_uses_fast_hashes_and_a_slow_decoy() {
         let lines: String = (0..100_000).map(|n| format!("u{n},secret\n")).collect();
         let logins = logins("plain", &format!("user_id,password\n{lines}"));
         let Claim::Password { user: Some(user), decoy } = claim(&logins, "u99999", None) else {
@@ -299,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_users_cost_as_much_as_known_ones_where_there_are_some() {
+    fn unknown_user_is_checked_against_a_slow_decoy_if_users_exist() {
         let nobody = Logins::default();
         let refused = Claim::Decided(Authenticated::Denied(BAD_LOGIN));
         assert_eq!(claim(&nobody, "ann", None), refused);

@@ -1,5 +1,5 @@
-//! Passwords are checked and hashed by a few threads of their own, each with memory that it uses again.
-//! Who is next is for `spanmq_access::CheckQueue`; what was right is remembered for the next time.
+//! Verifies and hashes passwords on a small dedicated thread pool. Each thread reuses its scratch
+//! memory. `spanmq_access::CheckQueue` decides the order, and correct passwords are cached.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -13,31 +13,33 @@ use spanmq_api::ports::{HashWork, PasswordsView};
 use spanmq_mqtt::ports::BoxFuture;
 use tokio::sync::oneshot;
 
-/// Checks at a time, where there are so many cores. Each takes 19 MiB.
+/// Maximum number of concurrent checks, given enough cores. Each takes 19 MiB.
 const THREADS_MAX: usize = 8;
-/// More do not find their turn before they have lost patience many times over.
+/// Maximum number of queued checks. In a longer queue, clients would time out many times before
+/// their turn.
 const WAITING_MAX: usize = 10_000;
-/// A thread without work ends after so long, and its memory is free again.
+/// An idle thread exits after this long, which frees its memory.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// Tells whether a password was right, if that was the question.
+/// A job for a password thread. Returns whether the password was correct, or `None` for a hashing
+/// job.
 type Work = Box<dyn FnOnce(&mut Scratch) -> Option<bool> + Send>;
 
-/// The password of a client, to be compared.
+/// A request to verify a client's password against a hash.
 pub(crate) struct Check {
     pub(crate) who: Who,
     pub(crate) user_id: String,
     pub(crate) password: Bytes,
     pub(crate) hash: PasswordHash,
-    /// No password is right: the hash is there so that the answer takes as long.
+    /// The check always fails. The hash is a dummy that only makes it take as long as a real check.
     pub(crate) is_decoy: bool,
 }
 
-/// Too many wait already.
+/// The queue of password checks is full.
 #[derive(Debug)]
 pub(crate) struct Busy;
 
-/// All threads and those who wait for them.
+/// The thread pool for password checks, and its queue.
 #[derive(Clone)]
 pub(crate) struct Passwords(Arc<Inner>);
 
@@ -79,8 +81,9 @@ impl Passwords {
         }))
     }
 
-    /// Whether the password is right: at once if it was so a while ago, else when its turn has come.
-    /// Nothing is done for who no longer waits for the answer; a check that has begun is remembered.
+    /// Verifies a password: immediately if it is cached as correct, otherwise through the queue.
+    /// Dropping the future cancels a queued check. A check that has already started still caches
+    /// its result.
     pub(crate) fn check(&self, check: Check) -> BoxFuture<Result<bool, Busy>> {
         let Check { who, user_id, password, hash, is_decoy } = check;
         if !is_decoy && self.0.verified.lock().knows(&user_id, &hash, &password) {
@@ -90,7 +93,7 @@ impl Passwords {
         let (sender, receiver) = oneshot::channel();
         let inner = self.0.clone();
         let work = move |scratch: &mut Scratch| {
-            // Another client of this user may have been checked meanwhile.
+            // Another connection of this user may have been verified while this check was queued.
             let known = !is_decoy && inner.verified.lock().knows(&user_id, &hash, &password);
             let right = known || hash.verify(&password, scratch) && !is_decoy;
             if right && !known {
@@ -108,7 +111,8 @@ impl Passwords {
         })
     }
 
-    /// Does the work when its turn has come, or not at all: when too many wait, or nobody waits for it.
+    /// Queues a hashing job. The job is dropped if the queue is full or the future is dropped
+    /// first.
     pub(crate) fn hash(&self, work: HashWork) -> BoxFuture<()> {
         let (sender, receiver) = oneshot::channel();
         let work = move |scratch: &mut Scratch| {
@@ -136,7 +140,8 @@ impl Passwords {
         }
     }
 
-    /// Work that finds no room is dropped, which whoever waits for it notices.
+    /// Queues a job, and starts a thread if needed. If the queue is full, a job is dropped, which
+    /// closes its result channel.
     fn join(&self, asker: Asker, who: Who, work: Work) -> Option<QueuedCheck> {
         let mut pool = self.0.pool.lock();
         let (ticket, refused) = match pool.queue.join(Instant::now(), asker, who, work) {
@@ -154,8 +159,8 @@ impl Passwords {
                 .spawn(move || inner.serve());
             match started {
                 Ok(_) => pool.threads += 1,
-                // Those that run will come to it. Without any, the next one who asks tries again.
-                Err(error) => tracing::error!(%error, "no thread for password checks"),
+                // The running threads will do the job. If there are none, the next request retries.
+                Err(error) => tracing::error!(%error, "cannot start a thread for password checks"),
             }
         }
         drop(pool);
@@ -164,7 +169,8 @@ impl Passwords {
     }
 }
 
-/// Somebody who waits for an answer. Dropped, he has gone or got it.
+/// Guard for a queued job. Dropping it removes the job from the queue, unless it has already
+/// started.
 struct QueuedCheck {
     inner: Arc<Inner>,
     ticket: Ticket,
@@ -173,20 +179,20 @@ struct QueuedCheck {
 impl Drop for QueuedCheck {
     fn drop(&mut self) {
         let work = self.inner.pool.lock().queue.leave(self.ticket);
-        // Outside of the lock.
+        // Drop the job outside the lock.
         drop(work);
     }
 }
 
 impl Inner {
-    /// A thread: one check after the other.
+    /// The main loop of a password thread: runs queued jobs until it has been idle for too long.
     fn serve(&self) {
         let mut scratch = Scratch::default();
         let mut pool = self.pool.lock();
         loop {
             if let Some((who, work)) = pool.queue.next(Instant::now()) {
                 drop(pool);
-                // Whoever waits for it learns of a panic by its silence.
+                // A panic drops the job's result channel, which wakes the waiting caller.
                 let done = catch_unwind(AssertUnwindSafe(|| work(&mut scratch)));
                 pool = self.pool.lock();
                 if let Ok(Some(right)) = done {
@@ -242,7 +248,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_right_password_is_checked_once_and_a_wrong_one_each_time() {
+    async fn correct_password_is_cached_and_wrong_one_is_checked_each_time() {
         let (passwords, stored) = (Passwords::with(2, 10), hashed("secret"));
         for _ in 0..3 {
             assert!(passwords.check(check("ann", "secret", Some(&stored))).await.unwrap());
@@ -254,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_done_for_a_client_that_has_left_before_its_turn() {
+    async fn queued_check_is_skipped_if_the_client_disconnects() {
         let (passwords, stored) = (Passwords::with(1, 10), hashed("secret"));
         let (release, work) = occupy(&passwords).await;
         let leaves = passwords.check(check("ann", "secret", Some(&stored)));
@@ -269,22 +275,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_check_that_has_begun_helps_the_next_try_of_a_client_that_has_left() {
+    async fn started_check_is_cached_even_if_the_client_disconnects() {
         let (passwords, stored) = (Passwords::with(1, 10), hashed("secret"));
         let begun = passwords.check(check("ann", "secret", Some(&stored)));
-        // The thread has taken it, and may be done by now.
+        // Wait until the thread has taken the check; it may already have finished it.
         while passwords.view().waiting > 0 {
             tokio::task::yield_now().await;
         }
         drop(begun);
-        // Behind it on the only thread.
+        // This job runs after the check on the only thread, so it waits for the check to finish.
         passwords.hash(Box::new(|_| {})).await;
         assert!(passwords.check(check("ann", "secret", Some(&stored))).await.unwrap());
         assert_eq!((passwords.view().right, passwords.view().remembered), (1, 1));
     }
 
     #[tokio::test]
-    async fn whoever_finds_no_room_is_told_at_once() {
+    async fn check_is_refused_immediately_when_the_queue_is_full() {
         let (passwords, stored) = (Passwords::with(1, 1), hashed("secret"));
         let (release, _work) = occupy(&passwords).await;
         let waits = passwords.check(check("ann", "secret", Some(&stored)));
@@ -295,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_check_that_panics_takes_no_thread_with_it() {
+    async fn password_thread_survives_a_panicking_job() {
         let passwords = Passwords::with(1, 10);
         passwords.hash(Box::new(|_| panic!("on purpose"))).await;
         passwords.hash(Box::new(|_| {})).await;

@@ -1,4 +1,5 @@
-//! The access rules in force on this node: those of the cluster first, then its files and services.
+//! The access rules in force on this node: first the cluster's rules, then the node's files and
+//! HTTP services.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,10 +15,10 @@ use spanmq_mqtt::mountpoint;
 
 use super::services::{Service, Settings, Stats};
 
-/// With `--dev` and no rules of anybody, two clusters on one machine can be linked (A-6): clients
-/// that are called as a link calls itself (W-4) and come from this machine. To others, `$LINK/#`
-/// stays closed (D-5). Whoever is on this machine may also look at `$SYS`, and a bridge of another
-/// broker may say there whether it is connected.
+/// The rules that apply with `--dev` if none are configured. They allow linking two clusters on one
+/// machine (A-6): local clients whose client ID has the format of a link (W-4) may use the link
+/// topics. For all others, `$LINK/#` stays closed (D-5). Local clients may also subscribe to
+/// `$SYS`, and another broker's bridge may publish its connection state there.
 const DEV_RULES: &str = "\
 {allow, {'and', [{ipaddrs, [\"127.0.0.0/8\", \"::1\"]},
                  {clientid, {re, \":(routesync|routesync-ps|msg|probe):[0-9a-f]{8}(:[0-9a-f]+)?$\"}}]},
@@ -26,12 +27,13 @@ const DEV_RULES: &str = "\
 {allow, {ipaddrs, [\"127.0.0.0/8\", \"::1\"]}, publish, [\"$SYS/broker/connection/#\"]}.
 ";
 
-/// What decides now, and what it is made of.
+/// The access rules in force, and the sources that they are built from.
 pub(crate) struct Rules {
-    /// Held while the parts change, so that no change overwrites another.
+    /// The inputs of the rules. Locked during an update, so that concurrent updates do not
+    /// overwrite each other.
     parts: Mutex<Parts>,
     pub(crate) in_force: ArcSwap<InForce>,
-    /// Grows after each change.
+    /// Incremented after each change of the rules.
     revision: AtomicU64,
     /// These two are read for each packet or delivery, so they are kept outside `in_force`.
     has_services: AtomicBool,
@@ -58,7 +60,8 @@ struct Parts {
 }
 
 pub(crate) struct InForce {
-    /// The sources in order, as far as the last service; empty without services.
+    /// The sources in order, up to and including the last HTTP service. Empty if there is no
+    /// service.
     pub(crate) until_last_service: Vec<Source>,
     /// All rules of the cluster and of files, with `no_match`.
     pub(crate) acl: Acl,
@@ -68,7 +71,8 @@ pub(crate) struct InForce {
 }
 
 impl InForce {
-    /// A topic of this principal as the rules see it.
+    /// Returns the topic to match against the rules: without the principal's mountpoint, unless
+    /// `include_mountpoint` is set.
     pub(crate) fn seen<'a>(&self, principal: &str, topic: &'a str) -> &'a str {
         match mountpoint::split(principal).1 {
             prefix if prefix.is_empty() || self.includes_mountpoint => topic,
@@ -78,10 +82,10 @@ impl InForce {
 }
 
 impl Rules {
-    /// The rules of the files that `config` names.
+    /// Loads the rules from the files that `config` names.
     ///
     /// # Errors
-    /// The file, the line and what is wrong.
+    /// A source is invalid; the error names the file, the line and the problem.
     pub(crate) fn load(config: &Config) -> anyhow::Result<Self> {
         let parts = Parts {
             sources: Vec::new(),
@@ -104,10 +108,10 @@ impl Rules {
         Ok(rules)
     }
 
-    /// Reads the files again; gives the number of rules.
+    /// Reads the rule files again, and returns the number of rules.
     ///
     /// # Errors
-    /// As [`Rules::load`]; the former rules hold then.
+    /// Same as [`Rules::load`]. The previous rules stay in effect.
     pub(crate) fn reload(&self, config: &Config) -> anyhow::Result<usize> {
         let mut parts = self.parts.lock();
         (parts.sources, parts.files) = read_sources(config, &self.stats)?;
@@ -120,7 +124,7 @@ impl Rules {
         Ok(combined.acl.rule_count())
     }
 
-    /// Takes over the rules of the cluster; whether they are others than before.
+    /// Applies the cluster's replicated rules. Returns whether they have changed.
     pub(crate) fn follow(&self, rules: Option<ClusterRules>) -> bool {
         let mut parts = self.parts.lock();
         if parts.of_cluster.as_ref().map(|(before, _)| before.revision)
@@ -129,11 +133,12 @@ impl Rules {
             return false;
         }
         parts.of_cluster = rules.map(|rules| {
-            // Checked before they were stored: only another version can have written these.
+            // Rules are validated before they are stored, so only another version's rules can fail
+            // here.
             let acl = Acl::parse(ClusterRules::FILE, &rules.text).unwrap_or_else(|error| {
                 let error = &error as &dyn std::error::Error;
-                tracing::error!(error, "the cluster's rules cannot be read here; all is denied");
-                nothing()
+                tracing::error!(error, "the cluster's rules cannot be read here; everything is denied");
+                deny_all()
             });
             (rules, acl)
         });
@@ -141,7 +146,8 @@ impl Rules {
         true
     }
 
-    /// The number grows last: an answer that was noted under the former one is asked for again.
+    /// Activates `rules`. The revision is incremented last, so that decisions cached under the old
+    /// revision are evaluated again.
     fn put_in_force(&self, rules: Arc<InForce>) {
         self.has_services.store(!rules.until_last_service.is_empty(), Ordering::Release);
         self.in_force.store(rules);
@@ -171,18 +177,19 @@ impl Rules {
 }
 
 fn dev_rules() -> Acl {
-    // They are ours, and a test reads them.
+    // A test checks that these built-in rules parse.
     Acl::parse("--dev", DEV_RULES).unwrap_or_else(|_| Acl::without_rules(Permission::Allow))
 }
 
-/// Rules that somebody wrote but nobody here understands allow nothing (A3).
-fn nothing() -> Acl {
+/// Returns an ACL that denies everything, used when the stored rules cannot be parsed (A3).
+fn deny_all() -> Acl {
     let rule = "{deny, all}.";
     Acl::parse(ClusterRules::FILE, rule).unwrap_or_else(|_| Acl::without_rules(Permission::Deny))
 }
 
 impl Parts {
-    /// `--dev` without rules allows everything but the reserved topics (D-5), of which links get theirs.
+    /// Combines all sources into the rules in force. `--dev` without any rules allows everything
+    /// except the reserved topics (D-5), but lets links use their own.
     fn combined(&self) -> InForce {
         let first = self.of_cluster.as_ref().map(|(_, acl)| Source::Rules(Arc::new(acl.clone())));
         let mut sources: Vec<Source> = first.into_iter().chain(self.sources.clone()).collect();
@@ -197,7 +204,7 @@ impl Parts {
         });
         let last_service = sources.iter().rposition(|source| matches!(source, Source::Http(_)));
         sources.truncate(last_service.map_or(0, |index| index + 1));
-        // Rules that somebody wrote decide by themselves, also with --dev.
+        // Configured rules get no implicit allow, even with `--dev`.
         let allow = self.otherwise_allow || is_dev;
         let no_match = if allow { Permission::Allow } else { Permission::Deny };
         let (acl, of_dev) = match acl {
@@ -275,7 +282,7 @@ mod tests {
 
     // A-6, D-5
     #[test]
-    fn the_rules_of_dev_open_the_link_topics_to_links_of_this_machine_only() {
+    fn dev_rules_allow_link_topics_only_for_local_link_clients() {
         let acl = Acl::parse("--dev", DEV_RULES).unwrap().with_no_match(Permission::Allow);
         let may = |id: &str, ip: &str, topic: &str| {
             let publish = Action::Publish { qos: 1, retain: false };
@@ -294,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn with_dev_clients_of_this_machine_read_sys_and_others_do_not() {
+    fn dev_rules_allow_sys_subscriptions_only_for_local_clients() {
         let acl = Acl::parse("--dev", DEV_RULES).unwrap().with_no_match(Permission::Allow);
         let may = |ip: &str, filter: &str| {
             let subscribe = Action::Subscribe { qos: 1 };

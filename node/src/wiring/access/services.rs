@@ -26,9 +26,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use pool::Pool;
 pub(crate) use settings::Settings;
 
-/// Requests that may wait, per kind of service; further ones are refused as busy.
+/// Maximum number of queued requests per kind of service. Further requests are refused as busy.
 const WAITING_MAX: i64 = 16_384;
-/// How long a request waits for a connection. A CONNECT has 10 s in all.
+/// How long a request waits for a free connection. The whole CONNECT has a timeout of 10 s.
 const WAIT_LIMIT: Duration = Duration::from_millis(9_500);
 /// After this many requests in a row without a response, one request at a time probes the service.
 const UNANSWERED_MAX: u32 = 3;
@@ -54,13 +54,14 @@ pub(crate) enum Failure {
     Response(#[from] BadResponse),
 }
 
-/// Whether a request is for one of the service's own clients.
+/// The queueing priority of a request, which depends on whether the client is expected to be this
+/// service's user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub(crate) enum Priority {
     Normal,
-    /// A later authenticator knows the client. It skips the queue, and does not wait for a service
-    /// that is down.
-    Passing,
+    /// A later authenticator knows the client. The request skips the queue, and does not wait for a
+    /// service that is down.
+    PassThrough,
 }
 
 /// The counters of all services of one kind; they survive a reload.
@@ -74,7 +75,7 @@ pub(crate) struct Stats {
     waiting: Gauge,
 }
 
-/// A place in the queue.
+/// Guard that counts a request as queued until it is dropped.
 pub(crate) struct QueuedRequest<'a>(&'a Stats);
 
 impl Drop for QueuedRequest<'_> {
@@ -107,8 +108,9 @@ pub(crate) struct Service {
     pub(crate) origin: String,
     template: RequestTemplate,
     pool: Pool,
-    /// Normal requests pass `queue` and then `connections`, which are of the same size. So a passing
-    /// request waits for one response, however long the queue is.
+    /// Normal requests acquire `queue` and then `connections`, which have the same size. A
+    /// pass-through request acquires only `connections`, so it waits for at most one response,
+    /// however long the queue is.
     queue: Arc<Semaphore>,
     connections: Arc<Semaphore>,
     unanswered: AtomicU32,
@@ -125,7 +127,7 @@ impl Service {
     pub(crate) async fn call<T: Send + 'static>(
         self: &Arc<Self>,
         values: &Values<'_>,
-        lane: Lane,
+        priority: Priority,
         parse: Parse<T>,
     ) -> Result<T, Failure> {
         let request = self.template.render(values)?;
@@ -137,7 +139,7 @@ impl Service {
             self.stats.cached.inc();
             return Ok(parse(&response)?);
         }
-        let mut permits = if self.is_down() { Vec::new() } else { self.wait(lane).await? };
+        let mut permits = if self.is_down() { Vec::new() } else { self.wait(priority).await? };
         let is_probe = permits.is_empty() || self.is_down();
         if is_probe {
             let probe = self.probe.clone().try_acquire_owned();
@@ -146,14 +148,14 @@ impl Service {
         }
         let runtime = RUNTIME.as_ref().map_err(|error| Failure::Transport(error.to_string()))?;
         let service = self.clone();
-        // It finishes even if the client leaves, so that the connection stays usable.
+        // The request completes even if the client disconnects, so the connection stays reusable.
         let sending = runtime.spawn(async move {
             let _permits = permits;
             let result = service.send(&request, parse).await;
             if result.is_ok() { &service.stats.answered } else { &service.stats.failed }.inc();
             result
         });
-        if is_probe && lane == Lane::Passing {
+        if is_probe && priority == Priority::PassThrough {
             return Err(Failure::Down);
         }
         sending.await.map_err(|_| Failure::Transport("the request panicked".into()))?
@@ -163,8 +165,8 @@ impl Service {
         self.unanswered.load(Ordering::Relaxed) >= UNANSWERED_MAX
     }
 
-    pub(crate) fn enqueue(&self, lane: Lane) -> Result<QueuedRequest<'_>, Failure> {
-        let limit = if lane == Lane::Passing { 2 * WAITING_MAX } else { WAITING_MAX };
+    pub(crate) fn enqueue(&self, priority: Priority) -> Result<QueuedRequest<'_>, Failure> {
+        let limit = if priority == Priority::PassThrough { 2 * WAITING_MAX } else { WAITING_MAX };
         if self.stats.waiting.get() >= limit {
             return Err(self.stats.busy());
         }
@@ -172,11 +174,11 @@ impl Service {
         Ok(QueuedRequest(&self.stats))
     }
 
-    async fn wait(&self, lane: Lane) -> Result<Vec<OwnedSemaphorePermit>, Failure> {
-        let _waiting = self.enqueue(lane)?;
+    async fn wait(&self, priority: Priority) -> Result<Vec<OwnedSemaphorePermit>, Failure> {
+        let _waiting = self.enqueue(priority)?;
         let acquiring = async {
             let mut permits = Vec::new();
-            if lane == Lane::Normal {
+            if priority == Priority::Normal {
                 permits.extend(self.queue.clone().acquire_owned().await);
             }
             permits.extend(self.connections.clone().acquire_owned().await);
@@ -187,7 +189,7 @@ impl Service {
 
     async fn send<T>(&self, request: &Request, parse: Parse<T>) -> Result<T, Failure> {
         let response = self.pool.send(request).await.map_err(|error| {
-            // These concern one request, not the service.
+            // Errors that are specific to one request do not count towards the circuit breaker.
             if !matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::InvalidInput)
                 && self.unanswered.fetch_add(1, Ordering::Relaxed) == UNANSWERED_MAX - 1
             {

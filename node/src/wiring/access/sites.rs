@@ -1,4 +1,4 @@
-//! Lets the sites of a hub in, and disconnects those whose invitation is void.
+//! Authenticates the sites of a hub, and disconnects sites whose invitation is no longer valid.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,13 +13,16 @@ use tokio::sync::Semaphore;
 
 use super::auth_result::{BAD_LOGIN, SERVER_BUSY, SERVER_UNAVAILABLE};
 
-/// Logins that wait for the leader. Strangers can cause these, so further ones are refused as busy.
-static ASKING: Semaphore = Semaphore::const_new(256);
+/// Limits the site logins that wait for the leader. Unauthenticated clients can trigger these, so
+/// further ones are refused as busy.
+static PENDING_LOGINS: Semaphore = Semaphore::const_new(256);
 const SWEEP_PERIOD: Duration = Duration::from_secs(2);
-/// Sweeps after a change. They outlast a CONNECT that was authenticated just before it.
+/// Number of scans for invalid site connections after a change. The scans continue long enough to
+/// catch a CONNECT that was authenticated just before the change.
 const SWEEPS: u32 = 7;
 
-/// Whether a client uses a name that is reserved for sites. No other authenticator sees it then.
+/// Whether a client uses a name that is reserved for sites. Such a client bypasses all other
+/// authenticators.
 pub(crate) fn is_site(credentials: &Credentials) -> bool {
     credentials.client_id.starts_with(LOGIN_PREFIX)
         || credentials.username.as_ref().is_some_and(|name| name.starts_with(LOGIN_PREFIX))
@@ -34,7 +37,7 @@ pub(crate) async fn authenticate(raft: RaftNode, credentials: Credentials) -> Au
     admit(&raft, name, &password).await.unwrap_or(Authenticated::Denied(SERVER_UNAVAILABLE))
 }
 
-/// `None`: the cluster cannot decide now.
+/// Authenticates a site. Returns `None` if the cluster cannot decide at the moment.
 async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<Authenticated> {
     let decide = || {
         let state = raft.state();
@@ -48,11 +51,11 @@ async fn admit(raft: &RaftNode, name: &str, password: &Password<'_>) -> Option<A
     if let LoginDecision::Admit(site) = decide()? {
         return granted(&site);
     }
-    let Ok(_turn) = ASKING.try_acquire() else { return Some(Authenticated::Denied(SERVER_BUSY)) };
+    let Ok(_turn) = PENDING_LOGINS.try_acquire() else { return Some(Authenticated::Denied(SERVER_BUSY)) };
     // Another member may have issued the invitation a moment ago.
     raft.read_barrier().await.ok()?;
     if let LoginDecision::Bind(site) = decide()? {
-        // Of two sites with one token, only the first write finds the record unchanged.
+        // Compare-and-set: if two sites use the same token, only the first write succeeds.
         raft.propose(vec![Command::Access(site.put())]).await.ok()?;
     }
     match decide()? {
@@ -95,12 +98,13 @@ pub(crate) async fn sweep(raft: RaftNode, broker: BrokerHandle) {
     }
 }
 
-/// `None`: there is no majority to ask.
+/// Disconnects the sites on this node whose invitation was revoked or replaced. Returns `None`
+/// without a quorum.
 async fn disconnect(raft: &RaftNode, broker: &BrokerHandle) -> Option<()> {
     let query = ClientQuery { like_client_id: Some(LOGIN_PREFIX.into()), ..ClientQuery::default() };
     let clients = broker.clients(query).await;
     if !clients.is_empty() {
-        // A node that lags may not know a site yet, and must not discard its queue.
+        // Catch up first: a lagging node may not know a site yet, and must not discard its queue.
         raft.read_barrier().await.ok()?;
     }
     for client in clients {

@@ -1,4 +1,4 @@
-//! A JWT authenticator with its keys: fixed ones, or those that a JWKS endpoint served last.
+//! A JWT authenticator and its keys, which are either fixed or fetched from a JWKS endpoint.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use spanmq_config::{Authenticator, TokenField};
 use tokio::sync::Mutex;
 
 use super::auth_result::{AuthResult, BAD_LOGIN};
-use super::services::{Failure, Lane, Service, Settings, Stats};
+use super::services::{Failure, Priority, Service, Settings, Stats};
 
-/// Tokens with unknown keys cause at most one fetch in this time.
+/// Minimum interval between JWKS fetches triggered by tokens with unknown keys.
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before a failed fetch is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -85,7 +85,8 @@ impl Tokens {
         })
     }
 
-    /// A reload while the endpoint is down must not lose its keys.
+    /// Copies the keys from the authenticator that this one replaces, so that a reload while the
+    /// JWKS endpoint is down does not lose them.
     pub(crate) fn inherit_keys(&self, former: &Self) {
         if self
             .jwks
@@ -109,7 +110,7 @@ impl Tokens {
         token.verify(&self.keys.load())
     }
 
-    /// Whether one of the present keys signed the client's token.
+    /// Whether the client's token is signed by one of the current keys.
     pub(crate) fn knows(&self, values: &Values<'_>) -> bool {
         self.token(values).and_then(|token| self.verify(&token)).is_ok()
     }
@@ -117,7 +118,7 @@ impl Tokens {
     pub(crate) async fn check(
         self: &Arc<Self>,
         values: &Values<'_>,
-        lane: impl FnOnce() -> Lane,
+        priority: impl FnOnce() -> Priority,
     ) -> AuthResult {
         let token = match self.token(values) {
             Ok(token) => token,
@@ -126,7 +127,7 @@ impl Tokens {
         let mut claims = self.verify(&token);
         if let (Some(jwks), Err(error)) = (&self.jwks, &claims)
             && token.may_need_new_keys(error)
-            && lane() == Lane::Normal
+            && priority() == Priority::Normal
         {
             if let Err(failure) = self.fetch_for(jwks, &token).await {
                 return AuthResult::failed(
@@ -143,9 +144,10 @@ impl Tokens {
         }
     }
 
-    /// Waits for keys that are newer than the token's arrival; all who wait share one fetch.
+    /// Waits for a JWKS that was fetched after the token arrived. Concurrent callers share one
+    /// fetch.
     async fn fetch_for(self: &Arc<Self>, jwks: &Jwks, token: &Token<'_>) -> Result<(), Failure> {
-        let (arrived, _waiting) = (Instant::now(), jwks.service.enqueue(Lane::Normal)?);
+        let (arrived, _waiting) = (Instant::now(), jwks.service.enqueue(Priority::Normal)?);
         let mut last = jwks.last.clone().lock_owned().await;
         match &*last {
             Some(fetch)
@@ -159,13 +161,13 @@ impl Tokens {
             }
             None => {}
         }
-        // In a task, so that a client that leaves does not cancel the fetch for the others.
+        // Fetch in a task, so that a disconnecting client does not cancel it for the others.
         let (tokens, service) = (self.clone(), jwks.service.clone());
         let fetching = tokio::spawn(async move { tokens.fetch(&service, &mut last).await });
         fetching.await.unwrap_or(Err(Failure::Down))
     }
 
-    /// Fetches the keys if that is due.
+    /// Fetches the JWKS if a refresh is due.
     pub(crate) async fn refresh(self: Arc<Self>) {
         let Some(jwks) = &self.jwks else { return };
         let Ok(mut last) = jwks.last.try_lock() else { return };
@@ -181,7 +183,7 @@ impl Tokens {
 
     async fn fetch(&self, service: &Arc<Service>, last: &mut Option<Fetch>) -> Result<(), Failure> {
         let began = Instant::now();
-        let keys = service.call(&Values::default(), Lane::Normal, KeySet::from_response).await;
+        let keys = service.call(&Values::default(), Priority::Normal, KeySet::from_response).await;
         let result = keys.map(|keys| self.keys.store(Arc::new(keys)));
         last.insert(Fetch { began, ended: Instant::now(), result }).result.clone()
     }

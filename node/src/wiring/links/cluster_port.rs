@@ -1,4 +1,5 @@
-//! The cluster as linking sees it: the leader runs MQTT links, and the others reach it by queries.
+//! Gives `linking` access to the cluster. The leader runs the MQTT links, and other nodes reach it
+//! through queries.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use spanmq_session::codec::decode_message;
 use spanmq_state::{NodeId, RetainedMessage, State};
 use tokio::sync::watch;
 
-/// On the query stream: a request for [`Linking::answer`].
+/// Query kind for requests that [`Linking::answer`] handles.
 const RELAY: u16 = spanmq_raft::APPLICATION_KINDS + 24;
 
 pub(crate) struct ClusterPort {
@@ -34,15 +35,16 @@ pub(crate) fn serve(raft: &RaftNode, linking: Arc<Linking>) {
 }
 
 impl Cluster for ClusterPort {
-    fn read(&self, look: &mut dyn FnMut(&State)) {
-        look(&self.raft.state());
+    fn read(&self, visit: &mut dyn FnMut(&State)) {
+        visit(&self.raft.state());
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
         self.raft.applied()
     }
 
-    /// A leader that is cut off still takes itself for one, but its lease runs out.
+    /// Returns the leader. A partitioned leader still considers itself the leader, so this node
+    /// counts only while it holds its lease.
     fn runner(&self) -> Option<NodeId> {
         let leader = *self.leader.borrow();
         leader.filter(|leader| *leader != self.raft.id() || self.raft.lease_held())

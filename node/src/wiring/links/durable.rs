@@ -1,5 +1,6 @@
-//! What the persistent sessions of the whole cluster want, for those who tell remotes of it
-//! (W-12): the directory as it is, then each change as soon as it is applied here.
+//! Streams the subscriptions of all persistent sessions in the cluster to the link actors that
+//! announce them to remotes (W-12): first a snapshot of the session directory, then each change as
+//! soon as this node applies it.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -14,10 +15,10 @@ use spanmq_state::Event;
 use spanmq_supervisor::Supervisor;
 use tokio::sync::Notify;
 
-/// Sessions looked at in one go; writers of the state wait so long.
+/// Number of sessions read per lock acquisition. Writers of the replicated state wait meanwhile.
 const PAGE: usize = 4_096;
 
-/// Hands the changes to all who follow: one per link.
+/// Fans out changes of persistent subscriptions to its streams, one per link.
 pub(crate) struct DurableHub {
     raft: RaftNode,
     streams: Mutex<Vec<Weak<Stream>>>,
@@ -29,11 +30,12 @@ struct Stream {
     changed: Notify,
 }
 
-/// Bounded by the number of subscriptions: a newer change replaces an older one.
+/// The changes that a stream has not consumed yet. Bounded by the number of subscriptions, because
+/// a newer change replaces an older one.
 #[derive(Default)]
 struct Pending {
-    /// The directory has to be read anew.
-    anew: bool,
+    /// The stream needs a fresh snapshot of the session directory.
+    needs_snapshot: bool,
     changes: HashMap<DurableSubscription, bool>,
 }
 
@@ -47,22 +49,22 @@ impl DurableHub {
 
     async fn run(self: Arc<Self>) {
         let mut events = self.raft.events(|it| matches!(it, Event::PersistentSubscribed { .. }));
-        // What came between two runs is not known.
-        self.anew();
+        // Events may have been missed while this task was restarting.
+        self.resync();
         loop {
             match events.next().await {
-                Heard::Events(events) => self.tell(&events),
-                Heard::Missed => self.anew(),
+                Heard::Events(events) => self.broadcast(&events),
+                Heard::Missed => self.resync(),
             }
         }
     }
 
-    /// Anything may have changed.
-    fn anew(&self) {
-        self.each(|pending| *pending = Pending { anew: true, changes: HashMap::new() });
+    /// Makes every stream start over with a fresh snapshot.
+    fn resync(&self) {
+        self.each(|pending| *pending = Pending { needs_snapshot: true, changes: HashMap::new() });
     }
 
-    fn tell(&self, events: &[Event]) {
+    fn broadcast(&self, events: &[Event]) {
         let changes = events.iter().filter_map(|event| {
             let Event::PersistentSubscribed { client_id, filter, present } = event else {
                 return None;
@@ -87,13 +89,14 @@ impl DurableHub {
 
     pub(crate) fn follow(self: &Arc<Self>) -> Box<dyn InterestStream<DurableSubscription>> {
         let stream = Arc::new(Stream::default());
-        stream.pending.lock().anew = true;
+        stream.pending.lock().needs_snapshot = true;
         self.streams.lock().push(Arc::downgrade(&stream));
         Box::new(Follower { hub: self.clone(), stream })
     }
 
-    /// What changes meanwhile comes as a change, too: whoever follows takes it as said twice.
-    fn look(&self) -> Vec<DurableSubscription> {
+    /// Reads all persistent subscriptions from the directory. A concurrent change may appear both
+    /// here and as an event, and consumers tolerate the duplicate.
+    fn snapshot(&self) -> Vec<DurableSubscription> {
         let mut all = Vec::new();
         let mut after: Option<Arc<str>> = None;
         loop {
@@ -122,9 +125,9 @@ impl Follower {
     fn take(&self) -> Option<DurableEvent> {
         let mut pending = self.stream.pending.lock();
         let changes = std::mem::take(&mut pending.changes);
-        if std::mem::take(&mut pending.anew) {
+        if std::mem::take(&mut pending.needs_snapshot) {
             drop(pending);
-            return Some(DurableEvent::Snapshot(self.hub.look()));
+            return Some(DurableEvent::Snapshot(self.hub.snapshot()));
         }
         (!changes.is_empty()).then(|| DurableEvent::Changes(changes.into_iter().collect()))
     }

@@ -1,4 +1,4 @@
-//! The replicated link list, parsed.
+//! Parses the replicated link list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use spanmq_link_protocol::config::{ParseContext, parse_stored};
 use spanmq_linking::LinkEntry;
 use spanmq_state::Link;
 
-/// The replicated list as linking takes it. A link that has not changed is not read again: with a
-/// thousand links a change of one would cost as much as the start.
+/// Converts the replicated link list for `linking`, and caches the parsed links. Without the cache,
+/// changing one of a thousand links would parse them all again.
 #[derive(Default)]
 pub(crate) struct LinkList {
     read: BTreeMap<Arc<str>, (Arc<Link>, Option<LinkEntry>)>,
 }
 
 impl LinkList {
-    /// A link that this build cannot read (it was written by a newer one) is left out and named in
-    /// the log.
+    /// Returns the parsed links. A link that this version cannot read, because a newer one wrote
+    /// it, is logged and skipped.
     pub(crate) fn of<'a>(
         &mut self,
         links: impl Iterator<Item = &'a Arc<Link>>,

@@ -1,4 +1,5 @@
-//! What publishers and retained messages have to do with `send`, prefixes, transit and retained sync.
+//! Applies the link settings for `send`, prefixes, transit and retained sync to publishes and
+//! retained messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
@@ -20,10 +21,10 @@ use spanmq_topic::{TopicFilter, TopicName};
 use super::list::LinkList;
 use super::records;
 
-/// Read by the workers without locks.
+/// The link settings that affect publishing. Workers read them without locks.
 pub(crate) struct LinkPolicy {
     pub(crate) crossings: ArcSwap<Crossings>,
-    /// Spares clusters with only plain links a look at `crossings`.
+    /// Fast path: lets clusters with only plain links skip loading `crossings`.
     has_crossings: AtomicBool,
     /// The feature level of the cluster.
     level: AtomicU32,
@@ -32,7 +33,8 @@ pub(crate) struct LinkPolicy {
     members: AtomicUsize,
 }
 
-/// How this cluster signs the trail of a message.
+/// Returns this cluster's identifier in a message's trail, the list of clusters that the message
+/// has passed through.
 pub(crate) fn signature(raft: &RaftNode) -> Arc<str> {
     let status = raft.status();
     crossing::signature(&status.cluster_name, status.cluster_id.unwrap_or_default().as_bytes())
@@ -44,7 +46,7 @@ fn trail(message: &Message) -> Option<Trail> {
 }
 
 impl LinkPolicy {
-    /// Knows the stored links from the start, since clients may publish before linking runs.
+    /// Loads the stored links immediately, because clients may publish before `linking` starts.
     pub(crate) fn new(raft: &RaftNode) -> Self {
         let policy = Self {
             crossings: ArcSwap::default(),
@@ -75,7 +77,8 @@ impl LinkPolicy {
         self.level.load(Ordering::Acquire)
     }
 
-    /// What a link of another cluster is told: the ID of this node, and the size of its cluster.
+    /// Returns `ID/SIZE`, this node's ID and its cluster's size, which is sent to a connecting
+    /// link.
     pub(crate) fn node(&self) -> String {
         format!("{}/{}", self.node, self.members.load(Ordering::Relaxed))
     }
@@ -117,21 +120,22 @@ impl LinkPolicy {
             other => return other,
         };
         let link = of.origin.link().map(|link| &**link);
-        // The MQTT link of another cluster is a client here. No client may date a write ahead.
-        let told_ms = trail(of).and_then(|trail| trail.written_ms).filter(|_| link.is_none());
+        // Another cluster's MQTT link is a client here. Clamp client timestamps that lie in the
+        // future.
+        let reported_ms = trail(of).and_then(|trail| trail.written_ms).filter(|_| link.is_none());
         let stamp = Stamp::new(
-            told_ms.map_or(of.timestamp_ms, |ms| ms.min(wall_ms())),
+            reported_ms.map_or(of.timestamp_ms, |ms| ms.min(wall_ms())),
             link,
             &of.from,
             &of.payload,
         );
-        let yields = link.is_some() || told_ms.is_some();
+        let yields = link.is_some() || reported_ms.is_some();
         Command::Retained(RetainedCommand::Write { topic, message, expiry_at_ms, stamp, yields })
     }
 }
 
-/// A page of retained messages for another cluster's comparison: each with the time of its write, and
-/// on the first page the deletions, as empty messages.
+/// Returns a page of retained messages for another cluster's retained sync, each with its write
+/// time. The first page also lists deletions, as empty messages.
 pub(crate) fn dated_page(
     state: &State,
     filter: &TopicFilter,

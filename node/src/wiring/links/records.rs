@@ -1,4 +1,4 @@
-//! Messages as the broker holds them, and as they cross a link.
+//! Converts between the broker's messages and the records sent over a link.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use spanmq_link_protocol::message::{
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 use spanmq_topic::TopicName;
 
-/// The record of a message of this cluster (W-54).
+/// Converts a broker message into a link record (W-54).
 pub(crate) fn to_record(message: &Message) -> MessageRecord {
     let properties = &message.properties;
     MessageRecord {
@@ -50,9 +50,9 @@ pub(crate) fn to_record(message: &Message) -> MessageRecord {
     }
 }
 
-/// The message of a record that came over `link`; none when its topic is no topic name. Expiry
-/// counts from the publisher's timestamp, by our clock (W-43): `now`, in milliseconds since the epoch
-/// and as the time of receipt.
+/// Converts a record received over `link` into a broker message. Returns `None` if its topic is
+/// invalid. Expiry counts from the publisher's timestamp, measured against our clock (W-43).
+/// `now_ms` and `now` are the time of receipt, in Unix milliseconds and as an instant.
 pub(crate) fn to_message(
     link: Arc<str>,
     record: MessageRecord,
@@ -104,7 +104,8 @@ pub(crate) fn to_message(
     })
 }
 
-/// An answer of the upstream, published like any message (W-2).
+/// Builds the upstream's response to a link control request, which is published like any other
+/// message (W-2).
 pub(crate) fn answer(
     topic: &str,
     correlation_data: bytes::Bytes,
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_crosses_a_link_as_it_was_published() {
+    fn message_survives_the_round_trip_through_a_link_record() {
         let mut message = answer("t/1", "c".into(), "p".into(), "n1@h").unwrap();
         message.properties.user = vec![("k".into(), "1".into()), ("k".into(), "2".into())];
         message.properties.message_expiry = Some(60);

@@ -1,4 +1,4 @@
-//! What one tick of one worker has for one peer.
+//! The batch of messages that one worker produces for one peer in one tick.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use spanmq_queue::Gather;
 use spanmq_session::codec::{BurstRest, MessageWriter};
 use spanmq_session::{Origin, QoS};
 
-/// Encoded messages, and who waits for their outcomes.
+/// Encoded messages, and the callback for their outcomes.
 pub(super) struct Batch {
     pub(super) entries: Vec<Entry>,
     pub(super) done: Done<Outcomes>,
@@ -19,16 +19,16 @@ pub(super) struct Batch {
 
 /// One message of a [`Batch`], or a burst.
 pub(super) struct Entry {
-    /// Its message is empty if it could not be encoded.
+    /// The queue item. Its `message` is empty if encoding failed.
     pub(super) item: Item,
     pub(super) elsewhere: bool,
-    /// The link's buffer at the remote keeps it until it is acknowledged.
+    /// The message came over a link, so the remote's buffer keeps it until it is acknowledged.
     pub(super) from_link: bool,
 }
 
 impl Batch {
-    /// Encodes the messages into one buffer. The worker does this itself: they are still in its
-    /// processor's cache, and memory is cheapest to free on the thread that took it.
+    /// Encodes the messages into one buffer. This runs on the worker, because the messages are
+    /// still in its CPU cache, and memory is cheapest to free on the thread that allocated it.
     pub(super) fn encode(forwards: Vec<Forward>, done: Done<Outcomes>) -> Self {
         let now = spanmq_clock::Instant::now();
         let bytes = |it: &Forward| it.message.weight() + it.rest.bytes().len();
@@ -51,7 +51,7 @@ impl Batch {
         Self { entries: entries.collect(), done }
     }
 
-    /// In all entries.
+    /// Returns the total number of messages in all entries.
     pub(super) fn messages(&self) -> usize {
         self.entries.iter().map(|entry| entry.item.messages()).sum()
     }
@@ -74,14 +74,15 @@ impl Entry {
     }
 }
 
-/// Who waits for some messages of a batch.
+/// A completion token for a range of messages in a batch.
 pub(super) struct Waiting {
     pub(super) gather: Arc<Mutex<Gather<Outcome, Done<Outcomes>>>>,
     pub(super) indexes: Range<usize>,
 }
 
 impl Waiting {
-    /// Each message is one part of the gather.
+    /// Records `outcome` for each message of the range, and completes the batch if no other outcome
+    /// is pending.
     pub(super) fn answer(self, outcome: Outcome) {
         let mut gather = self.gather.lock();
         if let Some((done, all)) = self.indexes.filter_map(|it| gather.add([(it, outcome)])).last()

@@ -1,5 +1,5 @@
-//! What is evicted when the queue for a peer is full. The session directory tells who waits for what; the
-//! choice is `spanmq_forward::eviction`.
+//! Evicts messages when the queue for a peer is full. The session directory shows which sessions
+//! each message is for, and `spanmq_forward::eviction` chooses the messages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,22 +16,23 @@ use tokio::sync::oneshot;
 
 use super::PeerQueue;
 
-/// Records of the spool that may be there for nothing before it is written anew.
+/// Number of obsolete spool records tolerated, beyond one per live record, before the spool is
+/// compacted.
 const WASTE_MAX: usize = 1_024;
 
-/// What is evicted, and who loses it.
+/// The messages to evict, and the sessions that lose them.
 pub(super) struct Choice {
     sequences: Vec<u64>,
     losers: FullQueues,
 }
 
-/// Who of a node waits for what.
+/// An index of one node's sessions by topic filter and shared group.
 #[derive(Default)]
 struct Sessions {
     names: Vec<Arc<str>>,
     filters: FilterTable<u32>,
     groups: HashMap<(String, String), u32>,
-    /// The sessions of each filter and group.
+    /// For each filter or group index, the indexes of its sessions.
     of: Vec<Vec<u32>>,
 }
 
@@ -41,7 +42,7 @@ impl Sessions {
         for (client_id, session) in state.sessions().of_node(node, None, usize::MAX) {
             let number = sessions.name(client_id.clone());
             for subscription in session.subscriptions() {
-                // A message for a group names it.
+                // Skip shared subscriptions: a queued message names its groups itself.
                 let Ok(Subscription::Plain(filter)) = Subscription::parse(&subscription.filter)
                 else {
                     continue;
@@ -64,7 +65,7 @@ impl Sessions {
         self.names.len() as u32 - 1
     }
 
-    /// A shared group counts as one session.
+    /// Returns the index of a shared group, adding it if needed. A group counts as one session.
     fn group(&mut self, group: &(String, String)) -> u32 {
         if let Some(place) = self.groups.get(group) {
             return *place;
@@ -76,7 +77,7 @@ impl Sessions {
         place
     }
 
-    /// The filters and groups for which an item is here.
+    /// Returns the indexes of the filters and groups that a queued item matches.
     fn wanted(&mut self, item: &Item) -> Vec<u32> {
         let mut wanted: Vec<u32> = item.groups.iter().map(|group| self.group(group)).collect();
         if item.plain
@@ -90,7 +91,7 @@ impl Sessions {
     }
 }
 
-/// Takes its time: a look at each session of the node and at each item.
+/// Chooses the items to evict. Slow: it visits every session of the node and every item.
 fn choose(state: &State, node: NodeId, items: &[Item]) -> Choice {
     let mut sessions = Sessions::of_node(state, node);
     let mut kinds: HashMap<Vec<u32>, u32> = HashMap::new();
@@ -112,28 +113,30 @@ fn choose(state: &State, node: NodeId, items: &[Item]) -> Choice {
 }
 
 impl PeerQueue {
-    /// On a thread that may take its time. Until then the queue takes nothing new.
+    /// Starts choosing evictions on a blocking thread. The queue accepts no new batches until the
+    /// result arrives.
     pub(super) fn choose(&mut self, items: Vec<Item>) {
         let (node, state) = (self.node, State::clone(&self.common.raft.state()));
         let (sender, choosing) = oneshot::channel();
         self.choosing = Some(choosing);
         tokio::task::spawn_blocking(move || {
-            // The queue may have ended meanwhile.
+            // The queue may have stopped in the meantime.
             let _ = sender.send(choose(&state, node, &items));
         });
     }
 
-    /// `None`: it could not be chosen, and will be asked for again.
+    /// Evicts the chosen messages. `None` means that the selection failed; the queue then requests
+    /// it again.
     pub(super) async fn evict(&mut self, choice: Option<Choice>) {
         self.choosing = None;
         let sequences = choice.map_or_else(Vec::new, |Choice { sequences, losers }| {
-            tracing::debug!(node = self.node, count = sequences.len(), ?losers, "a full queue");
+            tracing::debug!(node = self.node, count = sequences.len(), ?losers, "evicting from a full peer queue");
             self.common.full.lock().insert(self.node, losers);
             sequences
         });
         let commands = self.machine.handle(Instant::now(), Event::Evict(sequences));
         self.perform(commands).await;
-        // What gave way in the middle is on disk still.
+        // Items evicted from the middle of the spool stay on disk until it is compacted.
         if self.spool.records() > 2 * self.machine.stats().spooled + WASTE_MAX {
             let items: Vec<Item> = self.machine.spooled_items().cloned().collect();
             self.spool.rewrite(self.stream, items);
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_session_that_wants_everything_pays_for_it() {
+    fn eviction_drops_messages_of_the_session_with_the_largest_backlog() {
         let mut state = State::default();
         subscribe(&mut state, 1, "everything", "#");
         subscribe(&mut state, 3, "alarms", "alarm/+");

@@ -1,4 +1,4 @@
-//! What the broker asks of the other nodes.
+//! Implements the broker's `Peers` trait.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -13,10 +13,11 @@ use super::{Batch, PeerPort};
 use crate::wiring::relay;
 use crate::wiring::sessions::wills;
 
-/// Connections that ended with the last server of a home: their wills are for the next one to publish.
+/// The connections that ended when a home lost its previous primary. The new primary must publish
+/// their wills.
 pub(crate) type Inherited = Arc<OnceLock<HashMap<Arc<str>, Epoch>>>;
 
-/// The other homes as one instance of the broker sees them. All instances share the node's queues.
+/// One broker instance's access to the other homes. All instances share the node's peer queues.
 pub(crate) struct InstancePeers {
     pub(crate) port: Arc<PeerPort>,
     pub(crate) home: NodeId,
@@ -41,8 +42,8 @@ impl Peers for InstancePeers {
         relay::node_of(&self.port.common.raft, self.home, client_id)
     }
 
-    fn relay(&self, to: NodeId, greeting: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
-        Box::pin(self.port.relays.carry(to, greeting))
+    fn relay(&self, to: NodeId, handshake: Bytes) -> BoxFuture<Option<Box<dyn Pipe>>> {
+        Box::pin(self.port.relays.open_pipe(to, handshake))
     }
 
     fn former_wills(&self, client_id: Arc<str>, epoch: Epoch) -> BoxFuture<Vec<OrphanedWill>> {
@@ -53,7 +54,7 @@ impl Peers for InstancePeers {
         let raft = raft.clone();
         let broker =
             self.port.common.router.served.borrow().get(&self.home).map(|it| it.broker.clone());
-        // On our runtime: the state may be held for a moment.
+        // Run on the `node` runtime, because the state lock may block briefly.
         let own = wills::LocalInstance {
             home: self.home,
             broker,

@@ -1,5 +1,6 @@
-//! Which sessions and wills the nodes of clients that have gone still count the time of. The leader
-//! ends the others: but it goes by its own clock, and one of the two may be wrong.
+//! Asks nodes whether their session expiry and will delay timers for disconnected clients are still
+//! running. The leader checks this before it expires a session or publishes a will, because its
+//! clock and the node's may disagree.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -14,9 +15,10 @@ use crate::wiring::Slot;
 
 const COUNTDOWN: u16 = spanmq_raft::APPLICATION_KINDS + 7;
 const VERSION: u8 = 1;
-/// A node that does not answer in time counts for nothing: it is dead, or another will be asked soon.
+/// Timeout of a timer query. A node that misses it counts as having no running timers: it is dead,
+/// or another node will be asked soon.
 const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-/// Clients in one question; their ids are 64 KiB at most, and a frame holds 16 MiB.
+/// Maximum number of clients per query. A client ID has at most 64 KiB, and a frame holds 16 MiB.
 const AT_ONCE: usize = 200;
 
 const SESSION: u8 = 1;
@@ -29,7 +31,7 @@ fn encode(clients: &[Key]) -> Bytes {
     let mut out = vec![VERSION];
     for (client_id, epoch) in clients {
         out.extend(epoch.to_be_bytes());
-        // Client ids come from MQTT strings.
+        // Client IDs are MQTT strings, so the length fits into a `u16`.
         out.extend((client_id.len() as u16).to_be_bytes());
         out.extend(client_id.as_bytes());
     }
@@ -49,7 +51,8 @@ fn decode(question: &[u8]) -> Option<Vec<Key>> {
     Some(clients)
 }
 
-/// Answers the leader: one byte for each client.
+/// Registers the handler for the leader's timer queries. The response has one byte of flags per
+/// client.
 pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
     let slot = broker.clone();
     raft.peers().on_query(COUNTDOWN, move |_, body| {
@@ -65,8 +68,8 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
     });
 }
 
-/// Those of `clients`, each with its node, that this node still counts the time of: of their
-/// sessions, or of their wills.
+/// Returns the `clients` whose timer is still running on their node. `of` selects the session
+/// expiry timer or the will delay timer.
 pub(crate) async fn running(
     raft: &RaftNode,
     broker: &BrokerHandle,
@@ -102,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_reads_back_and_a_cut_one_has_no_answer() {
+    fn query_round_trips_and_truncated_input_is_rejected() {
         let clients = vec![("a".into(), 7), ("".into(), 1)];
         let question = encode(&clients);
         assert_eq!(decode(&question), Some(clients));

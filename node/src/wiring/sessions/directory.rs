@@ -1,4 +1,4 @@
-//! What the events of the session directory mean for the sessions of one home.
+//! Applies the events of the session directory to the sessions of one home.
 
 pub(crate) mod orphans;
 
@@ -18,12 +18,13 @@ use super::handover::{self, orphan};
 use super::{presence, wills};
 use crate::wiring::Fence;
 
-/// Pause before a cluster without a quorum is asked again which sessions have ended.
+/// Delay before the read barrier is retried while the cluster has no quorum.
 const BARRIER_RETRY: Duration = Duration::from_secs(2);
-/// A home that has just moved first takes its clients back.
+/// Delay before a home that has just moved is reconciled with the directory, so that its clients
+/// can reconnect first.
 const COMPARE_AFTER: Duration = Duration::from_millis(500);
 
-/// One instance of the broker with the home that it serves.
+/// Keeps one broker instance and its home in sync with the session directory.
 #[derive(Clone)]
 pub(crate) struct DirectoryFollower {
     pub(crate) raft: RaftNode,
@@ -34,16 +35,18 @@ pub(crate) struct DirectoryFollower {
 }
 
 impl DirectoryFollower {
-    /// Keeps the instance in step with the directory until it is fenced. The first round is done when this
-    /// returns, so that no client finds a session that belongs to another home; unless it `is_in_step`
-    /// already, because it has followed a server that was.
+    /// Keeps the broker instance in sync with the directory until it is fenced. The first
+    /// reconciliation completes before this returns, so that no client finds a session that belongs
+    /// to another home. With `is_in_step` it is deferred, because the instance was a standby of a
+    /// primary that was already in sync.
     pub(crate) async fn follow(
         self,
         lost_after: Duration,
         is_in_step: bool,
         supervisor: &Supervisor,
     ) {
-        // Events since then are for the first run of the task; a later one compares anew.
+        // Subscribe before reconciling. The task's first run uses this stream; a restart reconciles
+        // again.
         let mut first = Some(self.events());
         if is_in_step {
             let follower = self.clone();
@@ -60,7 +63,7 @@ impl DirectoryFollower {
         self.supervise(supervisor, "sessions that left", |it| {
             handover::settle(it.raft, it.home, it.broker)
         });
-        self.supervise(supervisor, "late messages", |it| handover::give_on(it.raft, it.broker));
+        self.supervise(supervisor, "late messages", |it| handover::forward_late(it.raft, it.broker));
         self.supervise(supervisor, "presence sync", move |it| {
             presence::follow(it.raft, it.home, it.broker, lost_after)
         });
@@ -80,11 +83,12 @@ impl DirectoryFollower {
         self.runtime.spawn(self.fence.clone().guard(work));
     }
 
-    /// In a storm of connects nearly all events are of new clients, for which nobody is woken.
+    /// Subscribes to the directory events that affect this home. In a connection storm nearly all
+    /// events concern new clients, and the filter avoids waking the task for them.
     fn events(&self) -> Events {
         let (me, broker) = (self.home, self.broker.clone());
         self.raft.events(move |event| match event {
-            // Of a new client nothing is here, and it has left no will.
+            // A new client has no session or will on this node, so its claim is ignored.
             Event::SessionClaimed { client_id, claim, previous, .. } => {
                 claim.node != me && (previous.is_some() || broker.has_session(client_id))
             }
@@ -123,8 +127,8 @@ impl DirectoryFollower {
         }
     }
 
-    /// Takes what [`Self::events`] lets through. What is to be done waits for CONNECTs that are under
-    /// way, so each event has its own task; epochs make their order irrelevant.
+    /// Handles an event that passed the filter in [`Self::events`]. Handling may wait for CONNECTs
+    /// in progress, so each event gets its own task. Epochs make their order irrelevant.
     fn on_event(&self, event: &Event) {
         let me = self.home;
         let broker = self.broker.clone();
@@ -178,7 +182,7 @@ impl DirectoryFollower {
         if is_ours && self.broker.is_connected(&client_id, owner.epoch).await {
             let is_taken = self.raft.state().sessions().get(&client_id).is_some();
             if !is_taken {
-                // The cluster took this node for lost, and its clients with it.
+                // The cluster wrongly considered this node lost, so register the live client again.
                 return self.broker.confirm_presence(client_id, owner.epoch).await;
             }
         }
@@ -186,7 +190,7 @@ impl DirectoryFollower {
         self.broker.session_ended(client_id, owner.epoch).await;
     }
 
-    /// Everything that is here against the directory: after a start, and when events were missed.
+    /// Reconciles all local sessions with the directory. Runs at startup and after missed events.
     async fn compare(&self) {
         let me = self.home;
         let held = self.broker.held_sessions().await;
@@ -203,7 +207,8 @@ impl DirectoryFollower {
                     (session.owner, claim)
                 })
             };
-            // Unknown ones were never persistent, or have ended: `forget_ended`.
+            // `forget_ended` handles sessions that the directory lacks: non-persistent or ended
+            // ones.
             let Some((owner, claim)) = found else { continue };
             if owner.node != me && owner.epoch > epoch {
                 match orphan(&self.raft, me, &client_id) {
@@ -214,7 +219,7 @@ impl DirectoryFollower {
                 self.broker.claimed_elsewhere(client_id, claim.epoch).await;
             }
         }
-        // All of it was given on by an earlier run, which died before it could say so.
+        // A previous run delivered these sessions' late messages, but died before recording that.
         owed.into_iter().for_each(|(client_id, orphan)| self.drain(client_id, orphan));
     }
 
@@ -223,8 +228,9 @@ impl DirectoryFollower {
         self.spawn(async move { follower.forget_ended().await });
     }
 
-    /// Sessions of an earlier run that have ended while this node was away. Nothing but the directory
-    /// tells: the clock may have been set since, and a state that lags does not know them yet.
+    /// Drops recovered sessions that ended while this node was down. Only an up-to-date directory
+    /// can decide that: the clock may have been changed since, and a lagging state may not know a
+    /// session yet.
     async fn forget_ended(&self) {
         let waiting = self.broker.recovered_sessions().await;
         if waiting.is_empty() {
@@ -241,7 +247,7 @@ impl DirectoryFollower {
             }
         }
         if !ended.is_empty() {
-            tracing::info!(count = ended.len(), "sessions have ended while this node was away");
+            tracing::info!(count = ended.len(), "sessions have ended while this node was down");
         }
         for (client_id, epoch) in ended {
             self.broker.forget_session(client_id, epoch.saturating_add(1), false).await;

@@ -1,11 +1,12 @@
-//! `disconnected` events for connections that ended with their node.
+//! Publishes `disconnected` events for connections that ended because their node died.
 
 use spanmq_mqtt::{BrokerHandle, LostClient};
 use spanmq_raft::RaftNode;
 use spanmq_state::command::{SessionCommand, SessionReply};
 use spanmq_state::{Command, Reply};
 
-/// Proposes `Detached` commands and announces those that took effect. False without a quorum.
+/// Proposes `Detached` commands, and publishes an event for each that took effect. Returns false
+/// without a quorum.
 pub(crate) async fn detach(raft: &RaftNode, broker: &BrokerHandle, commands: Vec<Command>) -> bool {
     let clients: Vec<_> = commands.iter().map(|command| client_of(raft, command)).collect();
     let Ok(replies) = raft.propose(commands).await else { return false };
@@ -23,7 +24,7 @@ fn client_of(raft: &RaftNode, command: &Command) -> Option<LostClient> {
     let state = raft.state();
     let session =
         state.sessions().get(client_id).filter(|session| session.detached_at_ms.is_none())?;
-    // A removed member has no name any more.
+    // A removed member's name is unknown, so fall back to this node's name.
     let node = state.cluster().member(session.owner.node).or(state.cluster().member(raft.id()))?;
     Some(LostClient {
         node: node.name.clone(),

@@ -1,4 +1,4 @@
-//! Keeps the sessions of a home in step with the replicated session directory.
+//! Keeps the sessions of a home in sync with the replicated session directory.
 
 pub(crate) mod countdown;
 pub(crate) mod directory;

@@ -1,4 +1,5 @@
-//! The connections that the directory has for this node, against those that are there.
+//! Reconciles the connections that the session directory lists for this node with those that are
+//! actually open.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,26 +10,29 @@ use spanmq_raft::RaftNode;
 use spanmq_state::command::{Holder, SessionCommand, WillFate};
 use spanmq_state::{Command, Epoch, NodeId, Sessions};
 
-/// How often a node looks whether its lease was gone.
-const LOOK: Duration = Duration::from_millis(250);
-/// Looks between two presence syncs: a proposal without an answer may have left something behind.
-const LOOKS: u32 = 240;
-/// Clients told of at a time.
+/// Interval between checks for a lapse of this node's lease.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of lease checks between two periodic presence syncs. The syncs repair stale entries left
+/// by unanswered proposals.
+const CHECKS_PER_SYNC: u32 = 240;
+/// Maximum number of clients whose presence is confirmed concurrently.
 const AT_ONCE: usize = 256;
 
-/// Runs until the node stops. A node without its lease may be taken for dead: its routes are
-/// collected then, and in time its clients ended.
+/// Syncs presence periodically and after each lapse of the lease, until the node stops. The cluster
+/// may consider a node without a lease dead: it then removes the node's routes, and later marks its
+/// clients as disconnected.
 pub(crate) async fn follow(
     raft: RaftNode,
     home: NodeId,
     broker: BrokerHandle,
     lost_after: Duration,
 ) {
-    // The clients of a lost member have `cluster.lost_after` to come back before their wills are due.
+    // The clients of a lost member have `cluster.lost_after` to reconnect before their wills are
+    // due.
     let is_lost = || home != raft.id() && raft.state().cluster().member(home).is_some();
     let waiting = async {
         while is_lost() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
     let _ = tokio::time::timeout(lost_after, waiting).await;
@@ -36,10 +40,11 @@ pub(crate) async fn follow(
     let (mut known, mut alone) = (lease.lapses(), raft.is_alone());
     let mut after_start = true;
     loop {
-        call(&raft, home, &broker, std::mem::take(&mut after_start)).await;
-        for _ in 0..LOOKS {
-            tokio::time::sleep(LOOK).await;
-            // The first other member is told who is connected here.
+        sync_presence(&raft, home, &broker, std::mem::take(&mut after_start)).await;
+        for _ in 0..CHECKS_PER_SYNC {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            // Sync as soon as a second member joins, because a single node leaves clean sessions
+            // out.
             let joined = std::mem::replace(&mut alone, raft.is_alone()) && !alone;
             if joined {
                 break;
@@ -47,7 +52,7 @@ pub(crate) async fn follow(
             let now = lease.lapses();
             if now != known {
                 known = now;
-                tracing::info!("the lease is back: routes and clients of this node are told again");
+                tracing::info!("the lease is back: announcing this node's routes and clients again");
                 broker.announce_routes();
                 break;
             }
@@ -55,8 +60,9 @@ pub(crate) async fn follow(
     }
 }
 
-/// One comparison, in both directions.
-async fn call(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: bool) {
+/// Runs one presence sync: registers open connections that the directory lacks, and detaches those
+/// that it lists but that have closed.
+async fn sync_presence(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: bool) {
     let here: HashMap<Arc<str>, Epoch> = broker.connected().await.into_iter().collect();
     let alone = raft.is_alone();
     let is_forgotten = |sessions: &Sessions, client_id: &str, epoch: Epoch| {
@@ -68,19 +74,19 @@ async fn call(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: b
             mine && session.claim.is_none() && session.detached_at_ms.is_some()
         })
     };
-    // Some pointers; whoever is in `here` and still connected is in it.
+    // The clone is cheap. It is taken after `here`, so it covers every client in `here`.
     let sessions = raft.state().sessions().clone();
     let forgotten = here.iter().filter(|(id, epoch)| is_forgotten(&sessions, id, **epoch));
     let forgotten: Vec<_> = forgotten.map(|(id, epoch)| (id.clone(), *epoch)).collect();
     for some in forgotten.chunks(AT_ONCE) {
-        let tell = |(client_id, epoch): &(Arc<str>, Epoch)| {
+        let confirm = |(client_id, epoch): &(Arc<str>, Epoch)| {
             let (broker, client_id, epoch) = (broker.clone(), client_id.clone(), *epoch);
             async move { broker.confirm_presence(client_id, epoch).await }
         };
-        // It may have come back through another node while the ones before it were told.
+        // Check again: a client may have reconnected to another node during the earlier chunks.
         let state = raft.state().sessions().clone();
         let some = some.iter().filter(|(id, epoch)| is_forgotten(&state, id, *epoch));
-        some.map(tell).collect::<tokio::task::JoinSet<()>>().join_all().await;
+        some.map(confirm).collect::<tokio::task::JoinSet<()>>().join_all().await;
     }
     let mut ended = Vec::new();
     for (client_id, epoch, expiry_s) in sessions.attached_to(me) {
@@ -92,14 +98,14 @@ async fn call(raft: &RaftNode, me: NodeId, broker: &BrokerHandle, after_start: b
         }
     }
     if !ended.is_empty() {
-        tracing::info!(count = ended.len(), "connections of this node have ended unnoticed");
+        tracing::info!(count = ended.len(), "marking stale connections of this node as ended");
     }
     for portion in spanmq_state::portions(ended) {
-        // Without a quorum they stay until the next call.
+        // Without a quorum the stale entries remain until the next sync.
         if after_start {
             super::lost_clients::detach(raft, broker, portion).await;
         } else {
-            // Their workers have published the events.
+            // The workers have already published the `disconnected` events.
             let _ = raft.propose(portion).await;
         }
     }

@@ -1,5 +1,5 @@
-//! Wills between nodes. The session directory keeps the will of a connection that has ended until it is
-//! out; the next connection of its client waits for that, wherever it is.
+//! Orders wills across nodes. The session directory keeps the will of a closed connection until it
+//! is published, and the client's next connection waits for that on any node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,33 +11,33 @@ use spanmq_session::codec::decode_message;
 use spanmq_state::command::{Holder, SessionCommand};
 use spanmq_state::{Command, Epoch, NodeId};
 
-/// Pauses between two looks at the directory: the first one, and the longest.
+/// Initial and maximum interval between polls of the session directory.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(50));
-/// How long a node may be without a connection to this one before it counts as dead.
+/// How long to wait for the will of a disconnected peer before treating the peer as dead.
 const GONE: Duration = Duration::from_millis(600);
 
-/// A will that is not out yet.
+/// A will that has not been published yet.
 struct UnsentWill {
     node: NodeId,
     left: OrphanedWill,
 }
 
-/// The instance of the broker that a client connects to.
+/// The broker instance that a client is connecting to.
 pub(crate) struct LocalInstance {
     pub(crate) home: NodeId,
     pub(crate) broker: Option<BrokerHandle>,
-    /// The client's connection that ended with the last server of the home.
+    /// The epoch of the client's connection that ended when the home lost its previous primary.
     pub(crate) inherited: Option<Epoch>,
 }
 
-/// How long the next connection waits for a will of `node`: in the end that one is without a lease, and
-/// leaves the will to others.
+/// How long a new connection waits for another node to publish the previous will. After this time
+/// that node is dead or has lost its lease, and leaves the will to others.
 fn wait_limit(is_connected: bool) -> Duration {
     if is_connected { LEASE } else { GONE }
 }
 
-/// Waits until the wills of a client's connections before `epoch` are out. Yields those that their nodes
-/// cannot publish any more.
+/// Waits until the wills of a client's connections before `epoch` are published. Returns the wills
+/// that their nodes can no longer publish.
 pub(crate) async fn former(
     raft: RaftNode,
     own: LocalInstance,
@@ -59,7 +59,7 @@ pub(crate) async fn former(
                         will.node == raft.id() || state.is_some_and(|state| state.borrow().is_up()),
                     );
             }
-            // Otherwise of an earlier run, or the client has said goodbye since.
+            // A local will that is not being published is from a previous run, or was cancelled.
             let publishes = |broker: &BrokerHandle| {
                 waited < LEASE && broker.publishes_will(&client_id, will.left.epoch)
             };
@@ -91,8 +91,9 @@ fn is_inherited(own: &LocalInstance, will: &OrphanedWill) -> bool {
     Some(will.epoch) == own.inherited || own.broker.as_ref().is_some_and(is_older)
 }
 
-/// The client's new node publishes what another node or an earlier run has left. A will that this run does
-/// not publish has been taken back by its client.
+/// Returns the wills left by another node or a previous run, which the client's new node must
+/// publish. Removes the other wills from the directory: their client cancelled them with a clean
+/// disconnect.
 async fn take(
     raft: &RaftNode,
     own: &LocalInstance,
@@ -110,14 +111,15 @@ async fn take(
             ?client_id,
             count = left.len(),
             epoch = first.left.epoch,
-            "wills of a lost node"
+            "publishing wills on behalf of a lost node"
         );
     }
     left.into_iter().map(|will| will.left).collect()
 }
 
-/// Ends the connection of `previous` by `end`, as another node has claimed its client. If no will of it
-/// is on its way then, the directory has one that its client has taken back, or that is out already.
+/// Closes the connection of `previous` by running `end`, because another node has claimed its
+/// client. If no will is being published afterwards, the will in the directory was cancelled or
+/// already published, and is removed.
 pub(crate) async fn end_former(
     raft: &RaftNode,
     home: NodeId,
@@ -126,7 +128,7 @@ pub(crate) async fn end_former(
     previous: Holder,
     end: impl Future<Output = ()>,
 ) {
-    // Without a lease this node leaves wills to others.
+    // Without a lease, this node leaves wills to other nodes.
     let had_lease = raft.lease_held();
     end.await;
     let is_ours = previous.node == home && had_lease && raft.lease_held();
@@ -145,7 +147,7 @@ pub(crate) async fn end_former(
 async fn done(raft: &RaftNode, client_id: &Arc<str>, epoch: Epoch) {
     let command = SessionCommand::WillDone { client_id: client_id.clone(), epoch };
     if let Err(error) = raft.propose(vec![Command::Session(command)]).await {
-        tracing::debug!(%error, ?client_id, "a will stays in the directory");
+        tracing::debug!(%error, ?client_id, "cannot remove a will from the directory");
     }
 }
 
@@ -154,8 +156,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_may_still_publish_is_waited_for_until_its_lease_has_ended() {
+    fn wait_for_the_will_of_a_connected_node_lasts_one_lease() {
         assert_eq!(wait_limit(true), LEASE);
-        assert!(wait_limit(false) < LEASE, "nobody waits that long for a dead one");
+        assert!(wait_limit(false) < LEASE, "the wait for a dead node is shorter");
     }
 }

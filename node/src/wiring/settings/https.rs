@@ -1,4 +1,4 @@
-//! The HTTPS listener of the API, from the files that the configuration names.
+//! Builds the API's HTTPS listener settings from the configured certificate files.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use spanmq_mqtt::ServerCertificate;
 
 use super::listeners::certificate_files;
 
-/// The certificate of `dashboard.listeners.https`, if that is on.
+/// Loads the certificate of `dashboard.listeners.https`, if that listener is enabled.
 ///
 /// # Errors
-/// The file that is missing or cannot be used.
+/// A file is missing or cannot be used.
 pub(crate) fn certificate(config: &Config) -> anyhow::Result<Option<Arc<ServerCertificate>>> {
     let Some(https) = config.dashboard.listeners.https.as_ref().filter(|https| https.enable) else {
         return Ok(None);
@@ -26,10 +26,10 @@ pub(crate) fn certificate(config: &Config) -> anyhow::Result<Option<Arc<ServerCe
     ServerCertificate::load(files).map(Some).context("dashboard.listeners.https")
 }
 
-/// The listener with its certificate; none without one.
+/// Builds the HTTPS listener's settings. Returns `None` if there is no certificate or bind address.
 ///
 /// # Errors
-/// When the TLS versions cannot be used.
+/// The configured TLS versions cannot be used.
 pub(crate) fn config(
     config: &Config,
     certificate: Option<Arc<ServerCertificate>>,

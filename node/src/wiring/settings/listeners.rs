@@ -1,4 +1,4 @@
-//! Listeners for MQTT clients, from the configuration of a node.
+//! Builds the settings of the MQTT listeners from a node's configuration.
 
 use std::path::PathBuf;
 
@@ -52,10 +52,10 @@ pub(crate) fn listener(config: &Config, listener: &Listener<'_>) -> anyhow::Resu
         CertSubjectFormat::Mosquitto => SubjectFormat::Mosquitto,
         CertSubjectFormat::Emqx => SubjectFormat::Emqx,
     };
-    let shows = listener.tls.is_some_and(|tls| tls.verify == TlsVerify::VerifyPeer);
+    let verifies_clients = listener.tls.is_some_and(|tls| tls.verify == TlsVerify::VerifyPeer);
     settings.username_from = match mqtt.peer_cert_as_username {
-        PeerCertAsUsername::Cn if shows => UsernameSource::CertificateCn,
-        PeerCertAsUsername::Dn if shows => UsernameSource::CertificateDn,
+        PeerCertAsUsername::Cn if verifies_clients => UsernameSource::CertificateCn,
+        PeerCertAsUsername::Dn if verifies_clients => UsernameSource::CertificateDn,
         _ => UsernameSource::Connect,
     };
     Ok(settings)
@@ -85,10 +85,10 @@ fn server_tls(tls: &ServerTls) -> anyhow::Result<TlsConfig> {
     })
 }
 
-/// What a TLS server of this node shows.
+/// Returns the certificate, key and CA files of a TLS listener.
 ///
 /// # Errors
-/// The setting that is missing, or the file of the password that cannot be read.
+/// A required setting is missing, or the password file cannot be read.
 pub(crate) fn certificate_files(tls: &ServerTls) -> anyhow::Result<CertificateFiles> {
     let file = |path: &Option<PathBuf>, key: &str| {
         path.clone().with_context(|| format!("ssl_options.{key} is missing"))

@@ -1,4 +1,5 @@
-//! `dashboard.oidc` as the API takes it, with the HTTP client that reaches the provider.
+//! Translates `dashboard.oidc` into the API's settings, and provides the HTTP client for the
+//! identity provider.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,12 +11,12 @@ use spanmq_config::OidcSettings;
 use spanmq_tls::Source;
 use ureq::tls::{Certificate, TlsConfig};
 
-/// For one request; a login makes up to three, and the browser waits 15 s.
+/// Timeout of one request to the provider. A login makes up to three, and the browser waits 15 s.
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// # Errors
-/// The setting with which nobody could log in.
+/// A setting is invalid or would prevent every login.
 pub(crate) fn config(settings: &OidcSettings) -> anyhow::Result<OidcConfig> {
     ensure!(
         OidcConfig::is_protected(&settings.issuer),
@@ -24,7 +25,7 @@ pub(crate) fn config(settings: &OidcSettings) -> anyhow::Result<OidcConfig> {
     ensure!(!settings.client_id.is_empty(), "`dashboard.oidc.client_id` is missing");
     ensure!(
         !settings.administrators.is_empty() || !settings.viewers.is_empty(),
-        "`dashboard.oidc` lets nobody in; list values of the role claim in `administrators` or `viewers`"
+        "`dashboard.oidc` admits no users; list values of the role claim in `administrators` or `viewers`"
     );
     Ok(OidcConfig {
         issuer: settings.issuer.clone(),
@@ -58,10 +59,10 @@ impl Http {
         let config = ureq::Agent::config_builder()
             .tls_config(tls.build())
             .https_only(!is_plain)
-            // Plain HTTP must stay on this machine.
+            // Never use a proxy for plain HTTP, which must stay on this machine.
             .proxy(ureq::Proxy::try_from_env().filter(|_| !is_plain))
             .timeout_global(Some(CALL_LIMIT))
-            // A code is good once, so it must not be lost on a connection that the provider has closed.
+            // No connection reuse: a single-use code must not be lost on a stale connection.
             .max_idle_connections(0)
             .max_redirects(0)
             .http_status_as_error(false);

@@ -1,8 +1,8 @@
-//! Secrets of the configuration that may be in files.
+//! Resolves configured secrets, which may be stored in files.
 
 use anyhow::Context as _;
 
-/// A secret is literal, or `file://PATH`.
+/// Returns the secret's literal value, or the content of the file if it has the form `file://PATH`.
 pub(crate) fn read_secret(secret: &spanmq_config::Secret) -> anyhow::Result<String> {
     let text = secret.reveal();
     match text.strip_prefix("file://") {

@@ -1,4 +1,4 @@
-//! Each setting reaches the part that acts upon it; what it does there is tested there.
+//! Checks that each setting reaches its component. The component's own tests cover the effect.
 
 use spanmq_config::{Inputs, load};
 use spanmq_mqtt::config::{ListenerConfig, TlsVersion, Transport, UsernameSource};
@@ -34,7 +34,7 @@ listeners {
 "#;
 
 #[test]
-fn zero_is_no_limit_where_emqx_means_that() {
+fn zero_limits_mean_unlimited_as_in_emqx() {
     let text = "mqtt { max_mqueue_len = 0, max_subscriptions = 0 }\n\
                 retainer { max_payload_size = 0, backend.max_retained_messages = 0 }";
     let inputs = Inputs { file: Some("f.conf".into()), ..Inputs::default() };
@@ -54,7 +54,7 @@ fn config() -> Config {
 }
 
 #[test]
-fn rules_limits_and_sessions_of_the_broker() {
+fn mqtt_limit_and_session_settings_reach_the_broker() {
     let broker = broker(&config()).unwrap();
     let expected = ClientRules {
         qos_max: QoS::AtLeastOnce,
@@ -79,7 +79,7 @@ fn rules_limits_and_sessions_of_the_broker() {
 }
 
 #[test]
-fn what_is_off_or_without_limit_by_default() {
+fn defaults_have_no_accept_limit_and_no_proxy_protocol() {
     let inputs = Inputs { file: Some("f.conf".into()), ..Inputs::default() };
     let config = load(&inputs, |_| Ok("node.name = \"n1@127.0.0.1\"".into())).unwrap().config;
     let broker = broker(&config).unwrap();
@@ -90,7 +90,7 @@ fn what_is_off_or_without_limit_by_default() {
 }
 
 #[test]
-fn options_of_listeners() {
+fn tcp_websocket_and_tls_options_reach_the_listeners() {
     let broker = broker(&config()).unwrap();
     let listener = |name: &str| -> &ListenerConfig {
         broker.listeners.iter().find(|listener| &*listener.name == name).unwrap()
@@ -114,7 +114,7 @@ fn options_of_listeners() {
 }
 
 #[test]
-fn linking_and_the_api() {
+fn link_and_dashboard_settings_reach_linking_and_the_api() {
     let config = config();
     let expiry = linking(&config, 1, "".into()).expiry;
     assert_eq!(expiry.gc_interval, Duration::from_secs(12));

@@ -1,4 +1,4 @@
-//! Moves the bytes of one HTTP request and its response.
+//! Writes one HTTP request to a stream, and reads its response.
 
 use std::io::{self, ErrorKind};
 
@@ -31,7 +31,7 @@ pub(super) async fn exchange(
     let mut input = vec![0; READ_BYTES];
     loop {
         let count = match stream.read(&mut input).await {
-            // Many servers close TLS without announcing it.
+            // Many servers close the connection without a TLS `close_notify`.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
             result => result?,
         };

@@ -45,7 +45,7 @@ impl Pool {
     fn reuse(&self) -> Option<Box<dyn Stream>> {
         let mut idle = self.idle.lock();
         idle.retain(|(_, since)| since.elapsed() < IDLE_MAX);
-        // Bytes on an idle connection must not pass for the response about the next client.
+        // Discard connections with unread bytes, which could be mistaken for the next response.
         std::iter::from_fn(|| idle.pop()).find_map(|(mut stream, _)| {
             let mut context = Context::from_waker(Waker::noop());
             let is_quiet = std::pin::pin!(stream.read_u8()).poll(&mut context).is_pending();

@@ -1,4 +1,4 @@
-//! From the configuration to a [`Service`]. Files are read here; nothing is connected yet.
+//! Builds a [`Service`] from the configuration. Reads files, but opens no connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ impl<'a> Settings<'a> {
     }
 }
 
-/// The origin, and the path with the query.
+/// Splits a URL into its origin, and its path with the query.
 fn split(url: &str) -> anyhow::Result<(&str, String)> {
     let rest = url.strip_prefix("https://").or(url.strip_prefix("http://"));
     let rest = rest.context("the URL must start with http:// or https://")?;

@@ -7,12 +7,12 @@ use spanmq_state::command::{Holder, SessionCommand};
 
 use super::DirectoryFollower;
 use crate::wiring::sessions::handover::late::LATE_RETRY;
-use crate::wiring::sessions::handover::questions::{give_late, others};
+use crate::wiring::sessions::handover::questions::{send_late, others};
 use crate::wiring::sessions::wills;
 
 impl DirectoryFollower {
-    /// Sends the late batch of a session that was taken over while this node was away, to whoever
-    /// owns it now; then nothing of it is left here.
+    /// Sends the remaining messages of a session that another node took over while this node was
+    /// down to its current owner, then removes the local session.
     pub(crate) fn drain(&self, client_id: Arc<str>, orphan: Holder) {
         let follower = self.clone();
         self.spawn(async move {
@@ -30,17 +30,17 @@ impl DirectoryFollower {
         };
         let Some(owner) = owner else { return true };
         if owner.node == self.home {
-            // The client has come back: what was here follows its session on this node.
+            // The session is back on this node, so its old messages are delivered locally.
             return self.nothing_owed(client_id, orphan).await;
         }
-        // Its connection, if it still has one, ends first.
+        // First close the session's old connection, if it is still open.
         let end = self.broker.claimed_elsewhere(client_id.clone(), owner.epoch);
         wills::end_former(&self.raft, self.home, &self.broker, client_id, orphan, end).await;
-        // Any of them may have messages for it in the spool of this node, from before the owner.
+        // Any peer may still have spooled messages for the session that are addressed to this node.
         let pending_sources = others(&self.raft);
         let (name, epoch) = (client_id.clone(), owner.epoch);
         for batch in self.broker.late_batches(name, epoch, pending_sources).await {
-            if !give_late(&self.raft, &self.broker, owner.node, batch).await {
+            if !send_late(&self.raft, &self.broker, owner.node, batch).await {
                 return false;
             }
         }

@@ -1,5 +1,5 @@
-//! Messages that come here for sessions that other nodes have taken over follow them
-//! (`mqtt/src/worker/late_messages.rs` decides which).
+//! Forwards late messages, which arrive here for sessions that other nodes have taken over.
+//! `mqtt/src/worker/late_messages.rs` selects them.
 
 use std::time::Duration;
 
@@ -7,21 +7,22 @@ use spanmq_mqtt::BrokerHandle;
 use spanmq_raft::RaftNode;
 use spanmq_state::NodeId;
 
-use super::questions::{fence_of, give_late};
+use super::questions::{fence_of, send_late};
 
-/// Pause before a late batch is offered again.
+/// Delay before a batch of late messages is sent again.
 pub(crate) const LATE_RETRY: Duration = Duration::from_secs(2);
-/// How often the nodes that may hold something are asked.
-const ASK: Duration = Duration::from_secs(1);
-/// How often what has come is given on.
-const GIVE: Duration = Duration::from_millis(100);
+/// Interval between fence requests to the nodes that may still hold late messages.
+const FENCE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which late messages are forwarded.
+const FORWARD_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Asks the nodes that may hold something for sessions that left, until each has let a fence pass
-/// or is no member any more.
+/// Polls the nodes that may still hold messages for sessions that have moved away, until each has
+/// confirmed a fence (a flush of its queue to this node) or is no longer a member.
 pub(crate) async fn settle(raft: RaftNode, me: NodeId, broker: BrokerHandle) {
     loop {
-        tokio::time::sleep(ASK).await;
-        // Whoever asks must know where the sessions are now, so that the others know it, too.
+        tokio::time::sleep(FENCE_INTERVAL).await;
+        // A lease ensures that this node, and so each fenced peer, knows the current session
+        // owners.
         if !raft.lease_held() {
             continue;
         }
@@ -45,15 +46,15 @@ pub(crate) async fn settle(raft: RaftNode, me: NodeId, broker: BrokerHandle) {
     }
 }
 
-/// Gives on what has come for sessions that left, to whoever owns them now.
-pub(crate) async fn give_on(raft: RaftNode, broker: BrokerHandle) {
+/// Periodically forwards late messages to the current owners of their sessions.
+pub(crate) async fn forward_late(raft: RaftNode, broker: BrokerHandle) {
     loop {
-        tokio::time::sleep(GIVE).await;
+        tokio::time::sleep(FORWARD_INTERVAL).await;
         let mut given = tokio::task::JoinSet::new();
         for (client_id, count, batch) in broker.following() {
             let (raft, broker) = (raft.clone(), broker.clone());
             given.spawn(async move {
-                if give(&raft, &broker, &client_id, batch).await {
+                if forward_batch(&raft, &broker, &client_id, batch).await {
                     broker.followed(&client_id, count);
                 }
             });
@@ -62,14 +63,14 @@ pub(crate) async fn give_on(raft: RaftNode, broker: BrokerHandle) {
     }
 }
 
-/// Gives one batch on; false: it is tried again.
-async fn give(raft: &RaftNode, broker: &BrokerHandle, client_id: &str, batch: Vec<u8>) -> bool {
+/// Forwards one batch of late messages. Returns false if it was not delivered.
+async fn forward_batch(raft: &RaftNode, broker: &BrokerHandle, client_id: &str, batch: Vec<u8>) -> bool {
     let owner = raft.state().sessions().get(client_id).map(|session| session.owner);
     match owner {
         None => {
             broker.stop_following(client_id);
             false
         }
-        Some(owner) => give_late(raft, broker, owner.node, batch).await,
+        Some(owner) => send_late(raft, broker, owner.node, batch).await,
     }
 }

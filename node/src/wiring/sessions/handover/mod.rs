@@ -11,10 +11,10 @@ use spanmq_raft::RaftNode;
 use spanmq_state::command::Holder;
 use spanmq_state::{Epoch, NodeId};
 
-pub(crate) use late::{give_on, settle};
+pub(crate) use late::{forward_late, settle};
 pub(crate) use questions::{orphan, serve};
 
-/// The other nodes, as the broker that serves `home` asks them.
+/// Implements the hand-over requests to other nodes for the broker instance that serves `home`.
 pub(crate) struct HandoverPort {
     pub(crate) raft: RaftNode,
     pub(crate) runtime: tokio::runtime::Handle,
@@ -27,9 +27,9 @@ impl HandoverPeers for HandoverPort {
     }
 
     fn fence(&self, to: NodeId) -> BoxFuture<Vec<NodeId>> {
-        // Asked at once, on our runtime, whoever waits for it.
+        // Spawn on the `node` runtime, so that the requests start even before the future is polled.
         let asked = self.runtime.spawn(questions::fence(self.raft.clone(), to));
-        // It does not end early but with the whole runtime.
+        // The task is cancelled only if the whole runtime shuts down.
         Box::pin(async move { asked.await.unwrap_or_default() })
     }
 

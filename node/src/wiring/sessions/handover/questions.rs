@@ -1,4 +1,4 @@
-//! The questions by which a session without copies moves between nodes.
+//! The peer requests that hand over an unreplicated session from one node to another.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,35 +13,36 @@ use spanmq_state::{Epoch, NodeId};
 
 use crate::wiring::Slot;
 
-/// Kinds of questions on the query stream.
+/// Query kinds of the hand-over protocol.
 const TAKE_OVER: u16 = spanmq_raft::APPLICATION_KINDS + 1;
 const FREEZE: u16 = spanmq_raft::APPLICATION_KINDS + 4;
 const FENCE: u16 = spanmq_raft::APPLICATION_KINDS + 5;
 const LATE: u16 = spanmq_raft::APPLICATION_KINDS + 6;
 
-/// Version of all of them.
+/// Format version of all hand-over requests.
 const VERSION: u8 = 2;
-/// How long the previous owner of a session may take for one answer, without its time on the line.
+/// Timeout for one response from a session's previous owner, excluding transfer time.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// How long a node may take to flush its wire; one that does not is without its lease soon.
+/// How long a node may take to flush its wire for a fence. A node that takes longer will soon lose
+/// its lease.
 const FENCE_LIMIT: Duration = Duration::from_secs(2);
-/// Bytes of a hand-over in one answer; a frame holds 16 MiB.
+/// Maximum bytes of session state per response. A frame holds 16 MiB.
 const PART_BYTES: usize = 8 * 1024 * 1024;
-/// Hand-overs that are being fetched in parts at a time; more are refused.
-const PARTED_MAX: usize = 16;
+/// Maximum number of concurrent multi-part hand-overs. Further ones are refused.
+const TRANSFERS_MAX: usize = 16;
 
-/// A question about one session: version, epoch, offset into the answer, number of nodes, these,
-/// client id.
+/// A hand-over request for one session. Wire format: version, epoch, offset into the response, node
+/// count, node IDs, client ID.
 #[derive(Debug, PartialEq, Eq)]
-struct Question {
+struct HandoverRequest {
     epoch: Epoch,
     offset: u64,
-    /// Nodes that may hold something for the session.
+    /// Nodes that may still hold messages for the session.
     pending_sources: Vec<NodeId>,
     client_id: Arc<str>,
 }
 
-impl Question {
+impl HandoverRequest {
     fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
         out.extend(self.epoch.to_be_bytes());
@@ -75,19 +76,20 @@ impl Question {
     }
 }
 
-/// First half of a take-over, on the claimant's side.
+/// First step of a hand-over: the claiming node asks the previous owner to freeze the session.
 pub(crate) async fn freeze(
     raft: RaftNode,
     from: Holder,
     client_id: Arc<str>,
     epoch: Epoch,
 ) -> Option<Bytes> {
-    let question = Question { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
-    let answer = raft.peers().transfer(from.node, FREEZE, question, ANSWER_LIMIT).await.ok()?;
+    let request = HandoverRequest { epoch, offset: 0, pending_sources: Vec::new(), client_id }.encode();
+    let answer = raft.peers().transfer(from.node, FREEZE, request, ANSWER_LIMIT).await.ok()?;
     (!answer.is_empty()).then_some(answer)
 }
 
-/// Second half: a copy, in as many parts as it needs. Each part follows the total length.
+/// Second step of a hand-over: fetches the session's state, in several parts if needed. Each part
+/// is prefixed with the total length.
 pub(crate) async fn take_over(
     raft: RaftNode,
     from: Holder,
@@ -98,11 +100,11 @@ pub(crate) async fn take_over(
     let mut whole = Vec::new();
     loop {
         let (client_id, offset) = (client_id.clone(), whole.len() as u64);
-        let question =
-            Question { epoch, offset, pending_sources: pending_sources.clone(), client_id }
+        let request =
+            HandoverRequest { epoch, offset, pending_sources: pending_sources.clone(), client_id }
                 .encode();
         let answer =
-            raft.peers().transfer(from.node, TAKE_OVER, question, ANSWER_LIMIT).await.ok()?;
+            raft.peers().transfer(from.node, TAKE_OVER, request, ANSWER_LIMIT).await.ok()?;
         let (total, part) = answer.split_first_chunk::<8>()?;
         if part.is_empty() {
             return None;
@@ -114,7 +116,8 @@ pub(crate) async fn take_over(
     }
 }
 
-/// Asks all other nodes at once; yields those that have let no fence pass.
+/// Asks all peers concurrently to flush their messages to node `to`. Returns the peers that did not
+/// confirm.
 pub(crate) async fn fence(raft: RaftNode, to: NodeId) -> Vec<NodeId> {
     let mut asked = tokio::task::JoinSet::new();
     for node in raft.peers().nodes() {
@@ -124,13 +127,13 @@ pub(crate) async fn fence(raft: RaftNode, to: NodeId) -> Vec<NodeId> {
     asked.join_all().await.into_iter().flatten().collect()
 }
 
-/// Asks one node to let a fence pass to another, once it has applied what is applied here. True:
-/// what it had routed to that one before is there.
+/// Asks `node` to catch up with this node's applied index and then flush its messages to node `to`.
+/// Returns true if everything that it had routed to `to` has arrived there.
 pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool {
-    let mut question = vec![VERSION];
-    question.extend(to.to_be_bytes());
-    question.extend(raft.applied().borrow().to_be_bytes());
-    let answer = raft.peers().query(node, FENCE, question.into(), FENCE_LIMIT).await;
+    let mut request = vec![VERSION];
+    request.extend(to.to_be_bytes());
+    request.extend(raft.applied().borrow().to_be_bytes());
+    let answer = raft.peers().query(node, FENCE, request.into(), FENCE_LIMIT).await;
     match answer {
         Ok(answer) => *answer == [1],
         Err(error) => {
@@ -140,72 +143,74 @@ pub(crate) async fn fence_of(raft: &RaftNode, node: NodeId, to: NodeId) -> bool 
     }
 }
 
-/// Answers [`fence_of`].
-async fn let_pass(raft: &RaftNode, broker: &BrokerHandle, question: &[u8]) -> bool {
-    let Some((&VERSION, rest)) = question.split_first() else { return false };
+/// Handles the request sent by [`fence_of`].
+async fn handle_fence(raft: &RaftNode, broker: &BrokerHandle, request: &[u8]) -> bool {
+    let Some((&VERSION, rest)) = request.split_first() else { return false };
     let Some((to, applied)) = rest.split_first_chunk::<8>() else { return false };
     let Ok(applied) = applied.try_into().map(u64::from_be_bytes) else { return false };
     let mut here = raft.applied();
     let caught_up = here.wait_for(|next| *next >= applied);
-    // The node that asks waits no longer, and counts us among those that may hold something.
+    // After this timeout the requester has given up, and assumes that we may still hold messages.
     let caught_up = tokio::time::timeout(FENCE_LIMIT, caught_up).await.is_ok_and(|up| up.is_ok());
     let passed = broker.fence(NodeId::from_be_bytes(*to)).await;
     caught_up && passed
 }
 
-/// The other members, also those that this run has not heard of yet.
+/// Returns the other members, including those that this process has not heard from yet.
 pub(crate) fn others(raft: &RaftNode) -> Vec<NodeId> {
     let state = raft.state();
     let members = state.cluster().members().map(|member| member.id);
     members.filter(|id| *id != raft.id()).collect()
 }
 
-/// Gives late messages to the home that has their session now. False: it did not take them.
-pub(crate) async fn give_late(
+/// Sends late messages to the home that now owns their session. Returns false if they were not
+/// accepted.
+pub(crate) async fn send_late(
     raft: &RaftNode,
     broker: &BrokerHandle,
     home: NodeId,
     batch: Vec<u8>,
 ) -> bool {
-    let server = raft.state().cluster().server_of(home);
-    if server == raft.id() {
+    let primary = raft.state().cluster().server_of(home);
+    if primary == raft.id() {
         return broker.take_late_in(home, &batch).await;
     }
-    let answer = raft.peers().transfer(server, LATE, batch.into(), ANSWER_LIMIT).await;
+    let answer = raft.peers().transfer(primary, LATE, batch.into(), ANSWER_LIMIT).await;
     answer.is_ok_and(|answer| *answer == [1])
 }
 
-/// Under what this node still owes a late batch of the session.
+/// If `home` still owes late messages for this session, returns the node and epoch under which it
+/// owned the session.
 pub(crate) fn orphan(raft: &RaftNode, home: NodeId, client_id: &str) -> Option<Holder> {
     let state = raft.state();
     let orphans = &state.sessions().get(client_id)?.orphans;
     orphans.iter().rev().find(|orphan| orphan.node == home).copied()
 }
 
-type Parted = Arc<Mutex<HashMap<(Arc<str>, Epoch), Bytes>>>;
+type PartialTransfers = Arc<Mutex<HashMap<(Arc<str>, Epoch), Bytes>>>;
 
-/// Answers the other nodes' questions.
+/// Registers the handlers for hand-over requests from peers.
 pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
     let peers = raft.peers();
     let slot = broker.clone();
     peers.on_query(FREEZE, move |_, body| {
         let slot = slot.clone();
         async move {
-            let (Some(broker), Some(asked)) = (slot.get(), Question::decode(&body)) else {
+            let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
                 return Ok(Bytes::new());
             };
             let frozen = broker.freeze(asked.client_id, asked.epoch).await;
             Ok(frozen.unwrap_or_default().into())
         }
     });
-    let (slot, parted) = (broker.clone(), Parted::default());
+    let (slot, transfers) = (broker.clone(), PartialTransfers::default());
     peers.on_query(TAKE_OVER, move |_, body| {
-        let (slot, parted) = (slot.clone(), parted.clone());
+        let (slot, transfers) = (slot.clone(), transfers.clone());
         async move {
-            let (Some(broker), Some(asked)) = (slot.get(), Question::decode(&body)) else {
+            let (Some(broker), Some(asked)) = (slot.get(), HandoverRequest::decode(&body)) else {
                 return Ok(Bytes::new());
             };
-            Ok(part(broker, &parted, asked).await.unwrap_or_default())
+            Ok(part(broker, &transfers, asked).await.unwrap_or_default())
         }
     });
     let (slot, node) = (broker.clone(), raft.clone());
@@ -213,7 +218,7 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
         let (slot, node) = (slot.clone(), node.clone());
         async move {
             let passed = match slot.get() {
-                Some(broker) => let_pass(&node, broker, &body).await,
+                Some(broker) => handle_fence(&node, broker, &body).await,
                 None => false,
             };
             Ok(Bytes::copy_from_slice(&[u8::from(passed)]))
@@ -232,23 +237,24 @@ pub(crate) fn serve(raft: &RaftNode, broker: &Slot<BrokerHandle>) {
     });
 }
 
-/// The part of a hand-over from an offset on, behind its total length.
-async fn part(broker: &BrokerHandle, parted: &Parted, asked: Question) -> Option<Bytes> {
+/// Returns the part of a session's state that starts at the requested offset, prefixed with the
+/// total length.
+async fn part(broker: &BrokerHandle, transfers: &PartialTransfers, asked: HandoverRequest) -> Option<Bytes> {
     let key = (asked.client_id, asked.epoch);
     let whole = if asked.offset == 0 {
         Bytes::from(broker.hand_over(key.0.clone(), key.1, asked.pending_sources).await?)
     } else {
-        parted.lock().remove(&key)?
+        transfers.lock().remove(&key)?
     };
     let rest = whole.get(usize::try_from(asked.offset).ok()?..)?;
     let part = rest.get(..PART_BYTES).unwrap_or(rest);
     if part.len() < rest.len() {
-        let mut parted = parted.lock();
-        if parted.len() >= PARTED_MAX {
+        let mut transfers = transfers.lock();
+        if transfers.len() >= TRANSFERS_MAX {
             tracing::warn!("too many large sessions are being handed over");
             return None;
         }
-        parted.insert(key, whole.clone());
+        transfers.insert(key, whole.clone());
     }
     let mut answer = (whole.len() as u64).to_be_bytes().to_vec();
     answer.extend_from_slice(part);
@@ -260,12 +266,12 @@ pub(crate) mod tests {
     use super::*;
 
     #[test]
-    fn a_question_is_read_as_it_was_asked() {
-        let question =
-            Question { epoch: 7, offset: 9, pending_sources: vec![3, 4], client_id: "c".into() };
-        let bytes = question.encode();
-        assert_eq!(Question::decode(&bytes), Some(question));
-        assert_eq!(Question::decode(&bytes[..34]), None);
-        assert_eq!(Question::decode(&[&[1], &bytes[1..]].concat()), None);
+    fn handover_request_round_trips_and_bad_input_is_rejected() {
+        let request =
+            HandoverRequest { epoch: 7, offset: 9, pending_sources: vec![3, 4], client_id: "c".into() };
+        let bytes = request.encode();
+        assert_eq!(HandoverRequest::decode(&bytes), Some(request));
+        assert_eq!(HandoverRequest::decode(&bytes[..34]), None);
+        assert_eq!(HandoverRequest::decode(&[&[1], &bytes[1..]].concat()), None);
     }
 }
