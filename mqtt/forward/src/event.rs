@@ -1,85 +1,88 @@
-//! What happens to the queue of a peer, and what is to be done about it.
+//! Input events and output commands of the state machine for a peer's outbound queue.
 
 use spanmq_queue::Outcome;
 
-use crate::frame::{Answer, Item};
+use crate::frame::{RangeOutcome, Item};
 
-/// Who waits for the outcome of an item.
+/// Identifies the caller that waits for the outcome of an item.
 pub trait Token {
-    /// Who waits for one message of a burst.
+    /// Returns the token for the message at `index` within a burst.
     #[must_use]
     fn part(&self, index: usize) -> Self;
 }
 
-/// The number of a message, for simulations.
+/// Simulations use the message number as the token.
 impl Token for u64 {
     fn part(&self, index: usize) -> Self {
         self + index as u64
     }
 }
 
-/// One run of a node. Only the process that has delivered an item knows it for a repeat.
+/// One incarnation of a node. Only the process that delivered an item can detect its duplicates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Process {
     /// The node's ID.
     pub node: u64,
-    /// Its run.
+    /// The node's incarnation, which grows with each restart.
     pub incarnation: u64,
 }
 
-/// What happens to a queue.
+/// An input to the state machine of a peer's queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event<T> {
-    /// A message or a burst for the peer; `token` is given back with its outcome. The sequence number of the
-    /// item is set by the queue.
+    /// Queues a message or a burst for the peer. `token` is returned with the outcome. The queue
+    /// assigns the item's sequence number.
     Append {
-        /// The message.
+        /// The message or burst to queue.
         item: Item,
-        /// Who waits; none for QoS 0.
+        /// Identifies the waiting publisher; `None` for QoS 0.
         token: Option<T>,
-        /// Another node can take it as well: if the peer is unreachable and has not been sent it, it is
-        /// refused with [`crate::UNREACHABLE`] instead of being kept.
+        /// Whether another node could take the message. If so, and the peer is unreachable and has
+        /// not been sent it, the message is refused with [`crate::UNREACHABLE`] instead of being
+        /// kept.
         elsewhere: bool,
-        /// Who waits has time, and sends on through another node if this one dies: what only the
-        /// spool here holds would come behind that.
+        /// Whether the message came over a link, whose remote can wait longer. If this node dies,
+        /// the remote continues through another node, and would overtake messages that exist only
+        /// in this node's spool.
         from_link: bool,
     },
-    /// The wire is up; whatever was under way is void.
+    /// The connection to the peer is up. All unanswered items must be sent again.
     Up,
-    /// The wire is down.
+    /// The connection to the peer is down.
     Down,
-    /// The next wire leads to this process; none for our own. If the last one led elsewhere, QoS 0 that
-    /// was sent is given up, as it must not come twice.
+    /// The next connection leads to this process (`None` for the local one). If the previous one
+    /// led to another process, QoS 0 items already sent are dropped to avoid duplicates.
     Reached(Option<Process>),
-    /// The peer answered.
-    Answers(Vec<Answer>),
-    /// What was to be chosen for again ([`Command::ChooseAgain`]) is settled.
+    /// The peer reported the outcomes of some items.
+    Answers(Vec<RangeOutcome>),
+    /// The items with these sequence numbers have been reassigned to other group members, as
+    /// requested by [`Command::ChooseAgain`].
     Chosen(Vec<u64>),
-    /// What is evicted ([`Command::ChooseEvictions`]), by number, in order.
+    /// The reply to [`Command::ChooseEvictions`]: the sequence numbers to evict, in order.
     Evict(Vec<u64>),
-    /// Everything asked to be spooled up to this sequence number is on disk.
+    /// All requested spool writes up to this sequence number are on disk.
     Spooled(u64),
-    /// The spool could not be written; its items up to this number are refused.
+    /// A spool write failed for the items up to this sequence number.
     SpoolFailed(u64),
-    /// Time went by.
+    /// Periodic timer: checks the timeouts.
     Tick,
 }
 
-/// What the shell has to do, in order. Only [`Command::Send`] has bursts.
+/// An action that the shell must perform, in order. Only [`Command::Send`] contains bursts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command<T> {
-    /// Send these as one frame.
+    /// Send these items to the peer as one frame.
     Send(Vec<Item>),
-    /// Write these to the spool, then report [`Event::Spooled`].
+    /// Write these items to the spool, then report [`Event::Spooled`].
     Spool(Vec<Item>),
-    /// Nothing up to this sequence number is needed in the spool any more.
+    /// The spool may discard all items up to this sequence number.
     Forget(u64),
-    /// Tell whoever waits.
+    /// Report the outcome to the publisher that the token identifies.
     Done(T, Outcome),
-    /// The queue, all of which is here, is about to be full: choose what is evicted, then report
-    /// [`Event::Evict`].
+    /// The queue is almost full. Choose which of these items (the whole queue) to evict, then
+    /// report [`Event::Evict`].
     ChooseEvictions(Vec<Item>),
-    /// Acknowledged long since and held here for members of shared groups, who do not take them any
-    /// more: others are to be found, then report [`Event::Chosen`].
+    /// These items were already acknowledged to their publishers, but the peer's shared group
+    /// members no longer take them. Pick other members, then report [`Event::Chosen`].
     ChooseAgain(Vec<Item>),
 }

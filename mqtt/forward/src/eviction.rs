@@ -1,47 +1,49 @@
-//! What is evicted in the full queue of a peer: messages that only those wait for who have the most in
-//! it. So one session that wants everything costs the others of its node nothing.
+//! Chooses which messages to evict from a peer's full queue: those wanted only by the sessions with
+//! the largest backlog. A session that subscribes to everything therefore does not cause losses for
+//! the other sessions of its node.
 
 use std::cmp::Reverse;
 
-/// What an item takes beside its message.
-const ITEM_BYTES: u64 = 512;
-/// This part of a queue is made free at a time.
-const FREED: u64 = 8;
+/// Fixed overhead in bytes that is counted for each item on top of its message.
+const ITEM_OVERHEAD_BYTES: u64 = 512;
+/// One eviction frees this fraction (1/n) of the queued bytes.
+const EVICTION_DIVISOR: u64 = 8;
 
 /// One item of the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
-    /// Its number.
+    /// The item's sequence number.
     pub sequence: u64,
-    /// Bytes of its message.
+    /// The size of the item's message in bytes.
     pub size: usize,
-    /// Which of [`Interest::kinds`] it is.
+    /// The item's index into [`Interest::kinds`].
     pub kind: u32,
 }
 
-/// Who waits for what. Sessions, filters and kinds are known by their place.
+/// Which sessions subscribe to which queued messages. Messages that match the same filters form a
+/// *kind*. Sessions, filters and kinds are identified by index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interest {
-    /// How many sessions there are.
+    /// The number of sessions.
     pub sessions: usize,
-    /// The sessions of each filter.
+    /// For each filter, the sessions that subscribe to it.
     pub filters: Vec<Vec<u32>>,
-    /// The filters that match the messages of each kind.
+    /// For each kind of message, the filters that match it.
     pub kinds: Vec<Vec<u32>>,
 }
 
-/// What goes.
+/// The items chosen for eviction, and the sessions affected.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Choice {
-    /// Numbers of the items, in order.
+    /// Sequence numbers of the evicted items, in ascending order.
     pub sequences: Vec<u64>,
-    /// The sessions that lose them.
+    /// The sessions that lose at least one message.
     pub losers: Vec<u32>,
 }
 
 impl Interest {
-    /// Calls `found` for each session that waits for messages of this kind, once. `seen` has a place for
-    /// each session, and a `mark` is used once.
+    /// Calls `found` once for each session that subscribes to messages of this kind. `seen` is
+    /// scratch space with one slot per session; pass a new `mark` in each call.
     fn each(&self, kind: u32, seen: &mut [u64], mark: u64, mut found: impl FnMut(u32)) {
         let filters = self.kinds.get(kind as usize).into_iter().flatten();
         let sessions = filters.filter_map(|filter| self.filters.get(*filter as usize)).flatten();
@@ -55,35 +57,35 @@ impl Interest {
     }
 }
 
-/// Chooses an eighth of what is held. Whoever has less in the queue loses nothing before those who have
-/// more have lost all that is only theirs; of one session the oldest goes first. What nobody waits for
-/// any more goes before all.
+/// Chooses an eighth of the queued bytes for eviction. Messages without subscribers go first. A
+/// session with a smaller backlog loses nothing until sessions with a larger one have lost all
+/// messages that only they want. Each session loses its oldest messages first.
 #[must_use]
 pub fn choose_evictions(held: &[Held], interest: &Interest) -> Choice {
-    let weight = |held: &Held| held.size as u64 + ITEM_BYTES;
-    let mut of_kind = vec![0; interest.kinds.len()];
+    let weight = |held: &Held| held.size as u64 + ITEM_OVERHEAD_BYTES;
+    let mut bytes_by_kind = vec![0; interest.kinds.len()];
     for held in held {
-        if let Some(sum) = of_kind.get_mut(held.kind as usize) {
+        if let Some(sum) = bytes_by_kind.get_mut(held.kind as usize) {
             *sum += weight(held);
         }
     }
     let (mut seen, mut mark) = (vec![0; interest.sessions], 0);
-    let mut has = vec![0_u64; interest.sessions];
-    for (kind, sum) in (0..).zip(&of_kind) {
+    let mut backlog = vec![0_u64; interest.sessions];
+    for (kind, sum) in (0..).zip(&bytes_by_kind) {
         mark += 1;
-        interest.each(kind, &mut seen, mark, |session| has[session as usize] += sum);
+        interest.each(kind, &mut seen, mark, |session| backlog[session as usize] += sum);
     }
-    // Of those who wait for a message, the one with the least decides.
+    // Rank each message by the smallest backlog among its subscribers.
     let mut least = vec![u64::MAX; interest.kinds.len()];
     for (kind, least) in (0..).zip(&mut least) {
         mark += 1;
-        interest.each(kind, &mut seen, mark, |session| *least = has[session as usize].min(*least));
+        interest.each(kind, &mut seen, mark, |session| *least = backlog[session as usize].min(*least));
     }
     let least_of = |held: &Held| least.get(held.kind as usize).copied().unwrap_or(u64::MAX);
     let mut order: Vec<&Held> = held.iter().collect();
     order.sort_unstable_by_key(|held| (Reverse(least_of(held)), held.sequence));
     let (mut choice, mut lost) = (Choice::default(), vec![false; interest.kinds.len()]);
-    let (mut freed, wanted) = (0, held.iter().map(weight).sum::<u64>().div_ceil(FREED));
+    let (mut freed, wanted) = (0, held.iter().map(weight).sum::<u64>().div_ceil(EVICTION_DIVISOR));
     for held in order {
         if freed >= wanted {
             break;
@@ -109,7 +111,8 @@ mod tests {
     const ALL: u32 = 0;
     const ALARMS: u32 = 1;
 
-    /// Session 0 wants everything, session 1 only alarms: one message in ten.
+    /// Builds a queue in which every tenth message is an alarm. Session 0 subscribes to all
+    /// messages, session 1 only to alarms.
     fn held(count: u64) -> Vec<Held> {
         let kind = |sequence| if sequence % 10 == 0 { ALARMS } else { ALL };
         (0..count).map(|sequence| Held { sequence, size: 100, kind: kind(sequence) }).collect()
@@ -120,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_most_loses_his_oldest_and_nobody_else_anything() {
+    fn only_the_session_with_the_largest_backlog_loses_messages() {
         let choice = choose_evictions(&held(80), &interest());
         assert_eq!(choice.sequences, [1, 2, 3, 4, 5, 6, 7, 8, 9, 11]);
         assert_eq!(choice.losers, [0]);
     }
 
     #[test]
-    fn several_who_want_everything_are_no_reason_to_take_from_the_others() {
+    fn several_wildcard_subscribers_cause_no_loss_for_other_sessions() {
         let filters = vec![vec![0, 2, 3], vec![1]];
         let choice = choose_evictions(&held(80), &Interest { sessions: 4, filters, ..interest() });
         assert_eq!(choice.sequences.len(), 10);
@@ -136,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_wants_any_more_goes_first() {
+    fn messages_without_subscribers_are_evicted_first() {
         let mut held = held(16);
         held[15].kind = 2;
         let mut interest = interest();
@@ -145,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn when_nothing_else_is_left_each_loses_his_oldest() {
+    fn sessions_with_equal_backlogs_lose_their_oldest_messages() {
         let held: Vec<_> = held(100).into_iter().filter(|held| held.kind == ALARMS).collect();
         let choice = choose_evictions(&held, &interest());
         assert_eq!((choice.sequences, choice.losers), (vec![0, 10], vec![0, 1]));
     }
 
     #[test]
-    fn nothing_is_chosen_of_nothing_and_garbage_does_no_harm() {
+    fn eviction_handles_an_empty_queue_and_an_invalid_index() {
         assert_eq!(choose_evictions(&[], &Interest::default()), Choice::default());
         let choice = choose_evictions(&[Held { sequence: 7, size: 0, kind: 9 }], &interest());
         assert_eq!((choice.sequences, choice.losers), (vec![7], vec![]));

@@ -1,4 +1,4 @@
-//! What travels on a wire between two nodes.
+//! The frames that carry messages and their outcomes between two nodes.
 
 use std::ops::Range;
 
@@ -9,21 +9,21 @@ use bytes::Bytes;
 use spanmq_queue::Outcome;
 use spanmq_session::codec::{BURST_REST_MAX, BurstRest};
 
-/// Largest frame, in bytes; the cluster port's own cap (C3).
+/// Maximum frame size in bytes, equal to the limit of the cluster port (C3).
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// The form of a frame, and its first byte.
+/// The format version of a frame, which is also its first byte.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Version {
-    /// An item and an answer for each message. All releases read it, and spools have it.
+    /// One item and one answer per message. All releases read this format, and spools use it.
     #[default]
     Singles = 1,
-    /// Items may be bursts, and answers are for ranges.
+    /// Items may be bursts, and each answer covers a range of sequence numbers.
     Bursts = 2,
 }
 
 impl Version {
-    /// The newest that a peer reads, by the protocol of its cluster port.
+    /// Returns the newest format that a peer with this cluster port protocol version can read.
     #[must_use]
     pub fn for_protocol(protocol: u16) -> Self {
         if protocol < 2 { Self::Singles } else { Self::Bursts }
@@ -33,42 +33,42 @@ impl Version {
 /// One message for another node, or a burst of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Item {
-    /// Of its first message. Grows by at least one from message to message of a stream.
+    /// Sequence number of the item's first message. Strictly increasing within a stream.
     pub sequence: u64,
-    /// The same for all that a client publishes; order is kept within it.
+    /// Hash of the publisher's client ID. Order is preserved within a lane.
     pub lane: u64,
-    /// Whether plain subscribers are meant, beside `groups`.
+    /// Whether to deliver to non-shared subscribers, in addition to `groups`.
     pub plain: bool,
-    /// Shared groups of which a member there was picked: (group, filter).
+    /// The shared groups, as (group, filter), for which a member on the peer was picked.
     pub groups: Vec<(String, String)>,
     /// Whether a publisher waits for the answer (QoS 1 and 2).
     pub acknowledged: bool,
-    /// The encoded message. It may share its memory with the rest of its batch or frame.
+    /// The encoded message. It may share a buffer with the rest of its batch or frame.
     pub message: Bytes,
-    /// The other messages, if it is a burst. They have the next sequence numbers.
+    /// The remaining messages of a burst, which take the following sequence numbers.
     pub rest: Option<Box<BurstRest>>,
 }
 
 impl Item {
-    /// How many messages it has.
+    /// The number of messages in this item.
     #[must_use]
     pub fn messages(&self) -> usize {
         1 + self.rest.as_ref().map_or(0, |rest| rest.count as usize)
     }
 
-    /// Their sequence numbers.
+    /// The sequence numbers of the item's messages.
     #[must_use]
     pub fn sequences(&self) -> Range<u64> {
         self.sequence..self.sequence.saturating_add(self.messages() as u64)
     }
 
-    /// Their bytes, as they travel.
+    /// The encoded size of the item's messages in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.message.len() + self.rest.as_ref().map_or(0, |rest| rest.bytes.len())
     }
 
-    /// The bytes that the sender's queue counts: enough to split it at any time.
+    /// The bytes charged to the sender's queue: an upper bound on the size after splitting a burst.
     #[must_use]
     pub fn weight(&self) -> usize {
         let first = self.message.len();
@@ -76,11 +76,11 @@ impl Item {
     }
 }
 
-/// What became of the messages with some sequence numbers.
-pub type Answer = (Range<u64>, Outcome);
+/// A range of sequence numbers, and the outcome of those messages at the destination.
+pub type RangeOutcome = (Range<u64>, Outcome);
 
-/// Appends an answer, as part of the last one if it continues that.
-pub fn push_answer(answers: &mut Vec<Answer>, (sequences, outcome): Answer) {
+/// Appends an answer, or merges it into the last one if that is adjacent and has the same outcome.
+pub fn push_answer(answers: &mut Vec<RangeOutcome>, (sequences, outcome): RangeOutcome) {
     match answers.last_mut() {
         Some((last, same)) if last.end == sequences.start && *same == outcome => {
             last.end = sequences.end;
@@ -89,64 +89,65 @@ pub fn push_answer(answers: &mut Vec<Answer>, (sequences, outcome): Answer) {
     }
 }
 
-/// One frame.
+/// One frame of the message protocol between peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
-    /// From the publisher's node.
+    /// Messages from the publisher's node to the destination node.
     Items {
-        /// Number of the sending queue; a new one when the sender lost its memory.
+        /// ID of the sending queue. It changes when the sender has lost its state.
         stream: u64,
-        /// In order.
+        /// The items, ordered by sequence number.
         items: Vec<Item>,
     },
-    /// Back from the destination, in any order.
+    /// Outcomes from the destination node back to the sender, in any order.
     Answers {
-        /// The stream they belong to.
+        /// ID of the sending queue that the outcomes belong to.
         stream: u64,
-        /// None is for a part of a burst without the others.
-        outcomes: Vec<Answer>,
+        /// The outcomes by range. The messages of a burst are always answered together.
+        outcomes: Vec<RangeOutcome>,
     },
 }
 
-/// A frame as it is written, by the forms of an item and an answer in its version.
+/// The serialized form of a frame, generic over the item and answer types of a format version.
 #[derive(Encode, BorrowDecode)]
 enum Written<I, A> {
     Items(u64, Vec<I>),
     Answers(u64, Vec<A>),
 }
 
-/// The fields of an [`Item`] up to `message`: all that it has in [`Version::Singles`].
+/// The fields of an [`Item`] up to `message`, which is the whole item in [`Version::Singles`].
 type Single<'a, G> = (u64, u64, bool, G, bool, &'a [u8]);
 type SingleAnswer = (u64, Compat<Outcome>);
-/// With count and bytes of the rest.
+/// A serialized item, plus the count and bytes of the remaining messages if it is a burst.
 type Burst<'a, G> = (Single<'a, G>, Option<(u32, &'a [u8])>);
-/// With the first sequence number and a count.
+/// A serialized answer: first sequence number, message count and outcome.
 type RangeAnswer = (u64, u64, Compat<Outcome>);
 
 type Groups = Vec<(String, String)>;
 
-/// A frame that cannot be read.
+/// Why a frame could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BadFrame {
-    /// Written by a build with another format.
+    /// The frame has a format version that this build does not know.
     #[error("frame version {0}; this build reads versions 1 and 2: upgrade all nodes")]
     Version(u8),
-    /// Cut off, too long or not a frame at all.
-    #[error("not a forward frame")]
+    /// The frame is truncated, too long or otherwise malformed.
+    #[error("the frame from the peer is truncated or malformed")]
     Garbage(#[source] Box<DecodeError>),
-    /// Nobody writes so many.
+    /// A burst claims more messages than any sender writes.
     #[error("a burst with {0} more messages; the limit is {BURST_REST_MAX}")]
     Burst(u32),
-    /// Nothing at all.
-    #[error("an empty frame")]
+    /// The frame has no bytes.
+    #[error("the frame from the peer is empty")]
     Empty,
 }
 
 impl Frame {
-    /// Bytes for the wire.
+    /// Encodes the frame in the given format version.
     ///
     /// # Panics
-    /// With a burst in [`Version::Singles`], which would lose messages.
+    /// If the frame contains a burst and `version` is [`Version::Singles`], which would lose
+    /// messages.
     #[must_use]
     pub fn encode(&self, version: Version) -> Vec<u8> {
         let mut out = Vec::with_capacity(match self {
@@ -163,20 +164,20 @@ impl Frame {
                 write(&Written::<_, ()>::Items(*stream, items.iter().map(burst).collect()), out)
             }
             (Self::Answers { stream, outcomes }, Version::Singles) => {
-                let each = |(range, outcome): Answer| range.map(move |it| (it, Compat(outcome)));
+                let each = |(range, outcome): RangeOutcome| range.map(move |it| (it, Compat(outcome)));
                 let answers = outcomes.iter().cloned().flat_map(each).collect();
                 write(&Written::<(), SingleAnswer>::Answers(*stream, answers), out)
             }
             (Self::Answers { stream, outcomes }, Version::Bursts) => {
                 let whole =
-                    |(it, outcome): &Answer| (it.start, it.end - it.start, Compat(*outcome));
+                    |(it, outcome): &RangeOutcome| (it.start, it.end - it.start, Compat(*outcome));
                 let answers = outcomes.iter().map(whole).collect();
                 write(&Written::<(), RangeAnswer>::Answers(*stream, answers), out)
             }
         }
     }
 
-    /// Reads one frame. Its messages share the memory of `bytes`.
+    /// Decodes one frame. Its messages point into `bytes` and are not copied.
     ///
     /// # Errors
     /// [`BadFrame`] for anything that [`Frame::encode`] does not write.

@@ -1,11 +1,11 @@
-//! Body of the fuzz target `peer_frame`: what another node sends is refused, or reads back.
+//! The fuzz target `peer_frame`: any input is either rejected or survives an encoding round trip.
 
 use crate::{Frame, Version};
 
-/// One frame of a wire between nodes.
+/// Decodes `data` as a frame from a peer and, if it is valid, checks the round trip.
 ///
 /// # Panics
-/// When a frame that was accepted does not survive being written and read.
+/// If an accepted frame differs after it is encoded and decoded again.
 pub fn peer_frame(data: &[u8]) {
     if let Ok((frame, _)) = Frame::decode(&bytes::Bytes::copy_from_slice(data)) {
         let written = frame.encode(Version::Bursts).into();
@@ -22,7 +22,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(data in vec(any::<u8>(), 0..300), kind in 0..3_u8) {
+        fn arbitrary_bytes_never_panic_the_frame_decoder(
+            data in vec(any::<u8>(), 0..300),
+            kind in 0..3_u8,
+        ) {
             peer_frame(&data);
             peer_frame(&[&[1, kind], data.as_slice()].concat());
             peer_frame(&[&[2, kind], data.as_slice()].concat());

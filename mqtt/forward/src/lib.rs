@@ -1,12 +1,12 @@
-//! Messages to other nodes of the cluster (docs/ARCHITECTURE.md).
+//! Forwarding of messages to other nodes of the cluster (docs/ARCHITECTURE.md).
 //!
-//! Decides when a message to a peer counts as held, what is sent again after a broken wire, what
-//! goes to the spool on disk, what is evicted when the queue is full, which repeats a receiver drops, and
-//! when it answers. Leaves wires, files and clocks to the shell, and looks into messages only to
-//! split a burst.
+//! This crate decides when a message to a peer can be acknowledged, which messages are resent after
+//! a reconnect, which are spooled to disk, which are evicted from a full queue, which duplicates
+//! the receiver drops, and when the receiver answers. The shell handles connections, files and
+//! clocks. Messages are opaque, except for splitting a burst.
 //!
-//! *Invariants*: items of one stream are delivered in the order of their sequence numbers, each at
-//! most once per run of the receiver; an item is answered exactly once; what waits is bounded.
+//! *Invariants*: the items of one stream are delivered in sequence order, each at most once per
+//! incarnation of the receiver; each item is answered exactly once; the queue is bounded.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod event;
@@ -21,7 +21,7 @@ mod tests;
 mod urgency;
 
 pub use event::{Command, Event, Process, Token};
-pub use frame::{Answer, BadFrame, Frame, Item, Version, push_answer};
+pub use frame::{RangeOutcome, BadFrame, Frame, Item, Version, push_answer};
 pub use receiver::{Received, Receiver};
 pub use sender::{Limits, Sender, Stats, first_sequence};
 pub use spanmq_queue::Overflow;

@@ -1,32 +1,34 @@
-//! The other end of a queue: drops repeats, keeps the answers of items whose answer got lost.
+//! The receiving end of a peer's queue. Drops duplicates, and remembers outcomes so that a lost
+//! answer can be sent again.
 
 use std::ops::Range;
 
 use rangemap::RangeMap;
 use spanmq_queue::{BUSY, Outcome};
 
-use crate::frame::{Answer, Item, push_answer};
+use crate::frame::{RangeOutcome, Item, push_answer};
 
-/// Ranges kept for repeats; a sender has fewer messages than this under way (`Limits::items_max`).
+/// Maximum number of ranges remembered for duplicate detection. A sender has fewer messages than
+/// this in flight (`Limits::items_max`).
 const RANGES_KEPT: usize = 131_072;
 
 /// What to do with the items of a frame.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Received {
-    /// Deliver these, in order, and report each with [`Receiver::done`].
+    /// Items to deliver, in order. Report the outcome of each with [`Receiver::done`].
     pub deliver: Vec<Item>,
-    /// Those of them that were tried before and refused as [`BUSY`], in order; some session may have
-    /// them.
+    /// Sequence numbers of the items in `deliver` that are retries after a [`BUSY`] refusal, in
+    /// order. Some sessions may already have these messages.
     pub again: Vec<u64>,
-    /// Repeats whose outcome is known: answer at once.
-    pub answers: Vec<Answer>,
+    /// Answers to send immediately, for duplicates whose outcome is known.
+    pub answers: Vec<RangeOutcome>,
 }
 
-/// What became of a message that has come.
+/// The delivery state of a received message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Its answer will come.
-    UnderWay,
+    /// Delivery is in progress, and the answer will follow.
+    InProgress,
     Answered(Outcome),
 }
 
@@ -35,19 +37,20 @@ enum State {
 pub struct Receiver {
     stream: Option<u64>,
     next: u64,
-    /// By sequence number. What is before `next` and not here is held, as nearly all is.
+    /// States by sequence number. A number below `next` without an entry has the outcome `Held`,
+    /// which is by far the most common.
     states: RangeMap<u64, State>,
 }
 
 impl Receiver {
-    /// Sorts a frame into new items and repeats. A stream that is not the present one starts over:
-    /// the sender has lost its memory, and so its claim that these are repeats.
+    /// Sorts the items of a frame into new ones and duplicates. A different `stream` resets the
+    /// receiver: the sender has lost its state, so earlier sequence numbers no longer apply.
     pub fn items(&mut self, stream: u64, mut items: Vec<Item>) -> Received {
         if self.stream != Some(stream) {
             *self = Self { stream: Some(stream), ..Self::default() };
         }
         let (mut again, mut answers) = (Vec::new(), Vec::new());
-        // New items without a gap between them are noted at once.
+        // Record each run of consecutive new items as one range.
         let mut new = self.next..self.next;
         items.retain(|item| {
             if item.sequence != new.end {
@@ -58,13 +61,13 @@ impl Receiver {
                 new = if new.is_empty() { item.sequences() } else { new.start..self.next };
                 return true;
             }
-            // A burst is sent only once. This one is from a wire that the next has overtaken, and its
-            // messages come singly on that.
+            // A burst is sent only once, so this one arrived late on an old connection. The new
+            // connection resends its messages individually.
             if item.rest.is_some() {
                 return false;
             }
             match self.states.get(&item.sequence).copied() {
-                Some(State::UnderWay) => {}
+                Some(State::InProgress) => {}
                 Some(State::Answered(Outcome::Refused(BUSY))) => {
                     self.begin(item.sequences());
                     again.push(item.sequence);
@@ -80,12 +83,12 @@ impl Receiver {
     }
 
     fn begin(&mut self, sequences: Range<u64>) {
-        self.set(sequences, State::UnderWay);
+        self.set(sequences, State::InProgress);
     }
 
-    /// Notes the outcome of delivered messages. False when they belong to an earlier stream, whose
-    /// answers nobody waits for.
-    pub fn done(&mut self, stream: u64, (sequences, outcome): Answer) -> bool {
+    /// Records the outcome of delivered messages. Returns false if they belong to an earlier
+    /// stream, which needs no answer.
+    pub fn done(&mut self, stream: u64, (sequences, outcome): RangeOutcome) -> bool {
         if self.stream == Some(stream) {
             self.set(sequences, State::Answered(outcome));
         }

@@ -1,4 +1,4 @@
-//! The queue towards one peer: what is under way, what waits, what the spool holds.
+//! The outbound queue for one peer: unsent, in-flight and spooled messages.
 
 mod bursts;
 mod full;
@@ -11,29 +11,29 @@ use bytes::Bytes;
 use spanmq_queue::{Admission, BUSY, Outcome, Overflow, Queue, Queued, Tier, Usage};
 
 use crate::event::{Command, Event, Process, Token};
-use crate::frame::{Answer, Item, Version};
+use crate::frame::{RangeOutcome, Item, Version};
 
-/// A peer has one connection for messages.
+/// Index of the queue's only connection: a peer has a single connection for messages.
 const WIRE: usize = 0;
 
-/// Bounds of one queue.
+/// Size limits and timeouts of one peer's queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Messages that wait or are under way. Default: 100,000.
+    /// Maximum number of queued and in-flight messages. Default: 100,000.
     pub items_max: usize,
-    /// Their bytes. Default: 64 MiB.
+    /// Maximum bytes of queued and in-flight messages. Default: 64 MiB.
     pub bytes_max: usize,
-    /// Bytes of one frame. Default: 256 KiB.
+    /// Maximum bytes per frame. Default: 256 KiB.
     pub frame_bytes_max: usize,
-    /// An item without an answer for so long goes to the spool. Default: 500 ms.
-    pub patience: Duration,
-    /// While the wire is up, the spool's word counts for a sender that has time only after so long.
-    /// Default: 5 s; a wire without signs of life is down before.
-    pub patience_of_links: Duration,
-    /// Pause after an answer [`BUSY`]. Default: 500 ms.
+    /// An item that stays unanswered for this long is written to the spool. Default: 500 ms.
+    pub spool_delay: Duration,
+    /// While the peer is connected, a spooled message that came over a link is acknowledged only
+    /// after this time. Default: 5 s; a silent connection is closed sooner.
+    pub link_ack_delay: Duration,
+    /// How long sending pauses after the peer answers [`BUSY`]. Default: 500 ms.
     pub pause: Duration,
-    /// Default: drop the oldest. Shortly before the queue is full, the sessions with the most in it lose
-    /// theirs ([`crate::eviction`]), so the oldest of all goes only in a burst.
+    /// Policy for a full queue. Default: drop the oldest. [`crate::eviction`] frees space shortly
+    /// before the limit, so the oldest message overall is dropped only in a traffic spike.
     pub overflow: Overflow,
 }
 
@@ -43,8 +43,8 @@ impl Default for Limits {
             items_max: 100_000,
             bytes_max: 64 << 20,
             frame_bytes_max: 256 << 10,
-            patience: Duration::from_millis(500),
-            patience_of_links: Duration::from_secs(5),
+            spool_delay: Duration::from_millis(500),
+            link_ack_delay: Duration::from_secs(5),
             pause: Duration::from_millis(500),
             overflow: Overflow::DropOldest,
         }
@@ -54,19 +54,19 @@ impl Default for Limits {
 /// Numbers for status and metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Messages that wait or are under way.
+    /// Number of queued and in-flight messages.
     pub waiting: usize,
-    /// Their bytes.
+    /// Bytes of queued and in-flight messages.
     pub waiting_bytes: usize,
-    /// Items that the spool holds.
+    /// Number of items in the spool.
     pub spooled: usize,
     /// QoS 0 items dropped because the peer is unreachable.
     pub dropped_unreachable: u64,
     /// Items refused because the queue is full.
     pub refused_full: u64,
-    /// Items that gave way to newer ones.
+    /// Items evicted from the full queue to make space for newer ones.
     pub dropped_full: u64,
-    /// Items sent again, after a broken wire or because the peer was busy.
+    /// Items resent after a reconnect or because the peer was busy.
     pub resent: u64,
 }
 
@@ -78,8 +78,8 @@ struct Unanswered<T> {
     spool: SpoolState,
     elsewhere: bool,
     from_link: bool,
-    /// Not for this peer any more; it stays until another member has it.
-    leaves: bool,
+    /// The item is being reassigned to another group member and is no longer sent to this peer.
+    reassigning: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,24 +95,24 @@ pub struct Sender<T> {
     limits: Limits,
     next: u64,
     queue: Queue<Unanswered<T>>,
-    /// No publisher waits for an entry before this one, which saves walking a long queue.
+    /// No publisher waits for an entry below this sequence number, so scans can start here.
     first_awaited: u64,
-    /// The entries that came between the last two ticks; earlier ones have memory of their own.
+    /// Entries added between the last two ticks. Older ones no longer share their batch's buffer.
     sharing: Range<u64>,
-    /// No burst is before this entry; none if there is no burst at all.
+    /// Lower bound on the sequence numbers of queued bursts; `None` if there are no bursts.
     first_burst: Option<u64>,
-    /// What the peer reads.
+    /// The frame format that the peer can read.
     version: Version,
     up: bool,
-    /// Where the last wire led.
+    /// The process at the other end of the most recent connection.
     receiver: Option<Process>,
-    /// Since when a wire that was there has been down.
+    /// When the connection was lost; `None` while it is up, and before the first one.
     down_since: Option<Instant>,
-    /// The peer was busy: until then nothing is sent, so that the order holds.
+    /// End of the pause after a `BUSY` answer. Nothing is sent until then, to preserve order.
     busy_until: Option<Instant>,
-    /// What is evicted is being chosen.
+    /// Whether a `ChooseEvictions` command is awaiting its reply.
     choosing_evictions: bool,
-    /// See [`Sender::set_replicated`].
+    /// Whether the peer's sessions are replicated; see [`Sender::set_replicated`].
     replicated: bool,
     stats: Stats,
 }
@@ -136,28 +136,28 @@ impl<T> Queued for Unanswered<T> {
 }
 
 impl<T> Unanswered<T> {
-    /// Its publisher was told that it is held, and it is for members of shared groups only.
-    fn is_promised_to_a_group(&self) -> bool {
+    /// Whether the message is only for shared groups and is already acknowledged to its publisher.
+    fn is_acked_for_groups_only(&self) -> bool {
         let for_groups = !self.item.plain && !self.item.groups.is_empty();
         for_groups && self.item.acknowledged && self.token.is_none()
     }
 }
 
-/// Sequence numbers that one run of a node may use; a terabyte of the smallest items.
-const OF_ONE_RUN: u32 = 40;
+/// Each incarnation of a node owns 2^40 sequence numbers, a terabyte of the smallest items.
+const SEQUENCE_BITS_PER_INCARNATION: u32 = 40;
 
-/// The first sequence number of a run of the node.
+/// Returns the first sequence number for this incarnation of the node.
 ///
-/// A run that restores its spool goes on with the stream of the run before, which has perhaps sent
-/// items that it never spooled. Their numbers are known to the receiver and must not come again
-/// with other messages, or it takes these for repeats and drops them.
+/// A node that restores its spool continues the previous incarnation's stream, which may have
+/// included items that were never spooled. Their sequence numbers must not be reused, or the
+/// receiver would drop the new messages as duplicates.
 #[must_use]
 pub fn first_sequence(incarnation: u64) -> u64 {
-    (incarnation << OF_ONE_RUN) + 1
+    (incarnation << SEQUENCE_BITS_PER_INCARNATION) + 1
 }
 
 impl<T: Token> Sender<T> {
-    /// An empty queue whose first item gets sequence number `first`, see [`first_sequence`].
+    /// Creates an empty queue whose sequence numbers start at `first`; see [`first_sequence`].
     #[must_use]
     pub fn new(limits: Limits, first: u64) -> Self {
         Self {
@@ -178,7 +178,7 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// Takes back what the spool held when the node started, in order, before anything else.
+    /// Requeues the items found in the spool at startup, in order. Call it before any other method.
     pub fn restore(&mut self, now: Instant, items: Vec<Item>) {
         for item in items {
             self.next = self.next.max(item.sequence + 1);
@@ -193,34 +193,34 @@ impl<T: Token> Sender<T> {
                     spool: SpoolState::Held,
                     elsewhere: false,
                     from_link: false,
-                    leaves: false,
+                    reassigning: false,
                 },
             );
         }
     }
 
-    /// The number of the next item.
+    /// The sequence number that the next item will get.
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.next
     }
 
-    /// Numbers of this moment.
+    /// Returns the current queue size and counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let Usage { messages, bytes } = self.queue.total();
         Stats { waiting: messages, waiting_bytes: bytes, ..self.stats }
     }
 
-    /// Moves on and says what to do. [`Event::Append`] only queues: call [`Sender::flush`] at the
-    /// end of a batch, so that one frame carries all of it.
+    /// Handles an event and returns the commands to perform. [`Event::Append`] only queues: call
+    /// [`Sender::flush`] at the end of a batch, so that the batch is sent as one frame.
     pub fn handle(&mut self, now: Instant, event: Event<T>) -> Vec<Command<T>> {
         let mut out = Vec::new();
         match event {
             Event::Append { item, token, elsewhere, from_link } => {
                 let elsewhere = elsewhere && token.is_some();
-                let (since, spool, leaves) = (now, SpoolState::Not, false);
-                let entry = Unanswered { item, token, since, spool, elsewhere, from_link, leaves };
+                let (since, spool, reassigning) = (now, SpoolState::Not, false);
+                let entry = Unanswered { item, token, since, spool, elsewhere, from_link, reassigning };
                 if entry.item.rest.is_some() {
                     self.append_burst(entry, &mut out);
                 } else {
@@ -235,7 +235,7 @@ impl<T: Token> Sender<T> {
                 self.up = false;
                 self.down_since = Some(now);
                 if self.replicated {
-                    // The next server cannot know which of them were delivered.
+                    // The home's next primary cannot detect duplicates of QoS 0 already sent.
                     self.drop_sent_qos_0();
                 }
             }
@@ -269,14 +269,14 @@ impl<T: Token> Sender<T> {
         out
     }
 
-    /// Frames for what was appended since the last call. For a peer that is known to be unreachable the
-    /// spool takes it at once: patience is for a peer that may still answer, and would otherwise
-    /// delay each acknowledgement of a publisher that waits for the one before.
+    /// Sends the items appended since the last call. If the peer is known to be unreachable, they
+    /// are spooled immediately: the spool delay would otherwise slow every acknowledgement of a
+    /// publisher that sends one message at a time.
     pub fn flush(&mut self, now: Instant) -> Vec<Command<T>> {
         let mut out = Vec::new();
         self.flush_into(&mut out);
-        let patience = self.limits.patience;
-        let gone = |since| now.saturating_duration_since(since) >= patience;
+        let spool_delay = self.limits.spool_delay;
+        let gone = |since| now.saturating_duration_since(since) >= spool_delay;
         let is_unreachable =
             !self.up && (self.stats.spooled > 0 || self.down_since.is_some_and(gone));
         if (is_unreachable || self.busy_until.is_some()) && !self.replicated {
@@ -286,8 +286,8 @@ impl<T: Token> Sender<T> {
         out
     }
 
-    /// Copies what has waited for a whole tick. Otherwise one message could keep the memory of all
-    /// others of its batch, which the limit of bytes does not count.
+    /// Copies messages that have been queued for a whole tick out of their batch's buffer.
+    /// Otherwise one message could pin the whole buffer, which the byte limit does not count.
     fn unshare(&mut self) {
         let Range { start, end } = self.sharing;
         for entry in self.queue.iter_mut_from(start).take_while(|it| it.item.sequence < end) {
@@ -299,7 +299,7 @@ impl<T: Token> Sender<T> {
         self.sharing = end..self.next;
     }
 
-    /// Everything that is not answered, from the oldest on; the peer knows repeats.
+    /// Resends all unanswered items, oldest first. The peer drops duplicates.
     fn send_again(&mut self, out: &mut Vec<Command<T>>) {
         self.split_bursts();
         let again = self.queue.iter_from(0).take_while(|e| e.item.sequence < self.sent_below());
@@ -338,12 +338,12 @@ impl<T: Token> Sender<T> {
         self.queue.push(entry.item.sequence, entry);
     }
 
-    /// Entries before this one were sent on the present wire.
+    /// Entries below the returned sequence number have been sent on the current connection.
     fn sent_below(&self) -> u64 {
         self.queue.next_unsent(WIRE).unwrap_or(self.next)
     }
 
-    /// The sequence numbers of some entries from `first` on.
+    /// Returns the sequence numbers of the entries from `first` on that match the predicate.
     fn select(&self, first: u64, which: impl Fn(&Unanswered<T>) -> bool) -> Vec<u64> {
         self.queue.iter_from(first).filter(|e| which(e)).map(|e| e.item.sequence).collect()
     }
@@ -358,7 +358,7 @@ impl<T: Token> Sender<T> {
         let (mut frame, mut bytes) = (Vec::with_capacity(self.queue.unsent(WIRE).min(1_024)), 0);
         while let Some(sequence) = self.queue.next_unsent(WIRE) {
             self.queue.mark_sent(WIRE);
-            let Some(entry) = self.queue.get(sequence).filter(|entry| !entry.leaves) else {
+            let Some(entry) = self.queue.get(sequence).filter(|entry| !entry.reassigning) else {
                 continue;
             };
             let size = entry.item.weight() + 64;
@@ -374,17 +374,17 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    fn answers(&mut self, now: Instant, outcomes: Vec<Answer>, out: &mut Vec<Command<T>>) {
+    fn answers(&mut self, now: Instant, outcomes: Vec<RangeOutcome>, out: &mut Vec<Command<T>>) {
         let mut reassigned = Vec::new();
         for (mut sequences, outcome) in outcomes {
             while let Some(sequence) = self.next_whole(&mut sequences) {
-                let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.leaves) else {
+                let Some(entry) = self.queue.get_mut(sequence).filter(|entry| !entry.reassigning) else {
                     continue;
                 };
                 if outcome == Outcome::Refused(BUSY) && !entry.elsewhere {
                     self.busy_until = Some(now + self.limits.pause);
-                } else if outcome != Outcome::Held && entry.is_promised_to_a_group() {
-                    entry.leaves = true;
+                } else if outcome != Outcome::Held && entry.is_acked_for_groups_only() {
+                    entry.reassigning = true;
                     reassigned.push(entry.item.clone());
                 } else {
                     self.end(sequence, outcome, out);
@@ -399,14 +399,14 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// Removes an entry, tells its publisher, and lets the spool forget it.
+    /// Removes an entry, reports the outcome to its publisher, and trims the spool.
     fn end(&mut self, sequence: u64, outcome: Outcome, out: &mut Vec<Command<T>>) {
         if self.remove(sequence, outcome, out) {
             self.forget(sequence, out);
         }
     }
 
-    /// Removes an entry and tells its publisher. Returns whether the spool may have it.
+    /// Removes an entry and reports the outcome. Returns whether the entry may be in the spool.
     fn remove(&mut self, sequence: u64, outcome: Outcome, out: &mut Vec<Command<T>>) -> bool {
         let Some(entry) = self.queue.remove(sequence) else { return false };
         out.extend(entry.token.map(|token| Command::Done(token, outcome)));
@@ -414,7 +414,7 @@ impl<T: Token> Sender<T> {
         entry.spool != SpoolState::Not
     }
 
-    /// The spool may drop all that lies before the oldest entry that still needs it.
+    /// Trims the spool up to the oldest entry that still needs it.
     fn forget(&mut self, answered: u64, out: &mut Vec<Command<T>>) {
         let oldest = self.queue.iter_from(0).find(|e| e.spool != SpoolState::Not);
         let upto = oldest.map_or(answered, |e| e.item.sequence - 1);
@@ -437,17 +437,17 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// The peer is gone for good (removed from the cluster): everything is answered, and what was held
-    /// for members of shared groups goes to others.
+    /// Empties the queue of a peer that was removed from the cluster. Already acknowledged messages
+    /// for shared groups are reassigned to other members; all others end as `NoSubscribers`.
     pub fn abandon(&mut self) -> Vec<Command<T>> {
         self.up = false;
         let (mut out, mut reassigned) = (Vec::new(), Vec::new());
-        let ended = self.select(0, |entry| !entry.is_promised_to_a_group());
+        let ended = self.select(0, |entry| !entry.is_acked_for_groups_only());
         for sequence in &ended {
             self.remove(*sequence, Outcome::NoSubscribers, &mut out);
         }
-        for entry in self.queue.iter_mut_from(0).filter(|entry| !entry.leaves) {
-            entry.leaves = true;
+        for entry in self.queue.iter_mut_from(0).filter(|entry| !entry.reassigning) {
+            entry.reassigning = true;
             reassigned.push(entry.item.clone());
         }
         if !reassigned.is_empty() {

@@ -42,7 +42,7 @@ pub(crate) fn sent(commands: &[Command<u8>]) -> Vec<u8> {
 }
 
 #[test]
-fn after_a_broken_wire_everything_unanswered_is_sent_again_in_order() {
+fn reconnect_resends_unanswered_items_in_order() {
     let now = Instant::now();
     let mut sender = Sender::new(Limits::default(), 1);
     sender.handle(now, Event::Up);
@@ -60,18 +60,18 @@ fn after_a_broken_wire_everything_unanswered_is_sent_again_in_order() {
 }
 
 #[test]
-fn a_silent_peer_s_part_goes_to_the_spool_and_then_counts_as_held() {
+fn message_for_a_silent_peer_is_spooled_and_then_acknowledged() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender = Sender::new(limits, 1);
     sender.handle(now, Event::Up);
     append(&mut sender, now, 1);
     sender.flush(now);
-    assert_eq!(sender.handle(now + limits.patience / 2, Event::Tick), []);
-    let late = now + limits.patience;
+    assert_eq!(sender.handle(now + limits.spool_delay / 2, Event::Tick), []);
+    let late = now + limits.spool_delay;
     let spool = sender.handle(late, Event::Tick);
     assert!(matches!(&spool[..], [Command::Spool(items)] if items.len() == 1));
-    assert_eq!(sender.handle(late, Event::Tick), [], "asked once only");
+    assert_eq!(sender.handle(late, Event::Tick), [], "the spool write is requested only once");
     assert_eq!(sender.handle(late, Event::Spooled(1)), [Command::Done(1, Outcome::Held)]);
     assert_eq!(sender.stats().spooled, 1);
     assert_eq!(
@@ -81,9 +81,9 @@ fn a_silent_peer_s_part_goes_to_the_spool_and_then_counts_as_held() {
     assert_eq!(sender.stats(), Stats::default());
 }
 
-// The order over a link (docs/guarantees.md)
+// Covers the guarantee of message order over a link (docs/guarantees.md).
 #[test]
-fn a_sender_that_has_time_waits_for_a_peer_that_is_only_slow() {
+fn spooled_link_message_is_not_acknowledged_while_the_peer_is_only_slow() {
     let now = Instant::now();
     let limits = Limits::default();
     let spooled = |sender: &mut Sender<u8>, byte| {
@@ -95,9 +95,9 @@ fn a_sender_that_has_time_waits_for_a_peer_that_is_only_slow() {
         };
         sender.handle(now, event);
         sender.flush(now);
-        let late = now + limits.patience;
+        let late = now + limits.spool_delay;
         assert!(matches!(&sender.handle(late, Event::Tick)[..], [Command::Spool(_)]));
-        assert_eq!(sender.handle(late, Event::Spooled(byte.into())), [], "it may still answer");
+        assert_eq!(sender.handle(late, Event::Spooled(byte.into())), [], "the peer may yet answer");
         late
     };
     let mut sender = Sender::new(limits, 1);
@@ -110,31 +110,31 @@ fn a_sender_that_has_time_waits_for_a_peer_that_is_only_slow() {
     assert_eq!(sender.handle(late, Event::Tick), [Command::Done(2, Outcome::Held)]);
     sender.handle(late, Event::Up);
     spooled(&mut sender, 3);
-    let answered = sender.handle(now + limits.patience_of_links, Event::Tick);
+    let answered = sender.handle(now + limits.link_ack_delay, Event::Tick);
     assert_eq!(answered, [Command::Done(3, Outcome::Held)]);
 }
 
 #[test]
-fn what_comes_for_a_peer_that_is_away_goes_to_the_spool_without_waiting() {
+fn messages_for_an_unreachable_peer_are_spooled_immediately() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender = Sender::new(limits, 1);
     sender.handle(now, Event::Up);
     sender.handle(now, Event::Down);
     append(&mut sender, now, 1);
-    assert_eq!(sender.flush(now), [], "it may come back at once");
+    assert_eq!(sender.flush(now), [], "the peer may reconnect soon");
     append(&mut sender, now, 2);
-    let commands = sender.flush(now + limits.patience);
+    let commands = sender.flush(now + limits.spool_delay);
     assert!(matches!(&commands[..], [Command::Spool(items)] if items.len() == 2), "{commands:?}");
     sender.handle(now, Event::Spooled(2));
-    // Restored or spooled: from now on the spool is in front.
+    // Once the spool is non-empty, new messages are spooled without delay.
     append(&mut sender, now, 3);
     let commands = sender.flush(now);
     assert!(matches!(&commands[..], [Command::Spool(items)] if items[0].sequence == 3));
 }
 
 #[test]
-fn a_full_queue_refuses_with_quota_exceeded_if_it_is_to() {
+fn full_queue_with_refuse_policy_answers_quota_exceeded() {
     let now = Instant::now();
     let limits = Limits { items_max: 1, overflow: Overflow::Refuse, ..Limits::default() };
     let mut sender = Sender::new(limits, 1);
@@ -143,7 +143,7 @@ fn a_full_queue_refuses_with_quota_exceeded_if_it_is_to() {
 }
 
 #[test]
-fn qos_0_waits_for_a_wire_that_opens_and_is_dropped_when_the_peer_stays_away() {
+fn qos_0_is_kept_while_connecting_and_dropped_if_the_peer_stays_down() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender: Sender<u8> = Sender::new(limits, 1);
@@ -153,27 +153,27 @@ fn qos_0_waits_for_a_wire_that_opens_and_is_dropped_when_the_peer_stays_away() {
     );
     assert_eq!(sent(&sender.handle(now, Event::Up)), [1]);
     sender.handle(now, Event::Down);
-    sender.handle(now + limits.patience, Event::Tick);
+    sender.handle(now + limits.spool_delay, Event::Tick);
     assert_eq!(sender.stats().dropped_unreachable, 1);
     assert_eq!(sender.stats().waiting, 0);
 }
 
 #[test]
-fn a_spool_that_cannot_be_written_refuses_what_it_was_to_hold() {
+fn failed_spool_write_refuses_its_messages_as_busy() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender = Sender::new(limits, 1);
     append(&mut sender, now, 1);
-    sender.handle(now + limits.patience, Event::Tick);
+    sender.handle(now + limits.spool_delay, Event::Tick);
     assert_eq!(
-        sender.handle(now + limits.patience, Event::SpoolFailed(1)),
+        sender.handle(now + limits.spool_delay, Event::SpoolFailed(1)),
         [Command::Done(1, Outcome::Refused(BUSY))]
     );
 }
 
-// A peer whose disk is full (docs/guarantees.md)
+// Covers the guarantee for a peer whose disk is full (docs/guarantees.md).
 #[test]
-fn what_a_busy_peer_cannot_take_is_spooled_and_offered_again_in_order() {
+fn messages_refused_by_a_busy_peer_are_spooled_and_resent_in_order() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender = Sender::new(limits, 1);
@@ -191,12 +191,12 @@ fn what_a_busy_peer_cannot_take_is_spooled_and_offered_again_in_order() {
     let held = sender.handle(now, Event::Spooled(3));
     assert_eq!(held, [Command::Done(2, Outcome::Held), Command::Done(3, Outcome::Held)]);
     append(&mut sender, now, 4);
-    assert_eq!(sent(&sender.flush(now)), [], "it would come before the second");
+    assert_eq!(sent(&sender.flush(now)), [], "message 4 must not overtake message 2");
     assert_eq!(sent(&sender.handle(now + limits.pause, Event::Tick)), [2, 3, 4]);
 }
 
 #[test]
-fn another_member_takes_what_a_busy_peer_cannot() {
+fn shared_group_message_for_a_busy_peer_is_returned_for_rerouting() {
     let now = Instant::now();
     let mut sender = Sender::new(Limits::default(), 1);
     sender.handle(now, Event::Up);
@@ -208,18 +208,18 @@ fn another_member_takes_what_a_busy_peer_cannot() {
 }
 
 #[test]
-fn a_spool_that_cannot_be_written_leaves_to_the_peer_what_it_may_have() {
+fn failed_spool_write_keeps_messages_that_the_peer_may_still_answer() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender = Sender::new(limits, 1);
     sender.handle(now, Event::Up);
     append(&mut sender, now, 1);
     sender.flush(now);
-    let late = now + limits.patience;
+    let late = now + limits.spool_delay;
     assert!(matches!(&sender.handle(late, Event::Tick)[..], [Command::Spool(_)]));
     assert_eq!(sender.handle(late, Event::SpoolFailed(1)), []);
     sender.handle(late, Event::Down);
-    assert!(matches!(&sender.handle(late + limits.patience, Event::Tick)[..], [Command::Spool(_)]));
+    assert!(matches!(&sender.handle(late + limits.spool_delay, Event::Tick)[..], [Command::Spool(_)]));
     let refused = [Command::Done(1, Outcome::Refused(BUSY))];
     assert_eq!(sender.handle(late, Event::SpoolFailed(1)), refused);
 }
@@ -228,9 +228,9 @@ fn for_group(byte: u8) -> Item {
     Item { plain: false, groups: vec![("g".into(), "t".into())], ..item(byte) }
 }
 
-// docs/guarantees.md, shared groups
+// Covers the guarantee for shared groups (docs/guarantees.md).
 #[test]
-fn what_another_node_can_take_does_not_wait_for_a_peer_that_is_away() {
+fn unsent_shared_group_message_for_an_unreachable_peer_is_not_spooled() {
     let now = Instant::now();
     let limits = Limits::default();
     let mut sender = Sender::new(limits, 1);
@@ -249,8 +249,8 @@ fn what_another_node_can_take_does_not_wait_for_a_peer_that_is_away() {
     sender.handle(now, Event::Down);
     give(&mut sender, 2);
     append(&mut sender, now, 3);
-    assert_eq!(sender.flush(now), [], "it may come back at once");
-    let commands = sender.handle(now + limits.patience, Event::Tick);
+    assert_eq!(sender.flush(now), [], "the peer may reconnect soon");
+    let commands = sender.handle(now + limits.spool_delay, Event::Tick);
     let [Command::Done(2, Outcome::Refused(UNREACHABLE)), Command::Spool(items)] = &commands[..]
     else {
         panic!("{commands:?}")
@@ -265,7 +265,7 @@ fn what_another_node_can_take_does_not_wait_for_a_peer_that_is_away() {
 }
 
 #[test]
-fn what_was_held_for_a_member_that_has_gone_stays_until_another_one_has_it() {
+fn spooled_message_for_a_departed_group_member_is_kept_until_reassigned() {
     let now = Instant::now();
     let mut sender: Sender<u8> = Sender::new(Limits::default(), 1);
     let held = Item { sequence: 7, acknowledged: true, ..for_group(7) };
@@ -275,16 +275,16 @@ fn what_was_held_for_a_member_that_has_gone_stays_until_another_one_has_it() {
     let nobody =
         |sequence: u64| Event::Answers(vec![(sequence..sequence + 1, Outcome::NoSubscribers)]);
     assert_eq!(sender.handle(now, nobody(7)), [Command::ChooseAgain(vec![held])]);
-    assert_eq!(sender.handle(now, nobody(7)), [], "once only");
+    assert_eq!(sender.handle(now, nobody(7)), [], "reassigned only once");
     assert_eq!(sender.handle(now, nobody(8)), [Command::Forget(6)]);
     sender.handle(now, Event::Down);
-    assert_eq!(sent(&sender.handle(now, Event::Up)), [], "not for this peer any more");
+    assert_eq!(sent(&sender.handle(now, Event::Up)), [], "no longer sent to this peer");
     assert_eq!(sender.handle(now, Event::Chosen(vec![7])), [Command::Forget(7)]);
     assert_eq!((sender.stats().waiting, sender.stats().spooled), (0, 0));
 }
 
 #[test]
-fn what_the_spool_held_at_a_start_is_sent_first() {
+fn messages_restored_from_the_spool_are_sent_first() {
     let now = Instant::now();
     let mut sender: Sender<u8> = Sender::new(Limits::default(), 1);
     sender.restore(now, vec![Item { sequence: 7, acknowledged: true, ..item(7) }]);
@@ -293,7 +293,7 @@ fn what_the_spool_held_at_a_start_is_sent_first() {
 }
 
 #[test]
-fn after_a_crash_no_number_comes_again_with_another_message() {
+fn sequence_numbers_are_not_reused_after_a_crash() {
     let now = Instant::now();
     let mut sender = Sender::new(Limits::default(), first_sequence(1));
     let mut receiver = Receiver::default();
@@ -308,7 +308,7 @@ fn after_a_crash_no_number_comes_again_with_another_message() {
         frames.flatten().map(|item| item.message[0]).collect::<Vec<_>>()
     };
     assert_eq!(wire(sender.flush(now)), [1, 2]);
-    // The spool has the first one only when the node dies.
+    // The node crashes when only the first message has been spooled.
     let spooled = Item { sequence: first_sequence(1), ..item(1) };
     let mut sender = Sender::new(Limits::default(), first_sequence(2));
     sender.restore(now, vec![spooled]);
@@ -317,19 +317,19 @@ fn after_a_crash_no_number_comes_again_with_another_message() {
 }
 
 #[test]
-fn a_repeat_is_not_delivered_again_but_answered() {
+fn duplicate_is_answered_but_not_delivered_again() {
     let mut receiver = Receiver::default();
     let first = receiver.items(9, vec![Item { sequence: 5, ..item(5) }]);
     assert_eq!(first.deliver.len(), 1);
     let again = receiver.items(9, vec![Item { sequence: 5, ..item(5) }]);
-    assert_eq!(again, Received::default(), "its answer is still to come");
+    assert_eq!(again, Received::default(), "the first delivery is still in progress");
     assert!(receiver.done(9, (5..6, Outcome::NoSubscribers)));
     let third = receiver.items(9, vec![Item { sequence: 5, ..item(5) }]);
     assert_eq!(third.answers, [(5..6, Outcome::NoSubscribers)]);
 }
 
 #[test]
-fn what_could_not_be_held_is_delivered_again_and_marked() {
+fn item_refused_as_busy_is_redelivered_and_marked_as_a_retry() {
     let mut receiver = Receiver::default();
     let frame = || vec![Item { sequence: 5, ..item(5) }, Item { sequence: 6, ..item(6) }];
     receiver.items(9, frame());
@@ -338,11 +338,11 @@ fn what_could_not_be_held_is_delivered_again_and_marked() {
     let again = receiver.items(9, frame());
     assert_eq!(again.deliver, frame()[..1]);
     assert_eq!((again.again, again.answers), (vec![5], vec![(6..7, Outcome::Held)]));
-    assert_eq!(receiver.items(9, frame()[..1].to_vec()), Received::default(), "under way");
+    assert_eq!(receiver.items(9, frame()[..1].to_vec()), Received::default(), "in progress");
 }
 
 #[test]
-fn an_item_that_stays_lets_go_of_the_memory_of_its_batch() {
+fn item_queued_for_a_whole_tick_releases_its_batch_buffer() {
     let (mut sender, now) = (Sender::<u8>::new(Limits::default(), 1), Instant::now());
     let batch = bytes::Bytes::from(vec![7; 1_000]);
     let rest =

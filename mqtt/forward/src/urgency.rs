@@ -1,45 +1,46 @@
-//! When a receiver sends its answers.
+//! Decides when a receiver sends its answers to the peer.
 //!
-//! Nobody waits for the answer to a QoS 0 message; it only frees the peer's queue. Sending each at once
-//! would wake both nodes again, so such answers wait for each other.
+//! No publisher waits for the answer to a QoS 0 message; it only frees space in the peer's queue.
+//! Sending each one immediately would wake both nodes again, so these answers are batched.
 
 use std::time::Duration;
 
 use spanmq_queue::{BUSY, Outcome};
 
-use crate::frame::{Answer, Item};
+use crate::frame::{RangeOutcome, Item};
 
-/// The longest that an answer waits.
+/// Maximum time for which answers to QoS 0 messages are delayed for batching.
 pub const ANSWER_DELAY: Duration = Duration::from_millis(10);
-/// Answers go at once when their messages take so many bytes of the peer's queue.
+/// Delayed answers are sent immediately once their messages occupy this many bytes of the peer's
+/// queue.
 const DELAYED_BYTES_MAX: usize = 64 * 1024;
 
-/// When an answer goes.
+/// How soon an answer must be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// With all before it.
+    /// Immediately, together with all delayed answers.
     Now,
     /// Within [`ANSWER_DELAY`].
     Soon,
 }
 
 impl Urgency {
-    /// The urgency once the outcomes are known: a peer that is to pause must hear it now.
+    /// Raises the urgency to `Now` if any outcome is `BUSY`, so that the peer pauses promptly.
     #[must_use]
-    pub fn given(self, outcomes: &[Answer]) -> Self {
+    pub fn given(self, outcomes: &[RangeOutcome]) -> Self {
         let is_busy = outcomes.iter().any(|(_, outcome)| *outcome == Outcome::Refused(BUSY));
         if is_busy { Self::Now } else { self }
     }
 }
 
-/// The messages that have come from one peer since the last urgent answer.
+/// Counts the message bytes received from one peer since the last immediate answer.
 #[derive(Debug, Default)]
 pub struct Delayed {
     bytes: usize,
 }
 
 impl Delayed {
-    /// Adds items, and says how soon they are to be answered.
+    /// Counts newly received items, and returns how soon they must be answered.
     pub fn add(&mut self, items: &[Item]) -> Urgency {
         self.bytes += items.iter().map(Item::weight).sum::<usize>();
         if self.bytes < DELAYED_BYTES_MAX && !items.iter().any(|item| item.acknowledged) {
@@ -59,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn only_answers_to_a_few_qos_0_messages_may_wait() {
+    fn answers_are_delayed_only_for_qos_0_below_the_byte_limit() {
         let mut delayed = Delayed::default();
         let half = [item(false, DELAYED_BYTES_MAX / 2)];
         let urgencies = [(); 3].map(|()| delayed.add(&half));

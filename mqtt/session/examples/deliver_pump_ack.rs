@@ -1,4 +1,4 @@
-//! What one message costs in a session: deliver, pump, acknowledge.
+//! Measures the time that a session takes to queue, send and acknowledge one message.
 //!
 //! `cargo run --release -p spanmq-session --example deliver_pump_ack`
 #![allow(clippy::print_stdout, reason = "a benchmark prints")]

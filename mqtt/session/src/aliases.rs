@@ -6,30 +6,30 @@ use spanmq_topic::TopicName;
 
 use crate::reason;
 
-/// Why the topic of a PUBLISH from a client cannot be told. The connection ends.
+/// Why the topic of a client's PUBLISH cannot be resolved. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AliasError {
-    /// 0, or above what CONNACK allowed.
+    /// The alias is 0 or above the maximum announced in CONNACK.
     #[error("topic alias {alias} is outside 1–{max}")]
     OutOfRange {
-        /// As received.
+        /// The alias in the PUBLISH.
         alias: u16,
-        /// As announced.
+        /// The Topic Alias Maximum announced in CONNACK.
         max: u16,
     },
-    /// No topic was given for it on this connection.
+    /// The alias has not been mapped to a topic on this connection.
     #[error("topic alias {alias} was not set on this connection")]
     Unknown {
-        /// As received.
+        /// The alias in the PUBLISH.
         alias: u16,
     },
-    /// Neither topic nor alias.
+    /// The PUBLISH has neither a topic nor an alias.
     #[error("PUBLISH has neither a topic nor a topic alias")]
     NoTopic,
 }
 
 impl AliasError {
-    /// The code of the DISCONNECT.
+    /// The reason code to send in DISCONNECT.
     #[must_use]
     pub const fn reason_code(self) -> u8 {
         match self {
@@ -42,12 +42,12 @@ impl AliasError {
 /// How a PUBLISH to a client names its topic (MQTT 5.0 §3.3.2.3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum AliasUse {
-    /// The topic, no alias.
+    /// Send the topic without an alias.
     #[default]
     None,
-    /// The topic, and this alias for it from now on.
+    /// Send the topic together with this alias, which establishes the mapping.
     Set(u16),
-    /// Only this alias; the topic is empty.
+    /// Send only this established alias, with an empty topic.
     Known(u16),
 }
 
@@ -61,13 +61,13 @@ pub struct AliasesIn {
 }
 
 impl AliasesIn {
-    /// None set yet; `max` is what CONNACK announces.
+    /// Creates an empty alias table. `max` is the Topic Alias Maximum announced in CONNACK.
     #[must_use]
     pub const fn new(max: u16) -> Self {
         Self { max, topics: Vec::new() }
     }
 
-    /// The topic of a PUBLISH. `topic` is `None` if it was empty on the wire.
+    /// Resolves the topic of a PUBLISH. `topic` is `None` if it was empty on the wire.
     ///
     /// # Errors
     /// [`AliasError`], after which the connection must end.
@@ -93,15 +93,16 @@ impl AliasesIn {
     }
 }
 
-/// Topic aliases that we set towards a client; the least recently used one makes room.
+/// Topic aliases that the broker sets towards a client. When all are in use, the least recently
+/// used one is reassigned.
 ///
 /// Memory: at most the smaller of the client's maximum and ours (L6).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AliasesOut {
     max: u16,
-    /// Topic → alias − 1, the place in `used`.
+    /// Maps a topic to its index in `used`, which is the alias minus 1.
     slots: HashMap<TopicName, u16>,
-    /// Who has the alias, and the time of its last use.
+    /// For each alias, its topic and the value of `uses` when it was last used.
     used: Vec<(TopicName, u64)>,
     uses: u64,
 }
@@ -115,10 +116,10 @@ impl AliasesOut {
         self.max == 0
     }
 
-    /// The alias to send for a topic. Call it only when the packet is really written: the client
-    /// must see each alias set before it is used.
+    /// Returns the alias to send for a topic. Call it only for a packet that will be written,
+    /// because the client must see each mapping before the alias is used alone.
     ///
-    /// Cost: one hash of the topic; a new topic when all are in use looks through all of them.
+    /// Cost: one hash of the topic. A new topic causes a linear scan if all aliases are in use.
     pub(crate) fn take(&mut self, topic: &TopicName) -> AliasUse {
         if self.is_off() {
             return AliasUse::None;
@@ -141,7 +142,7 @@ impl AliasesOut {
         AliasUse::Set(slot + 1)
     }
 
-    /// The next unused slot, or that of the topic used longest ago.
+    /// Returns the next unused slot, or else the least recently used one.
     fn free_slot(&self) -> u16 {
         if self.used.len() < usize::from(self.max) {
             return self.used.len() as u16;

@@ -1,4 +1,4 @@
-//! The terms of one connection, and the packets that a session sends on it.
+//! The negotiated parameters of a connection, and the packets that a session sends on it.
 
 use std::sync::Arc;
 
@@ -7,13 +7,13 @@ use crate::{
     AliasUse, AliasesIn, Limits, Message, ProtocolVersion, QoS, SessionExpiry, SubscriptionIds,
 };
 
-/// What a session knows of its present connection. All of it ends with the connection.
+/// The per-connection state of a session, discarded when the connection ends.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) version: ProtocolVersion,
-    /// Flows that may be open towards the client: the smaller of its wish and ours.
+    /// Maximum in-flight messages to the client: the lower of its Receive Maximum and our limit.
     pub(crate) window_max: usize,
-    /// Flows that the client may have open.
+    /// Maximum unacknowledged QoS 1 and 2 publishes from the client.
     pub(crate) receive_max: u16,
     pub(crate) packet_size_max: usize,
     pub(crate) aliases_out: AliasesOut,
@@ -40,25 +40,26 @@ impl Connection {
     }
 }
 
-/// What the client said in CONNECT, as far as its session is concerned.
+/// The parameters from a client's CONNECT that affect its session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectTerms {
-    /// What it speaks.
+    /// The client's MQTT version.
     pub version: ProtocolVersion,
-    /// Unacknowledged PUBLISH it takes (v5, absent is 65,535; 0 is a protocol error for the shell).
+    /// The client's Receive Maximum (v5; 65,535 if absent). The shell rejects 0 as a protocol
+    /// error.
     pub receive_max: u16,
-    /// Largest packet it takes (v5).
+    /// The client's Maximum Packet Size (v5).
     pub packet_size_max: Option<u32>,
-    /// Topic aliases it takes (v5).
+    /// The client's Topic Alias Maximum (v5).
     pub topic_alias_max: u16,
-    /// Unacknowledged PUBLISH that it may send, if that is not what [`crate::Limits`] say (v5).
+    /// Overrides [`crate::Limits`] for how many unacknowledged publishes the client may send (v5).
     pub send_max: Option<u16>,
-    /// How long its session is to stay, already capped.
+    /// The session expiry, already capped to the configured maximum.
     pub expiry: SessionExpiry,
 }
 
 impl ConnectTerms {
-    /// Those of a v3 client, or of a v5 client without properties.
+    /// The parameters of a v3 client, or of a v5 client that sends no CONNECT properties.
     #[must_use]
     pub const fn plain(version: ProtocolVersion, expiry: SessionExpiry) -> Self {
         Self {
@@ -72,30 +73,30 @@ impl ConnectTerms {
     }
 }
 
-/// A packet that a session wants written.
+/// A packet that the shell must write to the client.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outgoing {
     /// PUBLISH to the client.
     Publish(OutgoingPublish),
     /// PUBREL 0x00, sent again after a reconnect [MQTT-4.4.0-1].
     Pubrel {
-        /// The flow it continues.
+        /// The packet ID of the QoS 2 flow.
         packet_id: u16,
     },
 }
 
-/// Everything that a PUBLISH to one client has besides the shared message.
+/// A PUBLISH to one client: the message, plus the fields that are specific to this delivery.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OutgoingPublish {
     /// Topic, payload and properties.
     pub message: Arc<Message>,
-    /// For QoS 1 and 2, else `None`.
+    /// The packet ID for QoS 1 and 2; `None` for QoS 0.
     pub packet_id: Option<u16>,
     /// QoS of this delivery.
     pub qos: QoS,
     /// Retain flag of this delivery.
     pub retain: bool,
-    /// Whether it may have been sent before [MQTT-3.3.1-1].
+    /// The DUP flag: the packet may have been sent before [MQTT-3.3.1-1].
     pub dup: bool,
     /// Subscription identifiers (v5).
     pub subscription_ids: SubscriptionIds,

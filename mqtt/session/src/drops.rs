@@ -1,17 +1,17 @@
-//! Whether a session took a message, and why not.
+//! The result of delivering a message to a session, and the reasons for dropping one.
 
 /// Messages that did not reach a session, counted by reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Drops([u32; DropReason::ALL.len()]);
 
 impl Drops {
-    /// Counts one more.
+    /// Counts one dropped message.
     pub fn add(&mut self, reason: DropReason) {
         let count = &mut self.0[reason as usize];
         *count = count.saturating_add(1);
     }
 
-    /// How many for this reason.
+    /// The number of messages dropped for this reason.
     #[must_use]
     pub fn get(&self, reason: DropReason) -> u32 {
         self.0[reason as usize]
@@ -23,24 +23,24 @@ impl Drops {
         self.0.iter().all(|count| *count == 0)
     }
 
-    /// All reasons that occurred.
+    /// Iterates over the reasons that have a non-zero count.
     pub fn iter(&self) -> impl Iterator<Item = (DropReason, u32)> + '_ {
         DropReason::ALL.iter().copied().zip(self.0).filter(|(_, count)| *count > 0)
     }
 }
 
-/// What became of a message that a session was given.
+/// The result of delivering a message to a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivered {
-    /// It waits in memory. Pump the session if it is connected.
+    /// The message is queued in memory. Call `Session::pump` if the client is connected.
     Queued,
-    /// Memory is full: only its entry is kept, and the store must hold the message until
-    /// [`crate::Session::refill`] asks for it.
+    /// The in-memory queue is full, so only an inbox entry is kept. The store must hold the message
+    /// until [`crate::Session::refill`] requests it.
     Spilled,
-    /// It had the message before the node was restarted; this is the repeat of a QoS 2 PUBLISH
-    /// that was never answered.
+    /// The session already received this message before the node restarted: the publisher has
+    /// resent a QoS 2 PUBLISH that was never acknowledged.
     Repeat,
-    /// The session does not have it; counted.
+    /// The message was dropped for this reason, and the drop is counted.
     Dropped(DropReason),
 }
 
@@ -49,19 +49,19 @@ pub enum Delivered {
 #[repr(u8)]
 #[strum(serialize_all = "snake_case")]
 pub enum DropReason {
-    /// QoS 0 and nobody is connected.
+    /// The message has QoS 0 and the client is not connected.
     Offline,
-    /// The inbox (or spill) of the session is full.
+    /// The session's inbox is full, including its spill space in the store.
     QueueFull,
-    /// It made room for a newer one: QoS 0 for QoS 1 and 2, any if the oldest is to give way.
+    /// Evicted for a newer message: QoS 0 in favour of QoS 1 and 2, or any under drop-oldest.
     Evicted,
     /// Its expiry interval passed before delivery began [MQTT-3.3.2-5].
     Expired,
     /// Larger than the client's maximum packet size [MQTT-3.1.2-25].
     TooLarge,
-    /// It waited in the store, and the store does not have it any more.
+    /// The message was spilled to the store, which no longer has it.
     Lost,
-    /// The session lives elsewhere by now (newer epoch).
+    /// The session has moved to another owner, under a newer epoch.
     Moved,
 }
 
@@ -69,7 +69,7 @@ impl DropReason {
     /// All reasons, in the order of their counters.
     pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
 
-    /// Its label in metrics.
+    /// The metric label for this reason.
     #[must_use]
     pub fn label(self) -> &'static str {
         self.into()

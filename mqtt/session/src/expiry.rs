@@ -8,12 +8,12 @@ use spanmq_clock::Instant;
 /// How long a session stays after its connection ended (MQTT 5.0 §3.1.2.11.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum SessionExpiry {
-    /// It ends with the connection.
+    /// The session ends with the connection.
     #[default]
     AtClose,
-    /// Seconds, not 0.
+    /// The session expires this many seconds (never 0) after the connection ends.
     After(u32),
-    /// It stays until a clean start.
+    /// The session never expires; only a clean start discards it.
     Never,
 }
 
@@ -27,19 +27,19 @@ impl SessionExpiry {
     /// Interval that means "never" in a CONNECT.
     pub const NEVER: u32 = u32::MAX;
 
-    /// The wish of a v5 CONNECT (absent is 0), cut to the cap. When the cap cut it, tell the
-    /// client in CONNACK ([`Self::interval`], MQTT 5.0 §3.2.2.3.2).
+    /// The expiry requested in a v5 CONNECT (0 if absent), limited to `cap_s`. If it was reduced,
+    /// report the new value in CONNACK ([`Self::interval`], MQTT 5.0 §3.2.2.3.2).
     #[must_use]
     pub fn from_v5(interval: Option<u32>, cap_s: Option<u32>) -> Self {
         match (interval.unwrap_or(0), cap_s.unwrap_or(Self::NEVER)) {
             (0, _) | (_, 0) => Self::AtClose,
             (Self::NEVER, Self::NEVER) => Self::Never,
-            (wish, cap) => Self::After(wish.min(cap)),
+            (requested, cap) => Self::After(requested.min(cap)),
         }
     }
 
-    /// 3.1.1: clean session ends at close, others stay as long as the cap allows
-    /// (MQTT 3.1.1 §3.1.2.4).
+    /// The expiry for MQTT 3.1.1: a clean session ends with the connection, and any other lasts as
+    /// long as `cap_s` allows (MQTT 3.1.1 §3.1.2.4).
     #[must_use]
     pub fn from_v3(clean_session: bool, cap_s: Option<u32>) -> Self {
         Self::from_v5((!clean_session).then_some(Self::NEVER), cap_s)
@@ -48,7 +48,7 @@ impl SessionExpiry {
     /// The expiry after a DISCONNECT that may change it.
     ///
     /// # Errors
-    /// [`ExpiryFromZero`]: a session that ends at close cannot be made to stay.
+    /// [`ExpiryFromZero`] if a session with expiry 0 is given a non-zero one.
     pub fn changed_by_disconnect(
         self,
         interval: Option<u32>,
@@ -56,12 +56,12 @@ impl SessionExpiry {
     ) -> Result<Self, ExpiryFromZero> {
         match (self, interval) {
             (_, None) => Ok(self),
-            (Self::AtClose, Some(wish)) if wish != 0 => Err(ExpiryFromZero),
+            (Self::AtClose, Some(requested)) if requested != 0 => Err(ExpiryFromZero),
             (_, Some(_)) => Ok(Self::from_v5(interval, cap_s)),
         }
     }
 
-    /// The property's value.
+    /// The value of the Session Expiry Interval property, in seconds.
     #[must_use]
     pub const fn interval(self) -> u32 {
         match self {
@@ -77,7 +77,7 @@ impl SessionExpiry {
         !matches!(self, Self::AtClose)
     }
 
-    /// When a session whose connection ended at `closed` ends; `None` is never.
+    /// When the session expires if its connection ended at `closed`; `None` means never.
     #[must_use]
     pub fn ends_at(self, closed: Instant) -> Option<Instant> {
         match self {

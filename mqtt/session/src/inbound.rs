@@ -1,12 +1,14 @@
-//! The QoS 1 and 2 PUBLISH packets of the client that are not finished.
+//! Tracks the client's unfinished QoS 1 and 2 publishes.
 //!
-//! A QoS 2 id stays from its PUBLISH to its PUBREL, over reconnects, so that a repeat is not routed
-//! twice. Quota (MQTT 5.0 §4.9): at most the receive maximum is routed at a time, as the shell reads
-//! no further PUBLISH then (`Session::is_full`). Clients that send all that they have queued at once
-//! thus lose nothing. Only QoS 2 ids that wait for a PUBREL cannot be waited for, since that lies
-//! behind what is not read: one connection has at most `unreleased_max` of them. Ids left by earlier
-//! connections, which a client that lost its state never releases, are at most as many again, and
-//! the oldest of them is forgotten first.
+//! A QoS 2 packet ID is kept from PUBLISH to PUBREL, across reconnects, so that a duplicate is not
+//! routed twice.
+//!
+//! Flow control (MQTT 5.0 §4.9): at most Receive Maximum publishes are routed at a time, because
+//! the shell then stops reading (`Session::is_full`). A client that sends its whole queue at once
+//! therefore loses nothing. Backpressure cannot limit the QoS 2 IDs that await PUBREL, because the
+//! PUBREL may be behind the unread packets, so a connection may have at most `unreleased_max` of
+//! them. Up to the same number may remain from earlier connections (a client that lost its state
+//! never releases them); the oldest is forgotten first.
 
 #[cfg(test)]
 mod tests;
@@ -22,21 +24,21 @@ use crate::{MessageId, QoS, reason};
 #[derive(Debug, Clone, Copy)]
 struct Flow {
     packet_id: u16,
-    /// The connection that began it.
+    /// The number of the connection on which the flow began.
     begun: u32,
-    /// The last connection that sent its PUBLISH; only that one gets an answer.
+    /// The number of the last connection that sent this PUBLISH. Only that one is acknowledged.
     asked: u32,
     qos2: bool,
-    /// All destinations hold the message.
+    /// Whether all destinations have accepted the message.
     held: bool,
-    /// Since when its PUBREL is missed, on this connection.
+    /// Since when the flow has been waiting for PUBREL on the current connection.
     missed_since: Option<Instant>,
-    /// The name under which it is routed, once the journal knows it.
+    /// The message ID used for routing, set once it is recorded in the journal.
     message: Option<MessageId>,
 }
 
 impl Flow {
-    /// How far a client counts from this id to that one.
+    /// The wrapping distance from this flow's packet ID to `packet_id`.
     const fn steps_to(&self, packet_id: u16) -> u16 {
         packet_id.wrapping_sub(self.packet_id)
     }
@@ -44,30 +46,31 @@ impl Flow {
 
 #[derive(Debug, Default)]
 pub(crate) struct Inbound {
-    /// In order of first arrival; usually the front ends first.
+    /// Open flows in order of first arrival. The oldest usually completes first.
     flows: VecDeque<Flow>,
-    /// Their packet ids do not ascend from the first one's, so a search has to look at them all.
+    /// Whether the packet IDs in `flows` are out of order, which rules out a binary search.
     is_unordered: bool,
-    /// Number of the present connection.
+    /// Number of the current connection, incremented on each reconnect.
     run: u32,
-    /// How many of `flows` the present connection has sent.
-    asked_now: usize,
-    /// How many of `flows` are not held yet.
+    /// How many of `flows` were sent or resent on the current connection.
+    current_flows: usize,
+    /// How many of `flows` are still being routed.
     routing: usize,
-    /// QoS 2 publishes that were routed and never answered, by packet id: an earlier run of the node
-    /// died, or they were refused and the client could not be told. Oldest first.
+    /// QoS 2 publishes that were routed but never acknowledged, as (packet ID, message ID), oldest
+    /// first. Either the node crashed, or the client could not be notified of a refusal.
     unanswered: Vec<(u16, MessageId)>,
 }
 
 impl Inbound {
-    /// A connection has begun. QoS 1 flows of earlier ones can no longer be answered.
+    /// Resets the state for a new connection. Drops QoS 1 flows, which can no longer be
+    /// acknowledged.
     pub(crate) fn restart(&mut self) {
         #[cfg(feature = "mutants")]
         fail::fail_point!("mutant::qos2-forgotten", |_| {
             *self = Self { run: self.run.wrapping_add(1), ..Self::default() };
         });
         self.run = self.run.wrapping_add(1);
-        self.asked_now = 0;
+        self.current_flows = 0;
         self.flows.retain(|flow| flow.qos2);
         for flow in &mut self.flows {
             flow.missed_since = None;
@@ -84,12 +87,12 @@ impl Inbound {
         self.routing
     }
 
-    /// Ids that a restart must know.
+    /// The QoS 2 packet IDs that await PUBREL, which must survive a restart.
     pub(crate) fn held_ids(&self) -> impl Iterator<Item = u16> + '_ {
         self.flows.iter().filter(|flow| flow.qos2 && flow.held).map(|flow| flow.packet_id)
     }
 
-    /// Decides on a PUBLISH; `forgotten` hears which old id had to make room.
+    /// Decides how to handle a PUBLISH. Calls `forgotten` with each old packet ID evicted for it.
     pub(crate) fn on_publish(
         &mut self,
         packet_id: u16,
@@ -116,7 +119,7 @@ impl Inbound {
                 return InboundDecision::Refuse(reason::QUOTA_EXCEEDED);
             }
         }
-        self.asked_now += 1;
+        self.current_flows += 1;
         self.routing += 1;
         let (begun, asked, held, message, missed_since) = (run, run, false, None, None);
         self.push(Flow { packet_id, begun, asked, qos2, held, message, missed_since });
@@ -132,20 +135,20 @@ impl Inbound {
         let Some(flow) = self.flows.get_mut(index) else { return InboundDecision::Pending };
         if is_new_here {
             flow.asked = run;
-            self.asked_now += 1;
+            self.current_flows += 1;
         }
         if flow.held { InboundDecision::Repeat } else { InboundDecision::Pending }
     }
 
-    /// Whether the present connection has `max` QoS 2 ids in use.
+    /// Whether the current connection has at least `max` QoS 2 packet IDs in use.
     fn has_unreleased(&self, max: usize) -> bool {
         let run = self.run;
-        // The sum of both kinds is at hand: they are counted only when there may be too many.
-        self.asked_now >= max
+        // Check the cached total of QoS 1 and 2 flows first, which usually avoids the scan.
+        self.current_flows >= max
             && self.flows.iter().filter(|flow| flow.qos2 && flow.asked == run).count() >= max
     }
 
-    /// Forgets an id of an earlier connection, if there is one.
+    /// Removes the oldest flow left by an earlier connection. Returns false if there is none.
     fn forget_oldest(&mut self, mut forgotten: impl FnMut(u16)) -> bool {
         let run = self.run;
         let Some(index) = self.flows.iter().position(|flow| flow.asked != run) else {
@@ -161,12 +164,12 @@ impl Inbound {
         self.flows.iter().filter(|flow| flow.qos2).count()
     }
 
-    /// Whether there are ids whose PUBREL has not come.
+    /// Whether any QoS 2 flow is waiting for its PUBREL.
     pub(crate) fn awaits_release(&self) -> bool {
         self.flows.iter().any(|flow| flow.held)
     }
 
-    /// Forgets the ids that the client has left for too long while it was connected.
+    /// Removes the QoS 2 flows whose PUBREL has been outstanding for `time` on this connection.
     pub(crate) fn forget_missed(
         &mut self,
         now: Instant,
@@ -187,7 +190,9 @@ impl Inbound {
         }
     }
 
-    /// All destinations hold the message: QoS 1 is over, a QoS 2 id is kept until PUBREL.
+    /// Records that all destinations accepted the message: a QoS 1 flow ends, and a QoS 2 flow
+    /// waits for PUBREL. Returns the acknowledgement, and whether the current connection expects
+    /// it.
     pub(crate) fn on_held(&mut self, flow: FlowId) -> Option<(PublishAnswer, bool)> {
         let index = self.find_flow(flow)?;
         let found = self.flows.get_mut(index)?;
@@ -202,11 +207,11 @@ impl Inbound {
         Some((answer, asked))
     }
 
-    /// Names the message of a QoS 2 flow that is about to be routed: `fresh`, or, for the repeat of
-    /// one that was left unanswered, the name it had then. True: the name is new.
+    /// Assigns the message ID of a QoS 2 flow before routing: `fresh`, or the earlier ID if this is
+    /// a retransmission of an unacknowledged publish. Returns the ID, and whether it is new.
     ///
-    /// Without DUP it is no repeat [MQTT-3.3.1-1]: the client has lost its state and means
-    /// another message.
+    /// Without DUP it is no retransmission [MQTT-3.3.1-1]: the client has lost its state and reuses
+    /// the packet ID for another message.
     pub(crate) fn name(&mut self, id: FlowId, is_dup: bool, fresh: MessageId) -> (MessageId, bool) {
         let earlier = self.unanswered.iter().position(|(of, _)| *of == id.packet_id);
         let earlier = earlier.map(|at| self.unanswered.swap_remove(at).1).filter(|_| is_dup);
@@ -217,36 +222,36 @@ impl Inbound {
         (message, earlier.is_none())
     }
 
-    /// QoS 2 flows that are named and not held: a restart must know them.
+    /// The unacknowledged QoS 2 flows that have a message ID, which must survive a restart.
     pub(crate) fn named(&self) -> impl Iterator<Item = (u16, MessageId)> + '_ {
         let routing = self.flows.iter().filter(|flow| !flow.held);
         let routing = routing.filter_map(|flow| Some((flow.packet_id, flow.message?)));
         self.unanswered.iter().copied().chain(routing)
     }
 
-    /// A flow that the journal leaves unanswered.
+    /// Restores from the journal a QoS 2 publish that was routed but not acknowledged.
     pub(crate) fn add_unanswered(&mut self, packet_id: u16, message: MessageId) {
         self.forget_unanswered(packet_id);
         self.unanswered.push((packet_id, message));
     }
 
-    /// The journal goes on: it was answered or given up.
-    /// True: there was such a flow.
+    /// Removes an unacknowledged QoS 2 publish once it is acknowledged or abandoned. Returns
+    /// whether it existed.
     pub(crate) fn forget_unanswered(&mut self, packet_id: u16) -> bool {
         let before = self.unanswered.len();
         self.unanswered.retain(|(of, _)| *of != packet_id);
         self.unanswered.len() < before
     }
 
-    /// The message was refused: its id is free, a repeat will be routed. A client that is not told
-    /// of it may repeat it, so its name is kept, for `max` of them; `over` hears which packet ids
-    /// nobody can repeat any more.
+    /// Ends a refused flow, so that a retransmission is routed again. If the client is not notified
+    /// it may retransmit, so up to `max` message IDs are kept. Calls `discard` with each
+    /// packet ID whose message ID is discarded.
     pub(crate) fn on_refused(
         &mut self,
         flow: FlowId,
-        told: bool,
+        notified: bool,
         max: u16,
-        mut over: impl FnMut(u16),
+        mut discard: impl FnMut(u16),
     ) -> Option<PublishAnswer> {
         let index = self.find_flow(flow)?;
         let refused = self.remove(index)?;
@@ -254,17 +259,17 @@ impl Inbound {
         if let Some(message) = refused.message {
             self.unanswered.push((flow.packet_id, message));
         }
-        if told && asked && refused.qos2 && self.forget_unanswered(flow.packet_id) {
-            over(flow.packet_id);
+        if notified && asked && refused.qos2 && self.forget_unanswered(flow.packet_id) {
+            discard(flow.packet_id);
         }
         if self.unanswered.len() > usize::from(max) {
-            over(self.unanswered.remove(0).0);
+            discard(self.unanswered.remove(0).0);
         }
         let answer = if refused.qos2 { PublishAnswer::Pubrec } else { PublishAnswer::Puback };
         asked.then_some(answer)
     }
 
-    /// PUBREL: true if it ended a flow.
+    /// Handles a PUBREL, and returns whether it ended a flow.
     pub(crate) fn on_pubrel(&mut self, packet_id: u16) -> bool {
         match self.find(packet_id, true) {
             Some(index) if self.flows.get(index).is_some_and(|flow| flow.held) => {
@@ -274,7 +279,7 @@ impl Inbound {
         }
     }
 
-    /// An id that the journal knows.
+    /// Restores from the journal a QoS 2 packet ID that awaits PUBREL.
     pub(crate) fn add_held(&mut self, packet_id: u16) {
         let begun = self.run.wrapping_sub(1);
         let asked = begun;
@@ -291,8 +296,8 @@ impl Inbound {
         self.flows.push_back(flow);
     }
 
-    /// Where flows with this id can be. Nearly all clients count up: then a new id lies behind the last
-    /// flow, and any other has one place.
+    /// The index range of `flows` that can contain this packet ID. Nearly all clients use ascending
+    /// IDs, for which the range is empty or has one element.
     fn places(&self, packet_id: u16) -> Range<usize> {
         let ends = self.flows.front().zip(self.flows.back());
         let Some((first, last)) = ends.filter(|_| !self.is_unordered) else {
@@ -318,7 +323,7 @@ impl Inbound {
         self.position(packet_id, |flow| flow.qos2 == qos2)
     }
 
-    /// The flow that is still being routed for this connection's PUBLISH.
+    /// Returns the index of the flow with this ID, if it is still being routed.
     fn find_flow(&self, id: FlowId) -> Option<usize> {
         let qos2 = id.qos == QoS::ExactlyOnce;
         self.position(id.packet_id, |flow| flow.begun == id.run && flow.qos2 == qos2 && !flow.held)
@@ -327,7 +332,7 @@ impl Inbound {
     fn remove(&mut self, index: usize) -> Option<Flow> {
         let flow = self.flows.remove(index)?;
         if flow.asked == self.run {
-            self.asked_now -= 1;
+            self.current_flows -= 1;
         }
         if !flow.held {
             self.routing -= 1;
@@ -336,50 +341,51 @@ impl Inbound {
     }
 }
 
-/// Names one QoS 1 or 2 PUBLISH of the client while it is being routed.
+/// Identifies one QoS 1 or 2 PUBLISH from the client while it is being routed.
 ///
-/// A packet id alone would not do: the answer of a slow destination may come after a reconnect, when
-/// the client uses the same id for something else.
+/// The packet ID alone is ambiguous: a slow destination may answer after a reconnect, when the
+/// client has reused the ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FlowId {
     /// The client's packet id.
     pub packet_id: u16,
     /// QoS of the PUBLISH: 1 or 2.
     pub qos: QoS,
-    /// Which connection of this session began it.
+    /// The number of the session's connection on which the flow began.
     pub run: u32,
 }
 
 /// What to do with a QoS 1 or 2 PUBLISH from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InboundDecision {
-    /// Route it. Then tell the session with [`crate::Session::publish_held`] or
+    /// Route the message, then report the result with [`crate::Session::publish_held`] or
     /// [`crate::Session::publish_refused`].
     Route(FlowId),
-    /// It was routed before [MQTT-4.3.3-10]: answer PUBREC 0x00 now, route nothing.
+    /// A duplicate of a routed message [MQTT-4.3.3-10]: send PUBREC 0x00 now, and do not route it.
     Repeat,
-    /// It is being routed; the answer follows when that ends. Route nothing.
+    /// A duplicate of a message still being routed: do nothing, it is acknowledged when routing
+    /// ends.
     Pending,
-    /// Too many QoS 2 ids wait for their PUBREL: answer PUBREC with this code (0x97); 3.1.1 has none
-    /// and is closed.
+    /// Too many QoS 2 packet IDs await PUBREL: send PUBREC with this reason code (0x97). MQTT 3.1.1
+    /// has no reason codes, so close the connection instead.
     Refuse(u8),
     /// End the connection with this code (0x93).
     Close(u8),
 }
 
-/// Under which name a flow is routed.
+/// The result of `Session::begin_routing`: the message ID to use for routing a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Begun {
-    /// The id of its message.
+    /// The ID to give the message.
     pub message: MessageId,
-    /// It was routed before under this id, see [`crate::Message::repeated`].
+    /// Whether the message was routed before under this ID; see [`crate::Message::repeated`].
     pub repeated: bool,
-    /// The journal knows it.
+    /// Whether the message ID is recorded in the journal.
     pub noted: bool,
 }
 
-/// The packet that answers a PUBLISH of the client, on its present connection. The reason code is
-/// the shell's: 0x00, 0x10 (nobody subscribed) or the refusal.
+/// The packet type that acknowledges a client's PUBLISH on its current connection. The shell sets
+/// the reason code: 0x00, 0x10 (no matching subscribers) or a failure code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PublishAnswer {
     /// For QoS 1.
@@ -388,11 +394,11 @@ pub enum PublishAnswer {
     Pubrec,
 }
 
-/// What to answer to a PUBREL of the client.
+/// How to respond to a PUBREL from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PubrelOutcome {
-    /// PUBCOMP 0x00.
+    /// The flow is complete: send PUBCOMP 0x00.
     Complete,
-    /// PUBCOMP 0x92 (3.1.1: plain PUBCOMP).
+    /// The packet ID is unknown: send PUBCOMP 0x92 (a plain PUBCOMP in MQTT 3.1.1).
     Unknown,
 }

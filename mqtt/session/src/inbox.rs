@@ -1,9 +1,9 @@
-//! What waits for a session: QoS 0 in one queue, QoS 1 and 2 in another, and behind that one the
-//! entries whose messages wait in the store.
+//! The queued messages of a session: one queue for QoS 0, and one for QoS 1 and 2, which continues
+//! with entries whose messages are spilled to the store.
 //!
-//! Two queues, because QoS 0 must not wait for a full window, and is the first to be dropped.
-//! MQTT promises order per topic and QoS only [MQTT-4.6.0-6]; while the window has room, both
-//! leave in the common order of arrival all the same.
+//! QoS 0 has its own queue because it must not wait for a full in-flight window, and is dropped
+//! first. MQTT guarantees order only per topic and QoS [MQTT-4.6.0-6], but while the window has
+//! space, both queues are still sent in overall arrival order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,27 +15,28 @@ use spanmq_topic::SharedFilter;
 
 use crate::{Limits, Message, MessageId, QoS, SubscriptionIds};
 
-/// Capacity that an empty queue may keep.
+/// Maximum allocated capacity that an empty queue keeps.
 const IDLE_CAPACITY: usize = 64;
-/// See [`Inbox::is_short`].
+/// Upper bound on the message threshold of [`Inbox::is_short`].
 const SHORT_MESSAGES: usize = 256;
-/// Between two looks for expired messages in a full inbox.
-const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+/// Minimum interval between two scans of a full inbox for expired messages.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     qos0: VecDeque<Queued>,
     acked: VecDeque<Queued>,
-    /// All later than `acked`: while there are any, new QoS 1 and 2 messages queue behind them.
+    /// Entries whose messages are in the store, all newer than those in `acked`. While any exist,
+    /// new QoS 1 and 2 messages are appended here.
     spilled: VecDeque<InboxEntry>,
-    /// How many at the front of `spilled` the store was asked for.
+    /// How many entries at the front of `spilled` are being loaded from the store.
     loading: usize,
     bytes: u64,
     spilled_bytes: u64,
     last_sweep: Option<Instant>,
 }
 
-/// Where a message went.
+/// Where the inbox put a new message, or that it had no space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placement {
     Memory,
@@ -44,8 +45,9 @@ pub(crate) enum Placement {
 }
 
 impl Inbox {
-    /// Queues a message; `evicted` hears of each one that made room: QoS 0 for the others, and, with
-    /// `drop_oldest`, any for a newer one.
+    /// Queues a message, and calls `evicted` for each message removed to make space. QoS 0 is
+    /// evicted for QoS 1 and 2; with `drop_oldest`, the oldest message is also evicted for a newer
+    /// one.
     pub(crate) fn push(
         &mut self,
         queued: Queued,
@@ -59,7 +61,7 @@ impl Inbox {
         }
         loop {
             if self.spilled.is_empty() {
-                self.make_room(queued.size(), limits, &mut evicted);
+                self.evict_qos0_for(queued.size(), limits, &mut evicted);
                 if self.fits(self.acked.len(), queued.size(), limits) {
                     self.put(queued);
                     return Placement::Memory;
@@ -95,8 +97,8 @@ impl Inbox {
         Placement::Memory
     }
 
-    /// The QoS 1 or 2 message that waits longest. If the store is just loading it, its answer finds
-    /// nobody who waits for it.
+    /// Removes the oldest QoS 1 or 2 entry. If the store is loading its message, the result is
+    /// ignored.
     fn take_oldest(&mut self) -> Option<InboxEntry> {
         if let Some(oldest) = self.acked.pop_front() {
             self.bytes -= oldest.size();
@@ -120,13 +122,14 @@ impl Inbox {
             && self.bytes + self.spilled_bytes <= bytes_max / 2
     }
 
-    /// Whether it holds less than a quarter of what memory may, and than one write to a socket takes.
+    /// Whether the in-memory backlog is small: within a quarter of the limits, and few enough
+    /// messages for one socket write.
     pub(crate) fn is_short(&self, limits: &Limits) -> bool {
         self.messages() < (limits.inbox_messages_max as usize / 4).clamp(1, SHORT_MESSAGES)
             && self.bytes <= limits.inbox_bytes_max / 4
     }
 
-    /// Messages with QoS 1 and 2, in memory and in the store.
+    /// The number of queued QoS 1 and 2 messages, in memory and in the store.
     pub(crate) fn acknowledged(&self) -> usize {
         self.acked.len() + self.spilled.len()
     }
@@ -135,15 +138,15 @@ impl Inbox {
         self.spilled.iter()
     }
 
-    /// Whether a queue of `len` takes one more; an empty inbox takes a message of any size.
+    /// Whether a message fits into a queue of length `len`. An empty inbox accepts any size.
     fn fits(&self, len: usize, size: u64, limits: &Limits) -> bool {
         let empty = self.bytes == 0;
         len < limits.inbox_messages_max as usize
             && (empty || self.bytes.saturating_add(size) <= limits.inbox_bytes_max)
     }
 
-    /// Drops the oldest QoS 0 messages until the bytes of one more fit.
-    fn make_room(&mut self, size: u64, limits: &Limits, mut evicted: impl FnMut(&InboxEntry)) {
+    /// Evicts the oldest QoS 0 messages until a message of `size` bytes fits.
+    fn evict_qos0_for(&mut self, size: u64, limits: &Limits, mut evicted: impl FnMut(&InboxEntry)) {
         while self.bytes.saturating_add(size) > limits.inbox_bytes_max {
             let Some(oldest) = self.qos0.pop_front() else { return };
             self.bytes -= oldest.size();
@@ -151,8 +154,8 @@ impl Inbox {
         }
     }
 
-    /// Whether the limits of the store allow one more entry. When the oldest gives way, those of
-    /// memory and store count together: memory may have drained before the store.
+    /// Whether the spill limits allow one more entry. With `drop_oldest`, the limits of memory and
+    /// store are combined, because memory may have drained before the store.
     fn spill_fits(&self, size: u64, drop_oldest: bool, limits: &Limits) -> bool {
         let (mut messages, mut bytes) = (self.spilled.len(), self.spilled_bytes);
         let mut messages_max = limits.spill_messages_max as usize;
@@ -166,9 +169,9 @@ impl Inbox {
         messages < messages_max && bytes.saturating_add(size) <= bytes_max
     }
 
-    /// Rebuilds an inbox: as much in memory as is at hand and fits, the rest in the store (even
-    /// above its limits: those are for new messages). Where nothing may be spilled, memory takes all
-    /// that is at hand.
+    /// Rebuilds an inbox. Messages that `find` returns go into memory while they fit. The rest are
+    /// spilled, even beyond the spill limits, which apply only to new messages. If spilling is
+    /// disabled, all messages found go into memory.
     pub(crate) fn restore(
         entries: impl IntoIterator<Item = InboxEntry>,
         limits: &Limits,
@@ -197,7 +200,8 @@ impl Inbox {
         queue.push_back(queued);
     }
 
-    /// Removes an entry, wherever it waits. Not while the store is loading.
+    /// Removes a queued or spilled entry. Must not be called while a load from the store is
+    /// pending.
     pub(crate) fn remove(&mut self, seq: u64) {
         let found = self.spilled.binary_search_by_key(&seq, |entry| entry.seq);
         match found.ok().and_then(|index| self.spilled.remove(index)) {
@@ -215,7 +219,7 @@ impl Inbox {
         !self.fits(self.qos0.len().max(self.acked.len()), 0, limits) || self.spilled() > 0
     }
 
-    /// The next message in order of arrival; only QoS 0 while `window_has_room` is false.
+    /// Pops the next message in arrival order, or only QoS 0 if `window_has_room` is false.
     pub(crate) fn pop(&mut self, window_has_room: bool) -> Option<Queued> {
         let next_acked = self.acked.front().filter(|_| window_has_room);
         let acked_first = match (next_acked, self.qos0.front()) {
@@ -231,7 +235,8 @@ impl Inbox {
         Some(queued)
     }
 
-    /// Which messages the store is to load now: half a queue, when half of it has drained.
+    /// Once the in-memory queue is half empty, lists up to half a queue of spilled messages to
+    /// load.
     pub(crate) fn refill(&mut self, limits: &Limits, out: &mut Vec<MessageId>) {
         let messages_max = (limits.inbox_messages_max as usize / 2).max(1);
         let bytes_max = limits.inbox_bytes_max / 2;
@@ -249,8 +254,8 @@ impl Inbox {
         }
     }
 
-    /// Takes a loaded message; the entry of one that the store has lost comes back.
-    /// What was not asked for is ignored.
+    /// Moves a message loaded from the store into memory. If the store lost it (`None`), returns
+    /// its entry. Messages that were not requested are ignored.
     pub(crate) fn load(
         &mut self,
         id: MessageId,
@@ -268,12 +273,13 @@ impl Inbox {
         None
     }
 
-    /// The store has answered; what it left out will be asked for again.
+    /// Ends a load from the store. Messages that it did not return are requested again later.
     pub(crate) fn end_of_load(&mut self) {
         self.loading = 0;
     }
 
-    /// Removes what `keep` refuses. Entries in the store stay: their age is known once loaded.
+    /// Removes the in-memory messages for which `keep` returns false. Spilled entries stay, because
+    /// their age is known only once they are loaded.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&Queued) -> bool) {
         let bytes = &mut self.bytes;
         let mut check = |queued: &Queued| {
@@ -287,12 +293,12 @@ impl Inbox {
         self.acked.retain(&mut check);
     }
 
-    /// Whether a full inbox should look for expired messages: it costs a pass over all of them.
+    /// Whether a full inbox is due for another scan for expired messages, which visits all of them.
     pub(crate) fn sweep_is_due(&self, now: Instant) -> bool {
-        self.last_sweep.is_none_or(|last| now.saturating_duration_since(last) >= SWEEP_PAUSE)
+        self.last_sweep.is_none_or(|last| now.saturating_duration_since(last) >= SWEEP_INTERVAL)
     }
 
-    /// Removes what waited too long.
+    /// Removes expired messages from memory, and calls `expired` for each.
     pub(crate) fn expire(
         &mut self,
         now: Instant,
@@ -309,7 +315,7 @@ impl Inbox {
         });
     }
 
-    /// Forgets all QoS 0 messages and says how many they were.
+    /// Drops all QoS 0 messages and returns their number.
     pub(crate) fn clear_qos0(&mut self) -> usize {
         let queue = std::mem::take(&mut self.qos0);
         self.bytes -= queue.iter().map(Queued::size).sum::<u64>();
@@ -321,12 +327,12 @@ impl Inbox {
         self.acked.iter().map(|queued| &queued.entry).chain(&self.spilled)
     }
 
-    /// Whether a message waits in the store.
+    /// Whether this message is spilled to the store.
     pub(crate) fn is_spilled(&self, id: MessageId) -> bool {
         self.spilled.iter().any(|entry| entry.message == id)
     }
 
-    /// What waits in memory.
+    /// The queued messages that are in memory.
     pub(crate) fn in_memory(&self) -> impl Iterator<Item = &Queued> {
         self.acked.iter().chain(&self.qos0)
     }
@@ -355,15 +361,15 @@ impl Inbox {
     }
 }
 
-/// One message in the queue of one session, without the message: what the journal keeps for each
-/// session, while the body is kept once for all of them.
+/// A session's queue entry for one message. The journal stores an entry per session, and the
+/// message body once for all sessions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxEntry {
-    /// Place in this session's order; grows, unique among what waits or is in flight.
+    /// Increasing sequence number, unique among the session's queued and in-flight messages.
     pub seq: u64,
-    /// Which message.
+    /// The ID of the queued message.
     pub message: MessageId,
-    /// Its [`crate::Message::weight`].
+    /// The size of the message in bytes, as given by [`crate::Message::weight`].
     pub size: u32,
     /// QoS of this delivery.
     pub qos: QoS,
@@ -371,7 +377,7 @@ pub struct InboxEntry {
     pub retain: bool,
     /// Subscription identifiers to send.
     pub ids: SubscriptionIds,
-    /// The shared subscription it was picked for, if any.
+    /// The shared subscription for which this session was picked, if any.
     pub shared: Option<Arc<SharedFilter>>,
 }
 
@@ -387,8 +393,9 @@ impl Queued {
         u64::from(self.entry.size)
     }
 
-    /// Whether it waited too long: by its own interval [MQTT-3.3.2-5], or by our cap (L8). The cap
-    /// leaves out retained messages: they may be old before they begin to wait.
+    /// Whether the message has expired, by its own interval [MQTT-3.3.2-5] or the configured
+    /// maximum (L8). The maximum exempts retained messages, which may be old before they are
+    /// queued.
     pub(crate) fn is_expired(&self, now: Instant, cap_s: Option<u32>) -> bool {
         let waited = || now.saturating_duration_since(self.message.received);
         self.message.is_expired(now)

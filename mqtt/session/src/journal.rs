@@ -1,4 +1,4 @@
-//! The changes of a session as the store keeps them, and a whole session in that form.
+//! The journal operations that record changes to a session, and the export of a whole session.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,74 +14,75 @@ use crate::{InboxEntry, Message, MessageId, SessionExpiry, SubscriptionOptions};
 /// The order of the variants and their fields is the stored format of version 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JournalOp {
-    /// Owner, epoch, expiry; always the first op of a session.
+    /// Sets owner, epoch and expiry. A session's journal always begins with this operation.
     Meta(SessionMeta),
     /// A subscription was added or replaced.
     Subscribed {
-        /// Which topics, alone or as member of a group.
+        /// The topic filter, with the group name for a shared subscription.
         filter: Subscription,
-        /// How.
+        /// The subscription options.
         options: SubscriptionOptions,
     },
     /// A subscription was removed.
     Unsubscribed(Subscription),
-    /// A QoS 1 or 2 message waits; the store must hold its body.
+    /// A QoS 1 or 2 message was queued. The store must hold its body.
     Enqueued(InboxEntry),
-    /// It got a packet id and is about to be sent.
+    /// A queued message was assigned a packet ID and is about to be sent.
     InFlight {
-        /// Which entry.
+        /// The sequence number of the inbox entry.
         seq: u64,
-        /// Its packet id.
+        /// The packet ID assigned to the message.
         packet_id: u16,
     },
-    /// PUBREC came: the body is no longer needed, the packet id is.
+    /// PUBREC was received: the message body is no longer needed, but the packet ID stays in use.
     Released {
-        /// Which entry.
+        /// The sequence number of the inbox entry.
         seq: u64,
-        /// Its packet id.
+        /// The packet ID of the flow.
         packet_id: u16,
     },
-    /// The flow is over.
+    /// The outbound QoS 1 or 2 flow is complete.
     Acked {
-        /// Which entry.
+        /// The sequence number of the inbox entry.
         seq: u64,
-        /// Its packet id, free again.
+        /// The packet ID of the flow, which is free again.
         packet_id: u16,
     },
-    /// An entry that was not in flight is gone without delivery.
+    /// A queued entry was removed without being sent.
     Dropped {
-        /// Which entry.
+        /// The sequence number of the inbox entry.
         seq: u64,
     },
-    /// A QoS 2 PUBLISH of the client is held by all its destinations.
+    /// All destinations have accepted a QoS 2 PUBLISH from the client.
     Qos2Received {
         /// The client's packet id.
         packet_id: u16,
     },
-    /// PUBREL came, the id was forgotten, or the message was refused.
+    /// An inbound QoS 2 flow ended: PUBREL arrived, the packet ID was forgotten, or the message was
+    /// refused.
     Qos2Done {
         /// The client's packet id.
         packet_id: u16,
     },
-    /// A QoS 2 PUBLISH of the client is about to be routed under this message id. Written before
-    /// any destination hears of it: should the node die before [`Self::Qos2Received`], the client's
-    /// repeat gets the same id, and whoever has it takes it no second time.
+    /// A QoS 2 PUBLISH from the client is about to be routed under this message ID. It is written
+    /// before any destination gets the message. If the node dies before [`Self::Qos2Received`], the
+    /// client's retransmission gets the same ID, so destinations can deduplicate it.
     Qos2Begun {
         /// The client's packet id.
         packet_id: u16,
-        /// Under which name it is routed.
+        /// The message ID used for routing.
         message: MessageId,
     },
-    /// The session has had this message of a QoS 2 PUBLISH that was never answered, so that a
-    /// repeat may come. Made from [`Self::Enqueued`] when that is read back or left out.
+    /// The session already received this QoS 2 message, whose publisher was never acknowledged and
+    /// may retransmit it. Derived from [`Self::Enqueued`] when that is read back or omitted.
     Took {
-        /// Which message.
+        /// The ID of the message to deduplicate.
         message: MessageId,
     },
 }
 
 impl JournalOp {
-    /// The number of the entry that it is about.
+    /// The sequence number of the inbox entry that this operation refers to, if any.
     #[must_use]
     pub const fn seq(&self) -> Option<u64> {
         match self {
@@ -94,9 +95,9 @@ impl JournalOp {
         }
     }
 
-    /// Whether it must be in the store before the packet that it belongs to is written (PUBLISH,
-    /// PUBREL, PUBREC, PUBCOMP): without it a restart would break "exactly once". QoS 1 may
-    /// repeat, so an [`Self::InFlight`] of QoS 1 may follow its PUBLISH.
+    /// Whether the operation must be stored before its packet (PUBLISH, PUBREL, PUBREC or PUBCOMP)
+    /// is sent, because a restart would otherwise break exactly-once delivery. QoS 1 allows
+    /// duplicates, so its [`Self::InFlight`] may be stored after the PUBLISH.
     #[must_use]
     pub const fn goes_before_the_packet(&self) -> bool {
         matches!(
@@ -107,36 +108,37 @@ impl JournalOp {
                 | Self::Qos2Done { .. }
         )
     }
-    /// Whether nobody waits for it: should it be lost with the node, a message of QoS 1 comes again,
-    /// or a packet id is released once more.
+    /// Whether storing the operation can be deferred. Losing it in a crash only causes a duplicate
+    /// QoS 1 message or a repeated PUBREL.
     #[must_use]
     pub const fn may_wait(&self) -> bool {
         matches!(self, Self::Acked { .. })
     }
 }
 
-/// What is known of a session besides its subscriptions and messages.
+/// A session's metadata: its state other than subscriptions and messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionMeta {
-    /// Grows with each take-over in the cluster; a session with a lower one is void.
+    /// Increases with each takeover in the cluster, and fences copies with a lower epoch.
     pub epoch: u64,
-    /// The principal that made it; only the same may take it over (A6). `None`: anonymous.
+    /// The principal that created the session, and the only one that may take it over (A6). `None`
+    /// for an anonymous client.
     pub owner: Option<Arc<str>>,
-    /// How long it stays after its connection ended.
+    /// How long the session is kept after its connection ends.
     pub expiry: SessionExpiry,
-    /// Wall clock when its connection ended, in milliseconds since 1970; `None` while connected.
+    /// When the connection ended, in Unix milliseconds; `None` while connected.
     pub offline_since_ms: Option<u64>,
 }
 
-/// A session on its way to another worker or node.
+/// A session packaged for a move to another worker or node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SessionExport {
-    /// Whose it is.
+    /// The client ID of the session.
     pub client_id: Arc<str>,
-    /// Its state.
+    /// The session's state, as journal operations.
     pub ops: Vec<JournalOp>,
-    /// The messages in memory that `ops` name; those that wait in the old owner's store follow on
-    /// their own (see [`Self::missing`]).
+    /// The in-memory messages that `ops` refer to. Messages spilled to the old owner's store are
+    /// transferred separately (see [`Self::missing`]).
     pub messages: Vec<Arc<Message>>,
 }
 
@@ -147,8 +149,8 @@ impl SessionExport {
         self.messages.iter().map(|message| (message.id, Arc::clone(message))).collect()
     }
 
-    /// The ids that `messages` lacks: the new owner's store needs them before the new session
-    /// asks for them ([`crate::Session::refill`]).
+    /// The IDs that `ops` refer to but `messages` lacks. The new owner's store needs these messages
+    /// before the imported session requests them ([`crate::Session::refill`]).
     #[must_use]
     pub fn missing(&self) -> Vec<MessageId> {
         let known = self.by_id();

@@ -1,12 +1,12 @@
-//! The MQTT session as a machine: inbox, in-flight window, QoS 2, expiry, wills. Pure.
+//! The MQTT session as a pure state machine: inbox, in-flight window, QoS 2, expiry and wills.
 //!
 //! No clock, no I/O, no threads: time comes in as an argument, packets and journal ops go out as
 //! values. The shell (`spanmq-mqtt`) owns sockets, timers and the store.
 //!
-//! Choices where the spec leaves one: overlapping subscriptions give one copy with the highest
-//! QoS and all identifiers; a shared subscription is a delivery of its own; QoS 0 may overtake
-//! QoS 1 and 2 while the window is full; QoS 0 for an offline session is dropped unless a setting
-//! says otherwise; what waits when a client unsubscribes is still delivered.
+//! Choices that the spec leaves open: overlapping subscriptions yield one copy with the highest QoS
+//! and all identifiers; a shared subscription gets a separate delivery; QoS 0 may overtake QoS 1
+//! and 2 while the window is full; QoS 0 for an offline session is dropped unless configured
+//! otherwise; messages already queued when a client unsubscribes are still delivered.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod aliases;

@@ -4,24 +4,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Seconds in the default cap of every expiry.
+/// One week in seconds, the default upper bound for every expiry.
 const WEEK_S: u32 = 7 * 24 * 60 * 60;
 const MIB: u64 = 1024 * 1024;
 
-/// What gives way when the queue of a session is full (L8).
+/// Which message is dropped when a session's queue is full (L8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overflow {
-    /// The new message. Of QoS 1 and 2 the publisher hears it from a persistent session, so that
-    /// what was acknowledged stays, and one session that never returns stops all publishers.
+    /// Drop the new message. A persistent session refuses QoS 1 and 2 to the publisher, so no
+    /// acknowledged message is lost, but one abandoned session can block all its publishers.
     DropNewest,
-    /// The message that waits longest, acknowledged or not. Publishers hear nothing of it. Shared
-    /// messages go to another member instead, as long as one has room.
+    /// Drop the oldest message, even if it was acknowledged to its publisher, who is not notified.
+    /// Messages for a shared group go to another member instead, as long as one has space.
     DropOldest,
 }
 
 /// All limits on topics, sessions, retained messages and output (L6–L9).
 ///
-/// Every hit is counted by its reason. Bytes of queues are [`crate::Message::weight`].
+/// Each violation is counted by reason. Queue sizes in bytes use [`crate::Message::weight`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
@@ -29,54 +29,56 @@ pub struct Limits {
     pub topic_bytes_max: u16,
     /// Levels of a topic name or filter, 1–65,535. Default: 128.
     pub topic_levels_max: u16,
-    /// Subscriptions of one session, ≥ 1; one more is answered 0x97. Default: 10,000.
+    /// Maximum subscriptions per session, ≥ 1. Further ones are refused with 0x97. Default: 10,000.
     pub filters_per_session_max: u32,
     /// Filters in one SUBSCRIBE or UNSUBSCRIBE, ≥ 1. Default: 1,000.
     pub filters_per_subscribe_max: u32,
     /// Topic aliases per connection and direction; 0 turns them off. Default: 64.
     pub topic_aliases_max: u16,
-    /// QoS 1 and 2 PUBLISH of a v5 client that are routed at a time, told to it in CONNACK; what it
-    /// sends beyond is read when there is room. 1–65,535. Default: 32.
+    /// Maximum QoS 1 and 2 publishes of a v5 client that are routed at a time, announced in
+    /// CONNACK. Further ones stay unread until one completes. 1–65,535. Default: 32.
     pub receive_max: u16,
-    /// The same for 3.1.1, which cannot be told. 1–65,535. Default: 1,000.
+    /// Like `receive_max`, for MQTT 3.1.1, where it cannot be announced. 1–65,535. Default: 1,000.
     pub receive_v3_max: u16,
-    /// QoS 2 ids of a client whose PUBREL has not come. One more PUBLISH is refused (0x97; 3.1.1:
-    /// the connection ends), or, where CONNACK has allowed fewer, ends the connection (0x93).
-    /// 1–65,535. Default: 2,000, twice the queue that a default mosquitto bridge sends at once.
+    /// Maximum QoS 2 packet IDs per client that await PUBREL. A further PUBLISH is refused with
+    /// 0x97 (MQTT 3.1.1: disconnected), or disconnected with 0x93 if CONNACK announced a lower
+    /// limit. 1–65,535. Default: 2,000, twice the queue that a default mosquitto bridge sends at
+    /// once.
     pub awaiting_release_max: u32,
-    /// How long a connected client may leave such an id, which is forgotten then. Default: 5 min.
+    /// How long a connected client's QoS 2 packet ID is kept without a PUBREL. Default: 5 min.
     pub awaiting_release_time: Duration,
     /// Unacknowledged QoS 1 and 2 PUBLISH towards one client, also bounded by the client's own
     /// receive maximum. 1–65,535. Default: 100.
     pub in_flight_max: u16,
-    /// Messages waiting in memory per session and class (QoS 0; QoS 1 and 2 together), ≥ 1.
-    /// Default: 1,000.
+    /// Maximum messages queued in memory per session, counted separately for QoS 0 and for QoS 1
+    /// and 2 together, ≥ 1. Default: 1,000.
     pub inbox_messages_max: u32,
     /// Bytes of all messages waiting in memory per session. Default: 8 MiB.
     pub inbox_bytes_max: u64,
-    /// Messages of a persistent session that wait in the store after memory is full; 0 turns
-    /// spilling off. Default: 100,000.
+    /// Maximum messages that a persistent session spills to the store once memory is full. 0
+    /// disables spilling. Default: 100,000.
     pub spill_messages_max: u32,
-    /// Bytes of these. Default: 64 MiB.
+    /// Maximum bytes that a persistent session spills to the store. Default: 64 MiB.
     pub spill_bytes_max: u64,
-    /// What gives way when these are full. Default: the oldest.
+    /// Which message is dropped when the session's queue is full. Default: the oldest.
     pub overflow: Overflow,
-    /// Whether QoS 0 messages wait (in memory) for a persistent session that is offline.
-    /// Default: no [MQTT 5.0 §3.1.2.11.2 leaves the choice].
+    /// Whether QoS 0 messages are queued (in memory) for an offline persistent session. Default: no
+    /// [MQTT 5.0 §3.1.2.11.2 leaves the choice].
     pub store_offline_qos0: bool,
     /// Bytes of one retained message. Default: 1 MiB.
     pub retained_message_bytes_max: u32,
     /// Payload bytes of a will. Default: 64 KiB.
     pub will_bytes_max: u32,
-    /// Seconds a session may stay after its connection ended; longer wishes are cut to it, also
-    /// "never". `None`: no cap, and 3.1.1 clean=false means never. Default: 7 days.
+    /// Maximum session expiry in seconds. Longer requests, including "never", are reduced to it.
+    /// With `None` there is no cap, and 3.1.1 clean=false sessions never expire. Default: 7 days.
     pub session_expiry_max_s: Option<u32>,
-    /// Seconds a message may wait in a session, with or without an expiry of its own.
-    /// `None`: no cap. Default: 7 days.
+    /// Maximum seconds that a message stays queued in a session, whether or not it has its own
+    /// expiry. `None`: no cap. Default: 7 days.
     pub message_expiry_max_s: Option<u32>,
     /// Seconds a will may be delayed. Default: 7 days.
     pub will_delay_max_s: u32,
-    /// Bytes in the output buffer of one connection; pumping pauses at a quarter of it. Default: 1 MiB.
+    /// Maximum bytes in a connection's output buffer. The session pauses sending at a quarter of
+    /// this. Default: 1 MiB.
     pub output_bytes_max: u64,
 }
 

@@ -11,40 +11,41 @@ use serde::{Deserialize, Serialize};
 use spanmq_clock::Instant;
 use spanmq_topic::TopicName;
 
-/// Counted for each message besides its texts and payload, so that empty ones are not free.
+/// Fixed overhead in bytes added to each message's size, so that empty messages count too.
 const FIXED_WEIGHT: usize = 192;
 
-/// An application message in memory, shared by all that wait for it.
+/// An application message in memory, shared by all queues that contain it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Message {
-    /// Names this message in the cluster.
+    /// Identifies this message across the cluster.
     pub id: MessageId,
-    /// Where it was published.
+    /// The topic that the message was published to.
     pub topic: TopicName,
     /// The application's bytes.
     pub payload: Bytes,
-    /// As published; a delivery may be lower.
+    /// The published QoS. A delivery may use a lower one.
     pub qos: QoS,
-    /// As published.
+    /// The retain flag as published.
     pub retain: bool,
-    /// What travels with it.
+    /// The PUBLISH properties that are forwarded to subscribers.
     pub properties: BoxedProperties,
     /// Client id of the publisher.
     pub from: Arc<str>,
-    /// More about the publisher.
+    /// The publisher's username, address and protocol version.
     pub publisher: Publisher,
-    /// Wall clock at receipt, in milliseconds since 1970. For people and rules, never for expiry.
+    /// Wall-clock receipt time in Unix milliseconds. For display and rules, never for expiry.
     pub timestamp_ms: u64,
-    /// Monotonic clock at receipt (here, or what a codec worked out); expiry counts from it.
+    /// Monotonic receipt time, from which expiry counts. Decoding derives it from the stored age.
     pub received: Instant,
-    /// How it came into the cluster.
+    /// Whether the message came from a local client or over a link.
     pub origin: Origin,
-    /// It was routed before under this id and not answered, so some destinations may have had it.
+    /// Whether the message was already routed under this ID without being acknowledged, so that
+    /// some destinations may have it.
     pub repeated: bool,
 }
 
 impl Message {
-    /// Bytes that a queue counts for it.
+    /// The size in bytes that the message counts against queue limits.
     #[must_use]
     pub fn weight(&self) -> usize {
         FIXED_WEIGHT
@@ -54,21 +55,21 @@ impl Message {
             + self.from.len()
     }
 
-    /// When it is no longer to be delivered, if ever (MQTT 5.0 §3.3.2.3.3).
+    /// When the message expires, if it has an expiry interval (MQTT 5.0 §3.3.2.3.3).
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let seconds = self.properties.message_expiry?;
         self.received.checked_add(Duration::from_secs(u64::from(seconds)))
     }
 
-    /// Whether its expiry interval has passed.
+    /// Whether the message's expiry interval has passed.
     #[must_use]
     pub fn is_expired(&self, now: Instant) -> bool {
         self.deadline().is_some_and(|deadline| deadline <= now)
     }
 
-    /// The expiry interval to forward: what was received minus the time it waited here
-    /// [MQTT-3.3.2-6]. Parts of a second do not count as waiting.
+    /// The expiry interval to forward: the received interval minus the whole seconds spent in the
+    /// broker [MQTT-3.3.2-6].
     #[must_use]
     pub fn remaining_expiry(&self, now: Instant) -> Option<u32> {
         let interval = self.properties.message_expiry?;
@@ -77,7 +78,7 @@ impl Message {
     }
 }
 
-/// Names one message in the whole cluster; the shell that accepts a PUBLISH makes it.
+/// A cluster-wide unique message ID, assigned by the shell when it accepts a PUBLISH.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct MessageId(pub [u8; 16]);
 
@@ -93,7 +94,7 @@ impl fmt::Debug for MessageId {
     }
 }
 
-/// How often a message may arrive (MQTT 5.0 §4.3). Ordered: a higher level promises more.
+/// The MQTT quality of service (MQTT 5.0 §4.3). Ordered: a higher level guarantees more.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -115,7 +116,7 @@ impl QoS {
         self as u8
     }
 
-    /// `None` for 3, which no packet may carry [MQTT-3.3.1-4], and above.
+    /// Parses a QoS level. Returns `None` for 3 and above, which are invalid [MQTT-3.3.1-4].
     #[must_use]
     pub const fn from_u8(level: u8) -> Option<Self> {
         match level {
@@ -126,7 +127,7 @@ impl QoS {
         }
     }
 
-    /// Whether a flow with a packet id carries it.
+    /// Whether this is QoS 1 or 2, which use a packet ID and acknowledgements.
     #[must_use]
     pub const fn is_acknowledged(self) -> bool {
         !matches!(self, Self::AtMostOnce)
@@ -149,7 +150,7 @@ pub struct Properties {
     pub response_topic: Option<Box<str>>,
     /// Forwarded unaltered [MQTT-3.3.2-16].
     pub correlation_data: Option<Bytes>,
-    /// In the order received [MQTT-3.3.2-18].
+    /// User properties, in the order received [MQTT-3.3.2-18].
     pub user: Vec<(Box<str>, Box<str>)>,
 }
 
@@ -170,7 +171,7 @@ impl Properties {
     }
 }
 
-/// [`Properties`] that take one word where there are none, as in most messages. Borrowing them mutably
+/// Boxed [`Properties`] that need no allocation when empty, as in most messages. A mutable borrow
 /// allocates.
 #[derive(Debug, Clone, Default)]
 pub struct BoxedProperties(Option<Box<Properties>>);
@@ -187,7 +188,7 @@ static NO_PROPERTIES: Properties = Properties {
 impl From<Properties> for BoxedProperties {
     #[inline]
     fn from(properties: Properties) -> Self {
-        // Each property takes bytes on the wire.
+        // Every property has a non-zero wire size, so a length of 0 means that there are none.
         Self((properties.wire_len() > 0).then(|| Box::new(properties)))
     }
 }
@@ -213,14 +214,14 @@ impl PartialEq for BoxedProperties {
     }
 }
 
-/// What else is known of the client that published; for rules, traces and links.
+/// Details of the publishing client, for rules, traces and links.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publisher {
-    /// The name it logged in with.
+    /// The client's username.
     pub username: Option<Arc<str>>,
-    /// Where it connected from.
+    /// The client's socket address.
     pub peer: Option<SocketAddr>,
-    /// What it speaks.
+    /// The client's MQTT version.
     pub version: ProtocolVersion,
 }
 
@@ -273,12 +274,13 @@ pub enum Origin {
     /// A client of this cluster published it.
     #[default]
     Local,
-    /// It came over the link to this remote cluster, and crosses another only by transit.
+    /// The message arrived over the link to this remote cluster. It is forwarded over another link
+    /// only if `transit` is enabled.
     Link(Arc<str>),
 }
 
 impl Origin {
-    /// The link that it came over.
+    /// The name of the link that the message arrived over, if any.
     #[must_use]
     pub fn link(&self) -> Option<&Arc<str>> {
         match self {

@@ -14,9 +14,9 @@ pub const fn varint_len(value: usize) -> usize {
     }
 }
 
-/// Bytes of a PUBLISH with the whole topic and a topic alias if `with_alias`.
+/// The encoded size of a PUBLISH with its full topic, plus a topic alias if `with_alias`.
 ///
-/// `ids_len` are the bytes of its subscription identifiers. Cost: no allocation.
+/// `ids_len` is the encoded size of its subscription identifiers. Does not allocate.
 #[must_use]
 pub fn publish_len(
     version: ProtocolVersion,

@@ -13,50 +13,52 @@ use crate::{JournalOp, Message, QoS};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SharedStrategy {
-    /// One after the other; in a busy group with several publishers, in short runs. Default.
+    /// Members take turns; in a busy group with several publishers, in short runs. The default.
     #[default]
     RoundRobin,
-    /// One after the other, however busy the group is.
+    /// Members take turns message by message, however busy the group is.
     RoundRobinPerGroup,
-    /// Any, with equal chances.
+    /// A uniformly random member.
     Random,
-    /// Any of the publisher's node; any other if it has none.
+    /// A random member on the publisher's node, or on any node if that has none.
     Local,
-    /// The same one until it goes.
+    /// The same member until it leaves.
     Sticky,
-    /// One for each publishing client, as long as the members stay.
+    /// A member chosen by the hash of the publisher's client ID; stable while membership is
+    /// unchanged.
     HashClientid,
-    /// One for each topic, as long as the members stay.
+    /// A member chosen by the hash of the topic; stable while membership is unchanged.
     HashTopic,
 }
 
-/// A member of a shared group, as its picker sees it.
+/// The view of a shared group's member that `SharedPicker` needs.
 pub trait SharedMember {
-    /// Names the member as long as it is in the group (say, a hash of its client id).
+    /// Identifies the member while it is in the group, for example a hash of its client ID.
     fn key(&self) -> u64;
 
-    /// Whether its session lives on this node.
+    /// Whether the member's session is on this node.
     fn is_local(&self) -> bool;
 
-    /// Whether its client is connected. Others are picked only when nobody is.
+    /// Whether the member's client is connected. Offline members are picked only if all are
+    /// offline.
     fn is_online(&self) -> bool;
 }
 
-/// Picks the members of one shared group, in one place: each publisher's node has its own.
+/// Picks a member of one shared group for each message. Each publishing node has its own picker.
 ///
-/// A message whose member went without taking it is picked again, with that member in `tried`.
+/// If a member leaves without taking the message, pick again with that member in `tried`.
 #[derive(Debug, Clone)]
 pub struct SharedPicker {
     strategy: SharedStrategy,
     local_first: bool,
-    /// Position of the round robin, or state of the random numbers.
+    /// The round-robin position, or the state of the random number generator.
     state: u64,
     sticky: Option<u64>,
 }
 
 impl SharedPicker {
-    /// `local_first`: members of this node before others. `seed`: where the round begins, or what
-    /// the random numbers come from; different nodes should give different ones.
+    /// Creates a picker. `local_first` prefers members on this node. `seed` is the round-robin
+    /// start or the random seed, and should differ between nodes.
     #[must_use]
     pub const fn new(strategy: SharedStrategy, local_first: bool, seed: u64) -> Self {
         Self { strategy, local_first, state: seed, sticky: None }
@@ -64,8 +66,8 @@ impl SharedPicker {
 
     /// The index of the member that gets the message; `None` if all were tried.
     ///
-    /// Preference: not tried (a must), connected, local (if asked for), then the strategy. For
-    /// the hashes, `members` must come in the same order on each call.
+    /// Members in `tried` are excluded. Connected members are preferred, then local ones (if
+    /// configured), then the strategy decides. Hash strategies need `members` in a stable order.
     ///
     /// Cost: two passes over the members, without allocation.
     pub fn pick<M: SharedMember>(
@@ -122,18 +124,17 @@ pub(crate) fn hash(text: &str) -> u64 {
     mix(text.bytes().fold(0xCBF2_9CE4_8422_2325, step))
 }
 
-/// Where the choice in one shared group stands on one node, for all its publishers.
+/// One node's load-balancing state for one shared group, used for all publishers on the node.
 ///
-/// The members lie in a row: nodes by number, on a node workers by number, on a worker as they
-/// came. Everybody sees the same row, so that a hash leads to the same member from every node. A
-/// choice goes down in three steps, each by its share of the members: the node here
-/// ([`SharedBalancer::node`]), its worker ([`SharedBalancer::worker`]), the member in
-/// [`SharedPicker`](crate::SharedPicker).
+/// Members are ordered by node number, then worker number, then join order. All nodes see the same
+/// order, so a hash selects the same member everywhere. Selection has three steps, each weighted by
+/// member count: the node ([`SharedBalancer::node`]), the worker ([`SharedBalancer::worker`]), and
+/// the member ([`SharedPicker`](crate::SharedPicker)).
 #[derive(Debug, Clone)]
 pub struct SharedBalancer {
     strategy: SharedStrategy,
     next: u64,
-    /// Of the messages that other nodes picked this one for.
+    /// Separate counter for picking a worker, used for example for messages from other nodes.
     next_inside: u64,
     sticky_node: Option<u64>,
     sticky_worker: Option<u64>,
@@ -141,15 +142,16 @@ pub struct SharedBalancer {
 }
 
 impl SharedBalancer {
-    /// `seed`: where the round begins and what random numbers come from; nodes should differ.
+    /// Creates a balancer. `seed` is the round-robin start or the random seed, and should differ
+    /// between nodes.
     #[must_use]
     pub fn new(strategy: SharedStrategy, seed: u64) -> Self {
         let (sticky_node, sticky_worker, turns) = (None, None, Turns::default());
         Self { strategy, next: seed, next_inside: seed, sticky_node, sticky_worker, turns }
     }
 
-    /// The node of the next member and its place among that node's; `nodes` by number, `here` is
-    /// the publisher's own. `None`: there are no members.
+    /// Picks a node, and returns it with the member's index on that node; `None` if the group is
+    /// empty. `nodes` must be sorted by number, and `here` is the publisher's node.
     pub fn node(&mut self, nodes: &[Share], here: u64, message: &Message) -> Option<(u64, u32)> {
         let only_here = [here];
         let local = self.strategy == SharedStrategy::Local
@@ -159,8 +161,8 @@ impl SharedBalancer {
         choose(self.strategy, nodes, message, salt, &mut self.next, &mut self.sticky_node)
     }
 
-    /// The worker of a member. `place`: the one of [`Self::node`], where the node is the
-    /// publisher's own; messages from other nodes have none.
+    /// Picks a worker on this node. `place` is the member index from [`Self::node`] for a local
+    /// publisher, and `None` for messages from other nodes.
     pub fn worker(
         &mut self,
         workers: &[Share],
@@ -179,8 +181,8 @@ impl SharedBalancer {
         choose(self.strategy, workers, message, 2, next, sticky).map(|(worker, _)| worker)
     }
 
-    /// The worker that takes a message in place of `chosen`, which [`Self::worker`] gave. In a busy
-    /// round robin that is mostly `from`, where the message is.
+    /// May replace the worker `chosen` by [`Self::worker`]. A busy round robin mostly returns
+    /// `from`, the worker that already has the message.
     pub fn nearer(&mut self, chosen: u64, from: u64, workers: &[Share], now: Instant) -> u64 {
         match self.strategy {
             SharedStrategy::RoundRobin => self.turns.swap(chosen, from, workers, now),
@@ -189,7 +191,7 @@ impl SharedBalancer {
     }
 }
 
-/// Picks by shares. `salt` keeps the steps of one choice apart.
+/// Picks a node or worker, weighted by member count. `salt` decorrelates the node and worker steps.
 fn choose(
     strategy: SharedStrategy,
     shares: impl Iterator<Item = Share> + Clone,
@@ -221,7 +223,8 @@ fn choose(
     chosen
 }
 
-/// Who has this place in the row, and which of its own it is.
+/// Returns the node or worker that has the member at overall index `place`, and the member's index
+/// there.
 fn at(shares: impl Iterator<Item = Share>, place: u64) -> Option<(u64, u32)> {
     let mut left = place;
     for (of, members) in shares {
@@ -233,15 +236,16 @@ fn at(shares: impl Iterator<Item = Share>, place: u64) -> Option<(u64, u32)> {
     None
 }
 
-/// A message that a member of a shared group leaves unacknowledged, to be picked again (MQTT 5.0 §4.8.2).
+/// A message that a shared group member left unacknowledged, to be redelivered to another member
+/// (MQTT 5.0 §4.8.2).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Redispatch {
     /// The group and its filter.
     pub filter: Arc<SharedFilter>,
-    /// What it did not acknowledge.
+    /// The unacknowledged message.
     pub message: Arc<Message>,
-    /// QoS it was to have.
+    /// The QoS of the original delivery.
     pub qos: QoS,
-    /// What the journal is told once another member has it; nothing without a journal.
+    /// The operation to journal once another member has the message; `None` if there is no journal.
     pub op: Option<JournalOp>,
 }

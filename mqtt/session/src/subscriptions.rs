@@ -15,7 +15,7 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Adds or replaces [MQTT-3.8.4-3].
+    /// Adds a subscription, or replaces the one with the same filter [MQTT-3.8.4-3].
     pub(crate) fn insert(
         &mut self,
         filter: Subscription,
@@ -36,7 +36,7 @@ impl Subscriptions {
         Ok(Subscribed { before, wants_retained: retain.wants(existed, shared) })
     }
 
-    /// Adds what the journal knows, whatever the limits are today.
+    /// Restores a subscription from the journal, without checking the current limits.
     pub(crate) fn restore(&mut self, filter: Subscription, options: SubscriptionOptions) {
         self.by_filter.insert(filter, options);
     }
@@ -61,7 +61,7 @@ impl Subscriptions {
         self.by_filter.iter()
     }
 
-    /// All of them, in the order of their filters.
+    /// All subscriptions, sorted by filter.
     pub(crate) fn sorted(&self) -> Vec<(Subscription, SubscriptionOptions)> {
         let mut all: Vec<_> =
             self.by_filter.iter().map(|(filter, options)| (filter.clone(), *options)).collect();
@@ -73,7 +73,7 @@ impl Subscriptions {
 /// A subscription was accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subscribed {
-    /// The options that it replaced [MQTT-3.8.4-3]; no new route is needed then.
+    /// The options of the replaced subscription, if any [MQTT-3.8.4-3]. Its route already exists.
     pub before: Option<SubscriptionOptions>,
     /// Whether the retained messages of the filter are to be delivered now.
     pub wants_retained: bool,
@@ -82,19 +82,20 @@ pub struct Subscribed {
 /// Why a subscription was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeError {
-    /// The session has as many as it may (L6).
+    /// The session has reached its subscription limit (L6).
     #[error("the session already has {max} subscriptions; unsubscribe some or raise the limit")]
     TooMany {
-        /// The limit.
+        /// The maximum number of subscriptions per session.
         max: u32,
     },
-    /// A protocol error: the connection ends [MQTT-3.8.3-4].
+    /// No Local on a shared subscription is a protocol error that ends the connection
+    /// [MQTT-3.8.3-4].
     #[error("a shared subscription cannot have no-local")]
     SharedNoLocal,
 }
 
 impl SubscribeError {
-    /// The code in SUBACK, or of the DISCONNECT if [`Self::closes`].
+    /// The reason code for SUBACK, or for DISCONNECT if [`Self::closes`] is true.
     #[must_use]
     pub const fn reason_code(self) -> u8 {
         match self {
@@ -115,21 +116,21 @@ impl SubscribeError {
 /// For 3.1.1 only `qos` is given; the other defaults are that version's behaviour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SubscriptionOptions {
-    /// Highest QoS it wants [MQTT-3.8.4-8].
+    /// The maximum QoS of deliveries [MQTT-3.8.4-8].
     pub qos: QoS,
-    /// Nothing it published itself [MQTT-3.8.3-3].
+    /// Do not deliver the client's own messages [MQTT-3.8.3-3].
     pub no_local: bool,
     /// Keep the retain flag as published [MQTT-3.3.1-13].
     pub retain_as_published: bool,
-    /// Which retained messages it wants now.
+    /// Whether retained messages are sent when subscribing.
     pub retain_handling: RetainHandling,
-    /// Its number for this subscription, 1–268,435,455.
+    /// The Subscription Identifier, 1–268,435,455.
     pub id: Option<u32>,
 }
 
 impl SubscriptionOptions {
-    /// What a matching message is delivered with; `None` if the client itself published it and
-    /// does not want that (`own`: publisher and subscriber have the same client id).
+    /// The delivery options for a matching message, or `None` if No Local suppresses it. `own`
+    /// means that publisher and subscriber have the same client ID.
     ///
     /// Cost: no allocation.
     #[must_use]
@@ -147,7 +148,7 @@ impl SubscriptionOptions {
     }
 }
 
-/// When a SUBSCRIBE brings the retained messages of its filter (MQTT 5.0 §3.8.3.1).
+/// Whether retained messages are sent in response to a SUBSCRIBE (MQTT 5.0 §3.8.3.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum RetainHandling {
@@ -161,7 +162,7 @@ pub enum RetainHandling {
 }
 
 impl RetainHandling {
-    /// `None` for 3, a protocol error (MQTT 5.0 §3.8.3.1).
+    /// Parses the option bits. Returns `None` for 3, a protocol error (MQTT 5.0 §3.8.3.1).
     #[must_use]
     pub const fn from_u8(bits: u8) -> Option<Self> {
         match bits {
@@ -185,16 +186,16 @@ impl RetainHandling {
     }
 }
 
-/// With what one session gets one message: the sum of its matching subscriptions.
+/// The options for delivering one message to one session, merged from all matching subscriptions.
 ///
-/// Overlapping subscriptions give one copy with the highest QoS and all identifiers; the other
-/// choice of the spec, a copy for each, would multiply traffic [MQTT-3.3.4-2]. A shared
-/// subscription is a delivery of its own, as it may go to any member of its group.
+/// Overlapping subscriptions yield one copy with the highest QoS and all identifiers. The spec also
+/// allows one copy each, which would multiply traffic [MQTT-3.3.4-2]. A shared subscription gets a
+/// separate delivery, because that may go to any member of its group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MatchedOptions {
-    /// Highest QoS wanted; the delivery has the lower of this and the published one.
+    /// The highest subscribed QoS. The delivery uses the lower of this and the published QoS.
     pub qos: QoS,
-    /// What the retain flag of the delivery says.
+    /// How the retain flag of the delivery is set.
     pub retain: RetainFlag,
     /// Identifiers of all matching subscriptions [MQTT-3.3.4-4].
     pub ids: SubscriptionIds,
@@ -210,14 +211,14 @@ impl MatchedOptions {
         self.ids.append(&other.ids);
     }
 
-    /// These options for a retained message that answers a SUBSCRIBE (MQTT 5.0 §3.3.1.3).
+    /// Adapts the options for a retained message sent in response to SUBSCRIBE (MQTT 5.0 §3.3.1.3).
     #[must_use]
     pub fn for_retained(mut self) -> Self {
         self.retain = RetainFlag::Set;
         self
     }
 
-    /// These options for the member of a shared group.
+    /// Marks the delivery as belonging to this shared subscription.
     #[must_use]
     pub fn for_shared(mut self, filter: Arc<SharedFilter>) -> Self {
         self.shared = Some(filter);
@@ -249,12 +250,12 @@ impl RetainFlag {
     }
 }
 
-/// The subscription identifiers of all subscriptions that one delivery answers (MQTT 5.0 §3.3.4).
+/// The identifiers of all subscriptions that match one delivery (MQTT 5.0 §3.3.4).
 ///
 /// One identifier, the usual case, costs no allocation; cloning never does.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum SubscriptionIds {
-    /// No matching subscription has one.
+    /// No matching subscription has an identifier.
     #[default]
     None,
     /// Exactly one.
@@ -274,8 +275,8 @@ impl SubscriptionIds {
         }
     }
 
-    /// Adds those of another subscription. The same number given twice is kept twice: a client
-    /// may give one number to several subscriptions, and the spec allows to repeat it.
+    /// Appends the identifiers of another subscription. Duplicates are kept: a client may use one
+    /// identifier for several subscriptions, and the spec allows repeating it.
     pub fn append(&mut self, other: &Self) {
         *self = match (&*self, other) {
             (_, Self::None) => return,
@@ -286,7 +287,7 @@ impl SubscriptionIds {
         };
     }
 
-    /// Bytes they take in a PUBLISH.
+    /// The encoded size of the identifiers in a PUBLISH.
     #[must_use]
     pub fn wire_len(&self) -> usize {
         self.as_slice().iter().map(|id| 1 + crate::packet_size::varint_len(*id as usize)).sum()

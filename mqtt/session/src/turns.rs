@@ -1,7 +1,8 @@
-//! Round robin in a busy shared group: workers swap turns instead of messages.
+//! Round robin for a busy shared group, in which workers exchange turns instead of messages.
 //!
-//! Where publishers are on several workers, each hands most of its messages to the others and gets as
-//! many back. So a worker may keep a message whose turn is another's, and pays the turn back later.
+//! With publishers on several workers, strict round robin makes each worker send most messages to
+//! other workers and receive as many back. To avoid that, a worker may deliver a message locally
+//! out of turn, and give up a turn later to compensate.
 
 use std::time::Duration;
 
@@ -10,20 +11,21 @@ use spanmq_clock::Instant;
 /// A node or worker, and how many members it has.
 pub type Share = (u64, u32);
 
-/// How long the rate of a group is measured.
+/// Length of the window over which a group's message rate is measured.
 const WINDOW: Duration = Duration::from_millis(100);
-/// A worker may be ahead of its turns by what the group gets in this time.
+/// A worker may get ahead of its fair share by as many messages as the group receives in this time.
 const LEAD: Duration = Duration::from_millis(10);
-/// A shorter lead is not worth the swapping: below 10,000 messages a second, turns are exact.
+/// Minimum lead in messages for swapping to pay off. Below 10,000 messages per second, round robin
+/// is strict.
 const LEAD_MIN: i32 = 100;
 
-/// The turns of one group on one node.
+/// Tracks how far each worker of a node is ahead of or behind its round-robin share of one group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Turns {
     window: Option<Window>,
-    /// Messages that a worker may be ahead; 0 while turns are exact.
+    /// How many messages a worker may get ahead of its share; 0 while round robin is strict.
     lead: i32,
-    /// By the worker's number.
+    /// Each worker's balance of turns, indexed by worker number.
     accounts: Vec<Account>,
 }
 
@@ -31,20 +33,21 @@ pub(crate) struct Turns {
 struct Window {
     since: Instant,
     messages: u32,
-    /// The worker that has published all of them.
+    /// The worker that published all messages in this window; `None` if there were several.
     only: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Account {
-    /// Turns that were its members', less messages that they got.
+    /// Turns due to this worker's members, minus the messages that they received.
     owed: i32,
-    /// It has used up its lead, and hands messages on until it is owed turns again.
+    /// Whether the worker has used up its lead and passes messages on until its balance is
+    /// positive.
     pays_back: bool,
 }
 
 impl Turns {
-    /// The worker that gets a message of worker `from`, whose turn is that of worker `due`.
+    /// Picks the worker for a message published on worker `from`, when it is worker `due`'s turn.
     pub(crate) fn swap(&mut self, due: u64, from: u64, workers: &[Share], now: Instant) -> u64 {
         self.measure(from, now);
         if self.lead == 0 {
@@ -97,7 +100,8 @@ mod tests {
 
     const WORKERS: [Share; 3] = [(0, 6), (1, 4), (2, 0)];
 
-    /// Two seconds of a round robin: (publisher's worker, due worker, chosen worker) of each message.
+    /// Simulates two seconds of round robin. Returns (publishing, due, chosen) worker for each
+    /// message.
     fn run(per_second: u32, from: impl Fn(u32) -> u64) -> Vec<(u64, u64, u64)> {
         let (mut turns, period) = (Turns::default(), Duration::from_secs(1) / per_second);
         let one = |number: u32| {
@@ -107,7 +111,7 @@ mod tests {
         (0..2 * per_second).map(one).collect()
     }
 
-    /// By how many messages worker 0 is ever ahead of its turns, or behind.
+    /// The largest deviation of worker 0 from its strict round-robin share, in messages.
     fn widest_gap(all: &[(u64, u64, u64)]) -> i64 {
         let mut gap = 0;
         let step = |(_, due, chosen): &(u64, u64, u64)| {
@@ -118,28 +122,28 @@ mod tests {
     }
 
     #[test]
-    fn turns_are_exact_at_usual_rates_and_for_the_publishers_of_one_worker() {
+    fn round_robin_is_strict_at_low_rates_or_with_one_publishing_worker() {
         assert_eq!(widest_gap(&run(9_000, |number| u64::from(number % 2))), 0);
         assert_eq!(widest_gap(&run(100_000, |_| 1)), 0);
     }
 
     #[test]
-    fn in_a_busy_group_most_messages_stay_and_nobody_is_more_than_the_lead_ahead() {
+    fn busy_group_keeps_most_messages_on_their_worker_with_bounded_imbalance() {
         let all = run(100_000, |number| u64::from(number / 100 % 2));
         let crossed = all.iter().filter(|(from, _, chosen)| from != chosen).count();
-        assert!(crossed < all.len() / 7, "a tenth must cross, and half would: {crossed}");
+        assert!(crossed < all.len() / 7, "expected about a tenth to change workers: {crossed}");
         assert!((1..=1_000).contains(&widest_gap(&all)), "{}", widest_gap(&all));
     }
 
     #[test]
-    fn a_worker_without_members_keeps_nothing() {
+    fn worker_without_group_members_is_never_chosen() {
         let all = run(100_000, |number| u64::from(number / 100 % 3));
         assert!(all.iter().all(|(_, _, chosen)| *chosen != 2));
         assert!(widest_gap(&all) <= 1_000, "{}", widest_gap(&all));
     }
 
     #[test]
-    fn the_first_message_after_a_pause_is_in_turn() {
+    fn round_robin_is_strict_again_after_a_pause() {
         let mut turns = Turns::default();
         let at = |micros: u64| Instant::BOOT + Duration::from_micros(micros);
         for number in 0..15_000 {

@@ -9,20 +9,20 @@ use spanmq_topic::TopicName;
 
 use crate::{Limits, Message, MessageId, Origin, Properties, Publisher, QoS, SessionExpiry};
 
-/// What a client wants published when it goes (MQTT 5.0 §3.1.2.5).
+/// A client's will message, published when its connection ends abnormally (MQTT 5.0 §3.1.2.5).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Will {
-    /// Where to publish.
+    /// The topic of the will message.
     pub topic: TopicName,
-    /// What to publish.
+    /// The payload of the will message.
     pub payload: Bytes,
-    /// How.
+    /// The QoS of the will message.
     pub qos: QoS,
-    /// Whether it becomes the retained message.
+    /// Whether the will is published as a retained message.
     pub retain: bool,
-    /// Its PUBLISH properties.
+    /// The PUBLISH properties of the will message.
     pub properties: Properties,
-    /// Seconds between the end of the connection and the will.
+    /// The Will Delay Interval: seconds from the end of the connection until publication.
     pub delay_s: u32,
 }
 
@@ -33,8 +33,8 @@ impl Will {
         self.payload.len() <= limits.will_bytes_max as usize
     }
 
-    /// What becomes of the will now that the connection has ended: it is published at the end of
-    /// its delay or of the session, whichever comes first [MQTT-3.1.2-8].
+    /// Decides what happens to the will when the connection ends. A will that is due is published
+    /// when its delay or the session ends, whichever comes first [MQTT-3.1.2-8].
     #[must_use]
     pub fn on_close(
         &self,
@@ -58,7 +58,7 @@ impl Will {
         }
     }
 
-    /// The message to publish. Its time of receipt is now: expiry counts from publication.
+    /// Converts the will into a message received at `now`, so that expiry counts from publication.
     #[must_use]
     pub fn into_message(
         self,
@@ -92,7 +92,7 @@ pub enum CloseCause {
     Disconnect,
     /// The client sent DISCONNECT 0x04.
     DisconnectWithWill,
-    /// Anything else: silence, errors, kicks, a closed socket, a shutdown of the server.
+    /// Any other cause: keep-alive timeout, error, kick, closed socket or server shutdown.
     Broken,
     /// A new connection of the same client takes the session over and keeps it.
     TakenOver,
@@ -100,14 +100,14 @@ pub enum CloseCause {
     TakenOverClean,
 }
 
-/// What becomes of a will when its connection has ended.
+/// What to do with a will when its connection has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WillVerdict {
-    /// It is forgotten [MQTT-3.14.4-3].
+    /// Discard the will [MQTT-3.14.4-3].
     Discard,
-    /// Publish it now.
+    /// Publish the will now.
     Publish,
-    /// Publish it then, unless the session ends sooner (then at once) or a connection resumes the
-    /// session before (then never, [MQTT-3.1.3-9]).
+    /// Publish the will at this time, or when the session ends if that is sooner. Discard it if a
+    /// new connection resumes the session first [MQTT-3.1.3-9].
     PublishAt(Instant),
 }

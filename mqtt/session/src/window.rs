@@ -1,13 +1,13 @@
-//! The PUBLISH packets towards the client that it has not acknowledged, and their packet ids.
+//! The in-flight window: unacknowledged PUBLISH packets to the client, and their packet IDs.
 //!
-//! Flows end in any order: each is found by its packet id, never by its place (the other way makes
-//! brokers close connections that answer out of order).
+//! Flows may complete in any order, so each is looked up by packet ID. Matching by position would
+//! disconnect clients that acknowledge out of order.
 
 use std::collections::VecDeque;
 
 use crate::inbox::Queued;
 
-/// A PUBLISH without its PUBACK or PUBREC.
+/// A PUBLISH that awaits its PUBACK or PUBREC.
 #[derive(Debug)]
 pub(crate) struct Flight {
     pub(crate) packet_id: u16,
@@ -16,17 +16,17 @@ pub(crate) struct Flight {
 
 #[derive(Debug)]
 pub(crate) struct Window {
-    /// In the order in which they were first sent [MQTT-4.6.0-1].
+    /// Unacknowledged publishes, in the order in which they were first sent [MQTT-4.6.0-1].
     unacked: VecDeque<Flight>,
-    /// How many at the front of `unacked` were sent on the present connection.
+    /// How many entries at the front of `unacked` were sent on the current connection.
     sent: usize,
-    /// In the order in which PUBREC came [MQTT-4.6.0-4].
+    /// QoS 2 flows that await PUBCOMP, in the order of their PUBRECs [MQTT-4.6.0-4].
     released: VecDeque<Released>,
-    /// How many at the front of `released` were sent on the present connection.
+    /// How many entries at the front of `released` had their PUBREL sent on the current connection.
     released_sent: usize,
     bytes: u64,
     next_id: u16,
-    /// So many ids from `next_id` on are known to be free.
+    /// The number of consecutive packet IDs from `next_id` that are known to be free.
     free_run: u16,
 }
 
@@ -45,8 +45,8 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Flows that count against the client's receive maximum: sent on this connection and not
-    /// over. A released one counts even if its PUBLISH was sent before, which errs to the safe side.
+    /// The number of flows that count against the client's Receive Maximum: unfinished and sent on
+    /// this connection. To be safe, released flows from earlier connections count too.
     pub(crate) fn in_use(&self) -> usize {
         self.sent + self.released.len()
     }
@@ -63,12 +63,12 @@ impl Window {
         &self.released
     }
 
-    /// All flows, of this connection or not.
+    /// The number of open flows, including those from earlier connections.
     pub(crate) fn len(&self) -> usize {
         self.unacked.len() + self.released.len()
     }
 
-    /// A connection has begun or ended: everything is to be sent again.
+    /// Marks all flows for retransmission. Called when a connection begins or ends.
     pub(crate) fn restart(&mut self) {
         self.sent = 0;
         self.released_sent = 0;
@@ -77,29 +77,29 @@ impl Window {
         }
     }
 
-    /// The next PUBREL to repeat on this connection.
+    /// Returns the packet ID of the next PUBREL to retransmit, and marks it as sent.
     pub(crate) fn next_pubrel(&mut self) -> Option<u16> {
         let packet_id = self.released.get(self.released_sent)?.packet_id;
         self.released_sent += 1;
         Some(packet_id)
     }
 
-    /// The next PUBLISH to repeat on this connection, if any.
+    /// The next PUBLISH to retransmit on this connection, if any.
     pub(crate) fn next_unsent(&self) -> Option<&Flight> {
         self.unacked.get(self.sent)
     }
 
-    /// The place of that PUBLISH.
+    /// The index in `unacked` of the next PUBLISH to retransmit.
     pub(crate) const fn sent(&self) -> usize {
         self.sent
     }
 
-    /// That PUBLISH was repeated.
+    /// Records that the PUBLISH returned by `next_unsent` was retransmitted.
     pub(crate) const fn mark_sent(&mut self) {
         self.sent += 1;
     }
 
-    /// Takes a message in, under a new packet id [MQTT-2.2.1-4], as sent.
+    /// Adds a message as sent, and returns its newly allocated packet ID [MQTT-2.2.1-4].
     pub(crate) fn launch(&mut self, queued: Queued) -> u16 {
         let packet_id = self.take_id();
         self.add(packet_id, queued);
@@ -107,23 +107,23 @@ impl Window {
         packet_id
     }
 
-    /// Takes a message in under a known packet id, as not yet sent on this connection.
+    /// Adds a message with a known packet ID, marked as not yet sent on this connection.
     pub(crate) fn add(&mut self, packet_id: u16, queued: Queued) {
         self.bytes += queued.size();
         self.unacked.push_back(Flight { packet_id, queued });
     }
 
-    /// Takes a flow in whose PUBREC came earlier.
+    /// Restores a QoS 2 flow whose PUBREC was already received.
     pub(crate) fn add_released(&mut self, released: Released) {
         self.released.push_back(released);
     }
 
-    /// Flows came with ids of their own.
+    /// Invalidates the cached range of free packet IDs. Call it after restoring flows.
     pub(crate) const fn forget_free_run(&mut self) {
         self.free_run = 0;
     }
 
-    /// An id that no flow has. There are 65,535, and the window holds fewer flows.
+    /// Allocates an unused packet ID. One always exists, as the window has fewer than 65,535 flows.
     fn take_id(&mut self) -> u16 {
         while self.free_run == 0 {
             self.free_run = self.run_from(self.next_id);
@@ -145,7 +145,7 @@ impl Window {
     }
 
     pub(crate) fn find(&self, packet_id: u16) -> Option<usize> {
-        // Mostly in order of the ids, so the place is known unless something ended out of order.
+        // Packet IDs are usually consecutive, so try the computed index before scanning.
         let first = self.unacked.front()?.packet_id;
         let guess = usize::from(distance(first, packet_id));
         if self.unacked.get(guess).is_some_and(|flight| flight.packet_id == packet_id) {
@@ -154,7 +154,7 @@ impl Window {
         self.unacked.iter().position(|flight| flight.packet_id == packet_id)
     }
 
-    /// Ends the flow at this place.
+    /// Removes the unacknowledged PUBLISH at this index.
     pub(crate) fn remove(&mut self, index: usize) -> Option<Flight> {
         let flight = self.unacked.remove(index)?;
         self.bytes -= flight.queued.size();
@@ -164,8 +164,8 @@ impl Window {
         Some(flight)
     }
 
-    /// PUBREC came for the flow at this place, and PUBREL goes out now. (If others were still to be
-    /// repeated before it, it would be repeated too, which does no harm.)
+    /// Handles the PUBREC for the flow at `index`; the caller sends PUBREL now. If earlier PUBRELs
+    /// still await retransmission, this one is sent again after them, which is harmless.
     pub(crate) fn release(&mut self, index: usize) -> Option<Released> {
         let flight = self.remove(index)?;
         let released = Released { packet_id: flight.packet_id, seq: flight.queued.entry.seq };
@@ -193,37 +193,39 @@ const fn successor(packet_id: u16) -> u16 {
     if packet_id == u16::MAX { 1 } else { packet_id + 1 }
 }
 
-/// Steps of [`successor`] from one id to another.
+/// The number of [`successor`] steps from one packet ID to another.
 pub(crate) const fn distance(from: u16, to: u16) -> u16 {
     if to >= from { to - from } else { to.wrapping_sub(from).wrapping_sub(1) }
 }
 
-/// A QoS 2 flow towards the client whose PUBREC came: PUBREL is out, PUBCOMP is awaited.
+/// An outbound QoS 2 flow that has received its PUBREC and awaits PUBCOMP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Released {
     pub(crate) packet_id: u16,
     pub(crate) seq: u64,
 }
 
-/// What a PUBACK or PUBCOMP of the client did.
+/// The result of handling a PUBACK or PUBCOMP from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckOutcome {
-    /// The flow is over; there is room in the window: pump.
+    /// The flow is complete. The window has space again, so call `Session::pump`.
     Done,
-    /// No such packet id. Harmless (a late repeat).
+    /// The packet ID is unknown. This is harmless, for example a late duplicate.
     Unknown,
-    /// The packet id belongs to the other kind of flow: protocol error, close with 0x82.
+    /// The acknowledgement does not fit the flow's QoS or state: protocol error, close with 0x82.
     WrongFlow,
 }
 
-/// What to answer to a PUBREC of the client.
+/// How to respond to a PUBREC from the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PubrecOutcome {
     /// Send PUBREL 0x00 [MQTT-4.3.3-4], also to a repeated PUBREC.
     Release,
-    /// The client refused the message: the flow is over, nothing to send; pump.
+    /// The client refused the message, which ends the flow. Send no PUBREL, but call
+    /// `Session::pump`.
     Ended,
-    /// No such packet id: PUBREL 0x92 (3.1.1: plain PUBREL), unless the PUBREC itself was a refusal.
+    /// The packet ID is unknown: send PUBREL 0x92 (plain PUBREL in 3.1.1), unless the PUBREC was a
+    /// refusal.
     Unknown,
     /// The packet id belongs to a QoS 1 flow: protocol error, close with 0x82.
     WrongFlow,

@@ -1,4 +1,4 @@
-//! A node without others keeps connections that end with their session to itself.
+//! A single-node cluster does not register clean sessions without a will in the session directory.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ fn alone() -> TestBroker {
 }
 
 #[test]
-fn only_sessions_and_wills_that_outlive_their_connection_are_written_down() {
+fn single_node_registers_only_persistent_sessions_and_wills() {
     let broker = alone();
     let mut plain = Client::v5(broker.address(), "plain");
     assert_eq!(plain.subscribe("t", 0), 0);
@@ -21,32 +21,32 @@ fn only_sessions_and_wills_that_outlive_their_connection_are_written_down() {
     assert!(!broker.node.has_session("plain"));
     let mut persistent = Client::dial(broker.address(), true);
     persistent.connect(&Connect::resume("persistent", 600));
-    // Its entry goes when its connection does.
-    let mut willing = Client::dial(broker.address(), true);
-    willing.connect(&Connect::new("willing").will("w", b"gone", 0, false));
+    // A will creates a directory entry, which lasts only as long as the connection.
+    let mut with_will = Client::dial(broker.address(), true);
+    with_will.connect(&Connect::new("willing").will("w", b"gone", 0, false));
     assert!(broker.node.has_session("persistent") && broker.node.has_session("willing"));
 }
 
-// [MQTT-3.1.4-3], A3
+// Session takeover: [MQTT-3.1.4-3], rule A3.
 #[test]
-fn the_next_connection_of_a_client_ends_the_first_one_and_that_of_another_user_is_refused() {
+fn single_node_allows_takeover_only_by_the_same_user() {
     let broker = alone();
     let mut first = Client::v5(broker.address(), "c");
     let mut stranger = Client::dial(broker.address(), true);
     let refused = stranger.connect(&Connect::new("c").user("stranger"));
     assert_eq!(refused.body[..2], [0, 0x87]);
-    assert_eq!(first.subscribe("t", 0), 0, "and nobody else notices");
+    assert_eq!(first.subscribe("t", 0), 0, "the first client is unaffected");
     let _second = Client::v5(broker.address(), "c");
     assert_eq!(first.closed(), Some(0x8e));
     assert_eq!(broker.handle.metrics().clients.get(), 1);
 }
 
 #[test]
-fn word_of_the_end_of_a_former_session_comes_late_and_leaves_the_new_connection_alone() {
+fn late_end_of_an_old_session_does_not_close_the_new_connection() {
     let broker = alone();
     let mut first = Client::dial(broker.address(), true);
     first.connect(&Connect::new("c").will("w", b"gone", 0, false));
-    let [(_, epoch)] = block_on(broker.handle.connected())[..] else { panic!("one is connected") };
+    let [(_, epoch)] = block_on(broker.handle.connected())[..] else { panic!("not one client") };
     first.packet(0xe0, &[]);
     eventually("its session ends", || !broker.node.has_session("c"));
     let mut second = Client::v5(broker.address(), "c");
@@ -55,7 +55,7 @@ fn word_of_the_end_of_a_former_session_comes_late_and_leaves_the_new_connection_
 }
 
 #[test]
-fn a_directory_that_is_told_later_knows_the_connection_until_it_ends() {
+fn late_registered_connection_stays_in_the_directory_until_it_closes() {
     let broker = alone();
     let client = Client::v5(broker.address(), "c");
     let here = block_on(broker.handle.connected());

@@ -1,4 +1,4 @@
-//! Connect, subscribe, publish at each QoS, in both versions.
+//! Connect, subscribe and publish at each QoS, in MQTT 3.1.1 and 5.0.
 
 use crate::support;
 use crate::support::TestBroker;
@@ -23,7 +23,7 @@ fn a_qos_0_message_reaches_its_subscriber_in_both_versions() {
 
 // [MQTT-4.3.2-4] [MQTT-3.8.4-8]
 #[test]
-fn qos_1_is_acknowledged_and_delivered_at_the_lower_level() {
+fn qos_1_is_acknowledged_and_delivered_at_the_subscription_qos() {
     let broker = TestBroker::start();
     let mut one = Client::v5(broker.address(), "one");
     let mut zero = Client::v5(broker.address(), "zero");
@@ -43,7 +43,7 @@ fn qos_1_is_acknowledged_and_delivered_at_the_lower_level() {
 
 // [MQTT-4.3.3-8] [MQTT-4.3.3-10] [MQTT-4.3.3-11]
 #[test]
-fn qos_2_goes_through_both_flows_once() {
+fn qos_2_message_is_delivered_exactly_once_end_to_end() {
     let broker = TestBroker::start();
     let mut subscriber = Client::v5(broker.address(), "sub");
     assert_eq!(subscriber.subscribe("t", 2), 2);
@@ -51,7 +51,7 @@ fn qos_2_goes_through_both_flows_once() {
     publisher.publish(4, "t", 9, b"x");
     assert_eq!(publisher.read_kind(5).id(), 9);
     publisher.publish(4 | 8, "t", 9, b"x");
-    assert_eq!(publisher.read_kind(5).id(), 9, "a repeat is answered, not routed");
+    assert_eq!(publisher.read_kind(5).id(), 9, "a duplicate is acknowledged, not routed");
     publisher.ack(6, 9);
     assert_eq!(publisher.read_kind(7).id(), 9);
     let publish = subscriber.read_publish();
@@ -70,7 +70,8 @@ fn acknowledgements_come_in_the_order_of_the_publishes() {
     subscriber.subscribe("#", 1);
     let mut publisher = Client::v5(broker.address(), "pub");
     for id in 1..=30 {
-        // Retained ones wait for the replicated state, the others do not.
+        // Only retained messages wait for a replicated write, so the publishes complete out of
+        // order.
         let retain = u8::from(id % 3 == 0);
         publisher.publish(2 | retain, &format!("t/{id}"), id, b"x");
     }
@@ -81,7 +82,7 @@ fn acknowledgements_come_in_the_order_of_the_publishes() {
 
 // [MQTT-3.10.4-4]
 #[test]
-fn after_unsuback_nothing_more_is_added() {
+fn no_message_is_delivered_after_unsuback() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("t", 0);
@@ -106,7 +107,7 @@ fn a_second_connection_takes_the_session_over() {
 
 // [MQTT-3.2.2-2] [MQTT-3.1.2-5] [MQTT-4.4.0-1]
 #[test]
-fn a_session_goes_on_with_what_it_missed_whatever_worker_it_comes_to() {
+fn resumed_session_receives_missed_messages_on_any_worker() {
     let broker = TestBroker::start();
     let mut publisher = Client::v5(broker.address(), "pub");
     for round in 0..4u8 {
@@ -130,7 +131,7 @@ fn a_session_goes_on_with_what_it_missed_whatever_worker_it_comes_to() {
 
 // [MQTT-3.3.1-5] [MQTT-3.3.1-8]
 #[test]
-fn a_retained_message_answers_a_later_subscribe() {
+fn retained_message_is_sent_to_a_later_subscriber() {
     let broker = TestBroker::start();
     let mut publisher = Client::v5(broker.address(), "pub");
     publisher.publish(3, "r/a", 1, b"kept");
@@ -181,7 +182,7 @@ fn a_shared_subscription_gives_each_message_to_one_member() {
 
 // MQTT 5.0 §4.8.2
 #[test]
-fn what_a_member_of_a_group_did_not_acknowledge_goes_to_another() {
+fn unacknowledged_shared_message_is_redelivered_to_another_member() {
     let broker = TestBroker::with(|config| config.workers = 1);
     let mut lazy = Client::v5(broker.address(), "lazy");
     lazy.subscribe("$share/g/t", 1);
@@ -195,16 +196,16 @@ fn what_a_member_of_a_group_did_not_acknowledge_goes_to_another() {
     assert_eq!(other.read_publish().payload, b"work");
 }
 
-// The clients are on different workers; a PINGRESP that comes after the tick of the SUBSCRIBE shows
-// that it was read, and no more.
+// The clients are on different workers. The pings prove only that the tick which read the SUBSCRIBE
+// has ended, without waiting for the SUBACK.
 #[test]
-fn a_subscription_is_seen_by_all_workers_when_the_turn_that_read_it_has_ended() {
+fn subscription_is_visible_to_all_workers_after_one_tick() {
     let broker = TestBroker::start();
     let mut subscriber = Client::v5(broker.address(), "sub");
     let mut publisher = Client::v5(broker.address(), "pub");
     let ping = |client: &mut Client| {
         client.send(&[0xc0, 0]);
-        // SUBACK comes before or after, as the cluster likes.
+        // Skip the SUBACK, which may arrive before or after the PINGRESP.
         while client.read().kind() != 13 {}
     };
     for round in 0..200 {
@@ -213,16 +214,16 @@ fn a_subscription_is_seen_by_all_workers_when_the_turn_that_read_it_has_ended() 
         ping(&mut subscriber);
         ping(&mut subscriber);
         publisher.publish(2, &topic, 1, b"x");
-        assert_eq!(publisher.read_kind(4).code(), 0, "round {round}: nobody was seen");
+        assert_eq!(publisher.read_kind(4).code(), 0, "round {round}: no subscriber found");
     }
 }
 
 #[test]
-fn who_asks_for_retained_messages_while_the_state_changes_gets_them_afterwards() {
+fn retained_lookup_during_a_state_update_is_retried() {
     let broker = TestBroker::start();
     let mut publisher = Client::v5(broker.address(), "pub");
     publisher.publish(3, "kept", 1, b"x");
-    assert_eq!(publisher.read().code(), 0x10, "nobody has subscribed yet");
+    assert_eq!(publisher.read().code(), 0x10, "no subscribers yet");
     broker.node.changing.store(true, std::sync::atomic::Ordering::SeqCst);
     let mut late = Client::v5(broker.address(), "late");
     late.subscribe("kept", 0);

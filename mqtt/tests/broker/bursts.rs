@@ -1,4 +1,5 @@
-//! What a client writes at once takes short ways to and from other nodes. Nobody may notice.
+//! Publishes that arrive in one read take fast paths to and from other nodes (series and bursts).
+//! These tests check that clients see no difference.
 
 use std::collections::HashSet;
 use std::io::Cursor;
@@ -13,28 +14,28 @@ use crate::support::client::{Client, Connect};
 use crate::support::forward::numbered;
 use crate::support::{TestBroker, eventually};
 
-/// A broker whose peer, node 2, wants everything.
+/// Starts a broker whose peer, node 2, has a route for all topics.
 fn broker(change: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
     let broker = TestBroker::with(change);
     broker.node.add_route(2, "#");
     broker
 }
 
-/// Sends all that `write` makes with one system call.
+/// Sends all packets that `write` produces in one system call.
 fn at_once(client: &mut Client, write: impl FnOnce(&mut Client<Cursor<Vec<u8>>>)) {
     let mut packets = Client::over(Cursor::default(), true);
     write(&mut packets);
     client.send(packets.stream().get_ref());
 }
 
-/// Messages to `t`, with their packet IDs as payloads.
+/// Publishes to `t` in one write, once per packet ID, with the ID as payload.
 fn series(client: &mut Client, flags: u8, ids: impl IntoIterator<Item = u16>) {
     at_once(client, |it| {
         ids.into_iter().for_each(|id| it.publish(flags, "t", id, &id.to_be_bytes()))
     });
 }
 
-/// The messages for a node, which must be `count`.
+/// Waits for exactly `count` messages to be forwarded to `node`, and returns them.
 fn forwarded(broker: &TestBroker, node: u64, count: usize) -> Vec<Arc<Message>> {
     let all = || -> Vec<_> {
         let forwards = broker.outside.forwards.lock();
@@ -50,7 +51,7 @@ fn numbers(messages: &[Arc<Message>]) -> Vec<u16> {
 }
 
 #[test]
-fn a_series_longer_than_a_burst_reaches_each_peer_in_order_with_the_same_ids() {
+fn batch_spanning_several_bursts_reaches_each_peer_in_order_with_equal_ids() {
     let broker = broker(|_| {});
     broker.node.add_route(3, "t");
     let mut client = Client::v5(broker.address(), "c");
@@ -65,7 +66,7 @@ fn a_series_longer_than_a_burst_reaches_each_peer_in_order_with_the_same_ids() {
 }
 
 #[test]
-fn each_message_of_a_series_is_answered_in_order_by_what_all_its_peers_say() {
+fn each_puback_of_a_batch_combines_the_outcomes_of_all_peers() {
     let broker = broker(|_| {});
     broker.node.add_route(3, "t");
     let (held, refused) = (Outcome::Held, Outcome::Refused(0x80));
@@ -78,7 +79,7 @@ fn each_message_of_a_series_is_answered_in_order_by_what_all_its_peers_say() {
 }
 
 #[test]
-fn a_series_waits_at_the_receive_maximum() {
+fn batched_publishes_respect_the_receive_maximum() {
     let broker = broker(|config| config.limits.receive_max = 4);
     let mut client = Client::v5(broker.address(), "c");
     series(&mut client, 2, 1..=30);
@@ -88,7 +89,7 @@ fn a_series_waits_at_the_receive_maximum() {
 }
 
 #[test]
-fn a_packet_id_that_is_still_in_flight_is_a_repeat_within_a_series_too() {
+fn duplicate_packet_id_within_a_batch_is_not_forwarded_twice() {
     let broker = broker(|_| {});
     let mut client = Client::v5(broker.address(), "c");
     series(&mut client, 2, [1, 2, 2, 3]);
@@ -96,7 +97,7 @@ fn a_packet_id_that_is_still_in_flight_is_a_repeat_within_a_series_too() {
 }
 
 #[test]
-fn an_alias_that_gets_another_topic_ends_its_series() {
+fn topic_alias_remapped_within_a_batch_resolves_to_the_new_topic() {
     let broker = broker(|_| {});
     let mut client = Client::v5(broker.address(), "c");
     let sent =
@@ -111,7 +112,7 @@ fn an_alias_that_gets_another_topic_ends_its_series() {
 }
 
 #[test]
-fn a_denied_topic_cannot_follow_one_that_it_begins_with() {
+fn denied_topic_is_refused_after_an_allowed_prefix_in_one_batch() {
     let broker = broker(|_| {});
     let mut client = Client::v5(broker.address(), "c");
     let topics = ["sec", "sec", "secret", "secret", "sec"];
@@ -123,7 +124,7 @@ fn a_denied_topic_cannot_follow_one_that_it_begins_with() {
 }
 
 #[test]
-fn a_bad_packet_ends_the_connection_and_the_series_before_it_goes_on() {
+fn bad_packet_disconnects_but_earlier_publishes_are_still_forwarded() {
     for (id, bytes, code) in [(0, 0, 0x82), (3, 300, 0x95)] {
         let broker = broker(|config| config.listeners[0].packet_bytes_max = 200);
         let mut client = Client::v5(broker.address(), "c");
@@ -138,7 +139,7 @@ fn a_bad_packet_ends_the_connection_and_the_series_before_it_goes_on() {
 }
 
 #[test]
-fn payloads_of_any_size_keep_their_places_in_a_series() {
+fn batch_with_mixed_payload_sizes_is_forwarded_in_order() {
     let broker = broker(|_| {});
     let mut client = Client::v5(broker.address(), "c");
     let sizes = [3_000, 1, 0, 0, 2_040, 2_047, 2_048, 5, 70_000, 6, 7];
@@ -148,7 +149,7 @@ fn payloads_of_any_size_keep_their_places_in_a_series() {
 }
 
 #[test]
-fn the_last_of_a_retained_series_is_the_one_that_stays() {
+fn last_retained_message_of_a_batch_is_kept() {
     let broker = broker(|_| {});
     let mut client = Client::v5(broker.address(), "c");
     series(&mut client, 3, 1..=5);
@@ -158,7 +159,7 @@ fn the_last_of_a_retained_series_is_the_one_that_stays() {
 }
 
 #[test]
-fn subscribers_and_groups_here_get_all_of_a_series_that_a_peer_wants_too() {
+fn local_subscribers_get_all_of_a_batch_that_is_also_forwarded() {
     for (filter, workers) in [("t", 1), ("t", 2), ("$share/g/t", 2)] {
         let broker = broker(|config| config.workers = workers);
         let mut subscriber = Client::v5(broker.address(), "s");
@@ -171,7 +172,7 @@ fn subscribers_and_groups_here_get_all_of_a_series_that_a_peer_wants_too() {
 }
 
 #[test]
-fn messages_for_a_group_on_a_peer_join_no_burst() {
+fn messages_for_a_shared_group_on_a_peer_are_forwarded_individually() {
     let broker = broker(|_| {});
     broker.node.add_member(3, "g", "t");
     let mut client = Client::v5(broker.address(), "c");
@@ -180,7 +181,8 @@ fn messages_for_a_group_on_a_peer_join_no_burst() {
     assert_eq!(*broker.outside.bursts.lock(), [1, 1, 1, 3]);
 }
 
-/// Hands bursts with these topics to the worker of a lane. The payloads count from 0.
+/// Passes bursts with these topics to the broker as if from a peer, and returns each message's
+/// outcome. The payloads count up from 0.
 fn from_peer(broker: &TestBroker, lane: u64, qos: QoS, bursts: &[&[&str]]) -> Vec<Outcome> {
     let (like, mut count) = (numbered(0), 0);
     let mut message = |topic: &&str| {
@@ -202,7 +204,7 @@ fn from_peer(broker: &TestBroker, lane: u64, qos: QoS, bursts: &[&[&str]]) -> Ve
 }
 
 #[test]
-fn bursts_and_single_messages_from_a_peer_keep_their_order_through_either_worker() {
+fn bursts_and_single_messages_from_a_peer_stay_in_order_on_any_worker() {
     let bursts: [&[&str]; 5] =
         [&["a"], &["a", "b", "b", "a"], &["b"], &["a", "x", "b"], &["b", "b"]];
     for (workers, lane) in [(1, 0), (2, 0), (2, 1)] {
@@ -228,7 +230,7 @@ fn bursts_and_single_messages_from_a_peer_keep_their_order_through_either_worker
 }
 
 #[test]
-fn a_queue_that_fills_within_a_burst_refuses_only_the_rest_through_either_worker() {
+fn queue_filling_up_mid_burst_refuses_only_the_remaining_messages() {
     for lane in [0, 1] {
         let broker = TestBroker::with(|config| {
             (config.limits.inbox_messages_max, config.limits.spill_messages_max) = (3, 0);
@@ -246,7 +248,7 @@ fn a_queue_that_fills_within_a_burst_refuses_only_the_rest_through_either_worker
 }
 
 #[test]
-fn a_tick_ends_within_a_burst_so_that_a_short_queue_does_not_overflow() {
+fn worker_flushes_mid_burst_so_that_a_small_inbox_does_not_overflow() {
     for lane in [0, 1] {
         let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 600);
         let mut client = Client::v5(broker.address(), "c");

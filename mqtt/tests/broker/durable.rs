@@ -21,7 +21,7 @@ fn resume(broker: &TestBroker, id: &str) -> (Client, bool) {
 }
 
 #[test]
-fn acknowledged_messages_are_there_after_a_restart() {
+fn acknowledged_messages_survive_a_restart() {
     for durability in [Durability::Local, Durability::LocalFsync] {
         let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
         let broker = start(&node, dir.path(), durability);
@@ -86,7 +86,7 @@ fn an_unfinished_qos_2_message_is_not_routed_again_after_a_restart() {
 }
 
 #[test]
-fn what_memory_does_not_hold_waits_in_the_store() {
+fn messages_beyond_the_memory_limit_are_spilled_and_delivered() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = TestBroker::on(node.clone(), |config| {
         config.store = StoreConfig { dir: Some(dir.path().to_owned()), ..StoreConfig::default() };
@@ -128,7 +128,7 @@ fn a_clean_start_leaves_nothing_of_the_old_session_in_the_store() {
 }
 
 #[test]
-fn a_filter_of_recovered_sessions_can_be_subscribed_and_their_sessions_move() {
+fn new_and_resumed_clients_can_subscribe_to_a_recovered_filter() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path(), Durability::Local);
     for id in ["a", "b", "c"] {
@@ -137,7 +137,7 @@ fn a_filter_of_recovered_sessions_can_be_subscribed_and_their_sessions_move() {
     }
     drop(broker);
     let broker = start(&node, dir.path(), Durability::Local);
-    // On whichever worker each lands: the filter is known there from before, or is not.
+    // A new client may land on a worker with or without a recovered subscription to this filter.
     let mut others: Vec<Client> =
         (0..4).map(|number| Client::v5(broker.address(), &format!("new{number}"))).collect();
     for client in &mut others {
@@ -150,10 +150,10 @@ fn a_filter_of_recovered_sessions_can_be_subscribed_and_their_sessions_move() {
     }
 }
 
-/// Deliveries are faster than the client: memory is full, and the store is asked for what was
-/// spilled a moment ago.
+/// Messages arrive faster than the client reads, so memory fills up and the session loads messages
+/// from the store right after spilling them.
 #[test]
-fn what_is_spilled_and_asked_for_at_once_is_not_lost() {
+fn message_reloaded_right_after_spilling_is_not_lost() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = TestBroker::on(node, |config| {
         config.workers = 1;
@@ -178,7 +178,7 @@ fn what_is_spilled_and_asked_for_at_once_is_not_lost() {
             sent += 1;
         }
         publisher.send(&burst);
-        // Acknowledges some, so that memory drains now and then.
+        // Acknowledge all but the last four, so that the in-memory queue drains at times.
         while next + 4 < sent {
             let publish = keeper.read_publish();
             assert_eq!(publish.payload, next.to_be_bytes());
@@ -199,7 +199,7 @@ fn what_is_spilled_and_asked_for_at_once_is_not_lost() {
     assert_eq!(lost.get(), 0);
 }
 
-/// Publishes to `topic`; yields the code of the answer.
+/// Publishes to `topic` at QoS 1, and returns the PUBACK reason code.
 fn publish(broker: &TestBroker, topic: &str, payload: &[u8]) -> u8 {
     let mut publisher = Client::v5(broker.address(), "pub");
     publisher.publish(2, topic, 1, payload);
@@ -207,7 +207,7 @@ fn publish(broker: &TestBroker, topic: &str, payload: &[u8]) -> u8 {
 }
 
 #[test]
-fn sessions_subscriptions_and_what_waits_outlive_a_change_of_durability() {
+fn sessions_and_queued_messages_survive_a_durability_change() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let dir = &dir.path().join("sessions");
     let gone = |broker: &TestBroker| {
@@ -228,7 +228,7 @@ fn sessions_subscriptions_and_what_waits_outlive_a_change_of_durability() {
     drop(broker);
 
     let broker = start(&node, dir, Durability::Memory);
-    assert!(!dir.exists(), "nothing can come back from there");
+    assert!(!dir.exists(), "the old journal is removed");
     let (mut client, present) = resume(&broker, "keeper");
     assert!(present);
     for number in 0..2_000u16 {
@@ -244,18 +244,18 @@ fn sessions_subscriptions_and_what_waits_outlive_a_change_of_durability() {
 
     let broker = start(&node, dir, Durability::Local);
     let codes = ["old", "both", "new"].map(|topic| publish(&broker, topic, topic.as_bytes()));
-    assert_eq!(codes, [0x10, 0, 0], "nobody wants the old one");
+    assert_eq!(codes, [0x10, 0, 0], "`old` has no subscriber");
     drop(broker);
     let broker = start(&node, dir, Durability::Local);
     let (mut client, present) = resume(&broker, "keeper");
     assert!(present);
-    let came = [client.read_publish().payload, client.read_publish().payload];
-    assert_eq!(came, [b"both".to_vec(), b"new".to_vec()]);
+    let received = [client.read_publish().payload, client.read_publish().payload];
+    assert_eq!(received, [b"both".to_vec(), b"new".to_vec()]);
     client.assert_silent();
 }
 
 #[test]
-fn more_than_memory_can_take_keeps_a_broker_from_starting_without_its_journal() {
+fn start_in_memory_mode_fails_if_the_journal_is_too_large_to_load() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut client, _) = resume(&broker, "keeper");
@@ -275,5 +275,5 @@ fn more_than_memory_can_take_keeps_a_broker_from_starting_without_its_journal() 
     assert!(text.contains("TooMuch"), "{text}");
     let broker = start(&node, dir.path(), Durability::Local);
     let (mut client, _) = resume(&broker, "keeper");
-    assert_eq!(client.read_publish().payload, [7; 1_000], "nothing was touched");
+    assert_eq!(client.read_publish().payload, [7; 1_000], "the journal is intact");
 }

@@ -1,4 +1,5 @@
-//! Somebody's queue is full: what that means for publishers, for whoever listens, and for itself.
+//! The effects of a full session queue on publishers, on other subscribers and on the session
+//! itself.
 
 use spanmq_mqtt::config::BrokerConfig;
 use spanmq_session::Overflow;
@@ -10,17 +11,17 @@ fn small(config: &mut BrokerConfig) {
     config.limits.inbox_messages_max = 4;
 }
 
-/// A session that subscribes and leaves.
+/// Creates an offline persistent session that subscribes to `filter`.
 fn leave(broker: &TestBroker, id: &str, filter: &str) {
     let mut client = Client::dial(broker.address(), true);
     client.connect(&Connect::resume(id, 3_600));
     client.subscribe(filter, 2);
     drop(client);
-    eventually("its end", || broker.handle.metrics().clients.get() == 0);
+    eventually("the disconnect", || broker.handle.metrics().clients.get() == 0);
 }
 
 #[test]
-fn a_session_that_never_returns_keeps_no_publisher_waiting() {
+fn full_offline_session_does_not_block_publishers() {
     let broker = TestBroker::with(small);
     leave(&broker, "away", "#");
     let mut here = Client::v3(broker.address(), "here");
@@ -53,7 +54,7 @@ fn a_session_that_never_returns_keeps_no_publisher_waiting() {
 }
 
 #[test]
-fn a_3_1_1_publisher_that_is_refused_is_closed_and_may_come_again() {
+fn refused_3_1_1_publisher_is_disconnected_and_can_reconnect() {
     let broker = TestBroker::with(|config| {
         small(config);
         config.limits.overflow = Overflow::DropNewest;
@@ -72,7 +73,7 @@ fn a_3_1_1_publisher_that_is_refused_is_closed_and_may_come_again() {
 }
 
 #[test]
-fn a_retained_message_that_finds_no_room_is_no_reason_to_wait() {
+fn oversized_retained_message_is_delivered_without_blocking_the_publisher() {
     let broker = TestBroker::with(|config| config.limits.retained_message_bytes_max = 1);
     let mut here = Client::v3(broker.address(), "here");
     here.subscribe("t", 1);
@@ -86,11 +87,11 @@ fn a_retained_message_that_finds_no_room_is_no_reason_to_wait() {
 }
 
 #[test]
-fn a_shared_group_without_room_keeps_no_publisher_waiting() {
+fn full_offline_shared_group_does_not_block_publishers() {
     let broker = TestBroker::with(small);
     leave(&broker, "member", "$share/g/#");
     let mut publisher = Client::v3(broker.address(), "publisher");
-    // Far more than one a second.
+    // So many that a delay of one second per message would exceed the test's timeout.
     for id in 1..=200 {
         publisher.publish(2, "t", id, b"x");
     }

@@ -1,4 +1,4 @@
-//! What the rest of the node can ask of the broker through its handle.
+//! Tests of `BrokerHandle`, the interface between the broker and the rest of the node.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::support::client::{Client, Connect};
 use crate::support::{TestBroker, block_on};
 
 #[test]
-fn the_handle_tells_about_clients_and_ends_them() {
+fn handle_lists_and_kicks_clients() {
     let broker = TestBroker::start();
     let mut one = Client::v5(broker.address(), "one");
     one.subscribe("a/#", 1);
@@ -25,7 +25,7 @@ fn the_handle_tells_about_clients_and_ends_them() {
 }
 
 #[test]
-fn a_session_can_be_surrendered_to_another_node() {
+fn session_can_be_handed_over_to_another_node() {
     let broker = TestBroker::start();
     let mut client = Client::dial(broker.address(), true);
     client.connect(&Connect::resume("c", 600));
@@ -34,7 +34,7 @@ fn a_session_can_be_surrendered_to_another_node() {
     assert!(block_on(broker.handle.freeze("c".into(), newer)).is_some());
     assert_eq!(client.closed(), Some(0x8e));
     let left = block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap();
-    // Whoever asked may have failed: until somebody else has it for good, it stays.
+    // The requesting node may have failed, so the session is kept until the hand-over is final.
     assert_eq!(block_on(broker.handle.hand_over("c".into(), newer, Vec::new())).unwrap(), left);
     assert!(block_on(broker.handle.freeze("c".into(), 0)).is_none(), "a claim that is too old");
     block_on(broker.handle.forget_session("c".into(), newer, true));
@@ -42,7 +42,7 @@ fn a_session_can_be_surrendered_to_another_node() {
 }
 
 #[test]
-fn a_stop_tells_every_client() {
+fn broker_stop_disconnects_every_client() {
     let broker = TestBroker::start();
     let mut v5 = Client::v5(broker.address(), "v5");
     let mut v3 = Client::v3(broker.address(), "v3");
@@ -52,7 +52,7 @@ fn a_stop_tells_every_client() {
 }
 
 #[test]
-fn lists_are_read_page_by_page_in_order() {
+fn client_and_subscription_lists_are_paginated_in_order() {
     let broker = TestBroker::start();
     let names: Vec<String> = (0..30).map(|n| format!("c{n:02}")).collect();
     let mut clients = Vec::new();
@@ -78,7 +78,7 @@ fn lists_are_read_page_by_page_in_order() {
     let away = ClientQuery { connected: Some(false), limit: 4, ..Default::default() };
     assert!(block_on(broker.handle.clients(away)).is_empty());
 
-    // All of them; those to a topic; those with a filter: each in pages of 7.
+    // Page through all subscriptions, those matching a topic, and those with a filter, 7 at a time.
     let query = SubscriptionQuery { limit: 7, ..Default::default() };
     let to_topic = SubscriptionQuery { matches: Some("a/b".into()), ..query.clone() };
     let with_filter = SubscriptionQuery { filter: Some("$share/g/a/b".into()), ..query.clone() };

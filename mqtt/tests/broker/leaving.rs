@@ -1,5 +1,5 @@
-//! What a node still has for sessions that other nodes have taken over (P1): it follows them,
-//! also when the node dies in between.
+//! Messages left on a node for a session that another node has taken over (P1) are forwarded to the
+//! new owner, even if the old node restarts in between.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,9 +13,9 @@ use crate::support::client::{Client, Connect};
 use crate::support::forward::forward;
 use crate::support::{OneNode, TestBroker, block_on, eventually};
 
-/// A claim of another node, newer than anything here.
+/// The epoch of another node's claim on the session, newer than any local epoch.
 const CLAIM: u64 = 1_000;
-/// A node that may hold something for the session.
+/// The ID of a peer that may still have messages queued for the session.
 const PENDING_SOURCE: u64 = 7;
 
 fn start(node: &Arc<OneNode>, dir: &std::path::Path) -> TestBroker {
@@ -25,7 +25,7 @@ fn start(node: &Arc<OneNode>, dir: &std::path::Path) -> TestBroker {
     })
 }
 
-/// A session that waits for its client.
+/// Creates the offline persistent session `keeper`, subscribed to `t`.
 fn leave_waiting(broker: &TestBroker, qos: u8) {
     let mut keeper = Client::dial(broker.address(), true);
     keeper.connect(&Connect::resume("keeper", 600));
@@ -44,7 +44,7 @@ fn publish(broker: &TestBroker, numbers: std::ops::RangeInclusive<u16>) {
     eventually("the publisher is gone", || broker.handle.metrics().clients.get() == 0);
 }
 
-/// The numbers that are to follow the session.
+/// The numbers of the messages that are waiting to be forwarded to the session's new owner.
 fn following(broker: &TestBroker) -> Vec<u16> {
     let parts = broker.handle.following();
     let exports = parts.into_iter().map(|(client_id, _, batch)| -> SessionExport {
@@ -56,13 +56,13 @@ fn following(broker: &TestBroker) -> Vec<u16> {
 }
 
 #[test]
-fn what_came_behind_the_copy_follows_the_session_also_after_a_restart() {
+fn messages_queued_after_hand_over_reach_the_new_owner_across_restarts() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path());
     leave_waiting(&broker, 1);
     publish(&broker, 1..=3);
     drop(broker);
-    // What an earlier run has left is in the store only, and so is what comes behind it.
+    // After the restart the session's queue is only in the store, and new messages go there too.
     let broker = start(&node, dir.path());
     assert!(
         block_on(broker.handle.hand_over("keeper".into(), CLAIM, vec![PENDING_SOURCE])).is_some()
@@ -82,7 +82,7 @@ fn what_came_behind_the_copy_follows_the_session_also_after_a_restart() {
 }
 
 #[test]
-fn what_a_node_brings_for_a_session_that_left_follows_it_also_after_a_restart() {
+fn peer_message_for_a_moved_session_is_forwarded_after_a_restart() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path());
     leave_waiting(&broker, 1);
@@ -102,22 +102,22 @@ fn what_a_node_brings_for_a_session_that_left_follows_it_also_after_a_restart() 
         }
     });
     broker.handle.receive_peer(PENDING_SOURCE, vec![forward(9, 0)], done);
-    eventually("it follows", || following(&broker) == [9]);
-    assert!(!held.load(Ordering::SeqCst), "its node keeps it until the session has it");
+    eventually("the forwarding", || following(&broker) == [9]);
+    assert!(!held.load(Ordering::SeqCst), "not acknowledged until the new owner has it");
     broker.handle.followed("keeper", 1);
-    eventually("it is held", || held.load(Ordering::SeqCst));
+    eventually("the acknowledgement", || held.load(Ordering::SeqCst));
     let (_, mark) = broker.handle.pending_sources();
     block_on(broker.handle.settled(PENDING_SOURCE, mark));
     drop(broker);
     assert!(
         start(&node, dir.path()).handle.pending_sources().0.is_empty(),
-        "everything has followed"
+        "everything was forwarded"
     );
 }
 
-// Nobody knows any more what the new owner got: it may get it twice, but not never.
+// After a restart it is unknown what the new owner received. Duplicates are allowed, loss is not.
 #[test]
-fn a_copy_of_an_earlier_run_follows_the_session_as_a_whole() {
+fn restart_during_hand_over_forwards_the_whole_queue_again() {
     let (dir, node) = (tempfile::tempdir().unwrap(), OneNode::new());
     let broker = start(&node, dir.path());
     leave_waiting(&broker, 1);
@@ -129,9 +129,9 @@ fn a_copy_of_an_earlier_run_follows_the_session_as_a_whole() {
     assert_eq!(following(&broker), [1, 2, 3]);
 }
 
-// The cluster port takes frames of 16 MiB.
+// The cluster port limits frames to 16 MiB.
 #[test]
-fn a_long_queue_follows_in_several_batches() {
+fn long_queue_of_a_moved_session_is_forwarded_in_several_batches() {
     let broker = TestBroker::with(|config| config.limits.inbox_bytes_max = 1 << 30);
     leave_waiting(&broker, 1);
     let mut publisher = Client::v5(broker.address(), "pub");
@@ -142,7 +142,7 @@ fn a_long_queue_follows_in_several_batches() {
     let batches = block_on(broker.handle.late_batches("keeper".into(), CLAIM, vec![]));
     assert!(batches.len() > 1 && batches.iter().all(|batch| batch.len() < 5 << 20));
     for batch in &batches {
-        assert!(!block_on(broker.handle.take_late(batch)), "it has left");
+        assert!(!block_on(broker.handle.take_late(batch)), "the session has moved");
     }
     block_on(broker.handle.claim_returned("keeper".into()));
     for batch in &batches {
@@ -151,30 +151,31 @@ fn a_long_queue_follows_in_several_batches() {
 }
 
 #[test]
-fn a_late_batch_does_not_go_into_a_session_whose_next_owner_has_its_copy() {
+fn late_batch_is_refused_while_the_session_is_being_handed_over() {
     let (former, owner) = (TestBroker::start(), TestBroker::start());
     leave_waiting(&former, 2);
     leave_waiting(&owner, 2);
     publish(&former, 1..=1);
     let [batch] = &block_on(former.handle.late_batches("keeper".into(), CLAIM, vec![]))[..] else {
-        panic!("one message waits");
+        panic!("expected one batch");
     };
     assert!(block_on(owner.handle.hand_over("keeper".into(), CLAIM, vec![])).is_some());
-    assert!(!block_on(owner.handle.take_late(batch)), "it would end here");
+    assert!(!block_on(owner.handle.take_late(batch)), "the batch would be lost");
     block_on(owner.handle.claim_returned("keeper".into()));
     assert!(block_on(owner.handle.take_late(batch)));
 }
 
-// A worker remembers who has had which QoS 2 message; but the copy that had it is gone.
+// A worker deduplicates QoS 2 per session, but must forget a message that only a discarded copy of
+// the session received.
 #[test]
-fn a_late_qos_2_message_is_not_taken_for_one_that_an_earlier_copy_of_the_session_had() {
+fn late_qos_2_message_is_not_deduplicated_against_a_discarded_session() {
     let broker = TestBroker::with(|config| config.workers = 1);
     leave_waiting(&broker, 2);
     let mut publisher = Client::v5(broker.address(), "pub");
     publisher.publish(4, "t", 1, b"once");
     assert_eq!(publisher.read_kind(5).code(), 0);
     let [batch] = &block_on(broker.handle.late_batches("keeper".into(), CLAIM, vec![]))[..] else {
-        panic!("one message waits");
+        panic!("expected one batch");
     };
     block_on(broker.handle.forget_session("keeper".into(), CLAIM, true));
     broker.node.take_session("keeper", 2);

@@ -1,11 +1,11 @@
-//! L1, L2, L4–L7, L9 on one node.
+//! Tests of the limits L1, L2, L4–L7 and L9 (docs/limits.md) on one node.
 
 use std::time::Duration;
 
 use crate::support::client::{Client, Connect, packet, put_varint};
 use crate::support::{TestBroker, eventually};
 
-// L1 [MQTT-3.1.2-24]
+// L1 (packet size) [MQTT-3.1.2-24]
 #[test]
 fn a_packet_above_the_limit_is_refused_by_its_header() {
     let broker = TestBroker::start();
@@ -31,9 +31,9 @@ fn a_large_packet_within_the_limit_passes() {
     assert_eq!(client.read_kind(4).code(), 0);
 }
 
-// L2
+// L2 (time allowed for CONNECT)
 #[test]
-fn whoever_does_not_send_a_connect_in_time_is_closed() {
+fn connection_without_a_timely_connect_is_closed() {
     let broker = TestBroker::with(|config| {
         config.listeners[0].connect_timeout = Duration::from_millis(300);
     });
@@ -46,48 +46,48 @@ fn whoever_does_not_send_a_connect_in_time_is_closed() {
 }
 
 #[test]
-fn whoever_leaves_while_its_password_waits_for_a_check_is_forgotten() {
+fn disconnect_during_authentication_frees_the_connection() {
     let broker = TestBroker::start();
     let metrics = broker.handle.metrics();
     let mut quiet = Client::dial(broker.address(), true);
     quiet.send_connect(&Connect::new("quiet").user("patient"));
-    // What it sends behind its CONNECT does not hide its end.
+    // The disconnect must be noticed even with unread packets after the CONNECT.
     let mut hasty = Client::dial(broker.address(), true);
     hasty.send_connect(&Connect::new("hasty").user("patient"));
     hasty.send(&[0xc0, 0]);
-    eventually("both", || metrics.connections_pending.get() == 2);
+    eventually("two pending logins", || metrics.connections_pending.get() == 2);
     drop((quiet, hasty));
-    eventually("their end", || metrics.connects_left.get() == 2);
-    eventually("room", || metrics.connections.get() == 0);
+    eventually("two disconnects", || metrics.connects_left.get() == 2);
+    eventually("the cleanup", || metrics.connections.get() == 0);
     assert_eq!(metrics.connects_unavailable.get(), 0);
 }
 
-// L4
+// L4 (number of connections)
 #[test]
-fn those_not_authenticated_are_capped_and_the_others_are_served() {
+fn unauthenticated_connections_are_capped_without_affecting_others() {
     let broker = TestBroker::with(|config| config.connections.pending_max = 4);
     let mut inside = Client::v5(broker.address(), "in");
     let flood: Vec<_> = (0..20).map(|_| Client::dial(broker.address(), true)).collect();
     eventually("refusals", || broker.handle.metrics().refused_pending.get() == 16);
     inside.assert_silent();
     drop(flood);
-    eventually("room", || broker.handle.metrics().connections_pending.get() == 0);
+    eventually("the cleanup", || broker.handle.metrics().connections_pending.get() == 0);
     Client::v5(broker.address(), "later").assert_silent();
 }
 
-// L5 [MQTT-3.1.2-22] [MQTT-3.2.2-21]
+// L5 (keep-alive) [MQTT-3.1.2-22] [MQTT-3.2.2-21]
 #[test]
 fn a_silent_client_is_dropped_after_one_and_a_half_keep_alives() {
     let broker = TestBroker::with(|config| config.listeners[0].keep_alive_max_s = 2);
     let mut client = Client::dial(broker.address(), true);
     let connack = client.connect(&Connect::new("c"));
-    let told = connack.body.windows(3).any(|bytes| bytes == [0x13, 0, 2]);
-    assert!(told, "server keep alive 2: {connack:?}");
+    let announced = connack.body.windows(3).any(|bytes| bytes == [0x13, 0, 2]);
+    assert!(announced, "server keep alive 2: {connack:?}");
     assert_eq!(client.closed(), Some(0x8d));
     assert_eq!(broker.handle.metrics().closed_keep_alive.get(), 1);
 }
 
-// L6
+// L6 (topics and subscriptions)
 #[test]
 fn topics_and_filters_above_their_limits_are_refused() {
     let broker = TestBroker::with(|config| {
@@ -106,27 +106,27 @@ fn topics_and_filters_above_their_limits_are_refused() {
     assert_eq!(client.closed(), Some(0x90));
 }
 
-// Clients do that after an outage, though [MQTT-3.3.4-7] forbids it.
+// Clients exceed the Receive Maximum like this after an outage, although [MQTT-3.3.4-7] forbids it.
 #[test]
-fn a_client_that_sends_all_that_it_has_queued_at_once_loses_nothing() {
+fn client_flushing_a_backlog_above_the_receive_maximum_loses_nothing() {
     let broker = TestBroker::start();
     let mut subscriber = Client::v5(broker.address(), "sub");
     subscriber.subscribe("t", 1);
     let mut client = Client::v5(broker.address(), "c");
-    // In one write. Topic, packet id, no properties, payload.
+    // Send all packets in one write. Each body is: topic, packet ID, empty properties, payload.
     let publish = |id: u16| packet(0x32, &[b"\0\x01t", &id.to_be_bytes()[..], b"\0x"].concat());
     client.send(&(1..=900).flat_map(publish).collect::<Vec<u8>>());
     for id in 1..=900 {
         assert_eq!(client.read_kind(4).id(), id);
-        let came = subscriber.read_publish();
-        subscriber.ack(4, came.id);
+        let received = subscriber.read_publish();
+        subscriber.ack(4, received.id);
     }
     client.assert_silent();
 }
 
-// L7
+// L7 (unacknowledged messages)
 #[test]
-fn whoever_leaves_far_more_qos_2_ids_open_than_its_receive_maximum_is_closed() {
+fn client_with_too_many_unreleased_qos_2_ids_is_disconnected() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     for id in 1..=2_001 {
@@ -136,7 +136,7 @@ fn whoever_leaves_far_more_qos_2_ids_open_than_its_receive_maximum_is_closed() {
 }
 
 #[test]
-fn an_id_that_is_used_again_and_again_never_runs_into_the_receive_maximum() {
+fn reusing_one_packet_id_never_exhausts_the_receive_maximum() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     for _ in 0..200 {
@@ -149,9 +149,9 @@ fn an_id_that_is_used_again_and_again_never_runs_into_the_receive_maximum() {
     assert_eq!(client.read_kind(7).code(), 0x92, "an unknown id");
 }
 
-// [MQTT-3.3.4-9]: towards the client.
+// [MQTT-3.3.4-9], for messages from the broker to the client.
 #[test]
-fn the_clients_receive_maximum_is_kept() {
+fn broker_respects_the_clients_receive_maximum() {
     let broker = TestBroker::start();
     let mut client = Client::dial(broker.address(), true);
     let connect = Connect { properties: vec![0x21, 0, 2], ..Connect::new("c") };
@@ -170,13 +170,13 @@ fn the_clients_receive_maximum_is_kept() {
     client.assert_silent();
 }
 
-// L9
+// L9 (unsent output)
 #[test]
-fn a_client_that_does_not_read_costs_a_bounded_amount_and_nobody_else_waits() {
+fn non_reading_subscriber_loses_messages_without_blocking_others() {
     let broker = TestBroker::start();
-    let mut deaf = Client::v5(broker.address(), "deaf");
+    let mut stalled = Client::v5(broker.address(), "deaf");
     let mut good = Client::v5(broker.address(), "good");
-    deaf.subscribe("t", 0);
+    stalled.subscribe("t", 0);
     good.subscribe("t", 0);
     let mut publisher = Client::v5(broker.address(), "pub");
     let payload = vec![0; 60_000];
@@ -191,7 +191,7 @@ fn a_client_that_does_not_read_costs_a_bounded_amount_and_nobody_else_waits() {
 
 // [MQTT-3.1.2-24] [MQTT-3.1.2-25]
 #[test]
-fn a_message_above_the_clients_packet_size_is_dropped_and_the_next_one_comes() {
+fn message_above_the_clients_packet_size_is_dropped_but_the_next_is_sent() {
     let broker = TestBroker::start();
     let mut client = Client::dial(broker.address(), true);
     client.connect(&Connect { properties: vec![0x27, 0, 0, 0, 100], ..Connect::new("c") });
@@ -222,7 +222,7 @@ fn topic_aliases_work_in_both_directions() {
 
 // [MQTT-3.3.2-5] [MQTT-3.3.2-6] [MQTT-3.3.2-15] [MQTT-3.3.2-18] [MQTT-3.3.4-3]
 #[test]
-fn properties_travel_with_the_message() {
+fn publish_properties_are_forwarded_to_subscribers() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.send_subscribe(1, &[("t", 0)], &[0x0b, 0x80, 0x01]);
@@ -240,7 +240,7 @@ fn properties_travel_with_the_message() {
 }
 
 #[test]
-fn bursts_of_hundreds_of_messages_pass_whole() {
+fn bursts_of_hundreds_of_messages_are_delivered_without_loss() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("t", 0);
@@ -260,9 +260,9 @@ fn bursts_of_hundreds_of_messages_pass_whole() {
     }
 }
 
-// L8, docs/guarantees.md: a shared message that no member has room for slows its publisher down.
+// L8, docs/guarantees.md: if all members of a shared group are full, the publisher is slowed down.
 #[test]
-fn a_full_group_makes_its_publishers_wait_and_loses_nothing() {
+fn full_shared_group_slows_publishers_and_loses_nothing() {
     let broker = TestBroker::with(|config| {
         config.limits.inbox_messages_max = 5;
         config.limits.in_flight_max = 5;
@@ -300,10 +300,10 @@ fn a_full_group_makes_its_publishers_wait_and_loses_nothing() {
     }
 }
 
-// L9
+// L9 (unsent output)
 #[test]
-fn the_output_limit_decides_how_much_is_written_for_a_client_that_does_not_read() {
-    // 32 MiB: more than the buffers of the operating system take.
+fn output_limit_bounds_the_bytes_buffered_for_a_non_reading_client() {
+    // 32 MiB in total, which is more than the kernel's socket buffers hold.
     const MESSAGES: u16 = 128;
     let sent_with = |output_bytes_max| {
         let broker = TestBroker::with(|config| {

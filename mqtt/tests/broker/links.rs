@@ -1,4 +1,4 @@
-//! Control topics of links, rights on `$` topics, and what leaves the node.
+//! Link control topics, authorization of `$` topics, and messages exchanged with peers and links.
 
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ fn link_client(broker: &TestBroker) -> Client {
     client
 }
 
-// W-1, W-24
+// Covers the link protocol rules W-1 and W-24.
 #[test]
-fn control_publishes_are_intercepted_and_answered_by_linking() {
+fn link_control_publishes_go_to_the_link_handler_not_to_subscribers() {
     let broker = TestBroker::start();
     let mut spy = link_client(&broker);
     spy.subscribe("$LINK/#", 0);
@@ -44,23 +44,23 @@ fn control_publishes_are_intercepted_and_answered_by_linking() {
     assert_eq!(seen[0].correlation_data.as_deref(), Some(&b"id"[..]));
     assert_eq!((seen[1].kind, &seen[1].payload[..]), (ControlKind::Msg, &b"record"[..]));
     drop(client);
-    eventually("linking is told", || broker.outside.closed.lock().len() == 1);
+    eventually("the close notification", || broker.outside.closed.lock().len() == 1);
 }
 
 #[test]
-fn the_answer_to_several_messages_may_tell_the_code_of_each() {
+fn puback_of_a_link_bundle_can_carry_per_message_reason_codes() {
     let broker = TestBroker::start();
     let codes = ("spanmq-link-codes", "0*2,151".to_owned());
     *broker.outside.verdict.lock() = Some(Verdict::AckWith(codes));
     let mut client = link_client(&broker);
     client.publish(2, "$LINK/cluster/msg/us-east", 1, b"bundle");
     let ack = client.read_kind(4);
-    // Code, length of the properties, user property.
+    // The PUBACK after the packet ID: reason code, property length, one user property.
     let rest = [&[0, 29, 0x26, 0, 17][..], b"spanmq-link-codes", &[0, 7], b"0*2,151"].concat();
     assert_eq!((ack.id(), &ack.body[2..]), (1, &rest[..]));
 }
 
-// W-25
+// Covers the link protocol rule W-25.
 #[test]
 fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     let broker = TestBroker::start();
@@ -71,9 +71,9 @@ fn a_protocol_error_of_a_link_ends_its_connection_without_puback() {
     assert_eq!((raw.kind(), raw.body[0]), (14, 0x83));
 }
 
-// A4, A-6
+// Covers the access rules A4 and A-6.
 #[test]
-fn ordinary_clients_have_no_business_with_dollar_topics() {
+fn ordinary_clients_are_denied_reserved_dollar_topics() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     for topic in ["$LINK/cluster/route/x", "$LINK/cluster/msg/x", "$SYS/x", "$LINK/y"] {
@@ -87,11 +87,11 @@ fn ordinary_clients_have_no_business_with_dollar_topics() {
     assert_eq!(broker.handle.metrics().subscriptions.get(), 0, "a refused filter is not stored");
     let mut old = Client::v3(broker.address(), "old");
     old.publish(2, "secret/x", 1, b"");
-    assert_eq!(old.read_kind(4).id(), 1, "3.1.1 gets a plain answer");
+    assert_eq!(old.read_kind(4).id(), 1, "3.1.1 gets a plain PUBACK");
 }
 
 #[test]
-fn a_topic_that_a_client_repeats_is_closed_to_it_as_soon_as_the_rules_change() {
+fn acl_change_invalidates_the_cached_authorization_of_a_topic() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     for id in 1..3 {
@@ -126,9 +126,9 @@ fn answer<T: Send + 'static>(send: impl FnOnce(Done<T>)) -> T {
     answer.recv_timeout(std::time::Duration::from_secs(10)).unwrap().unwrap()
 }
 
-// W-24
+// Covers the link protocol rule W-24.
 #[test]
-fn what_a_link_brings_is_delivered_and_its_outcome_told() {
+fn messages_from_a_link_are_delivered_and_their_outcomes_reported() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("t/+", 1);
@@ -140,7 +140,7 @@ fn what_a_link_brings_is_delivered_and_its_outcome_told() {
 }
 
 #[test]
-fn a_batch_of_a_peer_reaches_local_sessions_of_all_lanes() {
+fn peer_batch_from_several_publishers_reaches_local_sessions() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("#", 0);
@@ -160,22 +160,22 @@ fn a_batch_of_a_peer_reaches_local_sessions_of_all_lanes() {
     assert!(broker.outside.forwards.lock().is_empty(), "never forwarded again");
 }
 
-/// One message for group `g`; yields the code of its PUBACK and the nodes that it was offered, each
-/// with whether it may give the message back.
+/// Publishes one message for group `g`, to which peers respond with `outcomes`. Returns the PUBACK
+/// code and the nodes that were offered the message, each with its `elsewhere` flag.
 fn offer(broker: &TestBroker, outcomes: &[Outcome]) -> (u8, Vec<(u64, bool)>) {
     broker.outside.outcomes.lock().extend(outcomes);
     broker.outside.forwards.lock().clear();
     let mut publisher = Client::v5(broker.address(), "pub");
     publisher.publish(2, "s", 1, b"x");
     let code = publisher.read_kind(4).code();
-    assert!(broker.outside.outcomes.lock().is_empty(), "all were asked");
+    assert!(broker.outside.outcomes.lock().is_empty(), "all outcomes were used");
     let forwards = broker.outside.forwards.lock();
     (code, forwards.iter().map(|(node, forward)| (*node, forward.elsewhere)).collect())
 }
 
-// docs/guarantees.md, shared groups
+// Covers the guarantee for shared groups (docs/guarantees.md).
 #[test]
-fn a_message_for_a_group_is_offered_to_each_node_and_kept_for_one_that_is_away() {
+fn shared_message_tries_each_node_and_is_then_kept_for_an_unreachable_one() {
     let broker = TestBroker::start();
     for node in [2, 3] {
         broker.node.add_member(node, "g", "s");
@@ -185,15 +185,15 @@ fn a_message_for_a_group_is_offered_to_each_node_and_kept_for_one_that_is_away()
     assert_eq!((code, asked.len()), (0, 2), "{asked:?}");
     assert_ne!(asked[0].0, asked[1].0);
     let (code, asked) = offer(&broker, &[full, full]);
-    assert_eq!((code, asked.len()), (0, 2), "lost to the group, which counts it: {asked:?}");
+    assert_eq!((code, asked.len()), (0, 2), "dropped and counted by the group: {asked:?}");
     let (code, asked) = offer(&broker, &[full, Outcome::Refused(BUSY)]);
-    assert_eq!((code, asked.len()), (0x97, 2), "a full disk is another matter: {asked:?}");
+    assert_eq!((code, asked.len()), (0x97, 2), "a full disk refuses the publish: {asked:?}");
     let (code, asked) = offer(&broker, &[away, full, Outcome::Held]);
     assert_eq!((code, asked.len()), (0, 3), "{asked:?}");
-    assert_eq!(asked[2], (asked[0].0, false), "kept for the one that is away");
+    assert_eq!(asked[2], (asked[0].0, false), "kept for the unreachable node");
     assert!(asked[0].1 && asked[1].1);
 
-    // With a member here, which takes what the others do not.
+    // Add a local member, which takes the messages that the other nodes refuse.
     let mut member = Client::v5(broker.address(), "member");
     member.subscribe("$share/g/s", 1);
     for _ in 0..6 {
@@ -207,9 +207,9 @@ fn a_message_for_a_group_is_offered_to_each_node_and_kept_for_one_that_is_away()
     }
 }
 
-// docs/guarantees.md: the node that has chosen this one goes on with another member.
+// docs/guarantees.md: the publisher's node then picks another member of the group.
 #[test]
-fn what_waits_for_room_in_a_group_is_not_held_when_its_last_member_leaves() {
+fn blocked_shared_message_reports_no_subscribers_if_the_last_member_leaves() {
     let broker = TestBroker::with(|config| {
         config.limits.inbox_messages_max = 1;
         config.limits.in_flight_max = 1;
@@ -221,19 +221,19 @@ fn what_waits_for_room_in_a_group_is_not_held_when_its_last_member_leaves() {
         groups: vec![("g".into(), "s".into())],
         ..PeerMessage::plain(&message("s", Origin::Local), lane).unwrap()
     };
-    let (tell, told) = std::sync::mpsc::channel();
-    let done = Done::new(move |outcomes: Option<Outcomes>| tell.send(outcomes).unwrap());
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
     broker.handle.receive_peer(2, (0..4).map(forward).collect(), done);
-    // All of them are routed in the tick that writes the first.
+    // Once the first message arrives, all four have been routed, because that happens in one tick.
     member.read_publish();
     drop(member);
-    let outcomes = told.recv().unwrap().unwrap();
+    let outcomes = receiver.recv().unwrap().unwrap();
     assert_eq!((outcomes.get(0), outcomes.get(3)), (Outcome::Held, Outcome::NoSubscribers));
 }
 
-// W-10
+// Covers the link protocol rule W-10.
 #[test]
-fn a_record_that_cannot_be_read_costs_no_other_message_of_its_batch() {
+fn undecodable_record_does_not_affect_the_rest_of_its_batch() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("a", 1);
@@ -245,7 +245,7 @@ fn a_record_that_cannot_be_read_costs_no_other_message_of_its_batch() {
 }
 
 #[test]
-fn each_message_of_a_burst_has_its_own_outcome_also_where_the_burst_is_cut_short() {
+fn each_message_gets_its_own_outcome_even_in_a_truncated_burst() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("a", 1);
@@ -268,7 +268,7 @@ fn each_message_of_a_burst_has_its_own_outcome_also_where_the_burst_is_cut_short
 }
 
 #[test]
-fn linking_sees_what_this_node_wants() {
+fn local_interest_stream_reports_this_nodes_subscriptions() {
     let broker = TestBroker::start();
     let mut one = Client::v5(broker.address(), "one");
     one.subscribe("a/#", 0);
@@ -282,10 +282,10 @@ fn linking_sees_what_this_node_wants() {
     assert_eq!(changes.len(), 1);
     assert_eq!((changes[0].filter.to_string().as_str(), changes[0].wanted), ("$share/g/b", true));
     drop((one, two));
-    eventually("nothing is wanted", || broker.node.route_nodes("a/#").is_empty());
+    eventually("the route's removal", || broker.node.route_nodes("a/#").is_empty());
 }
 
-// docs/guarantees.md, without quorum
+// Covers the guarantees for a node without quorum (docs/guarantees.md).
 #[test]
 fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
     let broker = TestBroker::start();
@@ -303,9 +303,10 @@ fn without_quorum_connects_and_subscriptions_are_refused_and_qos_0_flows() {
     });
 }
 
-// P5: a node that stood still was taken for dead, and does not know it yet
+// P5: the cluster declared a stalled node dead and removed its routes, and the node does not know
+// yet.
 #[test]
-fn a_subscription_waits_until_a_node_whose_routes_were_collected_has_told_them_again() {
+fn node_declared_dead_reannounces_its_routes_before_the_next_suback() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("old", 0);
@@ -318,7 +319,7 @@ fn a_subscription_waits_until_a_node_whose_routes_were_collected_has_told_them_a
     );
 }
 
-// docs/guarantees.md: a member looks at its lease before it acknowledges
+// docs/guarantees.md: a node checks its lease before it acknowledges a publish.
 #[test]
 fn without_a_lease_qos_1_waits_and_keeps_its_order() {
     let broker = TestBroker::start();
@@ -337,10 +338,10 @@ fn without_a_lease_qos_1_waits_and_keeps_its_order() {
     assert_eq!(client.read_publish().payload, b"2");
     broker.node.lease.store(false, std::sync::atomic::Ordering::SeqCst);
     publisher.publish(2, "t", 3, b"3");
-    assert_eq!(publisher.read_kind(4).code(), 0, "after a second the last known view counts");
+    assert_eq!(publisher.read_kind(4).code(), 0, "the last known routes apply after a second");
 }
 
-// docs/guarantees.md: `cluster.minority = strict` prefers a refusal to the last known view
+// docs/guarantees.md: `cluster.minority = strict` refuses a publish instead of using stale routes.
 #[test]
 fn without_a_lease_a_strict_node_refuses_qos_1() {
     let broker = TestBroker::with(|config| config.minority = Minority::Strict);
@@ -355,9 +356,9 @@ fn without_a_lease_a_strict_node_refuses_qos_1() {
     assert_eq!(client.read_publish().payload, b"0", "QoS 0 flows");
 }
 
-// L11
+// L11 (panic isolation)
 #[test]
-fn a_panic_in_the_handling_of_one_connection_ends_only_that_one() {
+fn panic_while_handling_a_connection_closes_only_that_connection() {
     let broker = TestBroker::start();
     let mut bystander = Client::v5(broker.address(), "bystander");
     bystander.subscribe("t", 0);

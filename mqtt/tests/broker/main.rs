@@ -1,4 +1,4 @@
-//! The broker in one process, over real sockets, with stand-ins for the rest of the node.
+//! Tests the broker in one process over real sockets, with test doubles for the rest of the node.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod alone;

@@ -1,4 +1,4 @@
-//! A node that is drained or stops, as seen by a client whose CONNECT came before.
+//! Draining or stopping a node while a client's CONNECT is still being processed.
 
 use std::sync::atomic::Ordering;
 
@@ -10,24 +10,25 @@ use crate::support::{OneNode, TestBroker, block_on, eventually};
 
 const ELSEWHERE: u64 = 2;
 
-/// A client whose session comes from another node, which answers only when `before` has ended.
+/// Connects a client whose session is on another node. That node's reply to the hand-over request
+/// is delayed until `before` has returned.
 fn connect_while(before: impl FnOnce(&TestBroker)) -> (TestBroker, Client) {
     let node = OneNode::new();
     node.add_session(ELSEWHERE, "mover", "t");
     let broker = TestBroker::on(node, |_| {});
     let mut client = Client::dial(broker.address(), true);
-    let door = broker.outside.door.blocking_write();
+    let freeze_gate = broker.outside.freeze_gate.blocking_write();
     client.send_connect(&Connect::resume("mover", 600));
-    eventually("its session is asked for", || broker.outside.asked.load(Ordering::SeqCst) > 0);
+    eventually("the hand-over request", || broker.outside.freezes.load(Ordering::SeqCst) > 0);
     before(&broker);
-    drop(door);
+    drop(freeze_gate);
     (broker, client)
 }
 
 #[test]
-fn a_client_whose_session_came_while_the_node_was_drained_is_sent_away() {
+fn client_completing_a_hand_over_during_a_drain_is_redirected() {
     let (broker, mut client) = connect_while(|broker| {
-        // Ends, as nobody else is here.
+        // The drain completes, because no other client is connected.
         block_on(broker.handle.drain(None, 1_000, std::time::Duration::ZERO));
     });
     assert_eq!((client.read_kind(2).body[1], client.closed()), (0, Some(0x9C)));
@@ -37,18 +38,19 @@ fn a_client_whose_session_came_while_the_node_was_drained_is_sent_away() {
 }
 
 #[test]
-fn a_client_whose_session_is_on_its_way_does_not_hold_up_a_node_that_stops() {
+fn pending_hand_over_does_not_delay_a_node_stop() {
     let (_broker, mut client) = connect_while(TestBroker::stop);
     assert_eq!((client.read_kind(2).body[1], client.closed()), (0x88, None));
 }
 
-// A refusal would be final for who published: what is not held yet is for the next run of the node.
+// A refusal would be final for the publisher. Without an answer, the peer resends after the
+// restart.
 #[test]
-fn a_node_that_has_stopped_refuses_nothing_that_a_peer_brings() {
+fn stopped_node_leaves_peer_messages_unanswered_instead_of_refusing() {
     let broker = TestBroker::start();
     broker.stop();
-    let (tell, told) = std::sync::mpsc::channel();
-    let done = Done::new(move |outcomes: Option<Outcomes>| tell.send(outcomes).unwrap());
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let done = Done::new(move |outcomes: Option<Outcomes>| sender.send(outcomes).unwrap());
     broker.handle.receive_peer(ELSEWHERE, (0..2).map(|lane| forward(1, lane)).collect(), done);
-    assert_eq!(told.recv_timeout(std::time::Duration::from_secs(10)).unwrap(), None);
+    assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(10)).unwrap(), None);
 }

@@ -1,5 +1,5 @@
-//! L3: every malformed packet ends its connection with the right code, and
-//! nothing else of the broker notices.
+//! L3: every malformed packet closes its connection with the right reason code, and affects no
+//! other client.
 
 use crate::support::TestBroker;
 use crate::support::client::{Client, put, put_varint};
@@ -9,14 +9,14 @@ const PROTOCOL: u8 = 0x82;
 const TOPIC_NAME: u8 = 0x90;
 const ALIAS: u8 = 0x94;
 
-/// What is wrong, the packet, and the code of the DISCONNECT in 5.0.
+/// A test case: description, packet bytes, and the expected DISCONNECT code in MQTT 5.0.
 type Row = (&'static str, Vec<u8>, u8);
 
 fn raw(bytes: &[u8]) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Bad in both versions.
+/// Packets that are invalid in both MQTT 3.1.1 and 5.0.
 fn rows_of_both() -> Vec<Row> {
     vec![
         ("reserved type 0", raw(&[0x00, 0]), MALFORMED),
@@ -127,7 +127,7 @@ fn rows_of_v3() -> Vec<Row> {
 }
 
 #[test]
-fn each_malformed_packet_of_5_0_ends_its_connection_with_its_code() {
+fn malformed_v5_packets_disconnect_with_the_right_reason_code() {
     let broker = TestBroker::start();
     let mut bystander = Client::v5(broker.address(), "bystander");
     let rows: Vec<Row> = rows_of_both().into_iter().chain(rows_of_v5()).collect();
@@ -143,7 +143,7 @@ fn each_malformed_packet_of_5_0_ends_its_connection_with_its_code() {
 }
 
 #[test]
-fn each_malformed_packet_of_3_1_1_ends_its_connection_without_a_word() {
+fn malformed_3_1_1_packets_close_the_connection_silently() {
     let broker = TestBroker::start();
     for (what, bytes, _) in rows_of_both().into_iter().chain(rows_of_v3()) {
         let mut client = Client::v3(broker.address(), "bad");
@@ -162,10 +162,10 @@ fn a_second_connect_ends_the_connection() {
     assert_eq!(client.closed(), Some(PROTOCOL));
 }
 
-/// What is wrong, the bytes, and the beginning of CONNACK.
+/// A test case: description, packet bytes, and the first two bytes of the CONNACK body, if any.
 type BadConnect = (&'static str, Vec<u8>, Option<[u8; 2]>);
 
-/// CONNECTs and what comes back: CONNACK's code, or nothing.
+/// Invalid first packets, each with the expected CONNACK code or `None` for no response.
 fn bad_connects() -> Vec<BadConnect> {
     let with = |body: &[u8]| {
         let mut bytes = vec![0x10];
@@ -228,7 +228,7 @@ fn bad_connects() -> Vec<BadConnect> {
 }
 
 #[test]
-fn each_bad_connect_gets_the_answer_its_version_has() {
+fn invalid_connect_gets_the_connack_code_of_its_protocol_version() {
     let broker = TestBroker::start();
     for (what, bytes, answer) in bad_connects() {
         let mut client = Client::dial(broker.address(), true);
@@ -246,7 +246,7 @@ fn each_bad_connect_gets_the_answer_its_version_has() {
 }
 
 #[test]
-fn packets_may_come_byte_by_byte_or_many_at_once() {
+fn packets_are_parsed_byte_by_byte_or_many_per_read() {
     let broker = TestBroker::start();
     let mut subscriber = Client::v5(broker.address(), "sub");
     subscriber.subscribe("t", 0);

@@ -1,5 +1,5 @@
-//! Sessions that move between workers under load: nothing is missed, nothing repeated, the order
-//! stays (P1–P3 within one node).
+//! Sessions that move between workers under load lose, duplicate and reorder no messages (P1–P3
+//! within one node).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use crate::support::client::{Client, Connect};
 fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
     let broker = TestBroker::with(|config| {
         config.workers = 3;
-        // Publishers do not wait for the reader here.
+        // Publishers are not slowed down by the subscriber, so its inbox must hold the whole
+        // backlog.
         config.limits.inbox_messages_max = 1_000_000;
         config.limits.inbox_bytes_max = 1 << 30;
     });
@@ -68,15 +69,15 @@ fn a_client_that_reconnects_all_the_time_gets_each_message_once_and_in_order() {
     assert_eq!(broker.handle.metrics().closed_panic.get(), 0);
 }
 
-/// The Subscription Identifier of a message that came for one subscription (MQTT 5.0 §3.3.2.3.8).
+/// The Subscription Identifier of a message that matched one subscription (MQTT 5.0 §3.3.2.3.8).
 fn subscription(properties: &[u8]) -> u8 {
     assert_eq!((properties.len(), properties[0]), (2, 0x0b), "{properties:?}");
     properties[1]
 }
 
-// [MQTT-4.8.2]: a session that is also a member of a shared group gets a copy for each of the two.
+// [MQTT-4.8.2]: a session with both a plain and a shared subscription gets one copy for each.
 #[test]
-fn a_member_that_moves_gets_what_its_group_was_sent_beside_its_own() {
+fn session_moving_between_workers_gets_its_shared_and_plain_copies() {
     let broker = TestBroker::with(|config| config.workers = 3);
     let address = broker.address();
     let mut client = Client::dial(address, true);
@@ -120,7 +121,7 @@ fn a_member_that_moves_gets_what_its_group_was_sent_beside_its_own() {
     }
     stop.store(true, Ordering::SeqCst);
     let sent = publisher.join().unwrap();
-    // The end of what is on its way, as a message of its own.
+    // Publish a final message to mark the end of the stream.
     let mut last = Client::v5(address, "last");
     last.publish(2, "t", 1, &sent.to_be_bytes());
     assert_eq!(last.read_kind(4).code(), 0);
@@ -135,15 +136,15 @@ fn a_member_that_moves_gets_what_its_group_was_sent_beside_its_own() {
     }
 }
 
-// It may hold its lease for seconds, and applies nothing any more.
+// The dead node's lease may last for seconds more, but that node applies no further changes.
 #[test]
-fn a_session_whose_node_is_dead_does_not_wait_for_that_node() {
+fn resuming_a_session_does_not_wait_for_its_dead_node() {
     let broker = TestBroker::start();
     broker.node.add_session(2, "widow", "t");
     broker.node.dead.store(2, Ordering::SeqCst);
     let mut client = Client::dial(broker.address(), true);
     let connack = client.connect(&Connect::resume("widow", 600));
-    assert_eq!(connack.body[0], 1, "the session goes on");
+    assert_eq!(connack.body[0], 1, "the session is present");
     let mut publisher = Client::v5(broker.address(), "pub");
     publisher.publish(2, "t", 1, b"x");
     assert_eq!(client.read_publish().payload, b"x");

@@ -30,7 +30,7 @@ fn a_3_1_client_publishes_and_subscribes_at_every_qos() {
             1 => assert_eq!(client.read_kind(4).body, [0, 7]),
             _ => {
                 assert_eq!(client.read_kind(5).body, [0, 7]);
-                // Again, as its timer ran out; 3.1 marks that by DUP.
+                // Send PUBREL with the DUP flag, which MQTT 3.1 sets on a retransmission.
                 client.packet(0x6a, &[0, 7]);
                 assert_eq!(client.read_kind(7).body, [0, 7]);
             }
@@ -50,7 +50,7 @@ fn a_3_1_client_publishes_and_subscribes_at_every_qos() {
 }
 
 #[test]
-fn the_session_of_a_3_1_client_goes_on_without_a_word_in_connack() {
+fn mqtt_3_1_session_resumes_without_the_session_present_flag() {
     let broker = TestBroker::start();
     let resume = || {
         let mut client = Client::dial(broker.address(), false);
@@ -66,9 +66,9 @@ fn the_session_of_a_3_1_client_goes_on_without_a_word_in_connack() {
     assert_eq!(resume().read_publish().payload, b"missed");
 }
 
-// 3.1 has no word for a refusal: 0x80 would be a QoS that is none.
+// An MQTT 3.1 SUBACK has no failure code: 0x80 would be an invalid QoS.
 #[test]
-fn a_3_1_client_takes_a_refused_subscription_for_a_silent_one() {
+fn refused_3_1_subscription_appears_granted_but_delivers_nothing() {
     let broker = TestBroker::start();
     let mut client = old(&broker, "c");
     client.send_subscribe(3, &[("secret/x", 1), ("t", 2), ("a/#/b", 0)], &[]);
@@ -80,21 +80,21 @@ fn a_3_1_client_takes_a_refused_subscription_for_a_silent_one() {
 }
 
 #[test]
-fn a_3_1_client_whose_subscription_got_lost_comes_again_and_asks_again() {
+fn mqtt_3_1_subscribe_without_quorum_disconnects_so_the_client_retries() {
     let broker = TestBroker::start();
     let mut client = old(&broker, "c");
     let mut other = Client::v5(broker.address(), "other");
     broker.node.quorum.store(false, SeqCst);
     client.send_subscribe(1, &[("t", 1)], &[]);
-    // Without a word that it would take for a yes.
-    assert!(matches!(client.try_read(), Ok(None)), "closed, and nothing said");
+    // The broker closes the connection, because the client would read any SUBACK as success.
+    assert!(matches!(client.try_read(), Ok(None)), "closed without a SUBACK");
     broker.node.quorum.store(true, SeqCst);
-    support::eventually("routes are taken again", || other.subscribe("u", 0) == 0);
+    support::eventually("a successful SUBSCRIBE", || other.subscribe("u", 0) == 0);
     assert_eq!(old(&broker, "c").subscribe("t", 1), 1);
 }
 
 #[test]
-fn a_bridge_hears_others_with_their_retain_flag_and_never_itself() {
+fn bridge_subscriptions_imply_no_local_and_retain_as_published() {
     let broker = TestBroker::start();
     let mut other = Client::v3(broker.address(), "other");
     for (name, level) in BRIDGES {
@@ -103,17 +103,17 @@ fn a_bridge_hears_others_with_their_retain_flag_and_never_itself() {
         bridge.publish(0, "both/a", 0, b"its own");
         other.publish(1, "both/a", 0, b"kept");
         other.publish(0, "both/a", 0, b"passing");
-        let came = [bridge.read_publish(), bridge.read_publish()];
-        let told = came.each_ref().map(|message| (&*message.payload, message.retain));
-        assert_eq!(told, [(&b"kept"[..], true), (&b"passing"[..], false)]);
+        let received = [bridge.read_publish(), bridge.read_publish()];
+        let seen = received.each_ref().map(|message| (&*message.payload, message.retain));
+        assert_eq!(seen, [(&b"kept"[..], true), (&b"passing"[..], false)]);
         other.publish(1, "both/a", 0, b"");
         assert!(bridge.read_publish().retain);
     }
 }
 
-// Else what was deleted here would stay there for ever.
+// Otherwise the bridged broker would keep the deleted retained message forever.
 #[test]
-fn a_bridge_that_was_away_hears_that_a_retained_message_was_deleted() {
+fn offline_bridge_receives_a_retained_deletion_on_reconnect() {
     let broker = TestBroker::start();
     let connect = || {
         let mut bridge = Client::dial(broker.address(), false);
@@ -133,7 +133,7 @@ fn a_bridge_that_was_away_hears_that_a_retained_message_was_deleted() {
 }
 
 #[test]
-fn a_bridge_may_be_a_member_of_a_group() {
+fn bridge_can_join_a_shared_subscription() {
     let broker = TestBroker::start();
     let mut bridge = Client::speaking(broker.address(), "bridge", "MQTT", 0x84);
     assert_eq!(bridge.subscribe("$share/g/t", 1), 1);
@@ -142,7 +142,7 @@ fn a_bridge_may_be_a_member_of_a_group() {
 }
 
 #[test]
-fn a_5_0_bridge_says_itself_what_it_wants() {
+fn mqtt_5_bridge_gets_no_implicit_no_local() {
     let broker = TestBroker::start();
     let mut bridge = Client::dial(broker.address(), true);
     let connect = Connect { protocol: Some(("MQTT", 0x85)), ..Connect::new("bridge") };
@@ -153,12 +153,13 @@ fn a_5_0_bridge_says_itself_what_it_wants() {
 }
 
 #[test]
-fn a_bridge_comes_in_whether_or_not_it_may_tell_its_state() {
-    for (user, is_heard) in [("somebody", false), ("bridge", true)] {
+fn bridge_is_admitted_even_if_it_may_not_publish_its_state() {
+    for (user, is_allowed) in [("somebody", false), ("bridge", true)] {
         let broker = TestBroker::with(|config| {
             config.deny_action = DenyAction::Disconnect;
-            // Its notices are retained, whatever others may do.
-            config.rules.retain = is_heard;
+            // The bridge's state messages are retained, and it must be admitted even if retain is
+            // disabled.
+            config.rules.retain = is_allowed;
         });
         let mut watcher = Client::v3(broker.address(), "watcher");
         assert_eq!(watcher.subscribe("$SYS/broker/#", 1), 1);
@@ -167,14 +168,14 @@ fn a_bridge_comes_in_whether_or_not_it_may_tell_its_state() {
         let connect = Connect { protocol: Some(("MQTT", 0x84)), ..connect };
         assert_eq!(bridge.connect(&connect).body, [0, 0]);
         bridge.publish(3, STATE, 1, b"1");
-        assert_eq!(bridge.read_kind(4).body, [0, 1], "it goes on either way");
+        assert_eq!(bridge.read_kind(4).body, [0, 1], "acknowledged in both cases");
         bridge.assert_silent();
         drop(bridge);
-        if is_heard {
-            let told = [watcher.read_publish(), watcher.read_publish()];
-            assert_eq!(told.map(|message| message.payload), [b"1", b"0"]);
+        if is_allowed {
+            let seen = [watcher.read_publish(), watcher.read_publish()];
+            assert_eq!(seen.map(|message| message.payload), [b"1", b"0"]);
         } else {
-            support::eventually("the end", || broker.handle.metrics().clients.get() == 1);
+            support::eventually("the disconnect", || broker.handle.metrics().clients.get() == 1);
             watcher.assert_silent();
         }
     }

@@ -1,31 +1,31 @@
-//! A SUBACK promises a route, also when the cluster fails at the worst moment.
+//! A successful SUBACK guarantees that the route exists, even if the cluster fails mid-subscribe.
 
 use crate::support::client::Client;
 use crate::support::node::Step;
 use crate::support::{TestBroker, eventually};
 
 #[test]
-fn whoever_counts_on_a_route_that_fails_is_refused_although_its_own_change_succeeds() {
+fn subscribe_that_depends_on_another_clients_failed_route_is_refused() {
     for step in [Step::Propose, Step::Visible] {
         let broker = TestBroker::start();
         let [mut first, mut second] = ["a", "b"].map(|id| Client::v5(broker.address(), id));
         assert_eq!(first.subscribe("earlier", 0), 0);
         let stalled = broker.node.stall(step, || first.send_subscribe(2, &[("t", 0)], &[]));
         second.send_subscribe(1, &[("t", 0), ("own", 0)], &[]);
-        eventually("its own route is there", || broker.node.route_nodes("own") == [1]);
+        eventually("the route for `own`", || broker.node.route_nodes("own") == [1]);
         drop(stalled);
         assert_eq!(first.read_kind(9).body[3..], [0x80], "{step:?}");
         assert_eq!(second.read_kind(9).body[3..], [0x80, 0x80], "{step:?}");
 
-        eventually("it may ask again", || second.subscribe("t", 0) == 0);
+        eventually("a successful retry", || second.subscribe("t", 0) == 0);
         assert_eq!(broker.node.route_nodes("t"), [1]);
         assert_eq!(broker.node.route_nodes("earlier"), [1]);
-        eventually("what was refused has no route", || broker.node.route_nodes("own").is_empty());
+        eventually("the refused route's removal", || broker.node.route_nodes("own").is_empty());
     }
 }
 
 #[test]
-fn a_client_that_subscribes_without_waiting_is_held_back_and_gets_every_suback() {
+fn pipelined_subscribes_are_throttled_and_all_acknowledged() {
     const SENT: u16 = 3_000;
     let broker = TestBroker::start();
     let mut eager = Client::v5(broker.address(), "a");
@@ -35,7 +35,7 @@ fn a_client_that_subscribes_without_waiting_is_held_back_and_gets_every_suback()
         eager.send_subscribe(id, &[(&id.to_string(), 0)], &[]);
     }
     let metrics = broker.handle.metrics();
-    eventually("it is held back", || metrics.subscribes_delayed.get() > 0);
+    eventually("throttling", || metrics.subscribes_delayed.get() > 0);
     assert_eq!(metrics.subscriptions.get(), 1 + 1_024);
     drop(stalled);
     for id in 1..=SENT {

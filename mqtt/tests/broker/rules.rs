@@ -1,4 +1,4 @@
-//! What an operator may take from clients, and what these are told of it (MQTT 5.0 §3.2.2.3).
+//! MQTT features that an operator can restrict, and how CONNACK announces this (MQTT 5.0 §3.2.2.3).
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ fn broker(change: impl FnOnce(&mut ClientRules)) -> TestBroker {
     TestBroker::with(|config| change(&mut config.rules))
 }
 
-/// Value of a property of one byte; none if it is not there. The properties before it are of known
-/// length in each use.
-fn told(connack: &Raw, id: u8) -> Option<u8> {
+/// Returns the value of a one-byte CONNACK property, if present. Panics if an earlier property is
+/// of a type that this helper cannot skip.
+fn property(connack: &Raw, id: u8) -> Option<u8> {
     let mut rest = &connack.body[3..];
     while let Some((&found, value)) = rest.split_first() {
         if found == id {
@@ -39,10 +39,10 @@ fn connack(broker: &TestBroker, connect: &Connect) -> Raw {
 
 // [MQTT-3.2.2-9] [MQTT-3.2.2-10] [MQTT-3.2.2-12]
 #[test]
-fn a_lower_qos_is_told_granted_and_enforced() {
+fn maximum_qos_is_announced_granted_and_enforced() {
     let broker = broker(|rules| rules.qos_max = QoS::AtLeastOnce);
     let hello = connack(&broker, &Connect::new("a"));
-    assert_eq!(told(&hello, 0x24), Some(1));
+    assert_eq!(property(&hello, 0x24), Some(1));
     let will = connack(&broker, &Connect::new("w").will("t", b"", 2, false));
     assert_eq!(will.body[1], 0x9B);
     let mut client = Client::v5(broker.address(), "c");
@@ -58,9 +58,9 @@ fn a_lower_qos_is_told_granted_and_enforced() {
 
 // [MQTT-3.2.2-13] [MQTT-3.2.2-14]
 #[test]
-fn without_retain_a_retained_message_ends_the_connection() {
+fn retained_publish_disconnects_when_retain_is_disabled() {
     let broker = broker(|rules| rules.retain = false);
-    assert_eq!(told(&connack(&broker, &Connect::new("a")), 0x25), Some(0));
+    assert_eq!(property(&connack(&broker, &Connect::new("a")), 0x25), Some(0));
     let will = connack(&broker, &Connect::new("w").will("t", b"", 0, true));
     assert_eq!(will.body[1], 0x9A);
     let mut client = Client::v5(broker.address(), "c");
@@ -69,10 +69,10 @@ fn without_retain_a_retained_message_ends_the_connection() {
 }
 
 #[test]
-fn wildcards_and_groups_can_be_off_and_the_filters_beside_them_stand() {
+fn disabled_wildcard_and_shared_filters_are_refused_individually() {
     let broker = broker(|rules| (rules.wildcards, rules.shared) = (false, false));
     let hello = connack(&broker, &Connect::new("a"));
-    assert_eq!((told(&hello, 0x28), told(&hello, 0x2a)), (Some(0), Some(0)));
+    assert_eq!((property(&hello, 0x28), property(&hello, 0x2a)), (Some(0), Some(0)));
     let mut client = Client::v5(broker.address(), "c");
     client.send_subscribe(7, &[("a/+", 0), ("a/b", 0), ("$share/g/a", 0), ("#", 0)], &[]);
     assert_eq!(client.read_kind(9).body, [0, 7, 0, 0xA2, 0, 0x9E, 0xA2]);
@@ -83,11 +83,11 @@ fn wildcards_and_groups_can_be_off_and_the_filters_beside_them_stand() {
 }
 
 #[test]
-fn nothing_is_told_when_nothing_is_off() {
+fn default_connack_announces_no_restrictions() {
     let broker = TestBroker::start();
     let hello = connack(&broker, &Connect::new("a"));
     for id in [0x24, 0x25, 0x28, 0x29, 0x2a, 0x1a] {
-        assert_eq!(told(&hello, id), None, "{id:#x}");
+        assert_eq!(property(&hello, id), None, "{id:#x}");
     }
 }
 
@@ -102,17 +102,17 @@ fn a_client_id_above_the_limit_is_refused_in_both_versions() {
 }
 
 #[test]
-fn response_information_is_for_those_who_ask() {
+fn response_information_is_sent_only_on_request() {
     let broker = broker(|rules| rules.response_information = Some("replies/".into()));
     let mut asks = Connect::new("asks");
     asks.properties = vec![0x19, 1];
     let hello = connack(&broker, &asks);
     assert!(hello.body.windows(11).any(|bytes| bytes == b"\x1a\0\x08replies/"), "{hello:?}");
-    assert_eq!(told(&connack(&broker, &Connect::new("silent")), 0x1a), None);
+    assert_eq!(property(&connack(&broker, &Connect::new("silent")), 0x1a), None);
 }
 
 #[test]
-fn a_3_1_1_client_hears_no_echo_if_it_is_not_to() {
+fn disabling_echo_suppresses_a_3_1_1_clients_own_messages() {
     let broker = broker(|rules| rules.echo_v3 = false);
     let mut old = Client::v3(broker.address(), "old");
     let mut other = Client::v3(broker.address(), "other");
@@ -129,7 +129,7 @@ fn a_3_1_1_client_hears_no_echo_if_it_is_not_to() {
 }
 
 #[test]
-fn a_message_without_an_expiry_gets_one() {
+fn message_without_expiry_gets_the_configured_default() {
     let broker = broker(|rules| rules.message_expiry_s = Some(600));
     let mut client = Client::v5(broker.address(), "c");
     client.subscribe("t", 0);
@@ -140,7 +140,7 @@ fn a_message_without_an_expiry_gets_one() {
 }
 
 #[test]
-fn the_session_of_a_3_1_1_client_ends_after_its_time() {
+fn mqtt_3_1_1_session_expires_after_the_configured_interval() {
     let broker = broker(|rules| rules.session_expiry_v3_s = 1);
     let stays = || Connect { clean: false, ..Connect::new("old") };
     let mut old = Client::dial(broker.address(), false);
@@ -155,14 +155,14 @@ fn the_session_of_a_3_1_1_client_ends_after_its_time() {
 }
 
 #[test]
-fn silence_is_counted_in_keep_alives() {
+fn idle_timeout_is_the_keep_alive_times_the_configured_factor() {
     let broker = broker(|rules| rules.keep_alive_factor = 6.0);
     let dial = |id: &str, keep_alive| {
         let mut client = Client::dial(broker.address(), true);
         client.connect(&Connect { keep_alive, ..Connect::new(id) });
         client
     };
-    // The broker counts from CONNECT.
+    // Start the timer first, because the broker's keep-alive timer starts at CONNECT.
     let begun = std::time::Instant::now();
     let mut patient = dial("patient", 1);
     assert_eq!(patient.closed(), Some(0x8D));
@@ -184,7 +184,7 @@ fn publish_retained(broker: &TestBroker, payload: &[u8]) {
 }
 
 #[test]
-fn a_retainer_that_is_off_keeps_and_sends_nothing() {
+fn disabled_retainer_delivers_live_but_stores_nothing() {
     let broker = broker(|rules| rules.retainer.keeps = false);
     let mut live = Client::v5(broker.address(), "live");
     live.subscribe("kept", 0);
@@ -194,15 +194,15 @@ fn a_retainer_that_is_off_keeps_and_sends_nothing() {
 }
 
 #[test]
-fn a_retained_message_without_an_expiry_gets_one() {
+fn retained_message_without_expiry_gets_the_configured_default() {
     let broker = broker(|rules| rules.retainer.expiry_s = Some(1));
     publish_retained(&broker, b"1");
     assert_eq!(retained(&broker, "kept").as_deref(), Some(&b"1"[..]));
-    eventually("its end", || retained(&broker, "kept").is_none());
+    eventually("expiry", || retained(&broker, "kept").is_none());
 }
 
 #[test]
-fn the_message_that_deletes_a_retained_one_can_be_hidden() {
+fn retained_deletion_can_be_hidden_from_subscribers() {
     for hides in [false, true] {
         let broker = broker(|rules| rules.retainer.hides_clearing = hides);
         publish_retained(&broker, b"1");
@@ -236,7 +236,7 @@ fn unreleased_qos_2_ids_are_limited_in_number_and_time() {
     assert_eq!((refused.id(), refused.code()), (3, 0x97));
     client.publish(2, "t", 4, b"QoS 1 is not concerned");
     assert_eq!(client.read_kind(4).code(), 0x10);
-    eventually("their end", || {
+    eventually("the expiry of the packet IDs", || {
         client.publish(4, "t", 3, b"x");
         client.read_kind(5).code() == 0x10
     });
@@ -248,7 +248,7 @@ fn unreleased_qos_2_ids_are_limited_in_number_and_time() {
 }
 
 #[test]
-fn the_queue_of_a_session_gives_way_at_the_end_that_is_set() {
+fn full_session_queue_drops_newest_or_oldest_as_configured() {
     for (overflow, code, first) in [(Overflow::DropNewest, 0x97, 0), (Overflow::DropOldest, 0, 2)] {
         let broker = TestBroker::with(|config| {
             config.limits.overflow = overflow;
@@ -259,7 +259,7 @@ fn the_queue_of_a_session_gives_way_at_the_end_that_is_set() {
         client.connect(&away);
         client.subscribe("t", 1);
         drop(client);
-        eventually("its end", || broker.handle.metrics().clients.get() == 0);
+        eventually("the disconnect", || broker.handle.metrics().clients.get() == 0);
         let mut publisher = Client::v5(broker.address(), "publisher");
         for number in 0..6 {
             publisher.publish(2, "t", u16::from(number) + 1, &[number]);
@@ -275,9 +275,9 @@ fn the_queue_of_a_session_gives_way_at_the_end_that_is_set() {
     }
 }
 
-/// A link's node may speak as it must.
+/// Link clients are exempt from these restrictions, because the link protocol needs QoS 1.
 #[test]
-fn links_are_not_bound_by_what_applications_may_do() {
+fn link_clients_are_exempt_from_the_maximum_qos() {
     let broker = broker(|rules| rules.qos_max = QoS::AtMostOnce);
     let mut link = Client::dial(broker.address(), true);
     link.connect(&Connect::new("link").user("link"));
@@ -288,9 +288,9 @@ fn links_are_not_bound_by_what_applications_may_do() {
     assert_eq!(link.read_kind(4).id(), 1);
 }
 
-// MQTT-4.3.3-10: a 3.1.1 client cannot be told of a refusal. It is closed and sends the message again.
+// MQTT-4.3.3-10: MQTT 3.1.1 cannot report a refusal, so the client is disconnected and resends.
 #[test]
-fn a_qos_2_publish_that_one_session_refused_is_not_given_to_the_others_again() {
+fn qos_2_retry_after_a_partial_refusal_is_not_duplicated_to_other_sessions() {
     let broker = TestBroker::with(|config| {
         config.limits.overflow = Overflow::DropNewest;
         config.limits.inbox_messages_max = 1;
@@ -299,7 +299,7 @@ fn a_qos_2_publish_that_one_session_refused_is_not_given_to_the_others_again() {
     full.connect(&Connect::resume("full", 60));
     full.subscribe("t", 2);
     drop(full);
-    eventually("its end", || broker.handle.metrics().clients.get() == 0);
+    eventually("the disconnect", || broker.handle.metrics().clients.get() == 0);
     let mut here = Client::v5(broker.address(), "here");
     here.subscribe("t", 2);
     let mut publisher = Client::dial(broker.address(), false);

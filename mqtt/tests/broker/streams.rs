@@ -1,5 +1,5 @@
-//! Bytes take a short way between socket and worker while nothing is buffered, and the long one
-//! otherwise. A client must not notice the change.
+//! Bytes take a fast path between socket and worker while nothing is buffered, and a buffered path
+//! otherwise. These tests check that clients do not notice the switch.
 
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use crate::support::client::{Client, Connect, packet, put};
 
 const PINGREQ: [u8; 2] = [0xc0, 0];
 
-/// A QoS 1 PUBLISH of 3.1.1 to `t`, whose payload tells its number.
+/// Builds an MQTT 3.1.1 QoS 1 PUBLISH to `t`, with a payload derived from its packet ID.
 fn numbered(id: u16, bytes: usize) -> Vec<u8> {
     let mut body = Vec::new();
     put(b"t", &mut body);
@@ -24,13 +24,13 @@ fn payload(id: u16, bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn packets_may_be_cut_at_any_byte() {
+fn packets_split_at_any_byte_are_reassembled() {
     let broker = TestBroker::start();
     let mut subscriber = Client::v3(broker.address(), "subscriber");
     subscriber.subscribe("t", 0);
     let mut publisher = Client::v3(broker.address(), "publisher");
     publisher.stream().set_nodelay(true).unwrap();
-    // Its length takes two bytes.
+    // The second packet has a two-byte Remaining Length, so that field is split too.
     let three: Vec<u8> = [numbered(1, 3), numbered(2, 130), numbered(3, 0)].concat();
     for cut in 1..three.len() {
         publisher.send(&three[..cut]);
@@ -43,7 +43,7 @@ fn packets_may_be_cut_at_any_byte() {
     }
 }
 
-// The socket takes a part of a write, and a PINGRESP must not get into the middle of the packet.
+// After a partial socket write, a PINGRESP must not be inserted in the middle of a packet.
 #[test]
 fn a_slow_reader_gets_large_and_small_packets_whole_and_in_order() {
     let broker = TestBroker::start();
@@ -69,7 +69,7 @@ fn a_slow_reader_gets_large_and_small_packets_whole_and_in_order() {
 }
 
 #[test]
-fn what_comes_with_the_disconnect_or_the_end_is_handled() {
+fn packets_just_before_disconnect_or_eof_are_processed() {
     let broker = TestBroker::start();
     let mut subscriber = Client::v3(broker.address(), "subscriber");
     subscriber.subscribe("t", 0);
@@ -86,11 +86,11 @@ fn what_comes_with_the_disconnect_or_the_end_is_handled() {
 }
 
 #[test]
-fn a_client_that_never_stops_writing_leaves_room_for_the_others_of_its_worker() {
+fn flooding_client_does_not_starve_others_on_its_worker() {
     let broker = TestBroker::with(|config| config.workers = 1);
     let (mut flooder, mut quiet) =
         (Client::v3(broker.address(), "flooder"), Client::v3(broker.address(), "quiet"));
-    // 64 bytes each, so that every read ends with a packet.
+    // Each packet has 64 bytes, so that every read ends at a packet boundary.
     let flood = packet(0x30, &[&[0, 1, b't'][..], &[0; 59]].concat()).repeat(4_096);
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -109,7 +109,7 @@ fn a_client_that_never_stops_writing_leaves_room_for_the_others_of_its_worker() 
 }
 
 #[test]
-fn a_burst_for_a_group_on_several_workers_is_acknowledged_whole_and_shared_evenly() {
+fn burst_to_a_shared_group_across_workers_is_acked_and_spread_evenly() {
     let broker = TestBroker::start();
     let mut members = ["one", "two"].map(|id| Client::v3(broker.address(), id));
     members.iter_mut().for_each(|member| assert_eq!(member.subscribe("$share/g/t", 0), 0));
@@ -124,15 +124,15 @@ fn a_burst_for_a_group_on_several_workers_is_acknowledged_whole_and_shared_evenl
     }
 }
 
-// Were the first PUBACK held for the second, the group's message would be given up before it came.
+// If the first PUBACK waited for the second, the group's message would time out and be dropped.
 #[test]
-fn a_message_that_waits_for_a_full_group_does_not_hold_up_the_answer_before_it() {
+fn message_blocked_by_a_full_group_does_not_delay_the_previous_puback() {
     let broker = TestBroker::with(|config| config.limits.inbox_messages_max = 1);
     let mut member = Client::dial(broker.address(), true);
     let one_in_flight = Connect { properties: vec![0x21, 0, 1], ..Connect::new("member") };
     assert_eq!(member.connect(&one_in_flight).body[1], 0);
     member.subscribe("$share/g/t", 1);
-    // On the other worker.
+    // This connection lands on the other worker.
     let mut publisher = Client::v3(broker.address(), "publisher");
     for id in 1..=2 {
         publisher.send(&numbered(id, 1));
@@ -150,7 +150,7 @@ fn a_message_that_waits_for_a_full_group_does_not_hold_up_the_answer_before_it()
 }
 
 #[test]
-fn retained_messages_come_for_the_few_of_many_filters_that_have_one() {
+fn bulk_subscribe_delivers_the_few_matching_retained_messages() {
     let broker = TestBroker::start();
     let mut client = Client::v5(broker.address(), "c");
     for topic in ["r/0", "r/299", "r/599"] {
@@ -167,7 +167,7 @@ fn retained_messages_come_for_the_few_of_many_filters_that_have_one() {
 }
 
 #[test]
-fn a_storm_of_connections_is_accepted_whole_and_so_is_the_next_client() {
+fn connection_storm_and_a_later_client_are_all_accepted() {
     let broker = TestBroker::start();
     let mut storm: Vec<_> = (0..400).map(|_| Client::dial(broker.address(), true)).collect();
     for (number, client) in storm.iter_mut().enumerate() {

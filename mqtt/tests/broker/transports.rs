@@ -144,7 +144,7 @@ fn large_and_small_packets_arrive_whole_and_in_order() {
 }
 
 #[test]
-fn tls_carries_mqtt_and_the_certificate_names_the_user() {
+fn mqtt_works_over_tls_with_the_username_from_the_certificate() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
     let tls = authority.write(dir.path());
     let broker = TestBroker::with(|config| {
@@ -165,7 +165,7 @@ fn tls_carries_mqtt_and_the_certificate_names_the_user() {
 }
 
 #[test]
-fn a_stranger_on_a_tls_port_is_closed_and_nobody_else_notices() {
+fn plaintext_or_stalled_client_on_a_tls_port_is_closed() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
     let tls = authority.write(dir.path());
     let broker = TestBroker::with(|config| {
@@ -253,7 +253,7 @@ impl Read for WebSocket {
 
 // [MQTT-6.0.0-1] [MQTT-6.0.0-2]
 #[test]
-fn web_socket_carries_mqtt() {
+fn mqtt_works_over_websocket() {
     let broker = TestBroker::with(|config| {
         config.listeners.push(listener("ws", Transport::Ws(WsConfig::default())));
     });
@@ -267,9 +267,9 @@ fn web_socket_carries_mqtt() {
     assert_eq!(client.parse_publish(&publish).payload, payload);
 }
 
-/// A protocol error with far more input behind it than the broker has read when it closes; the
-/// client reads only after it has sent all.
-fn farewell<S: Read + Write>(mut client: Client<S>) {
+/// Sends a protocol error followed by far more data than the broker reads before it closes. Only
+/// then reads, and expects the DISCONNECT.
+fn assert_disconnect<S: Read + Write>(mut client: Client<S>) {
     client.connect(&Connect::new("verbose"));
     let mut bytes = packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01c");
     for _ in 0..40 {
@@ -277,35 +277,35 @@ fn farewell<S: Read + Write>(mut client: Client<S>) {
     }
     client.send(&bytes);
     client.stream().flush().unwrap();
-    // Everything has left; give an RST, if there is one, the time to arrive.
+    // All data is sent. Allow time for a TCP reset to arrive, if the broker causes one.
     std::thread::sleep(std::time::Duration::from_millis(100));
-    let farewell = client.read_kind(14);
-    assert_eq!(farewell.body[0], 0x82, "a protocol error");
+    let disconnect = client.read_kind(14);
+    assert_eq!(disconnect.body[0], 0x82, "a protocol error");
 }
 
 #[test]
-fn a_client_with_much_input_under_way_still_reads_why_it_is_closed() {
+fn disconnect_reason_arrives_despite_unread_input_over_tcp() {
     let broker = TestBroker::start();
-    farewell(Client::dial(broker.address(), true));
+    assert_disconnect(Client::dial(broker.address(), true));
     assert_eq!(broker.handle.metrics().closed_unread.get(), 0);
 }
 
 #[test]
-fn so_does_one_over_tls_and_over_web_socket() {
+fn disconnect_reason_arrives_despite_unread_input_over_tls_and_websocket() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
     let tls = authority.write(dir.path());
     let broker = TestBroker::with(|config| {
         let ws = listener("ws", Transport::Ws(WsConfig::default()));
         config.listeners = vec![listener("tls", Transport::Tls(tls)), ws];
     });
-    farewell(Client::over(authority.dial(broker.address_of("tls"), None), true));
-    farewell(Client::over(WebSocket::dial(broker.address_of("ws")), true));
+    assert_disconnect(Client::over(authority.dial(broker.address_of("tls"), None), true));
+    assert_disconnect(Client::over(WebSocket::dial(broker.address_of("ws")), true));
 }
 
 #[test]
-fn a_refused_connect_with_packets_behind_it_is_answered() {
+fn refused_connect_gets_its_connack_despite_pipelined_packets() {
     let broker = TestBroker::start();
-    // The version 9 is not known; whoever asks for it did not wait for an answer.
+    // A CONNECT with the unknown protocol level 9, followed by packets without waiting for CONNACK.
     let mut client = Client::dial(broker.address(), true);
     let mut bytes = packet(0x10, b"\x00\x04MQTT\x09\x02\x00\x00\x00\x00\x01c");
     for _ in 0..40 {
@@ -314,10 +314,10 @@ fn a_refused_connect_with_packets_behind_it_is_answered() {
     client.send(&bytes);
     std::thread::sleep(std::time::Duration::from_millis(100));
     assert_eq!(client.read_kind(2).body[1], 0x84, "unsupported protocol version");
-    assert_eq!(client.try_read().unwrap(), None, "the end, not a reset");
+    assert_eq!(client.try_read().unwrap(), None, "a clean close, not a reset");
 }
 
-/// Where the broker believes a client to be.
+/// The client's address as the broker reports it.
 fn peer_of(broker: &TestBroker, id: &str) -> String {
     let query = ClientQuery { client_id: Some(id.into()), ..Default::default() };
     block_on(broker.handle.clients(query))[0].peer.map(|peer| peer.to_string()).unwrap_or_default()
@@ -333,7 +333,7 @@ fn behind_proxy(config: &mut BrokerConfig) {
 const FROM_7: &[u8] = b"PROXY TCP4 203.0.113.7 192.0.2.1 40000 1883\r\n";
 
 #[test]
-fn a_proxy_tells_where_the_client_is_and_limits_count_it_there() {
+fn proxy_header_sets_the_client_address_for_per_address_limits() {
     let broker = TestBroker::with(behind_proxy);
     let dial = |header: &[u8]| {
         let mut client = Client::dial(broker.address_of("proxied"), true);
@@ -351,7 +351,7 @@ fn a_proxy_tells_where_the_client_is_and_limits_count_it_there() {
     let mut client = dial(b"PROXY TCP4 203.0.113.8 192.0.2.1 40000 1883\r\n");
     client.connect(&Connect::new("elsewhere"));
     clients.pop();
-    eventually("room", || {
+    eventually("a free connection slot", || {
         let mut client = dial(FROM_7);
         client.send(&packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01b"));
         matches!(client.try_read(), Ok(Some(connack)) if connack.kind() == 2)
@@ -359,7 +359,7 @@ fn a_proxy_tells_where_the_client_is_and_limits_count_it_there() {
 }
 
 #[test]
-fn whoever_comes_past_the_proxy_or_sends_no_header_is_closed() {
+fn connection_without_a_complete_proxy_header_is_closed() {
     let broker = TestBroker::with(behind_proxy);
     let mut past = Client::dial(broker.address_of("proxied"), true);
     past.send(&packet(0x10, b"\x00\x04MQTT\x05\x02\x00\x00\x00\x00\x01c"));
@@ -371,7 +371,7 @@ fn whoever_comes_past_the_proxy_or_sends_no_header_is_closed() {
 }
 
 #[test]
-fn only_the_versions_of_tls_that_are_set_are_spoken() {
+fn only_configured_tls_versions_are_negotiated() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
     let tls = authority.write(dir.path());
     let broker = TestBroker::with(|config| {
@@ -391,9 +391,9 @@ fn only_the_versions_of_tls_that_are_set_are_spoken() {
 }
 
 #[test]
-fn connections_above_the_rate_wait_and_are_served() {
+fn connections_above_the_accept_rate_are_delayed_but_served() {
     let broker = TestBroker::with(|config| config.connections.accept_per_second = 50);
-    // A busy machine may be slower than the rate, for a while.
+    // Repeat until throttling occurs, because a loaded machine may stay below the rate limit.
     while broker.handle.metrics().accepts_delayed.get() == 0 {
         let mut clients: Vec<_> = (0..60).map(|_| Client::dial(broker.address(), true)).collect();
         for (number, client) in clients.iter_mut().enumerate() {
@@ -404,13 +404,13 @@ fn connections_above_the_rate_wait_and_are_served() {
 }
 
 #[test]
-fn a_tls_handshake_has_a_time_of_its_own() {
+fn tls_handshake_has_its_own_timeout() {
     let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
     let tls =
         TlsConfig { handshake_timeout: Duration::from_millis(200), ..authority.write(dir.path()) };
     let broker = TestBroker::with(|config| {
         config.listeners = vec![listener("tls", Transport::Tls(tls))];
-        // Longer than the client waits.
+        // Long enough that only the handshake timeout can close the connection during the test.
         config.listeners[0].connect_timeout = Duration::from_secs(60);
     });
     let mut stalled = Client::dial(broker.address(), true);

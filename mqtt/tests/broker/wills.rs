@@ -1,4 +1,4 @@
-//! Wills, session expiry and take-over.
+//! Wills, session expiry and takeover.
 
 use crate::support::client::{Client, Connect};
 use crate::support::{TestBroker, block_on, eventually};
@@ -26,7 +26,7 @@ fn a_lost_connection_publishes_its_will() {
 
 // [MQTT-3.1.2-10] [MQTT-3.14.4-3]
 #[test]
-fn a_client_that_says_goodbye_has_no_will() {
+fn disconnect_discards_the_will_unless_it_has_reason_0x04() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
     let mut client = Client::dial(broker.address(), true);
@@ -55,7 +55,7 @@ fn a_delayed_will_is_not_published_when_the_client_comes_back_in_time() {
     let mut client = Client::dial(broker.address(), true);
     client.connect(&delayed("c", 60, 600));
     drop(client);
-    eventually("the end", || broker.handle.metrics().clients.get() == 1);
+    eventually("the disconnect", || broker.handle.metrics().clients.get() == 1);
     let mut client = Client::dial(broker.address(), true);
     assert_eq!(client.connect(&Connect::resume("c", 600)).body[0], 1);
     client.send(&[0xe0, 0]);
@@ -66,7 +66,7 @@ fn a_delayed_will_is_not_published_when_the_client_comes_back_in_time() {
 
 // [MQTT-3.1.2-8]
 #[test]
-fn a_delayed_will_comes_with_its_delay_or_the_sessions_end_whichever_is_first() {
+fn delayed_will_is_published_at_the_earlier_of_delay_and_session_end() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
     let mut client = Client::dial(broker.address(), true);
@@ -85,14 +85,14 @@ fn a_delayed_will_comes_with_its_delay_or_the_sessions_end_whichever_is_first() 
 
 // [MQTT-3.1.2-4]
 #[test]
-fn a_clean_start_ends_the_old_session_and_its_delayed_will_is_due() {
+fn clean_start_ends_the_old_session_and_publishes_its_delayed_will() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
     for _ in 0..3 {
         let mut client = Client::dial(broker.address(), true);
         client.connect(&delayed("c", 60, 600));
         drop(client);
-        eventually("the end", || broker.handle.metrics().clients.get() == 1);
+        eventually("the disconnect", || broker.handle.metrics().clients.get() == 1);
         let mut clean = Client::v5(broker.address(), "c");
         assert_eq!(watcher.read_publish().payload, b"late");
         clean.send(&[0xe0, 0]);
@@ -100,9 +100,9 @@ fn a_clean_start_ends_the_old_session_and_its_delayed_will_is_due() {
     }
 }
 
-// A6
+// Covers the access rule A6.
 #[test]
-fn a_will_that_its_client_may_not_publish_refuses_the_connect() {
+fn connect_with_an_unauthorized_will_topic_is_refused() {
     let broker = TestBroker::start();
     for topic in ["secret/x", "$SYS/x", "$LINK/cluster/msg/x"] {
         let mut client = Client::dial(broker.address(), true);
@@ -111,7 +111,7 @@ fn a_will_that_its_client_may_not_publish_refuses_the_connect() {
     }
 }
 
-// A6
+// Covers the access rule A6.
 #[test]
 fn a_session_is_taken_over_by_its_own_principal_only() {
     let broker = TestBroker::start();
@@ -124,7 +124,7 @@ fn a_session_is_taken_over_by_its_own_principal_only() {
 }
 
 #[test]
-fn an_expired_session_is_gone() {
+fn expired_session_and_its_routes_are_removed() {
     let broker = TestBroker::start();
     let mut client = Client::dial(broker.address(), true);
     client.connect(&Connect::resume("c", 1));
@@ -132,14 +132,14 @@ fn an_expired_session_is_gone() {
     assert_eq!(broker.node.route_nodes("t"), [1]);
     drop(client);
     eventually("expiry", || broker.handle.metrics().sessions.get() == 0);
-    eventually("the route's end", || broker.node.route_nodes("t").is_empty());
+    eventually("the route's removal", || broker.node.route_nodes("t").is_empty());
     let mut client = Client::dial(broker.address(), true);
     assert_eq!(client.connect(&Connect::resume("c", 1)).body[0], 0);
 }
 
 // [MQTT-3.1.2-6], 3.1.1 clean session
 #[test]
-fn a_3_1_1_session_stays_when_it_is_not_clean() {
+fn mqtt_3_1_1_session_persists_without_clean_session() {
     let broker = TestBroker::start();
     let stay = Connect { clean: false, ..Connect::new("c") };
     let mut client = Client::dial(broker.address(), false);
@@ -163,7 +163,7 @@ fn a_will_with_message_expiry_0_is_accepted() {
     connect.will_properties = vec![0x02, 0, 0, 0, 0];
     assert_eq!(client.connect(&connect).body[1], 0);
     drop(client);
-    // It expired when it was published: nobody gets it, and it is not retained.
+    // The will expires at publication, so it is neither delivered nor retained.
     eventually("the will", || broker.handle.metrics().wills_published.get() == 1);
     watcher.assert_silent();
     let mut late = Client::v5(broker.address(), "late");
@@ -171,10 +171,10 @@ fn a_will_with_message_expiry_0_is_accepted() {
     late.assert_silent();
 }
 
-// A will that a dead node has left in the directory is said by the client's next one, in the place that
-// it would have had: before the client says anything.
+// The node that the client reconnects to publishes the will left in the directory by the dead node.
+// To preserve order, it does so before any new message from the client.
 #[test]
-fn the_will_that_a_dead_node_left_comes_before_what_its_client_says() {
+fn will_left_by_a_dead_node_precedes_the_clients_new_messages() {
     let broker = TestBroker::start();
     let mut watcher = watcher(&broker);
     broker.node.leave_will(2, "c", "w/c", b"gone");
@@ -182,12 +182,12 @@ fn the_will_that_a_dead_node_left_comes_before_what_its_client_says() {
     client.publish(0, "w/c", 0, b"here");
     assert_eq!(watcher.read_publish().payload, b"gone");
     assert_eq!(watcher.read_publish().payload, b"here");
-    eventually("the directory to know", || !broker.node.keeps_will("c"));
+    eventually("the will's removal", || !broker.node.keeps_will("c"));
 }
 
-// The directory keeps a will until everybody who wants it has it.
+// The directory keeps a will until it has been delivered to all subscribers.
 #[test]
-fn a_client_waits_for_the_will_of_its_last_connection() {
+fn will_of_the_previous_connection_precedes_messages_after_reconnect() {
     let broker = TestBroker::with(|config| config.workers = 3);
     let mut watcher = watcher(&broker);
     let connect = Connect::new("c").will("w/c", b"gone", 1, true);
@@ -200,8 +200,8 @@ fn a_client_waits_for_the_will_of_its_last_connection() {
         client = Client::dial(broker.address(), true);
         client.connect(&connect);
         client.publish(0, "w/c", 0, b"here");
-        assert_eq!(watcher.read_publish().payload, b"gone", "return {round}");
-        assert_eq!(watcher.read_publish().payload, b"here", "return {round}");
+        assert_eq!(watcher.read_publish().payload, b"gone", "round {round}");
+        assert_eq!(watcher.read_publish().payload, b"here", "round {round}");
     }
     client.send(&[0xe0, 0]);
     client.closed();

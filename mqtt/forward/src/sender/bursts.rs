@@ -1,5 +1,6 @@
-//! A burst is one entry of the queue for as long as it is sent once and answered as a whole. Whatever
-//! else happens, it is split first: spool, eviction and repeats know only single messages.
+//! Bursts in a peer's queue. A burst stays one entry as long as it is sent once and answered as a
+//! whole. In all other cases it is split first, because spooling, eviction and resending handle
+//! only single messages.
 
 use std::ops::Range;
 
@@ -11,18 +12,19 @@ use crate::event::{Command, Token};
 use crate::frame::{Item, Version};
 
 impl<T: Token> Sender<T> {
-    /// Says what the peer on the next wire reads.
+    /// Sets the frame format that the peer on the next connection can read.
     pub fn set_version(&mut self, version: Version) {
         self.version = version;
     }
 
-    /// What frames are to be written in.
+    /// The format in which frames for this peer must be encoded.
     #[must_use]
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// Where room may run out, each message is admitted on its own.
+    /// Queues a burst. If the queue would be more than half full, the burst is split and each
+    /// message is admitted separately.
     pub(super) fn append_burst(&mut self, burst: Unanswered<T>, out: &mut Vec<Command<T>>) {
         let used = self.queue.total();
         if used.messages + burst.messages() <= self.limits.items_max / 2
@@ -35,15 +37,15 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// Makes an entry of each message. No entry is looked at twice.
+    /// Splits all queued bursts into one entry per message. Repeated calls never rescan an entry.
     pub(super) fn split_bursts(&mut self) {
         if let Some(first) = self.first_burst.take() {
             self.queue.split_from(first, Unanswered::split);
         }
     }
 
-    /// Moves past the next entry within `sequences`, and yields its number. A burst that they cover in
-    /// part is split.
+    /// Returns the sequence number of the first entry within `sequences`, and advances the range
+    /// past it. A burst that the range covers only in part is split.
     pub(super) fn next_whole(&mut self, sequences: &mut Range<u64>) -> Option<u64> {
         let mut entry = self.queue.first_in(sequences.clone())?.item.sequences();
         if entry.end > sequences.end {
@@ -56,12 +58,13 @@ impl<T: Token> Sender<T> {
 }
 
 impl<T: Token> Unanswered<T> {
-    /// An entry for each of its messages.
+    /// Splits a burst into one entry per message.
     fn split(mut self) -> impl Iterator<Item = Self> {
         let mut others = Vec::new();
         if let Some(rest) = self.item.rest.take() {
             for (index, record) in (1..).zip(rest.records(&self.item.message)) {
-                // We wrote it ourselves. If it is wrong all the same, the peer refuses the empty record.
+                // This node encoded the burst, so decoding should not fail. If it does, the peer
+                // refuses the resulting empty record.
                 let message = record.map(Bytes::from).unwrap_or_default();
                 let sequence = self.item.sequence + index as u64;
                 let item = Item { sequence, message, ..self.item.clone() };

@@ -1,4 +1,4 @@
-//! What happens when the queue is full.
+//! Overflow handling for a peer's queue: eviction or refusal.
 
 use spanmq_queue::Outcome;
 
@@ -7,7 +7,8 @@ use crate::event::{Command, Token};
 use crate::frame::Item;
 
 impl<T: Token> Sender<T> {
-    /// With copies nothing in the queue is acknowledged yet, so publishers are refused and try again.
+    /// The effective overflow policy. If the peer's sessions are replicated, no queued message has
+    /// been acknowledged yet, so new messages are refused and their publishers retry.
     pub(super) fn overflow(&self) -> Overflow {
         if self.replicated { Overflow::Refuse } else { self.limits.overflow }
     }
@@ -17,15 +18,15 @@ impl<T: Token> Sender<T> {
         self.end(sequence, Outcome::Refused(0x97), out);
     }
 
-    /// Asks what is to be evicted when less than an eighth of the queue is free.
+    /// Asks the shell to choose items to evict when less than an eighth of the queue is free.
     pub(super) fn choose_evictions(&mut self, out: &mut Vec<Command<T>>) {
         if !self.is_half_empty() {
             self.split_bursts();
         }
         let Limits { items_max, bytes_max, .. } = self.limits;
-        let is_short = self.stats().waiting > items_max - items_max.div_ceil(8)
+        let is_almost_full = self.stats().waiting > items_max - items_max.div_ceil(8)
             || self.stats().waiting_bytes > bytes_max - bytes_max.div_ceil(8);
-        if is_short && !self.choosing_evictions && self.overflow() == Overflow::DropOldest {
+        if is_almost_full && !self.choosing_evictions && self.overflow() == Overflow::DropOldest {
             self.choosing_evictions = true;
             out.push(Command::ChooseEvictions(
                 self.queue.iter_from(0).map(|e| e.item.clone()).collect(),
@@ -33,11 +34,11 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// Whoever waits hears that a queue is full, which is no refusal where the oldest is evicted, and
-    /// lets another member of a group have the message.
+    /// Evicts these items with the outcome 0x97 (quota exceeded). Under drop-oldest the publisher
+    /// sees no refusal, but the outcome lets another member of a shared group get the message.
     pub(super) fn evict_all(&mut self, sequences: &[u64], out: &mut Vec<Command<T>>) {
         for &sequence in sequences {
-            if self.queue.get(sequence).is_some_and(|entry| !entry.leaves) {
+            if self.queue.get(sequence).is_some_and(|entry| !entry.reassigning) {
                 self.stats.dropped_full += 1;
                 self.remove(sequence, Outcome::Refused(0x97), out);
             }
@@ -47,13 +48,13 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// What the spool has to hold still, in order.
+    /// The items that must remain in the spool, in order.
     pub fn spooled_items(&self) -> impl Iterator<Item = &Item> {
         let spooled = self.queue.iter_from(0).filter(|entry| entry.spool != SpoolState::Not);
         spooled.map(|entry| &entry.item)
     }
 
-    /// Whether a queue that was full has room again: at least half of it.
+    /// Whether at least half of the queue's capacity is free, which ends an overflow.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
         let Limits { items_max, bytes_max, .. } = self.limits;
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_is_almost_full_asks_once_what_is_to_give_way_and_answers_for_it() {
+    fn almost_full_queue_requests_one_eviction_and_refuses_the_evicted_items() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits { items_max: 16, ..Limits::default() }, 1);
         for byte in 1..=14 {
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_the_choice_the_oldest_goes_meanwhile() {
+    fn full_queue_drops_the_oldest_without_waiting_for_an_eviction_choice() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits { items_max: 2, ..Limits::default() }, 1);
         append(&mut sender, now, 1);
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spool_may_forget_what_has_given_way_and_goes_on() {
+    fn eviction_trims_the_spool_and_the_remaining_items_are_sent() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits { items_max: 4, ..Limits::default() }, 1);
         (1..=4).for_each(|byte| drop(append(&mut sender, now, byte)));

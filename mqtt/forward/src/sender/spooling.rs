@@ -1,4 +1,4 @@
-//! When the spool takes over what the peer has not answered.
+//! Decides when messages that the peer has not answered are written to the spool on disk.
 
 use std::time::Instant;
 
@@ -8,8 +8,8 @@ use super::{Sender, SpoolState, Unanswered};
 use crate::event::{Command, Token};
 
 impl<T: Token> Sender<T> {
-    /// Says whether the peer keeps its sessions on several disks. The one disk under the spool is then no
-    /// substitute: publishers wait for the peer's own answer, and a full queue refuses them.
+    /// Sets whether the peer's sessions are replicated. If so, the single-disk spool is not durable
+    /// enough: publishers wait for the peer's own answer, and a full queue refuses new messages.
     pub fn set_replicated(&mut self, replicated: bool) {
         self.replicated = replicated;
     }
@@ -25,17 +25,18 @@ impl<T: Token> Sender<T> {
         self.answer_spooled(now, out);
     }
 
-    /// What the spool holds is held, but see [`Limits::patience_of_links`].
+    /// Acknowledges spooled messages to their publishers. Messages from links wait longer; see
+    /// [`Limits::link_ack_delay`].
     pub(super) fn answer_spooled(&mut self, now: Instant, out: &mut Vec<Command<T>>) {
         if self.stats.spooled == 0 {
             return;
         }
-        let (up, patience) = (self.up, self.limits.patience_of_links);
-        let waits_on = |entry: &Unanswered<T>| {
-            up && entry.from_link && now.saturating_duration_since(entry.since) < patience
+        let (up, spool_delay) = (self.up, self.limits.link_ack_delay);
+        let keeps_waiting = |entry: &Unanswered<T>| {
+            up && entry.from_link && now.saturating_duration_since(entry.since) < spool_delay
         };
         for entry in self.queue.iter_mut_from(self.first_awaited) {
-            if entry.spool == SpoolState::Held && !waits_on(entry) {
+            if entry.spool == SpoolState::Held && !keeps_waiting(entry) {
                 out.extend(entry.token.take().map(|token| Command::Done(token, Outcome::Held)));
             }
         }
@@ -43,7 +44,8 @@ impl<T: Token> Sender<T> {
         self.first_awaited = awaited.map_or(self.next, |entry| entry.item.sequence);
     }
 
-    /// What the peer may still answer waits for that: whoever publishes it again would double it.
+    /// Refuses the items of a failed spool write. Items that the peer may still answer stay queued,
+    /// because a retry by the publisher would duplicate them.
     pub(super) fn spool_failed(&mut self, now: Instant, upto: u64, out: &mut Vec<Command<T>>) {
         let is_open = self.up && self.busy_until.is_none();
         let failed = |e: &Unanswered<T>| e.item.sequence <= upto && e.spool == SpoolState::Asked;
@@ -59,30 +61,31 @@ impl<T: Token> Sender<T> {
         }
     }
 
-    /// Whatever has waited too long goes to the spool, with everything acknowledged before it, so
-    /// that the spool holds a gapless beginning of the queue. QoS 0 of an absent peer is dropped.
+    /// Spools the QoS 1 and 2 entries up to the last overdue one, so that the spool holds a gapless
+    /// prefix of the queue. Drops overdue QoS 0 entries if the peer is disconnected.
     pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Command<T>>) {
         let late =
-            |e: &Unanswered<T>| now.saturating_duration_since(e.since) >= self.limits.patience;
+            |e: &Unanswered<T>| now.saturating_duration_since(e.since) >= self.limits.spool_delay;
         let Some(last) = self.queue.iter_from(0).rfind(|e| late(e)) else { return };
         self.spool_through(last.item.sequences().end - 1, out);
         if !self.up {
-            // QoS 0 waits for a wire that is being opened, not for a peer that is unreachable.
-            let patience = self.limits.patience;
-            self.drop_qos_0(|entry| now.saturating_duration_since(entry.since) >= patience);
+            // Keep QoS 0 long enough for a reconnect, but not while the peer stays unreachable.
+            let spool_delay = self.limits.spool_delay;
+            self.drop_qos_0(|entry| now.saturating_duration_since(entry.since) >= spool_delay);
         }
     }
 
-    /// Asks the spool to write the entries up to `last` that must be kept.
+    /// Requests a spool write of the QoS 1 and 2 entries up to sequence number `last`.
     pub(super) fn spool_through(&mut self, last: u64, out: &mut Vec<Command<T>>) {
         self.split_bursts();
-        // All before the last one that was asked for are settled: look at the rest only.
+        // Entries up to the last one requested are already handled, so scan only those after it.
         let asked = self.queue.iter_from(0).rfind(|e| e.spool != SpoolState::Not);
         let first = asked.map_or(0, |entry| entry.item.sequence + 1);
         if !self.up {
-            // What another node can take, and this peer was never sent, does not wait for it.
-            let goes = |entry: &Unanswered<T>| entry.elsewhere && entry.item.sequence <= last;
-            for sequence in self.select(first.max(self.sent_below()), goes) {
+            // Refuse unsent items that another node can take, instead of keeping them for this
+            // peer.
+            let can_reroute = |entry: &Unanswered<T>| entry.elsewhere && entry.item.sequence <= last;
+            for sequence in self.select(first.max(self.sent_below()), can_reroute) {
                 self.remove(sequence, Outcome::Refused(UNREACHABLE), out);
             }
         }
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_server_of_a_home_gets_qos_1_again_but_not_qos_0() {
+    fn failover_resends_qos_1_to_the_new_primary_but_not_qos_0() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits::default(), 1);
         sender.set_replicated(true);
@@ -127,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn qos_0_is_sent_again_only_to_the_process_that_knows_repeats() {
+    fn qos_0_is_resent_only_to_the_same_peer_process() {
         let now = Instant::now();
         let mut sender = Sender::new(Limits::default(), 1);
         let reach = |sender: &mut Sender<u8>, node, incarnation| {

@@ -1,11 +1,11 @@
-//! A sender and a receiver under random schedules.
+//! Property tests of a sender and a receiver under random schedules of failures.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// A wire that breaks at any moment, loses what is on it, and a receiver that answers late, or cannot
-/// hold what it got.
+/// One step of a random schedule. The connection can break at any time and lose the frames in
+/// transit, and the receiver can answer late or refuse as busy.
 #[derive(Debug, Clone)]
 enum Step {
     Append,
@@ -32,7 +32,7 @@ struct World {
     sender: Sender<u64>,
     receiver: Receiver,
     to_peer: Vec<Vec<Item>>,
-    to_sender: Vec<Answer>,
+    to_sender: Vec<RangeOutcome>,
     undone: Vec<u64>,
     delivered: Vec<u64>,
     refused: std::collections::HashSet<u64>,
@@ -53,7 +53,7 @@ impl World {
                 Command::Forget(_) => {}
                 Command::Done(token, _) => self.answered.push(token),
                 Command::ChooseAgain(items) | Command::ChooseEvictions(items) => {
-                    panic!("{items:?} are few, and for no group")
+                    panic!("unexpected eviction or reassignment of {items:?}")
                 }
             }
         }
@@ -104,15 +104,15 @@ impl World {
                     self.undone.push(item.sequence);
                     let number = u64::from_be_bytes(item.message[..].try_into().unwrap());
                     let is_new = !self.delivered.contains(&number);
-                    assert!(is_new || self.refused.remove(&number), "{number} is doubled");
+                    assert!(is_new || self.refused.remove(&number), "{number} is duplicated");
                     self.delivered.extend(is_new.then_some(number));
                 }
                 self.to_sender.extend(received.answers);
             }
             Step::Answer => self.answer(Outcome::Held),
-            // Sessions have it in memory all the same.
+            // The peer refuses as busy, although its sessions already have the message in memory.
             Step::Busy => {
-                // The first item has number 1 and message 0.
+                // Sequence numbers start at 1, message numbers at 0.
                 self.refused.extend(self.undone.iter().map(|sequence| sequence - 1));
                 self.answer(Outcome::Refused(BUSY));
             }
@@ -125,8 +125,8 @@ impl World {
 }
 
 proptest! {
-    /// Nothing is lost, nothing doubled but what was refused, order kept, every publisher answered
-    /// exactly once.
+    /// No message is lost or reordered, only refused messages are duplicated, and every publisher
+    /// is answered exactly once.
     #[test]
     fn each_item_is_delivered_once_in_order_and_answered_once(
         steps in prop::collection::vec(step(), 1..200),

@@ -1,4 +1,4 @@
-//! Bursts change what travels, and nothing else.
+//! Checks that bursts change only the encoding of messages, not the behaviour of the queue.
 
 use proptest::prelude::*;
 use spanmq_session::codec::{BurstRest, BurstWriter, encode_message};
@@ -8,7 +8,7 @@ use super::*;
 
 const BOOT: spanmq_clock::Instant = spanmq_clock::Instant::BOOT;
 
-/// The messages with these numbers as one item, and as an item each.
+/// Builds the messages with these numbers twice: as one burst, and as one item per message.
 fn burst_and_singles(numbers: std::ops::Range<u64>) -> (Item, Vec<Item>) {
     let from = std::sync::Arc::<str>::from("sensor");
     let message = |number: u64| Message {
@@ -38,16 +38,16 @@ fn burst_and_singles(numbers: std::ops::Range<u64>) -> (Item, Vec<Item>) {
     (Item { rest, ..singles[0].clone() }, singles)
 }
 
-/// All that a sender has asked for, message by message.
+/// All commands that a sender has issued, with bursts expanded into single messages.
 #[derive(Debug, Default, PartialEq)]
-struct Asked {
+struct Issued {
     sent: Vec<(u64, Bytes)>,
     done: Vec<(u64, Outcome)>,
     forgotten: Option<u64>,
     others: Vec<Command<Numbers>>,
 }
 
-/// The numbers of the messages that somebody waits for.
+/// A test token: the numbers of the messages that a publisher waits for.
 #[derive(Debug, Clone, PartialEq)]
 struct Numbers(std::ops::Range<u64>);
 
@@ -60,8 +60,8 @@ impl Token for Numbers {
 
 struct Side {
     sender: Sender<Numbers>,
-    asked: Asked,
-    /// The sequence numbers of each frame that is not answered.
+    issued: Issued,
+    /// The sequence numbers in each unanswered frame.
     frames: Vec<Vec<u64>>,
     bursts_sent: usize,
 }
@@ -69,7 +69,7 @@ struct Side {
 impl Side {
     fn new(limits: Limits) -> Self {
         let sender = Sender::new(limits, 1);
-        Self { sender, asked: Asked::default(), frames: Vec::new(), bursts_sent: 0 }
+        Self { sender, issued: Issued::default(), frames: Vec::new(), bursts_sent: 0 }
     }
 
     fn append(&mut self, now: Instant, item: Item, first: u64, is_awaited: bool) {
@@ -87,12 +87,12 @@ impl Side {
             match command {
                 Command::Send(items) => self.sent(&items),
                 Command::Done(Numbers(all), outcome) => {
-                    self.asked.done.extend(all.map(|number| (number, outcome)));
+                    self.issued.done.extend(all.map(|number| (number, outcome)));
                 }
                 Command::Forget(upto) => {
-                    self.asked.forgotten = self.asked.forgotten.max(Some(upto))
+                    self.issued.forgotten = self.issued.forgotten.max(Some(upto))
                 }
-                other => self.asked.others.push(other),
+                other => self.issued.others.push(other),
             }
         }
     }
@@ -103,7 +103,7 @@ impl Side {
             let rest = item.rest.iter().flat_map(|rest| rest.records(&item.message));
             let records =
                 [item.message.clone()].into_iter().chain(rest.map(|it| it.unwrap().into()));
-            self.asked.sent.extend(item.sequences().zip(records));
+            self.issued.sent.extend(item.sequences().zip(records));
             self.bursts_sent += usize::from(item.rest.is_some());
         }
     }
@@ -111,15 +111,16 @@ impl Side {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Bursts of these lengths, and whether somebody waits for each.
+    /// Appends bursts, each given as (length, whether a publisher waits for it).
     Append(Vec<(u64, bool)>),
-    /// To one of the open frames. Each message whose sequence number the second divides has the outcome.
+    /// Answers an open frame: (frame index, divisor, outcome). Messages whose sequence number is a
+    /// multiple of the divisor get the outcome; the others get `Held`.
     Answer(usize, u64, Outcome),
     Wait(u64),
     Event(Event<Numbers>),
-    /// To this process, which reads this.
+    /// Reconnects to a peer with this incarnation and frame format.
     Reach(u64, Version),
-    /// Whether the spool has written all that it was asked to.
+    /// Completes all requested spool writes, with success (`true`) or failure.
     Spool(bool),
     Replicated(bool),
     Abandon,
@@ -144,7 +145,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 impl Side {
-    /// `first`: the number of the next message.
+    /// Applies one step. `first` is the number of the next message.
     fn step(&mut self, step: &Step, now: Instant, mut first: u64, has_bursts: bool) {
         match step.clone() {
             Step::Append(bursts) => {
@@ -190,7 +191,7 @@ impl Side {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
     #[test]
-    fn a_sender_does_with_a_burst_what_it_does_with_its_messages(
+    fn sender_treats_a_burst_like_its_individual_messages(
         steps in prop::collection::vec(step(), 1..60),
         items_max in 8..200_usize,
         bytes_max in 500..20_000_usize,
@@ -206,7 +207,10 @@ proptest! {
             bursts.step(step, now, first, true);
             singles.step(step, now, first, false);
             first += 100;
-            prop_assert_eq!(std::mem::take(&mut bursts.asked), std::mem::take(&mut singles.asked));
+            prop_assert_eq!(
+                std::mem::take(&mut bursts.issued),
+                std::mem::take(&mut singles.issued)
+            );
             let (ours, exact) = (bursts.sender.stats(), singles.sender.stats());
             prop_assert!((exact.waiting_bytes..=bytes_max).contains(&ours.waiting_bytes));
             prop_assert_eq!(Stats { waiting_bytes: exact.waiting_bytes, ..ours }, exact);
@@ -215,7 +219,7 @@ proptest! {
 }
 
 #[test]
-fn a_burst_is_sent_whole_to_a_peer_that_reads_bursts_and_only_once() {
+fn burst_is_split_on_resend_and_for_a_peer_without_burst_support() {
     for (version, expected) in [(Version::Bursts, 1), (Version::Singles, 0)] {
         let (mut side, now) = (Side::new(Limits::default()), Instant::now());
         for step in
@@ -223,18 +227,18 @@ fn a_burst_is_sent_whole_to_a_peer_that_reads_bursts_and_only_once() {
         {
             side.step(&step, now, 0, true);
         }
-        assert_eq!((side.asked.sent.len(), side.bursts_sent), (10, expected));
+        assert_eq!((side.issued.sent.len(), side.bursts_sent), (10, expected));
     }
 }
 
 #[test]
-fn the_receiver_knows_each_message_of_a_burst_when_it_comes_again_alone() {
+fn receiver_deduplicates_burst_messages_that_are_resent_individually() {
     let (burst, singles) = burst_and_singles(0..4);
     let numbered = |(sequence, item)| Item { sequence, ..item };
     let (burst, singles) = (numbered((5, burst)), (5..).zip(singles).map(numbered));
     let (mut receiver, singles) = (Receiver::default(), singles.collect::<Vec<_>>());
     assert_eq!(receiver.items(9, vec![burst]).deliver.len(), 1);
-    assert_eq!(receiver.items(9, singles.clone()), Received::default(), "under way");
+    assert_eq!(receiver.items(9, singles.clone()), Received::default(), "in progress");
     receiver.done(9, (5..7, Outcome::Held));
     receiver.done(9, (7..8, Outcome::Refused(BUSY)));
     receiver.done(9, (8..9, Outcome::NoSubscribers));
@@ -244,7 +248,7 @@ fn the_receiver_knows_each_message_of_a_burst_when_it_comes_again_alone() {
 }
 
 #[test]
-fn a_burst_that_its_own_messages_have_overtaken_is_dropped() {
+fn burst_arriving_after_its_resent_messages_is_dropped() {
     let (burst, singles) = burst_and_singles(0..2);
     let numbered = |item: &Item, sequence| vec![Item { sequence, ..item.clone() }];
     let mut receiver = Receiver::default();

@@ -1,4 +1,4 @@
-//! The bytes that are sent and stored: a change here needs a new version.
+//! Pins the encoding of frames on the wire and in the spool. Any change needs a new format version.
 
 use spanmq_session::codec::{BURST_REST_MAX, BurstRest};
 
@@ -10,20 +10,20 @@ fn burst(count: u32) -> Frame {
 }
 
 #[test]
-fn a_frame_of_another_version_names_it() {
+fn unknown_frame_version_is_reported_in_the_error() {
     let mut bytes = burst(1).encode(Version::Bursts);
     bytes[0] = 9;
     assert!(matches!(Frame::decode(&bytes.into()), Err(BadFrame::Version(9))));
 }
 
 #[test]
-fn only_a_peer_of_the_first_protocol_gets_no_bursts() {
+fn bursts_require_peer_protocol_version_2() {
     let versions = [1, 2, 3].map(Version::for_protocol);
     assert_eq!(versions, [Version::Singles, Version::Bursts, Version::Bursts]);
 }
 
 #[test]
-fn the_bytes_of_frames_are_golden() {
+fn frame_encoding_matches_the_golden_bytes() {
     let answers = || Frame::Answers { stream: 2, outcomes: vec![(3..5, Outcome::Refused(0x97))] };
     let cases = [
         (answers(), Version::Singles, &[1, 1, 2, 2, 3, 2, 0x97, 4, 2, 0x97][..]),
@@ -37,14 +37,14 @@ fn the_bytes_of_frames_are_golden() {
 }
 
 #[test]
-fn a_count_that_nobody_writes_is_refused_before_memory_is_taken_for_it() {
+fn oversized_burst_count_is_rejected_before_allocation() {
     let bytes = burst(BURST_REST_MAX + 1).encode(Version::Bursts);
     assert!(matches!(Frame::decode(&bytes.into()), Err(BadFrame::Burst(256))));
 }
 
-/// Release 0.1.0 wrote frames and spools through serde.
+/// Release 0.1.0 encoded frames and spools with serde, so the bytes must stay identical.
 #[test]
-fn frames_of_singles_have_the_bytes_that_serde_gives_them() {
+fn version_1_frames_match_the_serde_encoding() {
     #[derive(serde::Serialize)]
     enum Released<I> {
         Items(u64, Vec<I>),

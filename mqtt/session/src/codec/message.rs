@@ -1,10 +1,10 @@
-//! The record of a message: a [`Head`], then a [`Tail`]. The order of their fields is the format of
-//! version 1. Both have bincode's own traits, which write the same bytes as serde's but take an ID in
-//! one piece.
+//! The encoding of a message: a [`Head`] followed by a [`Tail`]. Their field order defines format
+//! version 1. Both derive bincode's native traits, which produce the same bytes as serde's but copy
+//! an ID in one step.
 //!
-//! Most of the work is in the tail, and the messages of one read from a client mostly have the same
-//! one. So [`MessageWriter`] and [`MessageReader`] remember the last tail of a series. Each record is
-//! complete all the same, and can be read alone.
+//! Encoding the tail is most of the work, and messages from one socket read usually share it.
+//! [`MessageWriter`] and [`MessageReader`] therefore cache the last tail. Each record is still
+//! self-contained.
 
 mod burst;
 
@@ -47,9 +47,10 @@ struct Tail<'a> {
     peer: Option<SocketAddr>,
     version: u8,
     timestamp_ms: u64,
-    /// Milliseconds since receipt, because a monotonic clock means nothing elsewhere.
+    /// Milliseconds since receipt. An age is stored because monotonic timestamps are not comparable
+    /// across machines or reboots.
     age_ms: u64,
-    /// Remote cluster of the link it came over.
+    /// Name of the remote cluster, if the message arrived over a link.
     link: Option<&'a str>,
 }
 
@@ -93,7 +94,7 @@ struct TailFields {
 }
 
 fn has_same_tail(message: &Message, other: &Message) -> bool {
-    // Without `..`, so that a new field cannot be forgotten here.
+    // Destructure without `..`, so that the compiler flags any new field.
     let Message {
         id: _,
         topic: _,
@@ -116,7 +117,7 @@ fn has_same_tail(message: &Message, other: &Message) -> bool {
         && *properties == other.properties
 }
 
-/// Appends a message to `out`, with its age at `now`.
+/// Appends the encoded message to `out`, recording its age at `now`.
 ///
 /// # Errors
 /// [`CodecError::TooLarge`]; `out` is unchanged then.
@@ -129,22 +130,22 @@ pub fn encode_message(
     MessageWriter::new(now, out).write(message).map(drop)
 }
 
-/// Writes the records of a series of messages, one behind the other.
+/// Encodes several messages into one buffer, as consecutive records.
 #[derive(Debug)]
 pub struct MessageWriter<'a> {
     now: Instant,
     out: &'a mut Vec<u8>,
-    /// A message, and where its tail is in `out`.
+    /// The last message written, and the byte range of its tail in `out`.
     last: Option<(&'a Message, Range<usize>)>,
 }
 
 impl<'a> MessageWriter<'a> {
-    /// Appends to `out`, with the ages at `now`.
+    /// Creates a writer that appends to `out` and computes message ages at `now`.
     pub fn new(now: Instant, out: &'a mut Vec<u8>) -> Self {
         Self { now, out, last: None }
     }
 
-    /// Appends a record, and yields where it is.
+    /// Appends the record of a message, and returns its byte range in the output.
     ///
     /// # Errors
     /// [`CodecError::TooLarge`]; nothing is appended then.
@@ -165,12 +166,12 @@ impl<'a> MessageWriter<'a> {
     }
 }
 
-/// Reads a message. `since_encoded` is the time that is known to have passed since it was written:
-/// zero on a wire, the age of the file after a restart. The payload is copied, so that a small
-/// message never keeps a large buffer.
+/// Decodes a message. `since_encoded` is the time known to have passed since it was encoded: zero
+/// for the network, the age of the file after a restart. The payload is copied, so that a small
+/// message never pins a large buffer.
 ///
 /// # Errors
-/// [`CodecError`] for anything but one whole record.
+/// [`CodecError`] unless `bytes` is exactly one valid record.
 pub fn decode_message(
     bytes: &[u8],
     now: Instant,
@@ -180,28 +181,28 @@ pub fn decode_message(
     assemble(&head, read_topic(head.topic)?, read_tail(tail, now, since_encoded)?)
 }
 
-/// Reads a series of records that have just been written. The messages share the texts that are the
-/// same.
+/// Decodes several freshly encoded records. Consecutive messages share the allocations of equal
+/// strings.
 #[derive(Debug)]
 pub struct MessageReader {
     now: Instant,
     topic: Option<TopicName>,
-    /// The bytes of `fields`.
+    /// The encoded form of the last tail, from which `fields` was decoded.
     tail: Vec<u8>,
     fields: Option<TailFields>,
 }
 
 impl MessageReader {
-    /// Ages count back from `now`.
+    /// Creates a reader that computes receipt times by subtracting message ages from `now`.
     #[must_use]
     pub fn new(now: Instant) -> Self {
         Self { now, topic: None, tail: Vec::new(), fields: None }
     }
 
-    /// As [`decode_message`].
+    /// Decodes one message, like [`decode_message`].
     ///
     /// # Errors
-    /// [`CodecError`] for anything but one whole record.
+    /// [`CodecError`] unless `bytes` is exactly one valid record.
     pub fn read(&mut self, bytes: &[u8]) -> Result<Message, CodecError> {
         let (head, tail) = decode_first::<Head<'_>>(body(bytes)?)?;
         let topic = match &self.topic {
@@ -264,8 +265,8 @@ fn assemble(head: &Head<'_>, topic: TopicName, tail: TailFields) -> Result<Messa
     })
 }
 
-/// When it was received by this machine's clock. A clock that is younger than the message (it may
-/// start at boot) cannot say so: then the waiting time is taken off the interval instead.
+/// Converts a message's age into a receipt time on the local clock. If that lies before the clock's
+/// origin (which may be the boot), returns `now` and subtracts the age from the expiry interval.
 fn received(now: Instant, age: Duration, properties: &mut Properties) -> Instant {
     if let Some(received) = now.checked_sub(age) {
         return received;

@@ -1,7 +1,7 @@
-//! Everything this crate stores or sends, in bytes: the only place that knows bincode.
+//! The binary encoding of everything that this crate stores or sends. No other module uses bincode.
 //!
-//! Each record begins with its format version, then bincode's standard configuration. A change of
-//! any encoded type is a new version; the golden bytes in the tests notice one that is not meant.
+//! Each record is a format version byte followed by bincode in its standard configuration. Any
+//! change to an encoded type needs a new version; golden-byte tests catch accidental changes.
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 mod message;
@@ -21,19 +21,19 @@ use spanmq_clock::Instant;
 
 use crate::{JournalOp, SessionExport};
 
-/// Bytes of the largest record but an export, which is bounded by the caller. Messages near this size do
-/// not fit the frames of the cluster port either.
+/// Maximum record size in bytes. It does not apply to a whole session export, which the caller
+/// limits. Messages near this size do not fit into a cluster port frame either.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The version of each record of this release.
+/// The format version that this release writes in every record.
 const VERSION: u8 = 1;
 
-/// Appends a record to `out`; on an error `out` is as before.
+/// Appends a record to `out`. On error, `out` is unchanged.
 fn encode(value: &impl Encode, out: &mut Vec<u8>) -> Result<(), CodecError> {
     encode_with(out, |out| append(value, out))
 }
 
-/// As [`encode`], with what `write` appends.
+/// Like [`encode`], but the closure `write` appends the body of the record.
 #[inline]
 fn encode_with(
     out: &mut Vec<u8>,
@@ -58,16 +58,16 @@ fn append(value: &impl Encode, out: &mut Vec<u8>) -> Result<(), CodecError> {
     result.map(drop).map_err(|source| CodecError::Encode { source })
 }
 
-/// Records of several values end behind the one that takes them over so many bytes.
-const SOME_BYTES: usize = 1024 * 1024;
+/// Soft size limit of a multi-value record, which ends after the value that exceeds it.
+const BATCH_RECORD_BYTES: usize = 1024 * 1024;
 
-/// Appends one record of the first `values`; yields how many are in it.
+/// Appends one record that holds a prefix of `values`, and returns the length of that prefix.
 fn encode_some(values: &[impl Serialize], out: &mut Vec<u8>) -> Result<usize, CodecError> {
     let start = out.len();
     out.push(VERSION);
     for (count, value) in values.iter().enumerate() {
         let end = out.len();
-        if end - start > SOME_BYTES {
+        if end - start > BATCH_RECORD_BYTES {
             return Ok(count);
         }
         let result = bincode::serde::encode_into_std_write(value, out, bincode::config::standard());
@@ -87,7 +87,7 @@ fn encode_some(values: &[impl Serialize], out: &mut Vec<u8>) -> Result<usize, Co
     Ok(values.len())
 }
 
-/// Reads a record of several values that fills `bytes`.
+/// Decodes a multi-value record that spans all of `bytes`.
 fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, CodecError> {
     let config = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
     let mut rest = body(bytes)?;
@@ -101,12 +101,12 @@ fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<Vec<T>, CodecEr
     Ok(values)
 }
 
-/// Reads a record that fills `bytes`.
+/// Decodes a record that spans all of `bytes`.
 fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, CodecError> {
     decode_last(body(bytes)?)
 }
 
-/// What follows the version of a record.
+/// Checks the version byte of a record, and returns the bytes after it.
 #[inline]
 fn body(bytes: &[u8]) -> Result<&[u8], CodecError> {
     match bytes.split_first() {
@@ -116,7 +116,7 @@ fn body(bytes: &[u8]) -> Result<&[u8], CodecError> {
     }
 }
 
-/// Reads the first value of `bytes`, and yields it with the rest.
+/// Decodes the first value of `bytes`, and returns it with the remaining bytes.
 #[inline]
 fn decode_first<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), CodecError> {
     let config = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
@@ -125,7 +125,7 @@ fn decode_first<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<(T, &'a 
     Ok((value, bytes.get(used..).unwrap_or_default()))
 }
 
-/// Reads a value that fills `bytes`.
+/// Decodes a value, and fails if any bytes follow it.
 fn decode_last<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, CodecError> {
     match decode_first(bytes)? {
         (value, []) => Ok(value),
@@ -136,52 +136,52 @@ fn decode_last<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, CodecE
 /// Why a record could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// There is not even a version.
+    /// The record has no bytes, not even the version.
     #[error("the record is empty")]
     Empty,
-    /// Another release wrote it.
+    /// The record was written by a release with another format version.
     #[error("the record has format version {version}, this release reads version 1")]
     Version {
-        /// As read.
+        /// The version found in the record.
         version: u8,
     },
-    /// The bytes are no such record, or above the limit.
+    /// The record is malformed or exceeds the size limit.
     #[error("the record cannot be read")]
     Decode {
-        /// What the decoder met.
+        /// The decoder's error.
         #[source]
         source: bincode::error::DecodeError,
     },
-    /// The bytes go on after the record.
+    /// Unexpected bytes follow the record.
     #[error("{bytes} bytes follow the record")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         bytes: usize,
     },
-    /// A field has a value that its type does not have.
+    /// A field has a value that is not valid for its type.
     #[error("the record's {field} is not valid")]
     Invalid {
-        /// Which field.
+        /// The name of the invalid field.
         field: &'static str,
     },
-    /// Nothing that this release builds should meet it.
+    /// Encoding failed, which is not expected for any value that this release creates.
     #[error("the record cannot be written")]
     Encode {
-        /// What the encoder met.
+        /// The encoder's error.
         #[source]
         source: bincode::error::EncodeError,
     },
-    /// It would not be readable.
-    #[error("the record has {bytes} bytes, allowed are {max}")]
+    /// The record exceeds the size limit, so it could not be decoded again.
+    #[error("the record has {bytes} bytes, but the limit is {max}")]
     TooLarge {
-        /// Its bytes.
+        /// The size of the record in bytes.
         bytes: usize,
-        /// The limit.
+        /// The size limit in bytes.
         max: usize,
     },
 }
 
-/// Appends an op to `out`.
+/// Appends an encoded journal operation to `out`.
 ///
 /// # Errors
 /// [`CodecError::TooLarge`]; `out` is unchanged then.
@@ -189,33 +189,34 @@ pub fn encode_op(op: &JournalOp, out: &mut Vec<u8>) -> Result<(), CodecError> {
     encode(&Compat(op), out)
 }
 
-/// Reads an op.
+/// Decodes one journal operation.
 ///
 /// # Errors
-/// [`CodecError`] for anything but one whole record.
+/// [`CodecError`] unless `bytes` is exactly one valid record.
 pub fn decode_op(bytes: &[u8]) -> Result<JournalOp, CodecError> {
     decode(bytes).map(|BorrowCompat(op)| op)
 }
 
-/// Appends the first of `ops` to `out` as one record of moderate size, and yields how many they are:
-/// at least one.
+/// Appends a prefix of `ops` to `out` as one record of moderate size. Returns the number of
+/// operations written, which is at least one.
 ///
 /// # Errors
-/// [`CodecError::TooLarge`] when the first op alone is; `out` is unchanged then.
+/// [`CodecError::TooLarge`] if the first operation alone is too large; `out` is unchanged then.
 pub fn encode_ops(ops: &[JournalOp], out: &mut Vec<u8>) -> Result<usize, CodecError> {
     encode_some(ops, out)
 }
 
-/// Reads what [`encode_ops`] wrote.
+/// Decodes a record written by [`encode_ops`].
 ///
 /// # Errors
-/// [`CodecError`] for anything but one whole record.
+/// [`CodecError`] unless `bytes` is exactly one valid record.
 pub fn decode_ops(bytes: &[u8]) -> Result<Vec<JournalOp>, CodecError> {
     decode_all(bytes)
 }
 
-/// A session in bytes: version, then records of the client id, the ops and the messages, each after
-/// its length (four bytes, big-endian); the lists after their counts.
+/// Encodes a session export: the version, then records for the client ID, the operations and the
+/// messages. Each record is prefixed with its length (four bytes, big-endian), each list with its
+/// count.
 ///
 /// # Errors
 /// [`CodecError`] if a part is above its limit.
@@ -233,10 +234,10 @@ pub fn encode_export(export: &SessionExport, now: Instant) -> Result<Vec<u8>, Co
     Ok(out)
 }
 
-/// Reads a session. Memory: in proportion to `bytes`, whatever they say.
+/// Decodes a session export. Memory use is proportional to `bytes`, whatever lengths they claim.
 ///
 /// # Errors
-/// [`CodecError`] for anything but one whole export.
+/// [`CodecError`] unless `bytes` is exactly one valid export.
 pub fn decode_export(bytes: &[u8], now: Instant) -> Result<SessionExport, CodecError> {
     let mut rest = body(bytes)?;
     let client_id: Arc<str> = Arc::from(decode::<&str>(next_frame(&mut rest)?)?);

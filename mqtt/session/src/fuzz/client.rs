@@ -1,10 +1,11 @@
-//! The client as receiver: it keeps its QoS 2 ids over connections, as it must.
+//! Model of a subscribing client. It keeps its QoS 2 packet IDs across reconnects, as MQTT
+//! requires.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::{Outgoing, OutgoingPublish, QoS};
 
-/// A packet of the client about a PUBLISH of the server.
+/// The client's acknowledgement of a PUBLISH or PUBREL from the server.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Ack {
     Puback(u16),
@@ -14,21 +15,22 @@ pub(super) enum Ack {
 
 #[derive(Debug, Default)]
 pub(super) struct Receiver {
-    /// Written by the server, not yet read here. A cut loses it.
+    /// Packets sent by the server that the client has not read yet. Lost on a disconnect.
     pub(super) packets: VecDeque<Outgoing>,
-    /// Written here, not yet read by the server. A cut loses it.
+    /// Acknowledgements sent by the client that the server has not read yet. Lost on a disconnect.
     pub(super) acks: Vec<Ack>,
     /// QoS 2 ids between PUBLISH and PUBREL.
     qos2_ids: BTreeSet<u16>,
-    /// Numbers of all messages received, with how often.
+    /// How often each message was received, by message number.
     pub(super) received: BTreeMap<u32, u32>,
-    /// Numbers of QoS 2 messages that it does not want; it never changes its mind.
+    /// Numbers of the QoS 2 messages that the client refused. It also refuses their
+    /// retransmissions.
     pub(super) refused: BTreeSet<u32>,
     last_qos0: Option<u32>,
     last_acked: Option<u32>,
-    /// Flows as a sniffer sees them: packet id → number of the message.
+    /// Open flows as observed on the wire: packet ID → message number.
     open: BTreeMap<u16, u32>,
-    /// PUBLISHes of this connection that are not over: they count against the receive maximum.
+    /// Packet IDs of this connection's unfinished flows, which count against the Receive Maximum.
     pub(super) counted: BTreeSet<u16>,
 }
 
@@ -39,7 +41,7 @@ impl Receiver {
         self.counted.clear();
     }
 
-    /// Looks at a packet when the server writes it.
+    /// Checks the packet ID and the Receive Maximum at the moment that the server writes a packet.
     pub(super) fn sniff(&mut self, packet: &Outgoing, receive_max: usize) {
         let Outgoing::Publish(publish) = packet else { return };
         let Some(packet_id) = publish.packet_id else {
@@ -106,21 +108,21 @@ impl Receiver {
         *times
     }
 
-    /// The flow is over on the server's side.
+    /// Records that the server has completed the flow with this packet ID.
     pub(super) fn ended(&mut self, packet_id: u16) {
         self.open.remove(&packet_id);
         self.counted.remove(&packet_id);
     }
 
-    /// A packet id of no flow.
+    /// Returns a packet ID that no open flow uses.
     pub(super) fn unused_id(&self, hint: u8) -> u16 {
         let from = u16::from(hint) + 1;
         (from..=u16::MAX).find(|id| !self.open.contains_key(id)).unwrap_or(0)
     }
 }
 
-/// The number that the world wrote into the payload.
+/// Returns the message number that the simulation wrote into the payload.
 fn number_of(publish: &OutgoingPublish) -> u32 {
-    let (number, _) = publish.message.payload.split_first_chunk().expect("the world wrote it");
+    let (number, _) = publish.message.payload.split_first_chunk().expect("a numbered payload");
     u32::from_be_bytes(*number)
 }

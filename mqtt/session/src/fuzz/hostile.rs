@@ -1,5 +1,5 @@
-//! A client that sends any acknowledgement and any packet id at any time. It may harm its own
-//! messages; it must not make the session panic or grow.
+//! A client that sends arbitrary acknowledgements and packet IDs at any time. It may lose its own
+//! messages, but must not make the session panic or grow without bound.
 
 use std::sync::Arc;
 

@@ -1,11 +1,11 @@
-//! Random lives of one session, shared by the property test, the fuzzer and the simulation of the
-//! chaos suite: bytes choose what
-//! client, network, store and server do next; a model of the client checks the promises.
+//! Randomized simulation of one session, shared by the property test, the fuzzer and the chaos
+//! suite. The input bytes choose the next action of client, network, store or server, and a model
+//! of the client checks the guarantees.
 //!
-//! Checked: no panic, bounded memory, unique packet ids, receive maximum kept both ways, first
-//! receipts in order, QoS 2 exactly once in both directions over cuts, restarts and take-overs,
-//! nothing lost that was not counted, and that a replay of the journal equals the session.
-#![allow(clippy::panic, reason = "a broken promise is what the fuzzer looks for")]
+//! Checked: no panic, bounded memory, unique packet IDs, Receive Maximum in both directions, first
+//! deliveries in order, QoS 2 exactly once in both directions across disconnects, restarts and
+//! takeovers, no uncounted loss, and that replaying the journal reproduces the session.
+#![allow(clippy::panic, reason = "the fuzzer detects violations by panics")]
 
 mod client;
 mod hostile;
@@ -14,22 +14,22 @@ mod world;
 
 use self::world::World;
 
-/// Steps of one life; more input is ignored.
+/// Maximum steps per simulation; further input is ignored.
 const STEPS_MAX: usize = 4_000;
 
-/// Runs one life.
+/// Runs one simulation of a session, driven by `data`.
 ///
 /// # Panics
-/// When the session breaks a promise.
+/// If the session violates a guarantee.
 pub fn session_ops(data: &[u8]) {
     session_life(data, |_| ());
 }
 
-/// As [`session_ops`], for the simulation of the chaos suite: `seen` is told what the session looks
-/// like after each step, folded into one number.
+/// Like [`session_ops`], for the chaos suite. After each step, calls `seen` with a fingerprint of
+/// the session's state.
 ///
 /// # Panics
-/// As [`session_ops`].
+/// If the session violates a guarantee, as in [`session_ops`].
 pub fn session_life(data: &[u8], mut seen: impl FnMut(u64)) {
     let mut bytes = Bytes::new(data);
     let mut world = World::new(bytes.next());
@@ -48,12 +48,13 @@ pub fn session_life(data: &[u8], mut seen: impl FnMut(u64)) {
 /// Lets a hostile client act on one session.
 ///
 /// # Panics
-/// When the session panics, grows above its limits, or writes a journal that is not its state.
+/// If the session panics, exceeds its limits, or writes a journal that does not reproduce its
+/// state.
 pub fn session_hostile(data: &[u8]) {
     hostile::run(data);
 }
 
-/// Feeds bytes to all decoders; none may panic, and what is read must survive a round trip.
+/// Feeds bytes to all decoders. None may panic, and decoded values must survive a round trip.
 ///
 /// # Panics
 /// When a decoded value is not the same after encoding and decoding.
@@ -77,7 +78,7 @@ pub fn session_codec(data: &[u8]) {
     let _ = decode_export(data, now);
 }
 
-/// The input, byte by byte; zeros after its end.
+/// Reads the fuzz input byte by byte, and yields zeros after its end.
 pub(super) struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {
@@ -112,21 +113,21 @@ mod tests {
         // [MQTT-2.2.1-4] [MQTT-3.3.4-7] [MQTT-3.3.4-9] [MQTT-4.3.3-10] [MQTT-4.3.3-11]
         // [MQTT-4.4.0-1] [MQTT-4.6.0-1] [MQTT-4.6.0-6] [MQTT-4.9.0-1] [MQTT-4.9.0-2]
         #[test]
-        fn a_session_keeps_its_promises_through_cuts_restarts_and_take_overs(
+        fn session_guarantees_hold_across_disconnects_restarts_and_takeovers(
             data in proptest::collection::vec(any::<u8>(), 0..1_500)
         ) {
             super::session_ops(&data);
         }
 
         #[test]
-        fn a_hostile_client_neither_breaks_nor_fills_its_session(
+        fn hostile_client_cannot_crash_its_session_or_exceed_its_limits(
             data in proptest::collection::vec(any::<u8>(), 0..3_000)
         ) {
             super::session_hostile(&data);
         }
 
         #[test]
-        fn the_decoders_take_any_bytes(
+        fn arbitrary_bytes_never_panic_the_session_decoders(
             mut data in proptest::collection::vec(any::<u8>(), 0..200),
             known_version in any::<bool>(),
         ) {

@@ -1,4 +1,5 @@
-//! The client as publisher, by the book: it repeats what was not answered after each reconnect.
+//! Model of a compliant publishing client, which resends unacknowledged packets after each
+//! reconnect.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +7,9 @@ use crate::{FlowId, InboundDecision, JournalOp, PublishAnswer, PubrelOutcome, Qo
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// PUBLISH is out, its answer is awaited.
+    /// PUBLISH was sent; waiting for PUBACK or PUBREC.
     Sent,
-    /// PUBREL is out, PUBCOMP is awaited.
+    /// PUBREC was received; the PUBREL and PUBCOMP exchange is still to be done.
     Releasing,
 }
 
@@ -16,15 +17,15 @@ enum State {
 pub(super) struct Publisher {
     /// Packet id → number of the message, QoS, state.
     open: BTreeMap<u16, (u32, QoS, State)>,
-    /// What the server routes: flow → number of the message.
+    /// The publishes that the server is routing, as (flow, message number).
     routing: Vec<(FlowId, u32)>,
-    /// How often each QoS 2 message was held.
+    /// How often each QoS 2 message was accepted by its destinations, by message number.
     held: BTreeMap<u32, u32>,
     next: u32,
 }
 
 impl Publisher {
-    /// A new PUBLISH, if the receive maximum allows.
+    /// Sends a new PUBLISH if the Receive Maximum allows it.
     pub(super) fn publish(
         &mut self,
         session: &mut Session,
@@ -52,7 +53,7 @@ impl Publisher {
             }
             InboundDecision::Pending => {}
             InboundDecision::Close(code) | InboundDecision::Refuse(code) => {
-                panic!("a client by the book was refused: {code:#x}")
+                panic!("a compliant client was refused: {code:#x}")
             }
         }
     }
@@ -76,16 +77,16 @@ impl Publisher {
         }
     }
 
-    /// Sends PUBREL and gets PUBCOMP, with any code.
+    /// Sends PUBREL and accepts a PUBCOMP with any reason code.
     fn release(&mut self, session: &mut Session, packet_id: u16, ops: &mut Vec<JournalOp>) {
         let outcome = session.on_pubrel(packet_id, ops);
         assert!(matches!(outcome, PubrelOutcome::Complete | PubrelOutcome::Unknown));
         if let Some((number, ..)) = self.open.remove(&packet_id) {
-            assert_eq!(self.held.get(&number), Some(&1), "QoS 2 message {number} not once");
+            assert_eq!(self.held.get(&number), Some(&1), "QoS 2 message {number}: wrong count");
         }
     }
 
-    /// One destination answers at last: the message is held or refused.
+    /// Completes the routing of one pending publish, which is either accepted or refused.
     pub(super) fn finish(&mut self, session: &mut Session, detail: u8, ops: &mut Vec<JournalOp>) {
         if self.routing.is_empty() {
             return;
@@ -107,7 +108,7 @@ impl Publisher {
         }
     }
 
-    /// Sends the PUBRELs that it still owes.
+    /// Sends all outstanding PUBRELs.
     pub(super) fn release_all(&mut self, session: &mut Session, ops: &mut Vec<JournalOp>) {
         let owed = self.open.iter().filter(|(_, (.., state))| *state == State::Releasing);
         for packet_id in owed.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -115,7 +116,7 @@ impl Publisher {
         }
     }
 
-    /// After a reconnect: everything again.
+    /// Resends all outstanding PUBREL and PUBLISH packets after a reconnect.
     pub(super) fn resend(&mut self, session: &mut Session, ops: &mut Vec<JournalOp>) {
         self.release_all(session, ops);
         for packet_id in self.open.keys().copied().collect::<Vec<_>>() {
@@ -123,12 +124,12 @@ impl Publisher {
         }
     }
 
-    /// The server lost its memory: what it was routing is void.
+    /// Discards the publishes being routed, because a restart loses them.
     pub(super) fn server_restarted(&mut self) {
         self.routing.clear();
     }
 
-    /// Everything is answered in the end.
+    /// Completes all pending publishes, and asserts that each one was acknowledged.
     pub(super) fn drain(&mut self, session: &mut Session, ops: &mut Vec<JournalOp>) {
         while !self.routing.is_empty() {
             self.finish(session, 0, ops);

@@ -1,4 +1,4 @@
-//! Server side of a random life: the session, its journal, its store, and the clock.
+//! The server side of the session simulation: the session, its journal, its store and the clock.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -55,7 +55,7 @@ pub(super) struct World {
     store: HashMap<MessageId, Arc<Message>>,
     receiver: Receiver,
     publisher: Publisher,
-    /// QoS 1 and 2 messages that the session took.
+    /// Numbers of the QoS 1 and 2 messages that the session accepted.
     accepted: BTreeSet<u32>,
     drops: Drops,
     next: u32,
@@ -118,7 +118,7 @@ impl World {
             Delivered::Dropped(_) => return,
             Delivered::Spilled => assert!(qos.is_acknowledged()),
             Delivered::Queued => {}
-            Delivered::Repeat => panic!("no journal here says that a message was taken"),
+            Delivered::Repeat => panic!("duplicate, but the journal has no `Took` op"),
         }
         self.store.insert(message.id, message);
         if qos.is_acknowledged() {
@@ -130,7 +130,8 @@ impl World {
         let mut packets = Vec::new();
         let logged = self.journal.len();
         self.session.pump(self.now, room, &mut packets, &mut self.journal);
-        // A flow whose PUBLISH has become too large for the client is over.
+        // The session ends a flow without sending if its PUBLISH exceeds the client's new size
+        // limit.
         for op in &self.journal[logged..] {
             if let JournalOp::Acked { packet_id, .. } = op {
                 self.receiver.ended(*packet_id);
@@ -143,7 +144,8 @@ impl World {
         }
     }
 
-    /// The server reads one of the client's answers, in any order: flows are independent.
+    /// The server reads one of the client's acknowledgements. Flows are independent, so any order
+    /// is valid.
     fn ack(&mut self, detail: u8) {
         if self.receiver.acks.is_empty() || !self.session.is_connected() {
             return;
@@ -162,7 +164,7 @@ impl World {
                 PubrecOutcome::Ended => self.receiver.ended(id),
                 outcome => panic!("PUBREC of an open flow: {outcome:?}"),
             },
-            // Unknown: a PUBREC of before a cut made a second PUBREL.
+            // `Unknown` is allowed: a PUBREC from before a disconnect can cause a second PUBREL.
             Ack::Pubcomp(id) => {
                 assert_ne!(self.session.on_pubcomp(id, journal), AckOutcome::WrongFlow);
                 self.receiver.ended(id);
@@ -186,7 +188,7 @@ impl World {
     fn store_step(&mut self, detail: u8) {
         let mut wanted = Vec::new();
         self.session.refill(&mut wanted);
-        // Now and then the store answers in part only; the rest is asked for again.
+        // Sometimes the store returns only some messages; the session then requests the rest again.
         wanted.truncate(usize::from(detail).max(1));
         let found: Vec<_> =
             wanted.into_iter().map(|id| (id, self.store.get(&id).cloned())).collect();
@@ -252,7 +254,7 @@ impl World {
         assert_eq!(self.session.on_pubcomp(id, journal), AckOutcome::Unknown);
     }
 
-    /// The node dies and comes back with what the journal and the store know.
+    /// Simulates a node crash: rebuilds the session from the journal and the store.
     fn restart(&mut self) {
         self.collect_drops();
         self.session = self.replayed();
@@ -289,7 +291,7 @@ impl World {
         }
     }
 
-    /// How full everything of the session is.
+    /// A fingerprint of the session's state: its queue lengths and counts, packed into one number.
     pub(super) fn shape(&self) -> u64 {
         let session = &self.session;
         let parts = [
@@ -303,12 +305,13 @@ impl World {
         parts.into_iter().fold(0, |shape, part| shape << 4 | part.min(15) as u64)
     }
 
-    /// What must hold after each step.
+    /// Checks the invariants that must hold after each step.
     pub(super) fn check(&self) {
         check_bounds(&self.session);
     }
 
-    /// In the end the network works, and everything arrives that was not counted as dropped.
+    /// Ends the simulation with a reliable network, and checks that every message either arrived or
+    /// was counted as dropped.
     pub(super) fn drain(&mut self) {
         self.connect(0);
         let queue = LIMITS.inbox_messages_max + LIMITS.spill_messages_max;
@@ -345,7 +348,7 @@ impl World {
     }
 }
 
-/// An op as it comes back from the store.
+/// Encodes and decodes a journal operation, as a round trip through the store would.
 fn reencoded(op: &JournalOp) -> JournalOp {
     let mut bytes = Vec::new();
     encode_op(op, &mut bytes).expect("within the limit");
@@ -377,7 +380,7 @@ pub(super) fn message(now: Instant, number: u32, qos: QoS, detail: u8) -> Messag
     }
 }
 
-/// Memory in proportion to the limits, whatever the client does.
+/// Asserts that the session's queues and tables are within the configured limits.
 pub(super) fn check_bounds(session: &Session) {
     assert!(session.inbox_messages() <= 2 * LIMITS.inbox_messages_max as usize);
     let one = session.inbox_messages() == 1;

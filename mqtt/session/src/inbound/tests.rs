@@ -7,7 +7,7 @@ fn publish(inbound: &mut Inbound, packet_id: u16, qos: QoS) -> InboundDecision {
 }
 
 #[test]
-fn a_client_that_counts_up_has_one_place_for_each_id_even_when_it_starts_over() {
+fn ascending_packet_ids_are_found_without_a_scan_across_wraparound() {
     let mut inbound = Inbound::default();
     let ids = || (65_000..=u16::MAX).chain(1..500).step_by(3);
     for id in ids() {
@@ -20,9 +20,9 @@ fn a_client_that_counts_up_has_one_place_for_each_id_even_when_it_starts_over() 
 }
 
 proptest! {
-    /// Whatever ids a client chooses, and in whatever order its flows end.
+    /// Holds for any packet IDs that the client chooses, and any order in which its flows end.
     #[test]
-    fn an_id_is_a_repeat_exactly_while_its_flow_lasts(
+    fn packet_id_counts_as_duplicate_exactly_while_its_flow_is_open(
         first in any::<u16>(),
         steps in prop::collection::vec(
             (

@@ -8,10 +8,10 @@ use crate::{
 };
 
 impl Session {
-    /// A PUBLISH of the client with a packet id (QoS 1 or 2). QoS 0 needs no session.
+    /// Handles a QoS 1 or 2 PUBLISH from the client. QoS 0 does not involve the session.
     ///
-    /// The DUP flag decides nothing: a QoS 2 packet id that is in use *is* the same message
-    /// [MQTT-4.3.3-10], with the flag or without.
+    /// The DUP flag is ignored: a PUBLISH whose QoS 2 packet ID is in use is always a duplicate
+    /// [MQTT-4.3.3-10].
     pub fn on_publish(
         &mut self,
         packet_id: u16,
@@ -30,14 +30,14 @@ impl Session {
         })
     }
 
-    /// Whether [`Self::forget_unreleased`] has anything to look at.
+    /// Whether a connected client has QoS 2 flows for [`Self::forget_unreleased`] to check.
     #[must_use]
     pub fn awaits_release(&self) -> bool {
         self.connection.is_some() && self.inbound.awaits_release()
     }
 
-    /// Forgets QoS 2 ids that the client, though connected, has not released for too long. Call it
-    /// every second or so: the time of an id begins with the first call that sees it.
+    /// Forgets QoS 2 packet IDs for which a connected client has not sent PUBREL in time. Call it
+    /// about once per second: the timeout of an ID starts at the first call that sees it.
     pub fn forget_unreleased(&mut self, now: Instant, ops: &mut Vec<JournalOp>) {
         if self.connection.is_none() {
             return;
@@ -50,9 +50,9 @@ impl Session {
         });
     }
 
-    /// The id of the message of a flow that is to be routed: `fresh`, or the one under which it was
-    /// routed before without an answer. The op, if there is one, must come before those of any
-    /// destination.
+    /// Chooses the message ID for routing a publish: `fresh`, or the earlier ID if the publish was
+    /// routed before without being acknowledged. Any operation added to `ops` must be journaled
+    /// before those of the destinations.
     pub fn begin_routing(
         &mut self,
         flow: FlowId,
@@ -70,16 +70,16 @@ impl Session {
         Begun { message, repeated: !is_new, noted: true }
     }
 
-    /// Whether as many publishes are being routed as the client may have unfinished: its next QoS 1
-    /// or 2 PUBLISH is to stay in the socket until one of them is answered.
+    /// Whether the number of publishes being routed has reached the Receive Maximum. If so, leave
+    /// the client's next QoS 1 or 2 PUBLISH unread until one of them is acknowledged.
     #[must_use]
     pub fn is_full(&self) -> bool {
         let connection = self.connection.as_ref();
         connection.is_some_and(|it| self.inbound.routing() >= usize::from(it.receive_max))
     }
 
-    /// Every destination holds the message. Returns the answer to send on the present connection,
-    /// if that is still the one which waits for it.
+    /// Records that all destinations accepted the message. Returns the acknowledgement to send, if
+    /// the current connection is the one that expects it.
     pub fn publish_held(
         &mut self,
         flow: FlowId,
@@ -92,18 +92,18 @@ impl Session {
         (asked && self.is_connected()).then_some(answer)
     }
 
-    /// The message was refused (rights, quota, nobody holds it). v5: send the answer with the
-    /// failure code; 3.1.1: send nothing, or close. `told`: the client will hear of it, if it is
-    /// there, and not repeat the message.
+    /// Records that the message was refused (authorization, quota, or no destination could store
+    /// it). For v5, send the returned packet with a failure code; for 3.1.1, send nothing or close.
+    /// `notified` means that a connected client learns of the refusal and will not retransmit.
     pub fn publish_refused(
         &mut self,
         flow: FlowId,
-        told: bool,
+        notified: bool,
         ops: &mut Vec<JournalOp>,
     ) -> Option<PublishAnswer> {
         let (journaled, is_connected) = (self.is_persistent(), self.is_connected());
         let max = self.limits.receive_max.max(self.limits.receive_v3_max);
-        let answer = self.inbound.on_refused(flow, told && is_connected, max, |packet_id| {
+        let answer = self.inbound.on_refused(flow, notified && is_connected, max, |packet_id| {
             if journaled {
                 ops.push(JournalOp::Qos2Done { packet_id });
             }
@@ -111,8 +111,8 @@ impl Session {
         answer.filter(|_| is_connected)
     }
 
-    /// PUBREL of the client. One for an unknown id is answered all the same: it is the repeat of
-    /// one whose PUBCOMP was lost.
+    /// Handles a PUBREL from the client. An unknown packet ID also gets a PUBCOMP, because the
+    /// client retransmits PUBREL if the first PUBCOMP was lost.
     pub fn on_pubrel(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) -> PubrelOutcome {
         if !self.inbound.on_pubrel(packet_id) {
             return PubrelOutcome::Unknown;

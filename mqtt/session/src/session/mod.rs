@@ -1,8 +1,9 @@
-//! One client's session (MQTT 5.0 §4.1): what it wants, what waits for it, what is in flight in
-//! both directions. It decides; the shell writes packets, keeps the journal and the time.
+//! One client's session (MQTT 5.0 §4.1): its subscriptions, its queued messages, and the flows in
+//! both directions. The session decides; the shell writes packets, stores the journal and keeps
+//! time.
 //!
-//! Every method that changes what must survive a restart takes `ops`: a buffer to which a
-//! persistent session appends its [`JournalOp`]s, and other sessions nothing.
+//! Every method that changes durable state takes `ops`, a buffer to which a persistent session
+//! appends its [`JournalOp`]s. Other sessions append nothing.
 
 mod inbound;
 mod outbound;
@@ -24,19 +25,19 @@ use crate::{
 
 pub use self::replay::{ImportError, ReplayError, in_flight_messages};
 
-/// The session of one client id. Plain data: it moves whole between threads.
+/// The session of one client ID. It is plain data and can be moved between threads.
 #[derive(Debug)]
 pub struct Session {
     client_id: Arc<str>,
     limits: Arc<Limits>,
     meta: SessionMeta,
-    /// Exported: another node or worker owns it now, and nothing enters any more.
+    /// Set on export: another node or worker owns the session, and this copy accepts no messages.
     moved: bool,
     subscriptions: Subscriptions,
     inbox: Inbox,
     window: Window,
     inbound: crate::inbound::Inbound,
-    /// Messages it has had, whose publishers may repeat them ([`JournalOp::Took`]).
+    /// IDs of received messages that their publishers may retransmit ([`JournalOp::Took`]).
     taken: BTreeSet<MessageId>,
     connection: Option<Connection>,
     next_seq: u64,
@@ -63,31 +64,31 @@ impl Session {
         }
     }
 
-    /// Whose session it is.
+    /// The client ID of the session.
     #[must_use]
     pub const fn client_id(&self) -> &Arc<str> {
         &self.client_id
     }
 
-    /// Owner, epoch, expiry.
+    /// The session's owner, epoch and expiry.
     #[must_use]
     pub const fn meta(&self) -> &SessionMeta {
         &self.meta
     }
 
-    /// Whether it outlives its connection.
+    /// Whether the session outlives its connection.
     #[must_use]
     pub const fn is_persistent(&self) -> bool {
         self.meta.expiry.is_persistent()
     }
 
-    /// Whether the client is here.
+    /// Whether the client is connected.
     #[must_use]
     pub const fn is_connected(&self) -> bool {
         self.connection.is_some()
     }
 
-    /// Whether it was exported; such a session only waits to be dropped.
+    /// Whether the session was exported, after which it should be dropped.
     #[must_use]
     #[cfg(test)]
     pub(crate) const fn has_moved(&self) -> bool {
@@ -100,41 +101,41 @@ impl Session {
         self.inbox.messages()
     }
 
-    /// Bytes of these.
+    /// Bytes of the messages queued in memory.
     #[must_use]
     #[cfg(any(test, feature = "fuzz"))]
     pub const fn inbox_bytes(&self) -> u64 {
         self.inbox.bytes()
     }
 
-    /// Messages waiting in the store.
+    /// The number of queued messages that are spilled to the store.
     #[must_use]
     pub fn spilled_messages(&self) -> usize {
         self.inbox.spilled()
     }
 
-    /// Bytes of these.
+    /// Bytes of the messages spilled to the store.
     #[must_use]
     #[cfg(any(test, feature = "fuzz"))]
     pub const fn spilled_bytes(&self) -> u64 {
         self.inbox.spilled_bytes()
     }
 
-    /// PUBLISH flows towards the client that are not over.
+    /// The number of unfinished QoS 1 and 2 flows to the client.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.window.len()
     }
 
-    /// PUBLISH flows of the client that are not over.
+    /// The number of unfinished QoS 1 and 2 flows from the client.
     #[must_use]
     #[cfg(any(test, feature = "fuzz"))]
     pub fn inbound_flows(&self) -> usize {
         self.inbound.len()
     }
 
-    /// Whether to give it another retained message for a subscription with this QoS. A connected session
-    /// gets only what it can send at once, so that its queue stays free for live messages.
+    /// Whether the session can take another retained message at this QoS. A connected session takes
+    /// only as many as it can send immediately, so that its queue stays free for live messages.
     #[must_use]
     pub fn has_replay_room(&self, qos: QoS) -> bool {
         let Some(connection) = &self.connection else {
@@ -146,19 +147,19 @@ impl Session {
         self.inbox.is_short(&self.limits) && !(qos.is_acknowledged() && is_window_full)
     }
 
-    /// Messages that the inbox takes before it drops or spills.
+    /// How many more messages fit into the inbox before it drops or spills.
     #[must_use]
     pub fn inbox_room(&self) -> usize {
         (self.limits.inbox_messages_max as usize).saturating_sub(self.inbox.messages())
     }
 
-    /// Whether its queue has been full and has room again: at least half of it.
+    /// Whether at least half of the queue's capacity is free, which ends an overflow.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
         self.inbox.is_half_empty(self.is_persistent(), &self.limits)
     }
 
-    /// What was dropped since the last call, by reason.
+    /// Returns and resets the counts of dropped messages, by reason.
     pub fn take_drops(&mut self) -> Drops {
         std::mem::take(&mut self.drops)
     }
@@ -170,11 +171,11 @@ impl Session {
         }
     }
 
-    /// A connection begins: a new one, a resume or a take-over (then the former connection needs
-    /// no [`Self::disconnect`]). Pump afterwards, before the client's first packet is handled: what
-    /// is in flight is sent again, PUBRELs in the order of their PUBRECs [MQTT-4.6.0-4].
+    /// Attaches a new, resumed or taking-over connection; a previous one needs no
+    /// [`Self::disconnect`]. Call `pump` before handling the client's first packet, to retransmit
+    /// the in-flight messages, with PUBRELs in the order of their PUBRECs [MQTT-4.6.0-4].
     ///
-    /// A clean start is not a case of it: drop the old session and make a new one [MQTT-3.1.2-4].
+    /// For a clean start, drop the old session and create a new one first [MQTT-3.1.2-4].
     pub fn connect(&mut self, terms: &ConnectTerms, ops: &mut Vec<JournalOp>) {
         let was_persistent = self.is_persistent();
         self.end_connection();
@@ -183,14 +184,14 @@ impl Session {
         self.meta.offline_since_ms = None;
         match was_persistent {
             true => ops.push(JournalOp::Meta(self.meta.clone())),
-            // The journal knows nothing of it yet.
+            // The session has just become persistent, so journal its whole state.
             false if self.is_persistent() => ops.extend(self.snapshot()),
             false => {}
         }
     }
 
-    /// The connection has ended. If the session is not persistent now, drop it; its journal, if
-    /// it had one, sees an op [`JournalOp::Meta`] that says so.
+    /// Detaches the connection. If the session is not persistent, the caller must drop it; a
+    /// [`JournalOp::Meta`] has then already recorded this in its journal, if it had one.
     pub fn disconnect(&mut self, now_ms: u64, ops: &mut Vec<JournalOp>) {
         if self.connection.is_none() {
             return;
@@ -211,7 +212,7 @@ impl Session {
         self.inbound.restart();
     }
 
-    /// A DISCONNECT changed the expiry ([`SessionExpiry::changed_by_disconnect`]).
+    /// Applies a session expiry set by DISCONNECT ([`SessionExpiry::changed_by_disconnect`]).
     pub fn set_expiry(&mut self, expiry: SessionExpiry, ops: &mut Vec<JournalOp>) {
         let was_persistent = self.is_persistent();
         self.meta.expiry = expiry;
@@ -220,7 +221,7 @@ impl Session {
         }
     }
 
-    /// The directory has given the connection a new epoch.
+    /// Records the new epoch that the session directory assigned to the connection.
     pub fn renew(&mut self, epoch: u64, ops: &mut Vec<JournalOp>) {
         self.meta.epoch = epoch;
         if self.is_persistent() {
@@ -228,10 +229,11 @@ impl Session {
         }
     }
 
-    /// The topic of a PUBLISH from the client, whose `topic` is `None` if it was empty on the wire.
+    /// Resolves the topic of a client's PUBLISH. `topic` is `None` if it was empty on the wire.
     ///
     /// # Errors
-    /// [`AliasError`]: close with its code. Aliases end with the connection [MQTT-3.3.2-7].
+    /// [`AliasError`]: disconnect with its reason code. Aliases last for one connection
+    /// [MQTT-3.3.2-7].
     pub fn resolve_alias(
         &mut self,
         topic: Option<spanmq_topic::TopicName>,
@@ -259,8 +261,8 @@ impl Session {
         Ok(subscribed)
     }
 
-    /// Removes a subscription and returns its options; `None` is UNSUBACK 0x11. What already
-    /// waits is still delivered [MQTT-3.10.4-3].
+    /// Removes a subscription and returns its options; `None` means UNSUBACK 0x11. Messages that
+    /// are already queued are still delivered [MQTT-3.10.4-3].
     pub fn unsubscribe(
         &mut self,
         filter: &Subscription,
@@ -271,7 +273,7 @@ impl Session {
         Some(removed)
     }
 
-    /// The options of one filter.
+    /// The options of the subscription to `filter`, if there is one.
     #[must_use]
     pub fn subscription(&self, filter: &Subscription) -> Option<&SubscriptionOptions> {
         self.subscriptions.get(filter)
@@ -282,7 +284,7 @@ impl Session {
         self.subscriptions.iter()
     }
 
-    /// How many there are.
+    /// The number of subscriptions.
     #[must_use]
     pub fn subscription_count(&self) -> usize {
         self.subscriptions.len()

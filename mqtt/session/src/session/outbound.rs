@@ -14,11 +14,11 @@ use crate::{
     Outgoing, OutgoingPublish, Overflow, PubrecOutcome, QoS, Redispatch, packet_size, reason,
 };
 
-/// Messages that may come again; of further ones a repeat is not known.
-const EXPECTED_MAX: usize = 65_536;
+/// Maximum number of message IDs kept for deduplication. Further duplicates go undetected.
+const DEDUP_IDS_MAX: usize = 65_536;
 
 impl Session {
-    /// Takes a message that matched a subscription of this session.
+    /// Queues a message that matched a subscription of this session.
     ///
     /// Hot path: no allocation beyond growth of the queue and of `ops`.
     pub fn deliver(
@@ -41,7 +41,7 @@ impl Session {
         let delivered = match self.place(now, queued, ops) {
             Placement::Memory => Delivered::Queued,
             Placement::Spilled => Delivered::Spilled,
-            // Another member may take it, so it is for the caller to count.
+            // Another group member may take the message, so the caller counts the drop.
             Placement::Full if options.shared.is_some() => {
                 return Delivered::Dropped(DropReason::QueueFull);
             }
@@ -51,17 +51,17 @@ impl Session {
         delivered
     }
 
-    /// These messages were taken, but whoever sent them could not be told so: they may come again,
-    /// which is a [`Delivered::Repeat`] then. Not those that wait in the store, which has lost them.
+    /// Marks messages that were accepted but not acknowledged, so that a retransmission yields
+    /// [`Delivered::Repeat`]. Skips spilled messages, because the store has lost those.
     pub fn expect_again(&mut self, messages: impl IntoIterator<Item = MessageId>) {
         for id in messages {
-            if self.taken.len() < EXPECTED_MAX && !self.inbox.is_spilled(id) {
+            if self.taken.len() < DEDUP_IDS_MAX && !self.inbox.is_spilled(id) {
                 self.taken.insert(id);
             }
         }
     }
 
-    /// Why the session does not even queue a message.
+    /// Returns the reason to drop a message without queueing it, if there is one.
     fn refusal(&self, now: Instant, message: &Message, qos: QoS) -> Option<DropReason> {
         if self.moved {
             return Some(DropReason::Moved);
@@ -97,7 +97,7 @@ impl Session {
             self.sweep(now, ops);
         }
         let may_spill = self.is_persistent();
-        // For a shared message another member is better than the loss of an older one.
+        // Never evict for a shared message, which can go to another group member instead.
         let shared = queued.entry.shared.is_some();
         let drop_oldest = self.limits.overflow == Overflow::DropOldest && !shared;
         let drops = &mut self.drops;
@@ -109,8 +109,8 @@ impl Session {
         })
     }
 
-    /// Drops what waited too long. For sessions that are offline or stuck: call it every minute
-    /// or so. (Nothing that has expired is ever sent, whether this was called or not.)
+    /// Drops expired messages. Call it about once a minute for offline or stalled sessions. Expired
+    /// messages are never sent, whether or not this is called.
     pub fn sweep(&mut self, now: Instant, ops: &mut Vec<JournalOp>) {
         let journaled = self.is_persistent();
         let drops = &mut self.drops;
@@ -122,13 +122,14 @@ impl Session {
         });
     }
 
-    /// Asks for messages that wait in the store, once the memory has drained. Answer with
-    /// [`Self::loaded`], in the same order.
+    /// Lists the spilled messages to load from the store, once the in-memory queue has drained.
+    /// Pass them to [`Self::loaded`] in the same order.
     pub fn refill(&mut self, out: &mut Vec<MessageId>) {
         self.inbox.refill(&self.limits, out);
     }
 
-    /// Takes what the store had for [`Self::refill`]; `None` for a message that it lost. Then pump.
+    /// Accepts the messages requested by [`Self::refill`], with `None` for any that the store lost.
+    /// Call `pump` afterwards.
     pub fn loaded(
         &mut self,
         messages: impl IntoIterator<Item = (MessageId, Option<Arc<Message>>)>,
@@ -148,13 +149,12 @@ impl Session {
 const PUBREL_LEN: usize = 4;
 
 impl Session {
-    /// Moves messages from the inbox into the window and yields the packets to write, in order.
+    /// Moves messages from the inbox into the in-flight window, and appends the packets to `out`.
     ///
-    /// After a reconnect it first repeats what is in flight [MQTT-4.4.0-1]: PUBRELs in the order
-    /// of their PUBRECs and whatever the room, PUBLISHes with DUP in the order of their first sending
-    /// within the
-    /// receive maximum of the new connection. `room` are the bytes that the output buffer takes;
-    /// the last packet may exceed it. Returns the bytes of the yielded packets.
+    /// After a reconnect, retransmissions come first [MQTT-4.4.0-1]: all PUBRELs in PUBREC order,
+    /// regardless of `room`, then PUBLISHes with DUP in their original order, within the new
+    /// Receive Maximum. `room` is the free space of the output buffer in bytes; the last packet may
+    /// exceed it. Returns the total size of the packets.
     pub fn pump(
         &mut self,
         now: Instant,
@@ -179,7 +179,7 @@ impl Session {
         used
     }
 
-    /// Yields one packet and returns its bytes; 0 if there is nothing to send now.
+    /// Appends the next packet to `out` and returns its size, or 0 if nothing can be sent now.
     fn next_packet(
         &mut self,
         now: Instant,
@@ -190,12 +190,12 @@ impl Session {
             0 => {}
             bytes => return bytes,
         }
-        // New messages stay behind those that are still to be repeated [MQTT-4.6.0-1].
+        // New messages must not overtake pending retransmissions [MQTT-4.6.0-1].
         let window_has_room = self.window.next_unsent().is_none() && self.window_has_room();
         self.first_send(now, window_has_room, out, ops)
     }
 
-    /// A message that was never sent; only QoS 0 while the window has no room.
+    /// Sends the next queued message for the first time. If the window is full, only QoS 0 is sent.
     fn first_send(
         &mut self,
         now: Instant,
@@ -227,7 +227,7 @@ impl Session {
         0
     }
 
-    /// Puts a message in flight; yields its packet id.
+    /// Moves a message into the in-flight window and returns its packet ID.
     fn launch(&mut self, queued: Queued, ops: &mut Vec<JournalOp>) -> u16 {
         let seq = queued.entry.seq;
         let packet_id = self.window.launch(queued);
@@ -235,7 +235,7 @@ impl Session {
         packet_id
     }
 
-    /// Repeats PUBLISHes of earlier connections while the window has room.
+    /// Retransmits the next PUBLISH from an earlier connection, if the window has space.
     fn repeat(&mut self, now: Instant, out: &mut Vec<Outgoing>, ops: &mut Vec<JournalOp>) -> usize {
         while self.window_has_room() {
             let Some(connection) = &mut self.connection else { return 0 };
@@ -258,9 +258,9 @@ impl Session {
         0
     }
 
-    /// The next repeat has become too large for the client: it counts as sent and received
-    /// [MQTT-3.1.2-25]. QoS 2 needs its PUBREL all the same: an earlier connection may have brought
-    /// the PUBLISH, and then the client keeps the packet id until it is released.
+    /// Skips a retransmission that exceeds the client's new Maximum Packet Size, and treats it as
+    /// delivered [MQTT-3.1.2-25]. QoS 2 still needs a PUBREL: the client may have received the
+    /// PUBLISH earlier, and then keeps the packet ID until it is released.
     fn skip_repeat(&mut self, out: &mut Vec<Outgoing>, ops: &mut Vec<JournalOp>) -> usize {
         self.drops.add(DropReason::TooLarge);
         let index = self.window.sent();
@@ -271,12 +271,12 @@ impl Session {
         }
         let Some(Released { packet_id, seq }) = self.window.release(index) else { return 0 };
         self.log(ops, || JournalOp::Released { seq, packet_id });
-        // All earlier PUBRELs went out before the first PUBLISH was looked at.
+        // PUBREL order is preserved: all earlier PUBRELs were sent before the first PUBLISH.
         out.push(Outgoing::Pubrel { packet_id });
         PUBREL_LEN
     }
 
-    /// Room for one more flow: in the client's receive maximum [MQTT-3.3.4-9], and in our bytes.
+    /// Whether one more flow fits the client's Receive Maximum [MQTT-3.3.4-9] and our byte limit.
     fn window_has_room(&self) -> bool {
         let Some(connection) = &self.connection else { return false };
         let in_use = self.window.in_use();
@@ -293,7 +293,7 @@ impl Session {
     }
 }
 
-/// Bytes of the packet if it sets an alias; with a known alias it is shorter.
+/// The size of the PUBLISH, assuming that it sets a topic alias. With a known alias it is shorter.
 fn publish_len(connection: &Connection, queued: &Queued) -> usize {
     packet_size::publish_len(
         connection.version,
@@ -304,7 +304,7 @@ fn publish_len(connection: &Connection, queued: &Queued) -> usize {
     )
 }
 
-/// The packet, still without packet id.
+/// Builds the outgoing PUBLISH. The caller sets the packet ID.
 fn publish(
     connection: &mut Connection,
     now: Instant,
@@ -325,7 +325,7 @@ fn publish(
 }
 
 impl Session {
-    /// PUBACK of the client. Its reason code does not matter: a refusal ends the flow too
+    /// Handles a PUBACK from the client. The reason code is ignored: a failure also ends the flow
     /// [MQTT-4.4.0-2], and a shared message is not given to another member [MQTT-4.8.2-6].
     pub fn on_puback(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) -> AckOutcome {
         let Some(index) = self.window.find(packet_id) else {
@@ -341,7 +341,7 @@ impl Session {
         AckOutcome::Done
     }
 
-    /// PUBREC of the client (`code` 0 for 3.1.1).
+    /// Handles a PUBREC from the client. Pass 0 as `code` for MQTT 3.1.1.
     pub fn on_pubrec(
         &mut self,
         packet_id: u16,
@@ -367,7 +367,7 @@ impl Session {
         PubrecOutcome::Release
     }
 
-    /// PUBCOMP of the client; its reason code does not matter, the flow is over.
+    /// Handles a PUBCOMP from the client, which ends the flow whatever its reason code.
     pub fn on_pubcomp(&mut self, packet_id: u16, ops: &mut Vec<JournalOp>) -> AckOutcome {
         let Some(index) = self.window.find_released(packet_id) else {
             return match self.window.find(packet_id) {
@@ -390,13 +390,13 @@ impl Session {
 }
 
 impl Session {
-    /// Gives back what this session was picked for as member of shared groups and has not
-    /// acknowledged: all that waits in memory, and QoS 1 in flight. QoS 2 in flight stays: it may
-    /// only go to this client [MQTT-4.8.2-4] [MQTT-4.8.2-5]. What waits in the store stays too.
+    /// Removes unacknowledged shared-subscription messages for redelivery to other members: all
+    /// that are queued in memory, and in-flight QoS 1. Spilled messages stay, as does in-flight QoS
+    /// 2, which may only go to this client [MQTT-4.8.2-4] [MQTT-4.8.2-5].
     ///
-    /// Call it when the connection or the session has ended, with `elsewhere` telling whether a
-    /// message can go to another member of its group now. Only such messages are redelivered, each
-    /// with the entry that ends it in the journal: write it when the other member has the message.
+    /// Call it when the connection or session ends. Only messages for which `elsewhere` reports an
+    /// available member are removed. Write the journal operation of each `Redispatch` once the
+    /// other member has the message.
     pub fn reclaim_shared(
         &mut self,
         mut elsewhere: impl FnMut(&SharedFilter, &Message, QoS) -> bool,
@@ -414,7 +414,7 @@ impl Session {
         });
     }
 
-    /// The messages for shared groups that wait in the store.
+    /// The shared-subscription messages that are spilled to the store.
     #[must_use]
     pub fn spilled_shared(&self) -> Vec<(Arc<SharedFilter>, MessageId)> {
         self.inbox

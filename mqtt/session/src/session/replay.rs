@@ -10,33 +10,33 @@ use crate::{
     DropReason, InboxEntry, JournalOp, Limits, Message, MessageId, SessionExport, SessionMeta,
 };
 
-/// A journal that no session can have written.
+/// An inconsistency found while replaying a session's journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// The first op is not [`JournalOp::Meta`].
     #[error("the journal of a session does not begin with its meta data")]
     NoMeta,
-    /// An entry takes a packet id, but it was never enqueued or is in flight already.
-    #[error("the journal sends entry {seq}, which does not wait")]
+    /// An entry is assigned a packet ID, but was never enqueued or is already in flight.
+    #[error("the journal marks entry {seq} as in flight, but the entry is not queued")]
     NotWaiting {
-        /// Which entry.
+        /// The sequence number of the inbox entry.
         seq: u64,
     },
-    /// An entry with this number exists already.
+    /// An entry with this sequence number is already queued.
     #[error("the journal enqueues entry {seq} twice")]
     EnqueuedTwice {
-        /// Which entry.
+        /// The sequence number of the inbox entry.
         seq: u64,
     },
-    /// Two flows with one packet id, or the packet id 0.
+    /// Two flows use the same packet ID, or a flow uses packet ID 0.
     #[error("the journal uses packet id {packet_id} for two flows")]
     PacketIdTaken {
-        /// Which packet id.
+        /// The duplicate or invalid packet ID.
         packet_id: u16,
     },
 }
 
-/// The session as its ops tell it, still without messages.
+/// A session being rebuilt from journal operations, before its message bodies are attached.
 struct Replay {
     session: Session,
     waiting: BTreeMap<u64, InboxEntry>,
@@ -44,12 +44,12 @@ struct Replay {
 }
 
 impl Session {
-    /// Rebuilds a session, not connected, from its journal: from any prefix of the ops that it
-    /// wrote, or from a [`Self::snapshot`] and the ops after it.
+    /// Rebuilds a disconnected session from any prefix of its journal, or from a [`Self::snapshot`]
+    /// and the operations after it.
     ///
-    /// `find` gives the messages that are at hand. What waits and is not at hand stays in the
-    /// store until [`Self::refill`] asks for it; what is in flight must be at hand, else it is
-    /// counted as lost. So for a quick start `find` need only know the ids of [`in_flight_messages`].
+    /// `find` returns the messages that are already loaded. Other queued messages stay in the store
+    /// until [`Self::refill`] requests them, but a missing in-flight message is counted as lost.
+    /// For a fast start, `find` therefore only needs to cover [`in_flight_messages`].
     ///
     /// # Errors
     /// [`ReplayError`] when the ops contradict each other.
@@ -82,19 +82,20 @@ impl Session {
         }
     }
 
-    /// Numbers the next entries from at least `seq` on. After a replay of a shortened journal whose
-    /// long form stays in the store: what ended there must not be taken for what comes now.
+    /// Makes new entries use sequence numbers from at least `seq`. Call it after replaying a
+    /// shortened journal whose full form stays in the store, so that old entry numbers are not
+    /// reused.
     pub fn number_from(&mut self, seq: u64) {
         self.next_seq = self.next_seq.max(seq);
     }
 
-    /// The number of the next entry.
+    /// The sequence number that the next inbox entry will get.
     #[must_use]
     pub const fn next_seq(&self) -> u64 {
         self.next_seq
     }
 
-    /// The shortest journal that rebuilds this session; replaces all its ops so far.
+    /// Returns the shortest journal that rebuilds this session. It replaces all earlier operations.
     #[must_use]
     pub fn snapshot(&self) -> Vec<JournalOp> {
         let mut ops = vec![JournalOp::Meta(self.meta.clone())];
@@ -125,7 +126,7 @@ impl Session {
     }
 }
 
-/// The messages that a replay of these ops must have at hand: those in flight at their end.
+/// The IDs of the messages that are in flight after `ops`. A replay needs these to be loaded.
 #[must_use]
 pub fn in_flight_messages(ops: &[JournalOp]) -> Vec<MessageId> {
     if !ops.iter().any(|op| matches!(op, JournalOp::InFlight { .. })) {
@@ -206,7 +207,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Also for a flow that the ops have not shown before: a snapshot begins with those.
+    /// Replays a `Released` operation. The flow may be unknown, because a snapshot omits its
+    /// earlier steps.
     fn release(&mut self, seq: u64, packet_id: u16) -> Result<(), ReplayError> {
         self.saw(seq);
         match self.position(packet_id) {
@@ -258,35 +260,35 @@ impl Replay {
     }
 }
 
-/// Why a session was not taken over.
+/// Why a session could not be imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ImportError {
-    /// Somebody took the session over in the meantime.
+    /// Another takeover happened in the meantime, so the given epoch is stale.
     #[error("the session was handed over with epoch {given}, but has {current} already")]
     Fenced {
         /// Epoch in the export.
         current: u64,
-        /// Epoch of the take-over.
+        /// The epoch passed to the import.
         given: u64,
     },
-    /// The hand-over is damaged.
+    /// The exported operations are not a valid journal.
     #[error("the session's hand-over is not a valid journal")]
     Damaged(#[from] ReplayError),
 }
 
 impl Session {
-    /// What is in flight or waits in memory.
+    /// The messages that are in flight or queued in memory.
     pub fn messages(&self) -> impl Iterator<Item = Arc<Message>> {
         let in_flight = self.window.unacked().iter().map(|flight| &flight.queued);
         let queued = in_flight.chain(self.inbox.in_memory());
         queued.map(|queued| Arc::clone(&queued.message))
     }
 
-    /// Hands the whole session to its next owner. From now on it takes no messages
-    /// ([`crate::DropReason::Moved`]) and sends none; drop it.
+    /// Exports the whole session for its next owner. This copy then sends nothing and rejects
+    /// messages ([`crate::DropReason::Moved`]), and should be dropped.
     ///
-    /// A QoS 2 PUBLISH of the client that is still being routed is not part of it: wait for these
-    /// flows first, or accept that their repeats are routed again.
+    /// Inbound QoS 2 publishes that are still being routed are not included. Wait for them first,
+    /// or accept that their retransmissions are routed again.
     pub fn export(&mut self) -> SessionExport {
         self.moved = true;
         self.connection = None;
@@ -296,8 +298,8 @@ impl Session {
         SessionExport { client_id: Arc::clone(&self.client_id), ops, messages }
     }
 
-    /// Takes a session over under a newer epoch. It is not connected, and journaled from scratch:
-    /// write [`Self::snapshot`] first.
+    /// Imports an exported session under a newer epoch. The session is disconnected and starts a
+    /// new journal, so write [`Self::snapshot`] first.
     ///
     /// # Errors
     /// [`ImportError`]: `epoch` is not newer, or the export is damaged.

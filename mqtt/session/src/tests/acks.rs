@@ -3,7 +3,7 @@ use crate::{AckOutcome, PubrecOutcome};
 
 // [MQTT-4.3.2-3] [MQTT-4.3.3-5]
 #[test]
-fn flows_end_in_any_order() {
+fn acknowledgements_are_accepted_in_any_order() {
     let mut rig = Rig::clean();
     for (number, qos) in [(1, QOS1), (2, QOS2), (3, QOS1), (4, QOS2)] {
         rig.deliver(number, qos);
@@ -21,7 +21,7 @@ fn flows_end_in_any_order() {
 
 // [MQTT-4.4.0-2] [MQTT-4.8.2-6]
 #[test]
-fn a_refused_publish_is_over_and_never_sent_again() {
+fn publish_refused_by_the_client_is_never_resent() {
     let mut rig = Rig::persistent();
     rig.deliver(1, QOS1);
     rig.deliver(2, QOS2);
@@ -44,7 +44,7 @@ fn a_repeated_pubrec_is_answered_with_pubrel_again() {
 }
 
 #[test]
-fn answers_for_unknown_packet_ids_change_nothing() {
+fn acks_for_unknown_packet_ids_change_nothing() {
     let mut rig = Rig::clean();
     rig.deliver(1, QOS1);
     rig.pump();
@@ -56,7 +56,7 @@ fn answers_for_unknown_packet_ids_change_nothing() {
 }
 
 #[test]
-fn answers_of_the_other_kind_of_flow_are_protocol_errors() {
+fn ack_of_the_wrong_type_is_a_protocol_error() {
     let mut rig = Rig::clean();
     rig.deliver(1, QOS1);
     rig.deliver(2, QOS2);

@@ -8,14 +8,14 @@ fn topic(name: &str) -> TopicName {
 
 // [MQTT-3.1.2-27]
 #[test]
-fn no_alias_is_set_for_a_client_that_wants_none() {
+fn no_alias_is_used_when_topic_alias_maximum_is_zero() {
     let mut aliases = AliasesOut::new(0);
     assert_eq!(aliases.take(&topic("a")), AliasUse::None);
 }
 
 // [MQTT-3.1.2-26] [MQTT-3.3.2-8] [MQTT-3.3.2-11]
 #[test]
-fn the_least_recently_used_topic_gives_its_alias_away() {
+fn least_recently_used_alias_is_reassigned() {
     let mut aliases = AliasesOut::new(2);
     assert_eq!(aliases.take(&topic("a")), AliasUse::Set(1));
     assert_eq!(aliases.take(&topic("b")), AliasUse::Set(2));
@@ -27,7 +27,7 @@ fn the_least_recently_used_topic_gives_its_alias_away() {
 
 // [MQTT-3.3.2-12]
 #[test]
-fn an_alias_of_the_client_stands_for_its_last_topic() {
+fn inbound_alias_resolves_to_its_most_recent_topic() {
     let mut aliases = AliasesIn::new(2);
     assert_eq!(aliases.resolve(Some(topic("a")), Some(2)), Ok(topic("a")));
     assert_eq!(aliases.resolve(None, Some(2)), Ok(topic("a")));

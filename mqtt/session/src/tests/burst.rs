@@ -26,14 +26,14 @@ fn like(first: &Message, step: u128, topic: &str, payload: Vec<u8>) -> Message {
 }
 
 #[test]
-fn the_bytes_of_a_burst_are_golden() {
+fn burst_encoding_matches_the_golden_bytes() {
     let first = rich(NOW);
     let later = [like(&first, 1, first.topic.as_str(), vec![7]), like(&first, 300, "b", vec![])];
     assert_eq!(rest(&first, &later).bytes[..], [1, 0, 1, 7, 251, 44, 1, 1, b'b', 0]);
 }
 
 #[test]
-fn a_burst_ends_at_the_first_message_that_differs_in_more_or_is_large() {
+fn burst_ends_at_a_large_message_or_one_with_different_metadata() {
     let first = rich(NOW);
     let changes: [fn(&mut Message); 7] = [
         |it| it.qos = QoS::AtMostOnce,
@@ -55,7 +55,7 @@ fn a_burst_ends_at_the_first_message_that_differs_in_more_or_is_large() {
 
 proptest! {
     #[test]
-    fn a_burst_gives_back_its_messages_and_the_records_that_they_would_have_had(
+    fn burst_expands_to_the_original_messages_and_records(
         parts in prop::collection::vec(
             (prop_oneof![0..400_u128, any::<u128>()], "a|b/[a-z]{0,300}", 0..300_usize),
             1..20,
@@ -74,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_give_as_many_results_as_the_count_says(
+    fn burst_of_arbitrary_bytes_yields_one_result_per_declared_message(
         bytes in prop::collection::vec(0..4_u8, 0..60),
         count in 0..20_u32,
     ) {

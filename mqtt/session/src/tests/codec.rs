@@ -77,7 +77,7 @@ fn all_ops() -> Vec<JournalOp> {
 }
 
 #[test]
-fn the_bytes_of_a_message_never_change() {
+fn message_encoding_matches_the_golden_bytes() {
     let (now, mut bytes) = (Instant::now(), Vec::new());
     encode_message(&rich(now), now, &mut bytes).unwrap();
     assert_eq!(hex(&bytes), MESSAGE);
@@ -85,7 +85,7 @@ fn the_bytes_of_a_message_never_change() {
 }
 
 #[test]
-fn the_bytes_of_each_op_never_change() {
+fn journal_op_encoding_matches_the_golden_bytes() {
     for (op, golden) in all_ops().into_iter().zip(OPS) {
         let mut bytes = Vec::new();
         encode_op(&op, &mut bytes).unwrap();
@@ -95,7 +95,7 @@ fn the_bytes_of_each_op_never_change() {
 }
 
 #[test]
-fn the_bytes_of_an_export_never_change() {
+fn session_export_encoding_matches_the_golden_bytes() {
     let now = Instant::now();
     let export = SessionExport {
         client_id: "client".into(),
@@ -107,9 +107,9 @@ fn the_bytes_of_an_export_never_change() {
     assert_eq!(decode_export(&bytes, now).unwrap(), export);
 }
 
-// Release 0.1.0 wrote messages through serde.
+// Release 0.1.0 encoded messages with serde, so the bytes must stay identical.
 #[test]
-fn addresses_have_the_bytes_that_serde_gives_them() {
+fn socket_address_encoding_matches_the_serde_encoding() {
     let config = bincode::config::standard();
     for address in ["10.0.0.1:1883", "[2001:db8::7]:250", "[::ffff:10.0.0.1]:65535"] {
         let peer: Option<std::net::SocketAddr> = address.parse().ok();
@@ -118,7 +118,7 @@ fn addresses_have_the_bytes_that_serde_gives_them() {
     }
 }
 
-/// Each differs from `rich` in one field, and comes between two of those.
+/// Builds a list that alternates `rich` with variants of it that each change one part.
 fn series(now: Instant) -> Vec<Message> {
     let changes: [fn(&mut Message); 13] = [
         |_| {},
@@ -145,7 +145,7 @@ fn series(now: Instant) -> Vec<Message> {
 }
 
 #[test]
-fn a_record_of_a_series_is_the_one_that_its_message_has_alone() {
+fn batch_writer_produces_the_same_records_as_single_encoding() {
     let start = Instant::now();
     let (messages, now) = (series(start), start + Duration::from_secs(2));
     let mut records = vec![0xEE];
@@ -161,7 +161,7 @@ fn a_record_of_a_series_is_the_one_that_its_message_has_alone() {
 }
 
 #[test]
-fn a_series_goes_on_behind_a_record_that_fails() {
+fn writer_and_reader_stay_usable_after_a_failed_record() {
     let now = Instant::now();
     let good = rich(now);
     let large = Message { payload: vec![0; RECORD_BYTES_MAX].into(), ..good.clone() };
@@ -178,11 +178,11 @@ fn a_series_goes_on_behind_a_record_that_fails() {
     }
     let second = reader.read(&records[second]).unwrap();
     assert_eq!((&first, &second), (&good, &good));
-    assert!(Arc::ptr_eq(&first.from, &second.from), "texts are shared");
+    assert!(Arc::ptr_eq(&first.from, &second.from), "strings are shared");
 }
 
 #[test]
-fn that_a_message_may_be_a_repeat_travels_with_it() {
+fn repeated_flag_survives_an_encoding_round_trip() {
     let (now, mut bytes) = (Instant::now(), Vec::new());
     let message = Message { repeated: true, ..rich(now) };
     encode_message(&message, now, &mut bytes).unwrap();
@@ -190,7 +190,7 @@ fn that_a_message_may_be_a_repeat_travels_with_it() {
 }
 
 #[test]
-fn the_age_of_a_message_travels_with_it() {
+fn message_age_survives_an_encoding_round_trip() {
     let (now, mut bytes) = (Instant::now(), Vec::new());
     let later = now + Duration::from_millis(1_500);
     encode_message(&rich(now), later, &mut bytes).unwrap();
@@ -199,7 +199,7 @@ fn the_age_of_a_message_travels_with_it() {
 }
 
 #[test]
-fn a_message_older_than_the_clock_keeps_what_remains_of_its_expiry() {
+fn message_older_than_the_monotonic_clock_keeps_its_remaining_expiry() {
     let (now, mut bytes) = (Instant::now(), Vec::new());
     let mut message = rich(now);
     message.properties.message_expiry = Some(u32::MAX);
@@ -210,7 +210,7 @@ fn a_message_older_than_the_clock_keeps_what_remains_of_its_expiry() {
 }
 
 #[test]
-fn every_cut_and_every_other_version_is_an_error() {
+fn truncated_or_padded_records_and_unknown_versions_fail_to_decode() {
     let now = Instant::now();
     let mut bytes = Vec::new();
     encode_message(&rich(now), now, &mut bytes).unwrap();
@@ -226,7 +226,7 @@ fn every_cut_and_every_other_version_is_an_error() {
 }
 
 #[test]
-fn a_length_that_lies_costs_no_memory() {
+fn forged_length_is_rejected_without_allocating() {
     // Version, 16 bytes of id, then a topic that claims 2^63 bytes.
     let mut bytes = vec![1; 17];
     bytes.extend([0xFD, 0, 0, 0, 0, 0, 0, 0, 0x80]);

@@ -18,7 +18,7 @@ fn a_delivery_has_the_lower_qos_of_publish_and_subscription() {
 
 // [MQTT-3.3.4-2] [MQTT-3.3.4-3] [MQTT-3.3.4-4] [MQTT311-3.3.5-1]
 #[test]
-fn overlapping_subscriptions_give_one_copy_with_the_highest_qos_and_all_identifiers() {
+fn overlapping_subscriptions_give_one_copy_with_highest_qos_and_all_ids() {
     let subscription = |qos, id| SubscriptionOptions { qos, id, ..Default::default() };
     let mut matched = subscription(QOS0, Some(7)).matched(false).unwrap();
     matched.merge(&subscription(QOS2, None).matched(false).unwrap());
@@ -34,7 +34,7 @@ fn overlapping_subscriptions_give_one_copy_with_the_highest_qos_and_all_identifi
 
 // [MQTT-3.8.3-3]
 #[test]
-fn no_local_keeps_away_only_what_the_client_itself_published() {
+fn no_local_suppresses_only_the_clients_own_messages() {
     let options = SubscriptionOptions { no_local: true, ..Default::default() };
     assert_eq!(options.matched(true), None);
     assert!(options.matched(false).is_some());
@@ -43,7 +43,7 @@ fn no_local_keeps_away_only_what_the_client_itself_published() {
 
 // [MQTT-3.3.1-12] [MQTT-3.3.1-13] [MQTT311-3.3.1-8] [MQTT311-3.3.1-9]
 #[test]
-fn the_retain_flag_is_kept_only_for_who_asked_and_set_for_retained_messages() {
+fn retain_flag_is_set_only_for_retain_as_published_or_retained_delivery() {
     let flag = |options: &MatchedOptions, retain: bool| {
         let mut rig = Rig::clean();
         rig.deliver_with(crate::Message { retain, ..message(1, QOS0) }, options);
@@ -68,7 +68,7 @@ fn a_qos_0_publish_has_neither_packet_id_nor_dup() {
 }
 
 #[test]
-fn qos_0_for_an_offline_session_is_dropped_and_counted_unless_a_setting_stores_it() {
+fn qos_0_for_an_offline_session_is_dropped_unless_storing_is_enabled() {
     for store_offline_qos0 in [false, true] {
         let limits = Limits { store_offline_qos0, ..Limits::default() };
         let mut rig = Rig::new(limits, &v5(SessionExpiry::Never));
@@ -83,7 +83,7 @@ fn qos_0_for_an_offline_session_is_dropped_and_counted_unless_a_setting_stores_i
 
 // [MQTT-4.5.0-1]
 #[test]
-fn qos_1_and_2_for_an_offline_session_wait() {
+fn qos_1_and_2_are_queued_for_an_offline_session() {
     let mut rig = Rig::persistent();
     rig.disconnect();
     assert_eq!(rig.deliver(1, QOS1), Delivered::Queued);
@@ -94,7 +94,7 @@ fn qos_1_and_2_for_an_offline_session_wait() {
 
 // [MQTT-4.6.0-5] [MQTT-4.6.0-6]
 #[test]
-fn messages_leave_in_the_order_of_arrival_whatever_their_qos() {
+fn messages_are_sent_in_arrival_order_across_qos_levels() {
     let mut rig = Rig::clean();
     for (number, qos) in [(1, QOS1), (2, QOS0), (3, QOS2), (4, QOS0)] {
         rig.deliver(number, qos);
@@ -118,7 +118,7 @@ fn a_full_window_holds_qos_1_and_2_back_but_not_qos_0() {
 
 // [MQTT-4.9.0-2]
 #[test]
-fn a_qos_2_flow_uses_its_place_in_the_window_until_pubcomp() {
+fn qos_2_flow_occupies_the_window_until_pubcomp() {
     let terms = ConnectTerms { receive_max: 1, ..v5(SessionExpiry::AtClose) };
     let mut rig = Rig::new(Limits::default(), &terms);
     rig.deliver(1, QOS2);
@@ -147,7 +147,7 @@ fn a_packet_id_is_not_used_again_while_its_flow_is_open() {
 }
 
 #[test]
-fn the_room_of_the_output_buffer_ends_a_pump() {
+fn pump_stops_when_the_output_buffer_is_full() {
     let mut rig = Rig::clean();
     (0..10).for_each(|number| assert_eq!(rig.deliver(number, QOS1), Delivered::Queued));
     let mut out = Vec::new();
@@ -165,13 +165,13 @@ fn a_message_above_the_clients_maximum_packet_size_is_dropped_and_counted() {
     let large = crate::Message { payload: vec![1; 2].into(), ..message(1, QOS1) };
     rig.deliver_message(large);
     rig.deliver(2, QOS1);
-    assert_eq!(rig.pumped(), [(2, 1, false)], "PUBLISH has 9 bytes with a payload of one");
+    assert_eq!(rig.pumped(), [(2, 1, false)], "a one-byte payload makes a 9-byte PUBLISH");
     assert_eq!(rig.dropped(DropReason::TooLarge), 1);
     assert_eq!(rig.session.in_flight(), 1);
 }
 
 #[test]
-fn a_3_1_1_client_gets_no_property_of_version_5() {
+fn mqtt_3_1_1_client_gets_no_v5_properties() {
     let terms = ConnectTerms {
         topic_alias_max: 10,
         ..ConnectTerms::plain(ProtocolVersion::V311, SessionExpiry::AtClose)
@@ -188,7 +188,7 @@ fn a_3_1_1_client_gets_no_property_of_version_5() {
 }
 
 #[test]
-fn a_session_without_expiry_writes_no_journal() {
+fn non_persistent_session_writes_no_journal() {
     let mut rig = Rig::clean();
     rig.subscribe("a", SubscriptionOptions::default());
     rig.deliver(1, QoS::ExactlyOnce);
@@ -200,7 +200,7 @@ fn a_session_without_expiry_writes_no_journal() {
 }
 
 #[test]
-fn a_session_moves_between_threads() {
+fn session_is_send_and_sync() {
     fn plain_data<T: Send + Sync>() {}
     plain_data::<crate::Session>();
 }

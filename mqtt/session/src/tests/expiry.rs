@@ -9,7 +9,7 @@ fn expiring(number: u8, seconds: u32) -> Message {
 
 // [MQTT-3.3.2-5]
 #[test]
-fn an_expired_message_is_not_sent_but_counted() {
+fn expired_message_is_dropped_and_counted() {
     let mut rig = Rig::persistent();
     rig.disconnect();
     rig.deliver_message(expiring(1, 10));
@@ -23,7 +23,7 @@ fn an_expired_message_is_not_sent_but_counted() {
 
 // [MQTT-3.3.2-6]
 #[test]
-fn the_expiry_interval_that_is_sent_is_what_remains() {
+fn forwarded_expiry_interval_is_reduced_by_the_time_queued() {
     let mut rig = Rig::persistent();
     rig.disconnect();
     rig.deliver_message(expiring(1, 100));
@@ -34,7 +34,7 @@ fn the_expiry_interval_that_is_sent_is_what_remains() {
 
 // [MQTT-4.3.3-7] [MQTT-4.3.3-13]
 #[test]
-fn a_message_whose_sending_has_begun_does_not_expire() {
+fn in_flight_message_does_not_expire() {
     let mut rig = Rig::persistent();
     rig.deliver_message(expiring(1, 10));
     assert_eq!(rig.pumped(), [(1, 1, false)]);
@@ -46,7 +46,7 @@ fn a_message_whose_sending_has_begun_does_not_expire() {
 }
 
 #[test]
-fn a_sweep_drops_what_expired_in_an_offline_session() {
+fn sweep_drops_expired_messages_of_an_offline_session() {
     let mut rig = Rig::persistent();
     rig.disconnect();
     rig.deliver_message(expiring(1, 10));
@@ -57,7 +57,7 @@ fn a_sweep_drops_what_expired_in_an_offline_session() {
 }
 
 #[test]
-fn a_cap_ends_the_wait_of_messages_without_expiry_but_not_of_retained_ones() {
+fn maximum_expiry_drops_queued_messages_except_retained_ones() {
     let limits = Limits { message_expiry_max_s: Some(100), ..Limits::default() };
     let mut rig = Rig::new(limits, &super::rig::v5(SessionExpiry::Never));
     rig.disconnect();

@@ -13,7 +13,7 @@ fn import(export: SessionExport, epoch: u64) -> Result<Session, ImportError> {
 
 // [MQTT-3.1.2-5]
 #[test]
-fn a_take_over_brings_everything_in_order() {
+fn export_and_import_preserve_all_messages_in_order() {
     let mut rig = Rig::persistent();
     for (number, qos) in [(1, QOS1), (2, QOS2)] {
         rig.deliver(number, qos);
@@ -35,7 +35,7 @@ fn a_take_over_brings_everything_in_order() {
 }
 
 #[test]
-fn an_exported_session_takes_and_sends_nothing_more() {
+fn exported_session_neither_accepts_nor_sends_messages() {
     let mut rig = Rig::persistent();
     rig.deliver(1, QOS1);
     rig.session.export();
@@ -45,7 +45,7 @@ fn an_exported_session_takes_and_sends_nothing_more() {
 }
 
 #[test]
-fn a_take_over_needs_a_newer_epoch() {
+fn import_requires_a_newer_epoch() {
     let mut rig = Rig::persistent();
     let export = rig.session.export();
     let refused = import(export.clone(), 1).unwrap_err();
@@ -54,7 +54,7 @@ fn a_take_over_needs_a_newer_epoch() {
 }
 
 #[test]
-fn messages_in_the_store_follow_on_their_own() {
+fn export_lists_spilled_messages_as_missing() {
     let limits = Limits { inbox_messages_max: 2, ..Limits::default() };
     let mut rig = Rig::new(limits, &v5(SessionExpiry::Never));
     (0..5).for_each(|number| {
@@ -67,7 +67,7 @@ fn messages_in_the_store_follow_on_their_own() {
 }
 
 #[test]
-fn a_damaged_hand_over_is_refused() {
+fn import_rejects_a_damaged_export() {
     let mut export = Rig::persistent().session.export();
     export.ops.retain(|op| !matches!(op, JournalOp::Meta(_)));
     assert_eq!(import(export, 2).unwrap_err(), ImportError::Damaged(ReplayError::NoMeta));

@@ -11,7 +11,7 @@ impl Rig {
         self.session.on_publish(packet_id, qos, &mut self.ops)
     }
 
-    /// A PUBLISH that is to be routed.
+    /// Sends a PUBLISH that the session must decide to route, and returns its flow ID.
     pub(super) fn route(&mut self, packet_id: u16, qos: QoS) -> FlowId {
         match self.publish(packet_id, qos) {
             InboundDecision::Route(flow) => flow,
@@ -30,7 +30,7 @@ impl Rig {
 
 // [MQTT-4.3.2-4] [MQTT-4.3.2-5] [MQTT311-4.3.2-2]
 #[test]
-fn a_qos_1_packet_id_is_a_new_message_after_its_puback() {
+fn qos_1_packet_id_can_be_reused_after_puback() {
     let mut rig = Rig::clean();
     for _ in 0..2 {
         let flow = rig.route(1, QOS1);
@@ -41,7 +41,7 @@ fn a_qos_1_packet_id_is_a_new_message_after_its_puback() {
 
 // [MQTT-4.3.3-8] [MQTT-4.3.3-10] [MQTT-4.3.3-11] [MQTT-4.3.3-12] [MQTT311-4.3.3-2]
 #[test]
-fn a_qos_2_packet_id_is_the_same_message_until_pubrel() {
+fn qos_2_publish_with_the_same_packet_id_is_a_duplicate_until_pubrel() {
     let mut rig = Rig::clean();
     let flow = rig.route(1, QOS2);
     assert_eq!(rig.publish(1, QOS2), InboundDecision::Pending);
@@ -81,19 +81,19 @@ fn a_pubrel_for_an_unknown_packet_id_is_answered_0x92() {
 }
 
 #[test]
-fn a_late_answer_goes_only_to_the_connection_that_asked() {
+fn late_ack_is_sent_only_on_the_connection_that_published() {
     let mut rig = Rig::persistent();
     let (one, two) = (rig.route(1, QOS1), rig.route(2, QOS2));
     rig.reconnect();
     let again = rig.route(1, QOS1);
     assert_eq!(rig.held(one), None, "the same packet id, another PUBLISH");
     assert_eq!(rig.held(again), Some(PublishAnswer::Puback));
-    assert_eq!(rig.held(two), None, "not asked on this connection");
+    assert_eq!(rig.held(two), None, "not sent on this connection");
     assert_eq!(rig.publish(2, QOS2), InboundDecision::Repeat);
 }
 
 #[test]
-fn a_publish_that_is_repeated_while_it_is_routed_is_answered_once_on_the_new_connection() {
+fn publish_resent_during_routing_is_acked_once_on_the_new_connection() {
     let mut rig = Rig::persistent();
     let flow = rig.route(1, QOS2);
     rig.reconnect();
@@ -103,12 +103,12 @@ fn a_publish_that_is_repeated_while_it_is_routed_is_answered_once_on_the_new_con
 }
 
 #[test]
-fn as_much_as_the_receive_maximum_is_routed_at_a_time() {
+fn at_most_receive_maximum_publishes_are_routed_at_a_time() {
     let mut rig = Rig::clean();
     let flows: Vec<_> = (1..=32).map(|id| rig.route(id, [QOS1, QOS2][id as usize % 2])).collect();
     assert!(rig.session.is_full());
     rig.held(flows[0]);
-    assert!(!rig.session.is_full(), "a QoS 2 id that waits for its PUBREL takes no room");
+    assert!(!rig.session.is_full(), "a QoS 2 ID that awaits PUBREL does not count");
     rig.route(33, QOS1);
     assert!(rig.session.is_full());
 }
@@ -131,7 +131,7 @@ fn qos_2_ids_far_above_the_receive_maximum_end_the_connection_with_0x93() {
 }
 
 #[test]
-fn a_client_may_repeat_all_its_qos_2_ids_on_the_next_connection() {
+fn client_may_resend_all_unreleased_qos_2_publishes_after_reconnect() {
     let limits = Limits { receive_max: 2, awaiting_release_max: 5, ..Limits::default() };
     let mut rig = Rig::new(limits, &super::rig::v5(SessionExpiry::Never));
     for packet_id in 1..=5 {
@@ -144,7 +144,7 @@ fn a_client_may_repeat_all_its_qos_2_ids_on_the_next_connection() {
 }
 
 #[test]
-fn packet_ids_of_a_client_that_lost_its_state_do_not_lock_it_out_nor_pile_up() {
+fn abandoned_qos_2_ids_neither_block_the_client_nor_accumulate() {
     let limits = Limits { receive_max: 2, awaiting_release_max: 2, ..Limits::default() };
     let mut rig = Rig::new(limits, &super::rig::v5(SessionExpiry::Never));
     for packet_id in 1..1_000 {
@@ -156,7 +156,7 @@ fn packet_ids_of_a_client_that_lost_its_state_do_not_lock_it_out_nor_pile_up() {
 }
 
 #[test]
-fn a_3_1_1_client_has_a_limit_of_its_own() {
+fn mqtt_3_1_1_client_has_a_separate_receive_maximum() {
     let terms = ConnectTerms::plain(ProtocolVersion::V311, SessionExpiry::AtClose);
     let mut rig = Rig::new(Limits { receive_v3_max: 100, ..Limits::default() }, &terms);
     (1..=99).for_each(|packet_id| {
@@ -180,7 +180,7 @@ impl Rig {
 }
 
 #[test]
-fn a_qos_2_publish_above_the_unreleased_ones_is_refused_and_qos_1_is_not() {
+fn awaiting_release_limit_refuses_qos_2_but_not_qos_1() {
     let mut rig = Rig::new(few(), &super::rig::v5(SessionExpiry::AtClose));
     for packet_id in [1, 2] {
         let flow = rig.route(packet_id, QOS2);
@@ -194,7 +194,7 @@ fn a_qos_2_publish_above_the_unreleased_ones_is_refused_and_qos_1_is_not() {
 }
 
 #[test]
-fn ids_of_earlier_connections_make_room_for_new_ones() {
+fn qos_2_ids_of_earlier_connections_are_evicted_for_new_ones() {
     let mut rig = Rig::new(few(), &super::rig::v5(SessionExpiry::Never));
     for packet_id in [1, 2] {
         let flow = rig.route(packet_id, QOS2);
@@ -202,19 +202,19 @@ fn ids_of_earlier_connections_make_room_for_new_ones() {
     }
     rig.reconnect();
     rig.route(3, QOS2);
-    assert_eq!(rig.publish(2, QOS2), InboundDecision::Repeat, "the younger one is still known");
+    assert_eq!(rig.publish(2, QOS2), InboundDecision::Repeat, "the newer ID is still known");
     assert_eq!(rig.publish(4, QOS2), InboundDecision::Refuse(0x97));
 }
 
 #[test]
-fn an_id_is_forgotten_when_a_connected_client_leaves_it_for_too_long() {
+fn unreleased_qos_2_id_times_out_only_while_connected() {
     let mut rig = Rig::new(few(), &super::rig::v5(SessionExpiry::Never));
     let flow = rig.route(1, QOS2);
     rig.held(flow);
     rig.forget_unreleased();
     rig.wait(200);
     rig.disconnect();
-    assert!(!rig.session.awaits_release(), "nobody could release it");
+    assert!(!rig.session.awaits_release(), "no timeout while offline");
     rig.wait(1_000);
     rig.reconnect();
     rig.forget_unreleased();

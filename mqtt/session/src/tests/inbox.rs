@@ -12,7 +12,7 @@ fn small() -> Limits {
     Limits { inbox_messages_max: 4, spill_messages_max: 6, overflow, ..Limits::default() }
 }
 
-/// Takes part in one refill with a store that has these messages.
+/// Runs one refill from a store that contains these messages. Returns how many were requested.
 fn refill(rig: &mut Rig, store: &HashMap<u8, Arc<Message>>) -> usize {
     let mut ids = Vec::new();
     rig.session.refill(&mut ids);
@@ -32,7 +32,7 @@ fn a_full_inbox_of_a_clean_session_drops_the_newest_and_counts_it() {
 }
 
 #[test]
-fn qos_0_is_dropped_first_when_the_bytes_are_full() {
+fn qos_0_is_evicted_first_at_the_byte_limit() {
     let overflow = Overflow::DropNewest;
     let limits = Limits { inbox_bytes_max: 2_500, overflow, ..Limits::default() };
     let mut rig = Rig::new(limits, &v5(SessionExpiry::AtClose));
@@ -48,7 +48,7 @@ fn qos_0_is_dropped_first_when_the_bytes_are_full() {
 }
 
 #[test]
-fn a_message_larger_than_the_whole_inbox_passes_when_it_is_empty() {
+fn empty_inbox_accepts_a_message_above_its_byte_limit() {
     let overflow = Overflow::DropNewest;
     let limits = Limits { inbox_bytes_max: 100, overflow, ..Limits::default() };
     let mut rig = Rig::new(limits, &v5(SessionExpiry::AtClose));
@@ -69,7 +69,7 @@ fn a_persistent_session_spills_and_gets_everything_back_in_order() {
     }
     assert_eq!(rig.deliver(10, QOS1), Delivered::Dropped(DropReason::QueueFull));
     assert_eq!((rig.session.inbox_messages(), rig.session.spilled_messages()), (4, 6));
-    assert_eq!(refill(&mut rig, &store), 0, "memory is full still");
+    assert_eq!(refill(&mut rig, &store), 0, "memory is still full");
 
     rig.connect(&v5(SessionExpiry::Never));
     let mut numbers = Vec::new();
@@ -82,7 +82,7 @@ fn a_persistent_session_spills_and_gets_everything_back_in_order() {
 }
 
 #[test]
-fn a_new_message_queues_behind_those_in_the_store() {
+fn new_message_queues_behind_spilled_ones() {
     let mut rig = Rig::new(small(), &v5(SessionExpiry::Never));
     (0..5).for_each(|number| {
         rig.deliver(number, QOS1);
@@ -93,7 +93,7 @@ fn a_new_message_queues_behind_those_in_the_store() {
 }
 
 #[test]
-fn a_message_that_the_store_has_lost_is_counted_and_leaves_the_journal() {
+fn message_lost_by_the_store_is_counted_and_journaled_as_dropped() {
     let mut rig = Rig::new(small(), &v5(SessionExpiry::Never));
     (0..6).for_each(|number| {
         rig.deliver(number, QOS1);
@@ -107,7 +107,7 @@ fn a_message_that_the_store_has_lost_is_counted_and_leaves_the_journal() {
 }
 
 #[test]
-fn an_answer_of_the_store_that_nobody_asked_for_changes_nothing() {
+fn unrequested_message_from_the_store_is_ignored() {
     let mut rig = Rig::new(small(), &v5(SessionExpiry::Never));
     (0..6).for_each(|number| {
         rig.deliver(number, QOS1);
@@ -118,7 +118,7 @@ fn an_answer_of_the_store_that_nobody_asked_for_changes_nothing() {
 }
 
 #[test]
-fn in_flight_messages_have_their_share_of_memory_too() {
+fn byte_limit_also_bounds_in_flight_messages() {
     let limits = Limits { inbox_bytes_max: 500, ..Limits::default() };
     let mut rig = Rig::new(limits, &v5(SessionExpiry::Never));
     for number in 0..6 {
@@ -129,7 +129,7 @@ fn in_flight_messages_have_their_share_of_memory_too() {
 }
 
 #[test]
-fn the_window_of_a_client_may_be_larger_than_ours() {
+fn in_flight_limit_caps_a_larger_client_receive_maximum() {
     let limits = Limits { in_flight_max: 2, ..Limits::default() };
     let terms = ConnectTerms { receive_max: 10, ..v5(SessionExpiry::AtClose) };
     let mut rig = Rig::new(limits, &terms);
@@ -139,13 +139,13 @@ fn the_window_of_a_client_may_be_larger_than_ours() {
     assert_eq!(rig.pump().len(), 2);
 }
 
-fn oldest_goes() -> Limits {
+fn drop_oldest() -> Limits {
     Limits { overflow: Overflow::DropOldest, ..small() }
 }
 
 #[test]
-fn the_oldest_gives_way_if_it_is_to() {
-    let mut rig = Rig::new(oldest_goes(), &v5(SessionExpiry::AtClose));
+fn drop_oldest_policy_evicts_the_oldest_messages() {
+    let mut rig = Rig::new(drop_oldest(), &v5(SessionExpiry::AtClose));
     for number in 0..6 {
         assert_eq!(rig.deliver(number, QOS1), Delivered::Queued);
     }
@@ -158,8 +158,8 @@ fn the_oldest_gives_way_if_it_is_to() {
 }
 
 #[test]
-fn the_oldest_gives_way_in_the_store_too_and_the_journal_knows() {
-    let mut rig = Rig::new(oldest_goes(), &v5(SessionExpiry::Never));
+fn drop_oldest_evicts_spilled_messages_and_journals_the_drops() {
+    let mut rig = Rig::new(drop_oldest(), &v5(SessionExpiry::Never));
     rig.disconnect();
     let mut store = HashMap::new();
     for number in 0..17 {
@@ -187,8 +187,8 @@ fn the_oldest_gives_way_in_the_store_too_and_the_journal_knows() {
 }
 
 #[test]
-fn a_shared_message_makes_nobody_lose_an_older_one() {
-    let mut rig = Rig::new(oldest_goes(), &v5(SessionExpiry::AtClose));
+fn shared_subscription_message_never_evicts_an_older_one() {
+    let mut rig = Rig::new(drop_oldest(), &v5(SessionExpiry::AtClose));
     for number in 0..4 {
         rig.deliver(number, QOS1);
     }
@@ -200,8 +200,8 @@ fn a_shared_message_makes_nobody_lose_an_older_one() {
 }
 
 #[test]
-fn the_oldest_gives_way_though_the_store_is_loading_it_and_what_is_in_flight_stays() {
-    let mut rig = Rig::new(oldest_goes(), &v5(SessionExpiry::Never));
+fn drop_oldest_evicts_messages_being_loaded_but_not_in_flight_ones() {
+    let mut rig = Rig::new(drop_oldest(), &v5(SessionExpiry::Never));
     let mut store = HashMap::new();
     for number in 0..10 {
         rig.deliver(number, QOS1);
@@ -217,7 +217,7 @@ fn the_oldest_gives_way_though_the_store_is_loading_it_and_what_is_in_flight_sta
     }
     assert_eq!((rig.dropped(DropReason::Evicted), rig.session.in_flight()), (5, 4));
     assert!(!rig.session.is_half_empty());
-    // The answer comes for two that are gone.
+    // The store returns the two requested messages, which have been evicted in the meantime.
     let late: Vec<_> = ids.into_iter().map(|id| (id, store.get(&id.0[0]).cloned())).collect();
     rig.session.loaded(late, &mut rig.ops);
     let mut numbers = Vec::new();

@@ -1,5 +1,5 @@
-//! Behaviour of the session, one file per subject. They stand here and not at the end of each
-//! file, because the statement ids in documentation must not be taken for those of tests.
+//! Tests of the session, one file per subject. They are kept apart from the source files so that
+//! spec statement IDs cited in doc comments are not mistaken for IDs covered by a test.
 
 mod acks;
 mod aliases;

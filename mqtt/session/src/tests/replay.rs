@@ -17,7 +17,7 @@ fn entry(seq: u64) -> InboxEntry {
     InboxEntry { seq, message, size: 10, qos: QOS1, retain: false, ids, shared: None }
 }
 
-/// A session with something of everything.
+/// Builds a session with subscriptions, queued and in-flight messages, and an inbound QoS 2 flow.
 fn busy() -> Rig {
     let mut rig = Rig::persistent();
     rig.subscribe("a/+", SubscriptionOptions { id: Some(3), ..Default::default() });
@@ -38,8 +38,8 @@ fn busy() -> Rig {
     rig
 }
 
-/// A publisher's session after the node died while it routed a QoS 2 PUBLISH, and the id that the
-/// message had.
+/// Returns a publisher's session as replayed after a crash during the routing of a QoS 2 PUBLISH,
+/// and the ID that the message was given.
 fn left_unanswered() -> (Rig, crate::MessageId) {
     let mut rig = Rig::persistent();
     let flow = rig.route(7, QOS2);
@@ -55,21 +55,21 @@ fn left_unanswered() -> (Rig, crate::MessageId) {
 
 // [MQTT-4.3.3-10]
 #[test]
-fn the_repeat_of_a_qos_2_publish_that_a_dead_node_left_unanswered_keeps_its_name() {
+fn qos_2_publish_resent_after_a_crash_keeps_its_message_id() {
     let (mut rig, before) = left_unanswered();
     let flow = rig.route(7, QOS2);
     rig.ops.clear();
     let fresh = message(2, QOS2).id;
     let begun = rig.session.begin_routing(flow, true, fresh, &mut rig.ops);
     assert_eq!(begun, Begun { message: before, repeated: true, noted: true });
-    assert_eq!(rig.ops, [], "the journal knows it");
+    assert_eq!(rig.ops, [], "the ID is already journaled");
     rig.session.publish_held(flow, &mut rig.ops);
     assert_eq!(rig.ops, [JournalOp::Qos2Received { packet_id: 7 }]);
 }
 
 // [MQTT-3.3.1-1]
 #[test]
-fn without_dup_it_is_another_message() {
+fn reused_packet_id_without_dup_gets_a_new_message_id() {
     let (mut rig, _) = left_unanswered();
     let flow = rig.route(7, QOS2);
     let fresh = message(2, QOS2).id;
@@ -82,14 +82,14 @@ fn without_dup_it_is_another_message() {
 
 // [MQTT-4.3.3-10]
 #[test]
-fn the_repeat_of_a_qos_2_publish_whose_refusal_nobody_heard_keeps_its_name() {
+fn qos_2_publish_resent_after_an_unreported_refusal_keeps_its_message_id() {
     let mut rig = Rig::persistent();
     let flow = rig.route(7, QOS2);
     let first = message(1, QOS2).id;
     rig.session.begin_routing(flow, false, first, &mut rig.ops);
     rig.ops.clear();
     rig.session.publish_refused(flow, false, &mut rig.ops);
-    assert_eq!(rig.ops, [], "the journal keeps its name");
+    assert_eq!(rig.ops, [], "the journal keeps the message ID");
     assert!(
         rig.session.snapshot().contains(&JournalOp::Qos2Begun { packet_id: 7, message: first })
     );
@@ -99,14 +99,14 @@ fn the_repeat_of_a_qos_2_publish_whose_refusal_nobody_heard_keeps_its_name() {
     assert_eq!(begun, Begun { message: first, repeated: true, noted: true });
     rig.session.publish_refused(flow, true, &mut rig.ops);
     let last = rig.ops.last();
-    assert_eq!(last, Some(&JournalOp::Qos2Done { packet_id: 7 }), "now it has been told");
+    assert_eq!(last, Some(&JournalOp::Qos2Done { packet_id: 7 }), "the client was notified");
     let flow = rig.route(7, QOS2);
     let begun = rig.session.begin_routing(flow, true, message(3, QOS2).id, &mut rig.ops);
-    assert!(!begun.repeated, "another message, whatever the flag says");
+    assert!(!begun.repeated, "a new message, despite the DUP flag");
 }
 
 #[test]
-fn a_refusal_before_routing_that_was_told_ends_what_could_be_repeated() {
+fn reported_refusal_before_routing_discards_the_stored_message_id() {
     let (mut rig, _) = left_unanswered();
     let flow = rig.route(7, QOS2);
     rig.ops.clear();
@@ -115,7 +115,7 @@ fn a_refusal_before_routing_that_was_told_ends_what_could_be_repeated() {
 }
 
 #[test]
-fn names_of_refused_messages_are_kept_for_as_many_as_a_client_may_have_open() {
+fn stored_ids_of_refused_messages_are_limited_to_the_receive_maximum() {
     let mut rig = Rig::persistent();
     let max = Limits::default().receive_max.max(Limits::default().receive_v3_max);
     for packet_id in 1..=max + 1 {
@@ -131,7 +131,7 @@ fn names_of_refused_messages_are_kept_for_as_many_as_a_client_may_have_open() {
 }
 
 #[test]
-fn a_session_takes_no_second_time_what_it_had_before_the_restart() {
+fn message_received_before_a_restart_is_not_queued_again() {
     let mut rig = Rig::persistent();
     rig.ops.push(JournalOp::Took { message: message(1, QOS2).id });
     rig.session = replay(&rig.ops).unwrap();
@@ -141,7 +141,7 @@ fn a_session_takes_no_second_time_what_it_had_before_the_restart() {
 
 // [MQTT-4.1.0-1]
 #[test]
-fn a_replay_equals_the_session_and_goes_on_like_it() {
+fn replayed_session_has_the_same_state_and_behaviour() {
     let mut rig = busy();
     let mut session = replay(&rig.ops).unwrap();
     assert_eq!(session.snapshot(), rig.session.snapshot());
@@ -157,7 +157,7 @@ fn a_replay_equals_the_session_and_goes_on_like_it() {
 }
 
 #[test]
-fn every_prefix_of_a_journal_is_a_session() {
+fn every_prefix_of_a_journal_can_be_replayed() {
     let ops = busy().ops;
     assert_eq!(replay(&[]).unwrap_err(), ReplayError::NoMeta);
     for end in 1..=ops.len() {
@@ -166,7 +166,7 @@ fn every_prefix_of_a_journal_is_a_session() {
 }
 
 #[test]
-fn only_messages_in_flight_must_be_at_hand_the_others_wait_in_the_store() {
+fn replay_needs_only_in_flight_messages_to_be_loaded() {
     let rig = busy();
     let needed = in_flight_messages(&rig.ops);
     assert_eq!(needed.len(), 2);
@@ -180,7 +180,7 @@ fn only_messages_in_flight_must_be_at_hand_the_others_wait_in_the_store() {
 }
 
 #[test]
-fn a_message_in_flight_that_is_not_at_hand_is_counted_as_lost() {
+fn in_flight_message_missing_at_replay_is_counted_as_lost() {
     let limits = Arc::new(Limits::default());
     let mut session = Session::replay("client".into(), limits, busy().ops, |_| None).unwrap();
     assert_eq!(session.take_drops().get(DropReason::Lost), 2);
@@ -204,7 +204,7 @@ fn a_journal_that_contradicts_itself_is_refused() {
 }
 
 #[test]
-fn a_session_that_becomes_persistent_writes_all_of_itself() {
+fn session_that_becomes_persistent_journals_a_full_snapshot() {
     let mut rig = Rig::clean();
     rig.subscribe("a", SubscriptionOptions::default());
     rig.deliver(1, QOS1);
@@ -215,7 +215,7 @@ fn a_session_that_becomes_persistent_writes_all_of_itself() {
 }
 
 #[test]
-fn ops_that_guard_exactly_once_go_before_their_packet() {
+fn exactly_once_ops_must_be_stored_before_their_packet_is_sent() {
     let before = [
         JournalOp::InFlight { seq: 1, packet_id: 1 },
         JournalOp::Released { seq: 1, packet_id: 1 },

@@ -3,7 +3,7 @@ use crate::{ConnectTerms, DropReason, SessionExpiry};
 
 // [MQTT-3.1.2-5] [MQTT-3.3.1-1] [MQTT-4.4.0-1] [MQTT-4.6.0-1] [MQTT311-4.4.0-1] [MQTT311-4.6.0-1]
 #[test]
-fn in_flight_publishes_are_repeated_first_in_order_with_dup_and_their_packet_ids() {
+fn reconnect_resends_in_flight_publishes_first_in_order_with_dup() {
     let mut rig = Rig::persistent();
     for (number, qos) in [(1, QOS1), (2, QOS2), (3, QOS1)] {
         rig.deliver(number, qos);
@@ -19,7 +19,7 @@ fn in_flight_publishes_are_repeated_first_in_order_with_dup_and_their_packet_ids
 
 // [MQTT-4.3.3-5] [MQTT-4.3.3-6] [MQTT-4.6.0-4] [MQTT311-4.6.0-4]
 #[test]
-fn pubrels_are_repeated_in_the_order_of_their_pubrecs_and_their_publishes_never() {
+fn reconnect_resends_pubrels_in_pubrec_order_without_their_publishes() {
     let mut rig = Rig::persistent();
     (1..=3).for_each(|number| {
         rig.deliver(number, QOS2);
@@ -33,7 +33,7 @@ fn pubrels_are_repeated_in_the_order_of_their_pubrecs_and_their_publishes_never(
 
 // [MQTT-4.4.0-1]
 #[test]
-fn nothing_is_repeated_while_the_connection_lasts() {
+fn nothing_is_retransmitted_while_the_connection_lasts() {
     let mut rig = Rig::persistent();
     rig.deliver(1, QOS1);
     assert_eq!(rig.pump().len(), 1);
@@ -43,7 +43,7 @@ fn nothing_is_repeated_while_the_connection_lasts() {
 
 // [MQTT-3.3.4-9]
 #[test]
-fn repeats_keep_the_receive_maximum_of_the_new_connection() {
+fn retransmissions_respect_the_new_connections_receive_maximum() {
     let mut rig = Rig::persistent();
     (1..=4).for_each(|number| {
         rig.deliver(number, QOS1);
@@ -65,7 +65,7 @@ fn repeats_keep_the_receive_maximum_of_the_new_connection() {
 
 // [MQTT-3.1.2-25]
 #[test]
-fn a_repeat_that_is_too_large_now_counts_as_sent_and_qos_2_is_released() {
+fn oversized_retransmission_is_dropped_and_qos_2_still_gets_pubrel() {
     let mut rig = Rig::persistent();
     for (number, qos) in [(1, QOS1), (2, QOS2), (3, QOS0)] {
         rig.deliver(number, qos);
@@ -80,7 +80,7 @@ fn a_repeat_that_is_too_large_now_counts_as_sent_and_qos_2_is_released() {
 }
 
 #[test]
-fn a_take_over_on_this_node_needs_no_disconnect_first() {
+fn local_takeover_needs_no_prior_disconnect() {
     let mut rig = Rig::persistent();
     rig.deliver(1, QOS1);
     rig.pump();

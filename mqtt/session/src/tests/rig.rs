@@ -1,4 +1,4 @@
-//! A session with its clock, journal and limits, and short names for what tests do with it.
+//! Test fixture: a session with its clock, journal and limits, plus helper methods.
 
 use std::{sync::Arc, time::Duration};
 
@@ -104,7 +104,7 @@ impl Rig {
         self.deliver_with(message, &options)
     }
 
-    /// Received now, by the clock of the rig.
+    /// Delivers a message with these options, using the rig's current time as its receipt time.
     pub(super) fn deliver_with(&mut self, message: Message, options: &MatchedOptions) -> Delivered {
         let message = Message { received: self.now, ..message };
         self.session.deliver(self.now, &Arc::new(message), options, &mut self.ops)
@@ -116,7 +116,8 @@ impl Rig {
         out
     }
 
-    /// What is pumped, as `(number, packet id, dup)`; a PUBREL is number 255.
+    /// Pumps the session and returns each packet as `(message number, packet ID, DUP)`. A PUBREL
+    /// has number 255.
     pub(super) fn pumped(&mut self) -> Vec<(u8, u16, bool)> {
         let short = |packet: Outgoing| match packet {
             Outgoing::Publish(publish) => {
@@ -127,7 +128,7 @@ impl Rig {
         self.pump().into_iter().map(short).collect()
     }
 
-    /// The only packet that is pumped, a PUBLISH.
+    /// Pumps the session, expects exactly one PUBLISH, and returns it.
     pub(super) fn pump_one(&mut self) -> OutgoingPublish {
         let mut packets = self.pump();
         assert_eq!(packets.len(), 1);

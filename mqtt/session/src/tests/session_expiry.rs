@@ -6,7 +6,7 @@ use crate::{ExpiryFromZero, SessionExpiry};
 
 // [MQTT-3.1.2-23] [MQTT-4.1.0-2]
 #[test]
-fn a_session_with_an_interval_ends_that_long_after_its_connection() {
+fn session_expires_one_interval_after_its_connection_closes() {
     let closed = Instant::now();
     let expiry = SessionExpiry::from_v5(Some(60), None);
     assert_eq!(expiry.ends_at(closed), Some(closed + Duration::from_secs(60)));
@@ -15,7 +15,7 @@ fn a_session_with_an_interval_ends_that_long_after_its_connection() {
 }
 
 #[test]
-fn a_cap_cuts_long_wishes_and_never() {
+fn expiry_cap_reduces_longer_and_infinite_intervals() {
     let cap = Some(100);
     assert_eq!(SessionExpiry::from_v5(Some(99), cap), SessionExpiry::After(99));
     assert_eq!(SessionExpiry::from_v5(Some(101), cap), SessionExpiry::After(100));
@@ -27,14 +27,14 @@ fn a_cap_cuts_long_wishes_and_never() {
 
 // [MQTT311-3.1.2-4] [MQTT311-3.1.2-6]
 #[test]
-fn a_3_1_1_session_that_is_not_clean_stays_as_long_as_the_cap() {
+fn persistent_3_1_1_session_lasts_for_the_maximum_expiry() {
     assert_eq!(SessionExpiry::from_v3(true, Some(100)), SessionExpiry::AtClose);
     assert_eq!(SessionExpiry::from_v3(false, Some(100)), SessionExpiry::After(100));
     assert_eq!(SessionExpiry::from_v3(false, None), SessionExpiry::Never);
 }
 
 #[test]
-fn a_disconnect_may_change_an_expiry_but_not_create_one() {
+fn disconnect_may_change_the_expiry_unless_it_was_zero() {
     let ten = SessionExpiry::After(10);
     assert_eq!(SessionExpiry::AtClose.changed_by_disconnect(Some(1), None), Err(ExpiryFromZero));
     assert_eq!(

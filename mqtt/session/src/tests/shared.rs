@@ -38,20 +38,20 @@ fn picks(strategy: SharedStrategy, local_first: bool, members: &[Member]) -> Vec
 }
 
 #[test]
-fn round_robin_takes_one_after_the_other() {
+fn round_robin_picks_members_in_turn() {
     assert_eq!(picks(SharedStrategy::RoundRobin, false, &members(3)), [0, 1, 2, 0, 1, 2]);
     assert_eq!(SharedStrategy::default(), SharedStrategy::RoundRobin);
 }
 
 #[test]
-fn members_of_this_node_come_first_if_asked_for() {
+fn local_first_prefers_members_on_this_node() {
     assert_eq!(picks(SharedStrategy::RoundRobin, true, &members(4)), [1, 3, 1, 3, 1, 3]);
     let remote = [Member { key: 1, local: false, online: true }];
     assert_eq!(picks(SharedStrategy::RoundRobin, true, &remote), [0; 6]);
 }
 
 #[test]
-fn connected_members_come_before_all_others() {
+fn connected_members_are_preferred_over_offline_ones() {
     let mut members = members(3);
     members[1].online = false;
     assert_eq!(picks(SharedStrategy::RoundRobin, true, &members), [0, 2, 0, 2, 0, 2]);
@@ -60,7 +60,7 @@ fn connected_members_come_before_all_others() {
 }
 
 #[test]
-fn random_gives_everybody_about_the_same() {
+fn random_strategy_distributes_messages_evenly() {
     let (members, mut counts) = (members(4), BTreeMap::new());
     let mut picker = SharedPicker::new(SharedStrategy::Random, false, 7);
     for _ in 0..4_000 {
@@ -71,7 +71,7 @@ fn random_gives_everybody_about_the_same() {
 }
 
 #[test]
-fn sticky_stays_with_its_member_until_it_goes() {
+fn sticky_strategy_keeps_its_member_until_it_leaves() {
     let mut picker = SharedPicker::new(SharedStrategy::Sticky, false, 3);
     let mut members = members(4);
     let mut pick =
@@ -86,7 +86,7 @@ fn sticky_stays_with_its_member_until_it_goes() {
 }
 
 #[test]
-fn hashes_follow_the_publisher_or_the_topic() {
+fn hash_strategies_pick_by_client_id_or_topic() {
     let members = members(8);
     let from = |client: &str, name: &str| Message {
         from: client.into(),
@@ -134,7 +134,7 @@ fn deliver(rig: &mut Rig, number: u8, qos: crate::QoS, group: &Arc<SharedFilter>
 
 // [MQTT-4.8.2-4] [MQTT-4.8.2-5]
 #[test]
-fn what_a_member_has_not_acknowledged_goes_back_but_not_qos_2_in_flight() {
+fn unacked_shared_messages_are_reclaimed_except_in_flight_qos_2() {
     let mut rig = Rig::persistent();
     let (group, lonely) = (shared("$share/g/t"), shared("$share/lonely/t"));
     rig.deliver(1, QOS1);
@@ -168,7 +168,7 @@ fn count(picked: &[u64], node: u64) -> usize {
 }
 
 #[test]
-fn in_turn_each_node_gets_the_share_of_its_members_and_each_place_once_a_round() {
+fn round_robin_across_nodes_picks_each_member_once_per_round() {
     let mut balancer = SharedBalancer::new(SharedStrategy::RoundRobin, 0);
     let round: Vec<_> =
         (0..7).map(|_| balancer.node(&NODES, 1, &message(1, QOS0)).unwrap()).collect();
@@ -182,18 +182,18 @@ fn in_turn_each_node_gets_the_share_of_its_members_and_each_place_once_a_round()
 }
 
 #[test]
-fn local_leaves_the_node_only_when_it_has_no_member() {
+fn local_strategy_picks_another_node_only_without_local_members() {
     assert_eq!(nodes_of(SharedStrategy::Local, 5, |_| message(1, QOS0)), [5; 60]);
     let picked = nodes_of(SharedStrategy::Local, 9, |_| message(1, QOS0));
     assert!(NODES.iter().all(|(node, _)| count(&picked, *node) > 0), "{picked:?}");
 }
 
 #[test]
-fn random_and_the_hashes_follow_the_shares_and_a_hash_is_the_same_from_every_node() {
+fn random_and_hash_weight_nodes_by_members_and_all_nodes_hash_alike() {
     let by_topic = |i: u8| Message { topic: topic(&format!("t/{i}")), ..message(1, QOS0) };
     for strategy in [SharedStrategy::Random, SharedStrategy::HashTopic] {
         let picked = nodes_of(strategy, 1, by_topic);
-        // Shares of 10, 30 and 20.
+        // The expected counts for the three nodes are 10, 30 and 20.
         assert!((3..20).contains(&count(&picked, 1)), "{strategy:?} {picked:?}");
         assert!((20..42).contains(&count(&picked, 2)), "{strategy:?} {picked:?}");
     }
@@ -207,7 +207,7 @@ fn random_and_the_hashes_follow_the_shares_and_a_hash_is_the_same_from_every_nod
 }
 
 #[test]
-fn sticky_keeps_its_node_while_that_has_members() {
+fn sticky_strategy_keeps_its_node_while_it_has_members() {
     let mut balancer = SharedBalancer::new(SharedStrategy::Sticky, 3);
     let mut pick = |nodes: &[(u64, u32)]| balancer.node(nodes, 1, &message(1, QOS0)).unwrap().0;
     let first = pick(&NODES);
@@ -215,5 +215,5 @@ fn sticky_keeps_its_node_while_that_has_members() {
     let others: Vec<_> = NODES.iter().copied().filter(|(node, _)| *node != first).collect();
     let second = pick(&others);
     assert_ne!(second, first);
-    assert_eq!(pick(&NODES), second, "it does not go back");
+    assert_eq!(pick(&NODES), second, "the choice does not return to the first node");
 }

@@ -15,7 +15,7 @@ fn a_second_subscription_with_the_same_filter_replaces_the_first() {
 
 // [MQTT-3.3.1-9] [MQTT-3.3.1-10] [MQTT-3.3.1-11] [MQTT-3.8.4-4] [MQTT311-3.3.1-6]
 #[test]
-fn retained_messages_come_as_the_retain_handling_says_and_never_to_groups() {
+fn retained_messages_follow_retain_handling_and_skip_shared_subscriptions() {
     let cases = [
         (RetainHandling::Send, [true, true]),
         (RetainHandling::SendIfNew, [true, false]),
@@ -58,7 +58,7 @@ fn one_subscription_above_the_limit_is_answered_0x97_and_not_stored() {
 
 // [MQTT-3.10.4-1] [MQTT-3.10.4-2] [MQTT311-3.10.4-1]
 #[test]
-fn an_unsubscribe_removes_exactly_the_same_filter() {
+fn unsubscribe_removes_only_an_identical_filter() {
     let mut rig = Rig::clean();
     rig.subscribe("a/+", SubscriptionOptions::default());
     assert_eq!(rig.session.unsubscribe(&filter("a/b"), &mut rig.ops), None);
@@ -68,7 +68,7 @@ fn an_unsubscribe_removes_exactly_the_same_filter() {
 
 // [MQTT-3.10.4-3]
 #[test]
-fn what_is_in_flight_when_the_client_unsubscribes_is_completed() {
+fn in_flight_message_is_still_delivered_after_unsubscribe() {
     let mut rig = Rig::persistent();
     rig.subscribe("t", SubscriptionOptions { qos: QOS1, ..Default::default() });
     rig.deliver(1, QOS1);

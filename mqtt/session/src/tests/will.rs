@@ -45,7 +45,7 @@ fn a_will_is_published_at_the_end_of_its_delay_or_of_the_session() {
 
 // [MQTT-3.1.3-9]
 #[test]
-fn a_take_over_cancels_a_delayed_will_unless_it_ends_the_session() {
+fn takeover_cancels_a_delayed_will_unless_it_ends_the_session() {
     let verdict =
         |delay_s, cause| on_close(Instant::now(), delay_s, cause, SessionExpiry::After(50));
     assert_eq!(verdict(10, CloseCause::TakenOver), WillVerdict::Discard);
@@ -54,7 +54,7 @@ fn a_take_over_cancels_a_delayed_will_unless_it_ends_the_session() {
 }
 
 #[test]
-fn limits_cut_the_delay_and_refuse_a_large_will() {
+fn limits_cap_the_will_delay_and_reject_a_large_will() {
     let limits = Limits { will_delay_max_s: 3, will_bytes_max: 2, ..Limits::default() };
     let now = Instant::now();
     let verdict = will(10).on_close(now, CloseCause::Broken, SessionExpiry::Never, &limits);

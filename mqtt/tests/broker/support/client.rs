@@ -1,13 +1,13 @@
-//! A client that writes and reads raw packets, so that nothing is hidden or repaired.
+//! A test client that writes and reads raw packets, so that no library hides or corrects errors.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Longest wait for what must come; a busy machine needs many times what a free one does.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for expected events. It is generous, because tests are much slower on a loaded machine.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One packet as it came: first byte and body.
+/// One unparsed packet: its first byte and its body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Raw {
     pub first: u8,
@@ -19,7 +19,7 @@ impl Raw {
         self.first >> 4
     }
 
-    /// Packet id of anything but CONNACK and PUBLISH.
+    /// The packet ID. Not valid for CONNACK and PUBLISH.
     pub fn id(&self) -> u16 {
         u16::from_be_bytes([self.body[0], self.body[1]])
     }
@@ -30,7 +30,7 @@ impl Raw {
     }
 }
 
-/// A PUBLISH taken apart.
+/// A parsed PUBLISH packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish {
     pub dup: bool,
@@ -51,7 +51,7 @@ pub struct Client<S = TcpStream> {
 impl Client {
     pub fn dial(address: SocketAddr, v5: bool) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         Self::over(stream, v5)
     }
@@ -63,7 +63,7 @@ impl Client {
         client
     }
 
-    /// A client before 5.0 with a clean session that says its protocol itself.
+    /// Connects a pre-5.0 client with a clean session and an explicit protocol name and level.
     pub fn speaking(address: SocketAddr, id: &str, name: &'static str, level: u8) -> Self {
         let mut client = Self::dial(address, false);
         let connect = Connect { protocol: Some((name, level)), ..Connect::new(id) };
@@ -71,7 +71,7 @@ impl Client {
         client
     }
 
-    /// A 5.0 client with a clean start and no session after it.
+    /// Connects an MQTT 5.0 client with a clean start and no session expiry.
     pub fn v5(address: SocketAddr, id: &str) -> Self {
         let mut client = Self::dial(address, true);
         assert_eq!(client.connect(&Connect::new(id)).body[..2], [0, 0]);
@@ -79,16 +79,16 @@ impl Client {
     }
 }
 
-/// What a CONNECT says.
+/// The fields of a CONNECT packet.
 #[derive(Debug, Clone)]
 pub struct Connect {
     pub id: String,
-    /// Name and level, where they are not those of the client's version.
+    /// Protocol name and level, if they differ from those of the client's version.
     pub protocol: Option<(&'static str, u8)>,
     pub clean: bool,
     pub keep_alive: u16,
     pub username: Option<String>,
-    /// Topic, payload, QoS, retain.
+    /// The will, as (topic, payload, QoS, retain).
     pub will: Option<(String, Vec<u8>, u8, bool)>,
     pub will_properties: Vec<u8>,
     pub properties: Vec<u8>,
@@ -221,7 +221,7 @@ impl<S: Read + Write> Client<S> {
         connack
     }
 
-    /// Subscribes to one filter; yields the code.
+    /// Subscribes to one filter, and returns the SUBACK reason code.
     pub fn subscribe(&mut self, filter: &str, options: u8) -> u8 {
         self.send_subscribe(1, &[(filter, options)], &[]);
         let suback = self.read();
@@ -251,7 +251,7 @@ impl<S: Read + Write> Client<S> {
         self.read()
     }
 
-    /// `flags`: DUP, QoS and retain as in the first byte.
+    /// Sends a PUBLISH. `flags` holds the DUP, QoS and retain bits of the fixed header.
     pub fn publish(&mut self, flags: u8, topic: &str, id: u16, payload: &[u8]) {
         self.publish_with(flags, topic, id, &[], payload);
     }
@@ -341,14 +341,15 @@ impl<S: Read + Write> Client<S> {
         }
     }
 
-    /// Asserts that nothing but this PINGRESP comes: whatever was on its way arrived before it.
+    /// Asserts that no packet is pending, by sending PINGREQ and expecting PINGRESP as the next
+    /// packet.
     pub fn assert_silent(&mut self) {
         self.send(&[0xc0, 0]);
         let raw = self.read();
         assert_eq!(raw.first, 0xd0, "{raw:?}");
     }
 
-    /// Reads to the end; yields the code of a DISCONNECT, if one came.
+    /// Reads until the connection closes, and returns the DISCONNECT reason code, if one was sent.
     pub fn closed(&mut self) -> Option<u8> {
         let mut code = None;
         loop {

@@ -1,10 +1,10 @@
-//! What another node sends.
+//! Builders for test messages that appear to come from another node.
 
 use spanmq_mqtt::ports::{Forward, PeerMessage};
 use spanmq_session::codec::BurstRest;
 use spanmq_session::{Message, MessageId, Origin, Properties, ProtocolVersion, Publisher, QoS};
 
-/// A message to `t` from another node, with its number.
+/// A message from another node to topic `t`, with `number` as its payload.
 pub fn forward(number: u16, lane: u64) -> PeerMessage {
     PeerMessage::plain(&numbered(number), lane).unwrap()
 }
@@ -26,7 +26,7 @@ pub fn numbered(number: u16) -> Message {
     }
 }
 
-/// Each message of a burst by itself.
+/// Splits a forwarded burst into one `Forward` per message.
 pub fn singles(mut first: Forward) -> Vec<Forward> {
     let rest = BurstRest::from(std::mem::take(&mut first.rest));
     let later = rest.messages(&first.message);

@@ -27,22 +27,22 @@ use spanmq_mqtt::{Broker, BrokerHandle, StartError};
 use spanmq_state::NodeId;
 use spanmq_state::command::Holder;
 
-/// Records what would go to other nodes and links.
+/// A test double that records everything the broker sends to other nodes and links.
 #[derive(Default)]
 pub struct Outside {
-    /// What other nodes answer next; then they hold everything.
+    /// Scripted outcomes for the next forwarded messages. Once empty, every outcome is `Held`.
     pub outcomes: Mutex<VecDeque<Outcome>>,
     pub forwards: Mutex<Vec<(NodeId, Forward)>>,
-    /// How many of them have travelled together.
+    /// The number of messages in each forwarded burst.
     pub bursts: Mutex<Vec<u32>>,
     pub linked: Mutex<Vec<LinkForward>>,
     pub control: Mutex<Vec<ControlPublish>>,
     pub closed: Mutex<Vec<u64>>,
     pub verdict: Mutex<Option<Verdict>>,
-    /// How often a session of another node was asked for. While a test holds the door, nobody
-    /// answers.
-    pub asked: AtomicU64,
-    pub door: tokio::sync::RwLock<()>,
+    /// The number of requests to freeze a session on another node. They get no reply while a test
+    /// holds the write lock of `freeze_gate`.
+    pub freezes: AtomicU64,
+    pub freeze_gate: tokio::sync::RwLock<()>,
 }
 
 pub struct OutsidePort(pub Arc<Outside>, pub Arc<OneNode>);
@@ -56,8 +56,8 @@ impl HandoverPeers for OutsidePort {
     ) -> BoxFuture<Option<bytes::Bytes>> {
         let outside = self.0.clone();
         Box::pin(async move {
-            outside.asked.fetch_add(1, Ordering::SeqCst);
-            let _open = outside.door.read().await;
+            outside.freezes.fetch_add(1, Ordering::SeqCst);
+            let _open = outside.freeze_gate.read().await;
             None
         })
     }
@@ -99,7 +99,8 @@ impl Peers for OutsidePort {
         done.answer(Outcomes::Each(outcomes));
     }
 
-    /// Waits for those of this node; all others are dead.
+    /// Waits until this node's earlier wills for the client are published. Other nodes count as
+    /// dead.
     fn former_wills(
         &self,
         client_id: Arc<str>,
@@ -138,7 +139,7 @@ impl LinkIn for OutsidePort {
     }
 }
 
-/// Lets everybody in but user `nobody`; `patient` waits for ever.
+/// Admits every user except `nobody`. The login of user `patient` never completes.
 struct Users;
 
 impl Authenticate for Users {
@@ -178,7 +179,7 @@ impl TestBroker {
         Self::on(OneNode::new(), change)
     }
 
-    /// On a given state: for a second run of the same node.
+    /// Starts a broker on existing replicated state, for example to simulate a restart.
     pub fn on(node: Arc<OneNode>, change: impl FnOnce(&mut BrokerConfig)) -> Self {
         Self::try_on(node, change).unwrap()
     }
@@ -244,17 +245,17 @@ pub fn listener(name: &str, transport: Transport) -> ListenerConfig {
     ListenerConfig::new(name, "127.0.0.1:0".parse().unwrap(), transport)
 }
 
-/// Waits until something holds.
+/// Polls until the condition is true, and panics on timeout.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let until = spanmq_clock::Instant::now() + client::PATIENCE;
+    let until = spanmq_clock::Instant::now() + client::TIMEOUT;
     while !holds() {
-        assert!(spanmq_clock::Instant::now() < until, "{what} did not happen");
+        assert!(spanmq_clock::Instant::now() < until, "timed out waiting for: {what}");
         std::thread::yield_now();
         std::thread::sleep(Duration::from_millis(2));
     }
 }
 
-/// Runs a question to the handle from a test without a runtime.
+/// Runs a future to completion, for tests that have no async runtime.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }

@@ -24,20 +24,21 @@ use super::{eventually, forward};
 pub struct OneNode {
     inner: Mutex<(State, ViewWriter, u64)>,
     readers: ViewReaderFactory,
-    /// Without quorum nothing is committed.
+    /// Whether the cluster has a quorum. If false, all proposals fail.
     pub quorum: std::sync::atomic::AtomicBool,
     pub lease: Arc<std::sync::atomic::AtomicBool>,
-    /// A dead node, whose lease has not ended: nothing becomes visible there. 0 = none.
+    /// The ID of a dead node with an unexpired lease, on which changes never become visible; 0 for
+    /// none.
     pub dead: std::sync::atomic::AtomicU64,
-    /// The broker takes this node for the whole cluster.
+    /// Whether the broker sees this node as the only member of the cluster.
     pub alone: std::sync::atomic::AtomicBool,
-    /// Whoever looks for retained messages next meets a state that is being changed.
+    /// If set, the next retained lookup fails once, as if the state were being updated.
     pub changing: std::sync::atomic::AtomicBool,
-    /// The next call of this step, which then waits for the sender to be dropped, and fails.
+    /// A step whose next call blocks until the sender of this channel is dropped, and then fails.
     stalling: Mutex<Option<(Step, oneshot::Receiver<()>)>>,
 }
 
-/// What a route goes through.
+/// A step of adding a route, at which a test can inject a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     Propose,
@@ -57,7 +58,8 @@ impl OneNode {
         Arc::new(Self { inner, readers, quorum, lease, dead: 0.into(), alone, changing, stalling })
     }
 
-    /// Returns when `cause` has brought a call of `step`, which fails when the result is dropped.
+    /// Runs `cause` and waits until it triggers `step`. That call blocks until the returned sender
+    /// is dropped, and then fails.
     pub fn stall(&self, step: Step, cause: impl FnOnce()) -> oneshot::Sender<()> {
         let (until, dropped) = oneshot::channel();
         *self.stalling.lock() = Some((step, dropped));
@@ -103,13 +105,13 @@ impl OneNode {
         Ok(replies)
     }
 
-    /// Another node has a member of a shared group.
+    /// Records that another node has a member of a shared group.
     pub fn add_member(&self, node: NodeId, group: &str, filter: &str) {
         let (group, filter) = (group.into(), filter.into());
         self.announce(node, vec![RouteChange::Shared { group, filter, members: 1 }]);
     }
 
-    /// Another node has a plain subscriber.
+    /// Records that another node has a non-shared subscriber.
     pub fn add_route(&self, node: NodeId, filter: &str) {
         self.announce(node, vec![RouteChange::Add(filter.into())]);
     }
@@ -119,14 +121,14 @@ impl OneNode {
         self.apply(vec![Command::Route(all)]).unwrap();
     }
 
-    /// The cluster takes a node for dead.
+    /// Removes a node's routes, as the cluster does when it declares the node dead.
     pub fn collect_routes(&self, node: NodeId) {
         let incarnation = self.inner.lock().0.routes().node(node).unwrap().incarnation;
         let gone = RouteCommand::NodeGone { node, incarnation };
         self.apply(vec![Command::Route(gone)]).unwrap();
     }
 
-    /// A node claims a persistent session.
+    /// Claims a persistent session for `node` in the directory.
     fn claim(&self, client_id: &str, node: NodeId) -> Vec<Reply> {
         let claim = SessionCommand::Claim {
             client_id: client_id.into(),
@@ -141,7 +143,7 @@ impl OneNode {
         self.apply(vec![Command::Session(claim)]).unwrap()
     }
 
-    /// Another node takes a session over, without a word from this one.
+    /// Makes another node take over a session without a hand-over from this node.
     pub fn take_session(&self, client_id: &str, node: NodeId) {
         let replies = self.claim(client_id, node);
         let [Reply::Session(SessionReply::Claimed { epoch, session_present: true, .. })] =
@@ -154,7 +156,7 @@ impl OneNode {
         self.apply(vec![Command::Session(installed)]).unwrap();
     }
 
-    /// Another node has a persistent session with one subscription.
+    /// Records that another node has a persistent session with one subscription.
     pub fn add_session(&self, node: NodeId, client_id: &str, filter: &str) {
         let replies = self.claim(client_id, node);
         let [Reply::Session(SessionReply::Claimed { epoch, .. })] = replies[..] else {
@@ -167,7 +169,7 @@ impl OneNode {
         self.apply(vec![Command::Session(subscribed)]).unwrap();
     }
 
-    /// A client of another node has gone with its node, and left a will.
+    /// Records a will left in the directory by a client whose node has died.
     pub fn leave_will(&self, node: NodeId, client_id: &str, topic: &str, payload: &[u8]) {
         let message = Message {
             topic: topic.parse().unwrap(),

@@ -1,11 +1,11 @@
-//! Who may do what at the broker of the tests.
+//! The authorization rules of the test broker.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use spanmq_mqtt::ports::{Action, Authorize, Client};
 
-/// Denies `secret/…` (also as a filter), `$LINK/` to all but user `link`, the notices of bridges to all
-/// but user `bridge`; `closed` once it was changed.
+/// Denies `secret/…` (also as a filter), `$LINK/` to all but user `link`, and bridge state topics
+/// to all but user `bridge`. Also denies the topic `closed` after a call to `change`.
 #[derive(Default)]
 pub struct Rules(AtomicU64);
 
@@ -17,7 +17,7 @@ impl Rules {
 
 impl Authorize for Rules {
     fn allows(&self, client: &Client, action: Action, topic: &str) -> bool {
-        assert!(topic != "panic", "a test wants this");
+        assert!(topic != "panic", "deliberate panic for a test");
         if topic.starts_with("$LINK") {
             return client.username.as_deref() == Some("link");
         }

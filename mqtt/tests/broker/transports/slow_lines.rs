@@ -1,4 +1,5 @@
-//! L5, L9: a client on a slow line stays connected on every transport, and a stuck one does not.
+//! L5, L9: on every transport, a client on a slow network stays connected, but a stuck one does
+//! not.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -11,11 +12,12 @@ use super::{Authority, WebSocket};
 use crate::support::client::{Client, Connect};
 use crate::support::{TestBroker, eventually, listener};
 
-/// A line for one connection to `target`, with `bytes_per_s` in each direction and small buffers.
+/// Starts a proxy for one connection to `target`, with small buffers and a limit of `bytes_per_s`
+/// in each direction. Returns its address.
 fn line(target: SocketAddr, bytes_per_s: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let carry = move |mut from: &TcpStream, mut to: &TcpStream| {
+    let relay = move |mut from: &TcpStream, mut to: &TcpStream| {
         let mut slice = vec![0; bytes_per_s / 10];
         while let Ok(count @ 1..) = from.read(&mut slice)
             && to.write_all(&slice[..count]).is_ok()
@@ -27,8 +29,8 @@ fn line(target: SocketAddr, bytes_per_s: usize) -> SocketAddr {
     thread::spawn(move || {
         let (near, far) = (listener.accept().unwrap().0, dial_with_small_buffer(target));
         thread::scope(|scope| {
-            scope.spawn(|| carry(&near, &far));
-            carry(&far, &near);
+            scope.spawn(|| relay(&near, &far));
+            relay(&far, &near);
         });
     });
     address
@@ -41,7 +43,7 @@ fn dial_with_small_buffer(target: SocketAddr) -> TcpStream {
     socket.into()
 }
 
-/// It may be silent for 4.5 s.
+/// Connects a client with a 3 s keep-alive, so it may be silent for 4.5 s.
 fn device<S: Read + Write>(stream: S, id: &str) -> Client<S> {
     let mut client = Client::over(stream, true);
     client.connect(&Connect { keep_alive: 3, ..Connect::new(id) });
@@ -51,7 +53,7 @@ fn device<S: Read + Write>(stream: S, id: &str) -> Client<S> {
 trait Stream: Read + Write {}
 impl<S: Read + Write> Stream for S {}
 
-/// Runs `test` over TCP, TLS and WebSocket at the same time, each on a line of its own.
+/// Runs `test` over TCP, TLS and WebSocket concurrently, each through its own throttled proxy.
 fn on_every_transport(
     bytes_per_s: usize,
     test: impl Fn(&TestBroker, &str, Client<Box<dyn Stream>>) + Sync,
@@ -85,7 +87,7 @@ fn on_every_transport(
     });
 }
 
-/// The device sends nothing meanwhile.
+/// Sends one large message over each slow transport to a client that sends nothing meanwhile.
 fn download(bytes: usize, bytes_per_s: usize) {
     on_every_transport(bytes_per_s, |broker, name, mut device| {
         device.subscribe(name, 0);
@@ -97,21 +99,21 @@ fn download(bytes: usize, bytes_per_s: usize) {
 }
 
 #[test]
-fn a_slow_download_from_the_kernels_buffer_outlasts_the_keep_alive() {
+fn slow_download_from_the_kernel_buffer_causes_no_keep_alive_timeout() {
     download(200_000, 25_000);
 }
 
 #[test]
-fn a_slow_download_from_a_full_output_outlasts_the_keep_alive() {
+fn slow_download_from_a_full_output_buffer_causes_no_keep_alive_timeout() {
     download(8_000_000, 800_000);
 }
 
-/// Over TLS it is one record, of which nothing can be read before its end.
+/// Over TLS the packet is a single record, which the broker cannot read until it is complete.
 #[test]
-fn a_slow_upload_of_one_packet_outlasts_the_keep_alive() {
+fn slow_upload_of_one_packet_causes_no_keep_alive_timeout() {
     on_every_transport(2_000, |_, name, mut device| {
         device.publish(2, name, 1, &[7; 14_000]);
-        // The streams give up on a read after 5 s.
+        // Retry, because each read times out after 5 s.
         let puback = std::iter::repeat_with(|| device.try_read()).take(10).find_map(Result::ok);
         assert_eq!(puback.flatten().map(|raw| raw.kind()), Some(4), "{name}");
     });
@@ -123,7 +125,7 @@ fn a_frozen_client_is_closed_although_its_kernel_acknowledges() {
     let mut frozen = device(TcpStream::connect(broker.address()).unwrap(), "frozen");
     frozen.subscribe("t", 0);
     let mut server = Client::v5(broker.address(), "server");
-    eventually("its end", || {
+    eventually("the disconnect", || {
         server.publish(0, "t", 0, b"x");
         broker.handle.metrics().closed_keep_alive.get() == 1
     });
@@ -135,7 +137,7 @@ fn a_client_that_pings_and_does_not_read_is_closed() {
     let mut stuck = device(dial_with_small_buffer(broker.address()), "stuck");
     stuck.subscribe("t", 0);
     Client::v5(broker.address(), "server").publish(0, "t", 0, &vec![7; 8_000_000]);
-    eventually("its end", || {
+    eventually("the disconnect", || {
         let _ = stuck.stream().write_all(&[0xc0, 0]);
         broker.handle.metrics().closed_slow.get() == 1
     });

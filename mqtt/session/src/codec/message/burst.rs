@@ -1,7 +1,7 @@
 //! Bursts: small messages that came in one read from a client, and differ only in ID, topic and payload.
 //!
-//! The first has an ordinary record. Of the others only the differences are written. Bursts travel
-//! between nodes, and are never stored (decision 25).
+//! The first message has an ordinary record; the others are encoded as differences from it. Bursts
+//! are only sent between nodes and never stored (decision 25).
 
 use std::ops::Range;
 
@@ -13,28 +13,29 @@ use super::{Head, MessageWriter, has_same_tail, read_topic};
 use crate::codec::{CodecError, append, body, decode_first, encode_with};
 use crate::{Message, MessageId};
 
-/// The most messages that follow the first of a burst.
+/// Maximum number of messages in a burst, not counting the first.
 pub const BURST_REST_MAX: u32 = 255;
-/// A message with more bytes of topic, payload and properties travels alone. It has little to gain, and
-/// a split repeats the first record.
+/// Size limit (topic, payload and properties) for messages in a burst. Larger ones gain little, and
+/// splitting a burst copies the first record for each message.
 pub const BURST_MESSAGE_BYTES_MAX: usize = 2_048;
-/// Room for the rest of a usual burst.
-const FIRST_BYTES: usize = 2_048;
+/// Initial buffer capacity, enough for the remaining messages of a typical burst.
+const INITIAL_CAPACITY: usize = 2_048;
 
 /// The messages of a burst after its first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BurstRest {
-    /// How many they are.
+    /// The number of messages after the first.
     pub count: u32,
-    /// How each differs from the first.
+    /// The encoded differences of each message from the first.
     pub bytes: Bytes,
 }
 
 #[derive(Encode, BorrowDecode)]
 struct Difference<'a> {
-    /// Added to the ID of the first. A worker counts its IDs up, so this is a byte or three.
+    /// Offset from the first message's ID. A worker assigns IDs sequentially, so this encodes in
+    /// one or three bytes.
     id: u128,
-    /// Empty for the topic of the first.
+    /// Empty if the topic equals that of the first message.
     topic: &'a [u8],
     payload: &'a [u8],
 }
@@ -49,7 +50,7 @@ fn is_small(message: &Message, payload: &[u8]) -> bool {
     message.topic.len() + payload.len() + message.properties.wire_len() <= BURST_MESSAGE_BYTES_MAX
 }
 
-/// A [`BurstRest`] that still grows. It takes no memory while it is empty.
+/// Builds a [`BurstRest`] message by message. Allocates nothing while it is empty.
 #[derive(Debug, Clone, Default)]
 pub struct BurstWriter {
     count: u32,
@@ -57,7 +58,7 @@ pub struct BurstWriter {
 }
 
 impl BurstWriter {
-    /// Appends a message, if it makes a burst with `first` and there is room.
+    /// Appends a message if it can share a burst with `first` and fits. Returns whether it did.
     #[inline]
     pub fn push(&mut self, first: &Message, message: &Message) -> bool {
         let flags = |it: &Message| (it.qos, it.retain, it.repeated);
@@ -66,8 +67,8 @@ impl BurstWriter {
             && self.push_like(first, message, message.id, &message.payload)
     }
 
-    /// Appends a message that differs from `like` only in ID and payload, if there is room. `like` is
-    /// in this burst, or could be.
+    /// Appends a message that differs from `like` only in ID and payload, and returns whether it
+    /// fit. `like` must be in this burst or be eligible for it.
     #[inline]
     pub fn push_like(
         &mut self,
@@ -83,7 +84,7 @@ impl BurstWriter {
             if !is_small(first, &first.payload) {
                 return false;
             }
-            self.bytes.reserve(FIRST_BYTES);
+            self.bytes.reserve(INITIAL_CAPACITY);
         }
         let id = u128::from_be_bytes(id.0).wrapping_sub(u128::from_be_bytes(first.id.0));
         let topic = if like.topic == first.topic { &[] } else { like.topic.as_bytes() };
@@ -92,13 +93,13 @@ impl BurstWriter {
         is_written
     }
 
-    /// The messages that it has.
+    /// The number of messages appended so far.
     #[must_use]
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// As [`BurstRest::bytes`].
+    /// The encoded differences, as in [`BurstRest::bytes`].
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
@@ -112,7 +113,7 @@ impl From<BurstWriter> for BurstRest {
 }
 
 impl MessageWriter<'_> {
-    /// Appends the rest of a burst, and yields where it is.
+    /// Appends the remaining messages of a burst, and returns their byte range in the output.
     pub fn write_rest(&mut self, rest: &BurstWriter) -> Range<usize> {
         let start = self.out.len();
         self.out.extend_from_slice(&rest.bytes);
@@ -121,7 +122,7 @@ impl MessageWriter<'_> {
 }
 
 impl BurstRest {
-    /// Its `count` messages.
+    /// Decodes the `count` messages that follow `first`.
     pub fn messages<'a>(
         &'a self,
         first: &'a Message,
@@ -144,8 +145,8 @@ impl BurstRest {
         })
     }
 
-    /// Whether all its messages can be read, and `accepts` their topics. It is not asked about the topic
-    /// of the first, nor twice in a row about another.
+    /// Whether all messages can be decoded and `accepts` returns true for their topics. The first
+    /// message's topic and consecutive duplicates are not passed to `accepts`.
     pub fn all_topics(&self, mut accepts: impl FnMut(&str) -> bool) -> bool {
         let mut last = &[][..];
         self.differences().all(|difference| {
@@ -156,7 +157,7 @@ impl BurstRest {
         })
     }
 
-    /// The `count` records that its messages would have had alone, given that of the first.
+    /// Expands the burst into `count` standalone records, given the record of its first message.
     pub fn records<'a>(
         &'a self,
         first: &'a [u8],
@@ -177,7 +178,7 @@ impl BurstRest {
         })
     }
 
-    /// No fewer bytes than all of [`Self::records`] have, if that of the first has `first`.
+    /// Upper bound on the total size of [`Self::records`], if the first record has `first` bytes.
     #[must_use]
     pub fn records_bytes_max(&self, first: usize) -> usize {
         first * self.count as usize + self.bytes.len()
