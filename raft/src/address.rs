@@ -1,5 +1,6 @@
-//! Where a member is. A data directory that was moved speaks for its node from another address; one
-//! that was copied does so twice, and only one of the two may.
+//! Keeps this member's address up to date in the cluster. A moved data directory brings its node up
+//! at a new address. A copied one yields two processes with the same identity, of which only one
+//! may run.
 //!
 //! This is the member's side. The leader decides, in `moves`.
 
@@ -16,39 +17,41 @@ use crate::stage::{JoinError, fail};
 use crate::types::NodeId;
 use crate::{codec, kinds};
 
-/// Between two looks whether the cluster has this node where it is.
+/// Interval between checks that the cluster has this node's current address.
 const PAUSE: Duration = Duration::from_secs(1);
 const ASK_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Sees to it that the cluster has this node where it is, and takes no other process for it.
-pub(crate) async fn hold(core: Arc<Core>) {
+/// Task that re-announces this node's address while it has no leader, and fails the node if another
+/// process has announced a newer incarnation of it.
+pub(crate) async fn keep_registered(core: Arc<Core>) {
     loop {
         tokio::time::sleep(PAUSE).await;
         if *core.phase.borrow() != Phase::Member {
             continue;
         }
         let run = core.identity.lock().incarnation;
-        // Before that the announcement goes on.
+        // The incarnation is not final yet: the initial announcement is still in progress.
         if !core.run.initialized() {
             continue;
         }
         if announced(&core) > run {
-            // What we say is taken for old.
+            // Another copy has a newer incarnation, so the cluster ignores our writes as stale.
             return fail(&core, &JoinError::OtherCopy);
         }
         if core.leader().is_none() {
-            tell(&core).await;
+            report_address(&core).await;
         }
     }
 }
 
-/// The last run of this node that the cluster has heard of.
+/// The latest incarnation of this node in the replicated state, or 0.
 fn announced(core: &Core) -> u64 {
     core.replica.read().cluster().member(core.me).map_or(0, |member| member.incarnation)
 }
 
-/// Waits until all is applied that was committed anywhere before. The first time this run gets its
-/// number: behind all that the cluster has heard of, as another copy of the directory may have run.
+/// Waits until this node has applied everything committed before the call. The first call also
+/// fixes this run's incarnation above any that the cluster knows, because another copy of the data
+/// directory may have run.
 pub(crate) async fn read_barrier(core: &Arc<Core>) -> Result<u64, ProposeError> {
     let limit = core.options.propose_timeout;
     let answer = leader::ask(core, LeaderRequest::ReadIndex, limit).await;
@@ -56,12 +59,13 @@ pub(crate) async fn read_barrier(core: &Arc<Core>) -> Result<u64, ProposeError> 
     if tokio::time::timeout(limit, core.applied(index)).await != Ok(true) {
         return Err(ProposeError::NoQuorum);
     }
-    core.run.get_or_init(|| async { number_run(core) }).await;
+    core.run.get_or_init(|| async { assign_incarnation(core) }).await;
     Ok(index)
 }
 
-/// Returns whether the cluster has heard of a run that the data folder knows nothing of.
-fn number_run(core: &Core) -> bool {
+/// Raises this run's incarnation above the last announced one. Returns true if the cluster knows a
+/// run that the data directory does not, which means that the directory is an older copy.
+fn assign_incarnation(core: &Core) -> bool {
     let next = announced(core) + 1;
     let was_restored = next > core.identity.lock().incarnation;
     let stored =
@@ -74,17 +78,19 @@ fn number_run(core: &Core) -> bool {
     was_restored
 }
 
-/// Tells where this node is, if the cluster may not know. True: it does.
+/// Sends this node's address to the cluster unless it is known to have it. Returns true once the
+/// cluster has the address.
 ///
-/// Our own log does not say so: another copy of the directory may have moved since.
-pub(crate) async fn tell(core: &Arc<Core>) -> bool {
+/// The local log alone does not prove that: another copy of the data directory may have registered
+/// a different address since.
+pub(crate) async fn report_address(core: &Arc<Core>) -> bool {
     let info = core.info();
     let members = core.members();
     match members.get(&core.me) {
-        // A leader that reaches us knows where we are.
+        // A leader that can reach us has our current address.
         Some(known) if *known == info && has_leader(core).await => return true,
         Some(_) => {}
-        // Our own admission has not reached us yet.
+        // The log entry that admits this node has not arrived yet.
         None => return false,
     }
     let request = JoinRequest { node: core.me, info };
@@ -97,19 +103,20 @@ pub(crate) async fn tell(core: &Arc<Core>) -> bool {
                 return false;
             }
             Err(error) => {
-                tracing::debug!(node = %member.name, %error, "the new address is not told yet");
+                tracing::debug!(node = %member.name, %error, "cannot report the new address yet");
             }
         }
     }
-    // Alone there is nobody else to tell.
+    // No other member took the request, or there is none: ask the leader directly.
     leader::ask(core, LeaderRequest::Move(request), core.options.propose_timeout).await.is_ok()
 }
 
-/// A node that is taken for a copy may open no other connection than to join.
+/// Sends the address change to one member. It uses a join connection, the only kind that a node
+/// suspected of being a copy may open.
 async fn ask(core: &Core, id: NodeId, addr: &str, body: &Bytes) -> Result<Bytes, RequestError> {
     let asked = core.pool.ask(addr, Purpose::Join, kinds::MOVED, body.clone(), ASK_TIMEOUT).await;
     match (asked, core.pool.get(PortNodeId(id))) {
-        // An older version.
+        // Older versions accept this request only on query connections.
         (Err(RequestError::UnknownKind { .. }), Some(peer)) => {
             peer.query(kinds::MOVED, body.clone(), ASK_TIMEOUT).await
         }

@@ -1,31 +1,30 @@
-//! Gathers proposals into log entries. Pure: time comes in as an argument.
+//! Batches proposals into log entries. Pure: time is an argument.
 //!
-//! openraft syncs once per entry, so throughput comes from batches, and latency from not waiting
-//! when nothing is under way.
+//! openraft syncs once per entry, so batching provides throughput. For low latency, a proposal is
+//! sent immediately when no batch is in flight.
 
 use std::{
     collections::VecDeque,
     time::{Duration, Instant},
 };
 
-/// When a batch is full, due, or refused.
+/// Size, timing and queue limits for batching proposals.
 #[derive(Debug, Clone)]
 pub struct BatchLimits {
-    /// Commands in one entry. Default: 4,096.
+    /// Maximum number of commands in one entry. Default: 4,096.
     pub ops: usize,
-    /// Encoded bytes in one entry, unless a single proposal is longer. Default: 1 MiB.
+    /// Maximum encoded size of an entry, unless a single proposal is larger. Default: 1 MiB.
     pub bytes: usize,
-    /// Encoded bytes of a single proposal. Default: 8 MiB.
+    /// Maximum encoded size of a single proposal. Default: 8 MiB.
     pub proposal_bytes: usize,
-    /// While a batch is under way, the next one follows it no sooner than this, unless it is full.
-    /// The leader keeps the same distance between entries.
-    /// Default: 5 ms.
+    /// Minimum interval between batches while one is in flight, unless the next batch is full. The
+    /// leader keeps the same interval between entries. Default: 5 ms.
     pub gather: Duration,
-    /// Entries under way. Default: 8.
+    /// Maximum number of batches in flight. Default: 8.
     pub in_flight: usize,
-    /// Commands that wait. Default: 262,144.
+    /// Maximum number of queued commands. Default: 262,144.
     pub waiting_ops: usize,
-    /// Bytes that wait. Default: 64 MiB.
+    /// Maximum encoded size of all queued proposals. Default: 64 MiB.
     pub waiting_bytes: usize,
 }
 
@@ -43,28 +42,28 @@ impl Default for BatchLimits {
     }
 }
 
-/// What one proposal weighs.
+/// The size of a proposal, in commands and in encoded bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Weight {
     pub ops: usize,
     pub bytes: usize,
 }
 
-/// Why a proposal is not taken.
+/// Why the batcher rejected a proposal.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NotTaken {
+pub(crate) enum Rejection {
     TooLarge { bytes: usize, limit: usize },
     Full,
 }
 
-/// Proposals of type `P` that wait for their entry.
+/// A queue of proposals of type `P` that are waiting to be batched into a log entry.
 #[derive(Debug)]
 pub(crate) struct Batcher<P> {
     limits: BatchLimits,
     waiting: VecDeque<(P, Weight)>,
     total: Weight,
     in_flight: usize,
-    /// When the last batch left.
+    /// When the last batch was taken for sending.
     left_at: Instant,
 }
 
@@ -74,16 +73,16 @@ impl<P> Batcher<P> {
         Self { limits, waiting: VecDeque::new(), total, in_flight: 0, left_at: now }
     }
 
-    /// Takes a proposal, or gives it back.
-    pub(crate) fn push(&mut self, proposal: P, weight: Weight) -> Result<(), (P, NotTaken)> {
+    /// Queues a proposal, or returns it with the reason for rejecting it.
+    pub(crate) fn push(&mut self, proposal: P, weight: Weight) -> Result<(), (P, Rejection)> {
         if weight.bytes > self.limits.proposal_bytes {
             let limit = self.limits.proposal_bytes;
-            return Err((proposal, NotTaken::TooLarge { bytes: weight.bytes, limit }));
+            return Err((proposal, Rejection::TooLarge { bytes: weight.bytes, limit }));
         }
         if self.total.ops + weight.ops > self.limits.waiting_ops
             || self.total.bytes + weight.bytes > self.limits.waiting_bytes
         {
-            return Err((proposal, NotTaken::Full));
+            return Err((proposal, Rejection::Full));
         }
         self.total.ops += weight.ops;
         self.total.bytes += weight.bytes;
@@ -91,7 +90,8 @@ impl<P> Batcher<P> {
         Ok(())
     }
 
-    /// The next batch, if one is due. Whoever takes it says [`Batcher::finished`] later.
+    /// Returns the next batch if one is due. The caller must call [`Batcher::finished`] when it
+    /// completes.
     pub(crate) fn take(&mut self, now: Instant) -> Option<Vec<P>> {
         if !self.is_due(now) {
             return None;
@@ -113,28 +113,29 @@ impl<P> Batcher<P> {
         Some(batch)
     }
 
-    /// When to look again, if nothing else happens.
+    /// When the next batch becomes due. `None` if the queue is empty or the in-flight limit is
+    /// reached.
     pub(crate) fn due_at(&self) -> Option<Instant> {
         let may_go = !self.waiting.is_empty() && self.in_flight < self.limits.in_flight;
         may_go.then(|| self.left_at + self.limits.gather)
     }
 
-    /// Changes how many batches may be under way.
+    /// Sets the maximum number of batches in flight.
     pub(crate) fn set_in_flight_limit(&mut self, limit: usize) {
         self.limits.in_flight = limit;
     }
 
-    /// Whether no batch is under way.
+    /// Whether no batch is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight == 0
     }
 
-    /// A batch that was taken before is under way again.
+    /// Counts a retried batch as in flight again.
     pub(crate) fn started(&mut self) {
         self.in_flight += 1;
     }
 
-    /// A batch has its result.
+    /// Records that an in-flight batch has completed.
     pub(crate) fn finished(&mut self) {
         self.in_flight = self.in_flight.saturating_sub(1);
     }
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn when_nothing_is_under_way_a_proposal_goes_at_once() {
+    fn proposal_is_sent_immediately_when_idle() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         assert_eq!(b.take(t0), Some(vec![1]));
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn while_a_batch_is_under_way_proposals_gather_until_the_time_is_up() {
+    fn proposals_wait_for_the_gather_interval_while_a_batch_is_in_flight() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         b.take(t0);
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_batch_that_is_slow_a_proposal_does_not_wait() {
+    fn slow_batch_delays_the_next_by_the_gather_interval_at_most() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         b.take(t0);
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_batch_does_not_wait_and_leaves_the_rest() {
+    fn full_batch_is_sent_immediately_without_the_excess() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, weight(1)).unwrap();
         b.take(t0);
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_than_the_allowed_batches_are_under_way() {
+    fn batches_in_flight_never_exceed_the_limit() {
         let (mut b, t0) = (batcher(), Instant::now());
         for n in 0..3 {
             b.push(n, weight(10)).unwrap();
@@ -222,19 +223,19 @@ mod tests {
     }
 
     #[test]
-    fn a_long_proposal_goes_alone_and_one_over_the_limit_is_refused() {
+    fn large_proposal_is_sent_alone_and_oversized_one_is_refused() {
         let (mut b, t0) = (batcher(), Instant::now());
         b.push(1, Weight { ops: 1, bytes: 5_000 }).unwrap();
         b.push(2, weight(1)).unwrap();
         assert_eq!(b.take(t0), Some(vec![1]));
         let (_, why) = b.push(3, Weight { ops: 1, bytes: 5_001 }).unwrap_err();
-        assert_eq!(why, NotTaken::TooLarge { bytes: 5_001, limit: 5_000 });
+        assert_eq!(why, Rejection::TooLarge { bytes: 5_001, limit: 5_000 });
     }
 
     #[test]
-    fn a_full_queue_gives_the_proposal_back() {
+    fn full_queue_rejects_the_proposal() {
         let mut b = batcher();
         b.push(1, weight(30)).unwrap();
-        assert_eq!(b.push(2, weight(1)), Err((2, NotTaken::Full)));
+        assert_eq!(b.push(2, weight(1)), Err((2, Rejection::Full)));
     }
 }

@@ -1,10 +1,10 @@
-//! Ways to wait inside a task.
+//! Helpers for blocking and sleeping inside async tasks.
 
 use std::time::Instant;
 
 use tokio::runtime::RuntimeFlavor;
 
-/// Does what may wait for a disk, while the other tasks of this thread go on.
+/// Runs `work`, which may block on disk I/O, without stalling the other tasks of this thread.
 pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     let flavor = tokio::runtime::Handle::try_current().map(|handle| handle.runtime_flavor());
     match flavor {
@@ -13,7 +13,7 @@ pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Without a time, for ever.
+/// Sleeps until `due`, or forever if it is `None`.
 pub(crate) async fn sleep_until(due: Option<Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due.into()).await,
@@ -21,7 +21,7 @@ pub(crate) async fn sleep_until(due: Option<Instant>) {
     }
 }
 
-/// A place where the chaos suite holds up a task without holding up its thread.
+/// A fail point at which the chaos suite can pause a task without blocking its thread.
 pub(crate) async fn fail_point(name: &'static str) {
     #[cfg(feature = "testing")]
     let _ = tokio::task::spawn_blocking(move || fail::fail_point!(name)).await;

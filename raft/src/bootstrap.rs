@@ -1,4 +1,4 @@
-//! How a cluster begins: one node bootstraps it, and only where there is none yet (J2, J8, P10).
+//! Cluster bootstrap: one node creates the cluster, and only if none exists yet (J2, J8, P10).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,19 +11,19 @@ use crate::core::Core;
 use crate::join::{become_member, listen};
 use crate::leader::{self, LeaderRequest};
 use crate::options::{PortSecurity, StartMode};
-use crate::stage::{CERTIFICATES, JoinError, fail, has_log, set_stage};
+use crate::stage::{CERTIFICATES, JoinError, fail, record_has_log, set_stage};
 
-/// `--init`: there is nobody to ask.
+/// Bootstraps a cluster for `--init`, without probing other nodes.
 pub(crate) async fn bootstrap(core: &Arc<Core>) -> Result<(), JoinError> {
     check_blank(core)?;
     secure(core)?;
     bootstrap_as(core, rand::random()).await
 }
 
-/// `cluster init` on a node that waits. Where others were named to it (`--join`), each of them must
-/// say that it belongs to no cluster: a first node that lost its disk is told so a second time by
-/// whoever set the cluster up, and must not make another one. `alone`: those that do not answer are
-/// passed over.
+/// Handles `cluster init` on a waiting node. If the node has seeds (`--join`), each of them must
+/// report that it belongs to no cluster: provisioning may repeat `cluster init` on a first node
+/// that lost its disk, and that must not create a second cluster. With `alone`, unresponsive seeds
+/// are ignored.
 pub(crate) async fn init(core: &Arc<Core>, alone: bool) -> Result<(), JoinError> {
     check_blank(core)?;
     let StartMode::Join { seeds, token, .. } = &core.options.start_mode else {
@@ -33,22 +33,22 @@ pub(crate) async fn init(core: &Arc<Core>, alone: bool) -> Result<(), JoinError>
         return Err(JoinError::TokenOfAnother);
     }
     secure(core)?;
-    let _one = core.asking.lock().await;
-    // From now on we speak as a member of the new cluster: of two nodes that found at the same time
-    // at least one sees the other.
+    let _one = core.join_lock.lock().await;
+    // Present the new cluster ID before probing the seeds, so that if two nodes bootstrap
+    // concurrently, at least one detects the other.
     let id: [u8; 16] = rand::random();
     core.context.update_identity(|identity| identity.cluster_id = Some(ClusterId(id)));
-    let founded = async {
+    let result = async {
         listen(core, core.options.listen).await?;
         probe_seeds(core, seeds, alone).await?;
         bootstrap_as(core, id).await
     };
-    let founded = founded.await;
-    if founded.is_err() {
+    let result = result.await;
+    if result.is_err() {
         let known = core.identity.lock().cluster.as_ref().map(|cluster| ClusterId(cluster.id));
         core.context.update_identity(|identity| identity.cluster_id = known);
     }
-    founded
+    result
 }
 
 fn check_blank(core: &Core) -> Result<(), JoinError> {
@@ -62,7 +62,7 @@ fn secure(core: &Core) -> Result<(), JoinError> {
     let PortSecurity::ClusterCa = core.options.security else { return Ok(()) };
     let (dir, name) = (core.dir.join(CERTIFICATES), &core.options.cluster_name);
     let node_name = &core.options.node_name;
-    // They may be there from a start that did not come further.
+    // Reuse the credentials that an interrupted start may have left.
     let credentials = match (Credentials::load(&dir)?, &core.options.secret) {
         (Some(known), _) => known,
         (None, Some(secret)) => Credentials::of_secret(&dir, name, node_name, secret)?,
@@ -80,13 +80,13 @@ async fn probe_seeds(core: &Core, seeds: &[String], alone: bool) -> Result<(), J
             if let Some(error) =
                 error.filter(|error| seed_status(Some(error)) == SeedStatus::Silence)
             {
-                tracing::warn!(%seed, %error, "the cluster is founded without an answer of this node");
+                tracing::warn!(%seed, %error, "bootstrapping although this seed did not respond");
             }
             continue;
         };
         let seed = seed.clone();
         return Err(match (bootstrap_refusal, error) {
-            (BootstrapRefusal::Unlike, Some(source)) => JoinError::SeedUnlike { seed, source },
+            (BootstrapRefusal::Unlike, Some(source)) => JoinError::SeedIncompatible { seed, source },
             (BootstrapRefusal::Silent, Some(source)) => JoinError::SeedSilent { seed, source },
             _ => JoinError::ClusterExists { seed },
         });
@@ -94,7 +94,8 @@ async fn probe_seeds(core: &Core, seeds: &[String], alone: bool) -> Result<(), J
     Ok(())
 }
 
-/// What a node says that was greeted; without an error it took us for a member of its own cluster.
+/// Classifies the result of the handshake with a seed. No error means that the seed accepted us as
+/// a member of its own cluster.
 fn seed_status(error: Option<&DialError>) -> SeedStatus {
     match error {
         Some(DialError::Refused(Refusal::NotAMember { .. } | Refusal::Itself)) => {
@@ -122,7 +123,7 @@ async fn bootstrap_as(core: &Arc<Core>, id: [u8; 16]) -> Result<(), JoinError> {
     Ok(())
 }
 
-/// The first entries of the cluster's log. Begun twice it comes to the same.
+/// Writes the first entries of the cluster's log. Idempotent.
 pub(crate) async fn initialize(
     core: &Arc<Core>,
     cluster: &ClusterIdentity,
@@ -132,22 +133,22 @@ pub(crate) async fn initialize(
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
         Err(error) => return Err(JoinError::Raft(error.to_string())),
     }
-    has_log(core)?;
+    record_has_log(core)?;
     let command = ClusterCommand::Found {
         cluster_id: u128::from_be_bytes(cluster.id),
         name: cluster.name.as_str().into(),
     };
-    let founded = leader::ask(
+    let result = leader::ask(
         core,
         LeaderRequest::Propose(Batch::from(Command::Cluster(command))),
         core.options.propose_timeout,
     )
     .await;
-    founded.map(drop).map_err(|error| JoinError::Raft(error.to_string()))
+    result.map(drop).map_err(|error| JoinError::Raft(error.to_string()))
 }
 
-/// Waits for the word of an older cluster that this node is its member: it has lost its disk and
-/// bootstrapped a second one.
+/// Task that fails this node if an older cluster dials it as one of its members. That means that
+/// the node has lost its disk and bootstrapped a duplicate cluster.
 pub(crate) async fn detect_duplicate(core: Arc<Core>) {
     let mut sought = core.known.sought.subscribe();
     loop {
@@ -168,7 +169,7 @@ pub(crate) async fn detect_duplicate(core: Arc<Core>) {
 
 fn second(core: &Core, by: &Hello) -> Option<JoinError> {
     let sought = by.additions.seeks.as_ref()?;
-    // Before it listens it cannot say where; it comes again.
+    // A peer that is not listening yet sends no address. It will dial again.
     let address = by.additions.address.clone().filter(|address| !address.is_empty())?;
     let identity = core.identity.lock();
     let (node, name) = (core.me, identity.node_name.as_str());

@@ -1,6 +1,7 @@
-//! Renews this node's certificate of the cluster CA before it ends. Every member holds the CA's key, so
-//! nobody has to be asked; standing connections stay, new ones show the new certificate. Also takes the steps
-//! to the CA of a new cluster secret.
+//! Renews this node's certificate from the cluster CA before it expires. Every member holds the CA
+//! key, so renewal is local. Existing connections stay open, and new ones present the new
+//! certificate. Also performs this node's steps of the CA rotation when the cluster secret is
+//! replaced.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,14 +17,16 @@ use crate::options::PortSecurity;
 use crate::stage::CERTIFICATES;
 use crate::types::NodeId;
 
-/// Pause between two looks; a third of the certificate's year is left when it is renewed.
+/// Interval between renewal checks. A certificate is renewed when a third of its one-year lifetime
+/// is left.
 const PAUSE: Duration = Duration::from_secs(6 * 3_600);
-/// Pause between two looks for a replacement of the secret, and between two attempts at one of its steps.
+/// Interval between checks for a replacement of the cluster secret, and between retries of a
+/// rotation step.
 const STEP_PAUSE: Duration = Duration::from_millis(500);
 
-pub(crate) async fn keep(core: Arc<Core>) {
+pub(crate) async fn maintain(core: Arc<Core>) {
     let PortSecurity::ClusterCa = core.options.security else { return };
-    // Before that there may be none.
+    // The node may have no certificate until it is a member.
     if core.phase.subscribe().wait_for(|phase| *phase == Phase::Member).await.is_err() {
         return;
     }
@@ -33,7 +36,7 @@ pub(crate) async fn keep(core: Arc<Core>) {
         tokio::select! {
             _ = renewals.tick() => if let Err(error) = renew(&core, OffsetDateTime::now_utc()) {
                 let error = &error as &dyn std::error::Error;
-                tracing::error!(error, "this node's certificate cannot be renewed; tried again in 6 h");
+                tracing::error!(error, "this node's certificate cannot be renewed; retrying in 6 h");
             },
             () = tokio::time::sleep(STEP_PAUSE) => {
                 let failure = follow_replacement(&core).await.err();
@@ -67,7 +70,7 @@ async fn follow_replacement(core: &Arc<Core>) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    // The next look tries again.
+    // Errors are ignored: the next check retries.
     let _ = leader::ask(core, LeaderRequest::Propose(command.into()), core.options.propose_timeout)
         .await;
     Ok(())
@@ -77,7 +80,8 @@ fn members(core: &Core) -> Vec<NodeId> {
     core.metrics.borrow().membership_config.membership().nodes().map(|(id, _)| *id).collect()
 }
 
-/// Includes the earlier steps, which a node that has joined meanwhile has missed.
+/// Performs a step of the CA rotation, including the earlier steps, which a node that joined during
+/// the rotation has missed.
 fn take_step(core: &Core, Replacement { step, secret, .. }: &Replacement) -> Result<(), Failure> {
     let (dir, options) = (core.dir.join(CERTIFICATES), &core.options);
     let secret = ClusterSecret::parse(secret.reveal())?;
@@ -93,11 +97,11 @@ fn take_step(core: &Core, Replacement { step, secret, .. }: &Replacement) -> Res
     if let Some(credentials) = Credentials::load(&dir)? {
         core.context.replace_security(Security::Tls(credentials));
     }
-    tracing::info!(?step, "this node has taken a step to the new cluster secret");
+    tracing::info!(?step, "this node has completed a step of the cluster secret rotation");
     Ok(())
 }
 
-/// Whether it was due at `now`.
+/// Renews the certificate if it is due at `now`, and returns whether it was renewed.
 fn renew(core: &Core, now: OffsetDateTime) -> Result<bool, CaError> {
     let Security::Tls(credentials) = core.context.security() else { return Ok(false) };
     let dir = core.dir.join(CERTIFICATES);
@@ -115,7 +119,7 @@ mod tests {
     use crate::{RaftNode, RaftOptions, StartMode};
 
     #[tokio::test]
-    async fn a_certificate_is_replaced_when_a_third_of_its_time_is_left() {
+    async fn certificate_is_renewed_with_a_third_of_its_lifetime_left() {
         let dir = tempfile::tempdir().unwrap();
         let mut options = RaftOptions::new(dir.path(), "n1@a", "east", ([127, 0, 0, 1], 0).into());
         options.start_mode = StartMode::Init;
@@ -125,7 +129,7 @@ mod tests {
         let (now, month) = (OffsetDateTime::now_utc(), time::Duration::days(30));
         assert!(!renew(core, now + month * 7).unwrap());
         assert!(renew(core, now + month * 9).unwrap());
-        assert!(!renew(core, now + month * 9).unwrap(), "it is new");
+        assert!(!renew(core, now + month * 9).unwrap(), "already renewed");
         let stored = Credentials::load(&core.dir.join(CERTIFICATES)).unwrap().unwrap();
         assert!(stored.not_after() > now + month * 20);
     }

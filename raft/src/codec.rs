@@ -1,24 +1,23 @@
-//! The one place where this crate meets bincode. Whatever is stored or sent begins with a
-//! version byte; golden-byte tests keep version 1 as it is.
+//! The only module of this crate that uses bincode. Everything stored or sent starts with a version
+//! byte; golden-byte tests pin the format of version 1.
 
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Version of everything this crate stores and sends.
 const VERSION: u8 = 1;
-/// A decoder takes no more memory than this from one value. Frames end at 16 MiB, log records
-/// at 32 MiB.
+/// Memory limit for decoding one value. Frames are limited to 16 MiB and log records to 32 MiB.
 const LIMIT_BYTES: usize = 64 << 20;
 
 /// Bytes that cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("nothing there")]
+    #[error("the input is empty")]
     Empty,
-    #[error("format version {0} is unknown here")]
+    #[error("unknown format version {0}")]
     Version(u8),
-    #[error("the bytes do not fit the format")]
+    #[error("the data is malformed")]
     Decode(#[from] bincode::error::DecodeError),
-    #[error("{0} bytes too many")]
+    #[error("{0} unexpected trailing bytes")]
     TooLong(usize),
 }
 
@@ -26,7 +25,7 @@ fn config() -> impl bincode::config::Config {
     bincode::config::standard().with_limit::<LIMIT_BYTES>()
 }
 
-/// Encodes `value` behind a version byte.
+/// Encodes `value`, prefixed with the version byte.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = vec![VERSION];
     bincode::serde::encode_into_std_write(value, &mut bytes, bincode::config::standard())
@@ -34,7 +33,7 @@ pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// How many bytes [`encode`] would make.
+/// The length of the output of [`encode`] for `value`.
 pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     let mut size = bincode::enc::write::SizeWriter { bytes_written: 1 };
     bincode::serde::encode_into_writer(value, &mut size, bincode::config::standard())
@@ -60,14 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_stands_behind_a_version_byte() {
+    fn encoded_value_starts_with_a_version_byte() {
         assert_eq!(encode(&(7u64, "ab")), [1, 7, 2, b'a', b'b']);
         assert_eq!(encoded_bytes(&(7u64, "ab")), 5);
         assert_eq!(decode::<(u64, String)>(&[1, 7, 2, b'a', b'b']).unwrap(), (7, "ab".into()));
     }
 
     #[test]
-    fn other_versions_rests_and_lies_are_errors() {
+    fn unknown_version_trailing_bytes_and_bogus_length_are_errors() {
         assert!(matches!(decode::<u64>(&[]), Err(CodecError::Empty)));
         assert!(matches!(decode::<u64>(&[2, 7]), Err(CodecError::Version(2))));
         assert!(matches!(decode::<u64>(&[1, 7, 7]), Err(CodecError::TooLong(1))));

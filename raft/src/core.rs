@@ -1,4 +1,4 @@
-//! What the tasks of one node share.
+//! State shared by the Raft tasks of one node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,31 +31,31 @@ use crate::machine::Replica;
 use crate::options::{Announcement, RaftOptions};
 use crate::registry::Handlers;
 use crate::sequencer::Sequencer;
-use crate::standing::Standing;
+use crate::standing::Topology;
 use crate::transfer::Receiver;
 use crate::types::{Metrics, NodeId, NodeInfo, Raft};
 use crate::write_queue::{WriteQueue, Written};
 
-/// Where a node stands between an empty directory and membership.
+/// A node's lifecycle phase, from an empty data directory to cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Phase {
-    /// It belongs to no cluster and waits for `cluster init`.
+    /// The node belongs to no cluster and waits for `cluster init`.
     Waiting,
-    /// It asks members to let it in.
+    /// The node is sending join requests to its seeds.
     Joining,
-    /// It belongs to a cluster. Whether there is a leader is another question.
+    /// The node belongs to a cluster, which may or may not have a leader.
     Member,
-    /// It was removed, or has left.
+    /// The node was removed from its cluster, or has left it.
     Removed,
-    /// It gave up; the sentence says why and what to do.
+    /// The node gave up. The message gives the reason and the remedy.
     Failed(String),
 }
 
-/// One node.
+/// The state of one Raft node, shared by all of its tasks.
 pub(crate) struct Core {
     pub(crate) options: RaftOptions,
     pub(crate) dir: DataDir,
-    /// Locked for moments only: publishers' threads ask it, too.
+    /// Hold this lock only briefly: threads on the publish path also take it.
     pub(crate) identity: Mutex<NodeIdentity>,
     /// Held while the identity is written to disk.
     pub(crate) writing_identity: Mutex<()>,
@@ -64,44 +64,46 @@ pub(crate) struct Core {
     pub(crate) replica: Arc<Replica>,
     pub(crate) raft: Raft,
     pub(crate) metrics: watch::Receiver<Metrics>,
-    pub(crate) standing: watch::Receiver<Standing>,
+    pub(crate) topology: watch::Receiver<Topology>,
     pub(crate) context: PortContext,
     pub(crate) pool: PeerPool,
     pub(crate) known: Arc<KnownMembers>,
     pub(crate) port: Mutex<Option<Port>>,
-    /// The address others are told, once the port listens.
+    /// The cluster address advertised to peers, known once the port listens.
     pub(crate) advertised: Mutex<String>,
-    /// What else others are told of this node.
-    pub(crate) told: Mutex<Announcement>,
+    /// The addresses, version and feature level that this node announces to the cluster.
+    pub(crate) announcement: Mutex<Announcement>,
     pub(crate) lease: Arc<HeldLease>,
     pub(crate) leader_state: Mutex<Option<LeaderState>>,
-    /// Somebody reported progress, or leadership changed.
+    /// Notified when a member reports its applied index, or when leadership changes.
     pub(crate) leader_state_changed: Notify,
     pub(crate) handlers: Handlers,
     pub(crate) receiver: Receiver,
-    /// Batches that this run has proposed.
+    /// Number of batches that this process has proposed.
     pub(crate) proposed: AtomicU64,
-    /// The lowest of them that is under way.
+    /// The lowest number among this node's batches that still await a result, or 0.
     pub(crate) awaited: AtomicU64,
-    /// Set when this run has its number for good; see `address`. True: the data folder is older than the
-    /// node's last run.
+    /// Set once this run's incarnation is final; see `address`. The value is true if the data
+    /// directory is older than the node's previous run.
     pub(crate) run: tokio::sync::OnceCell<bool>,
-    /// The order of what members propose.
+    /// On the leader, keeps each member's batches in order.
     pub(crate) sequencer: Sequencer,
-    /// On its way into our log.
+    /// Batches waiting to be appended to the log while this node leads.
     pub(crate) write_queue: WriteQueue,
     /// The highest feature level seen; see [`Core::level`].
     pub(crate) level: AtomicU32,
-    /// We lead, but let another node take over: entries would renew the others' trust in us.
-    pub(crate) handing_over: AtomicBool,
+    /// Set during a leadership transfer. No entries are appended meanwhile, because they would
+    /// reset the followers' election timers.
+    pub(crate) transferring: AtomicBool,
     pub(crate) phase: watch::Sender<Phase>,
-    /// Whether routes may no longer be withheld. Who withholds some has a receiver.
+    /// True once all routes must be in the replicated state. Each holder of withheld routes has a
+    /// receiver.
     pub(crate) routes_needed: watch::Sender<bool>,
-    /// One membership change at a time.
+    /// Serialises membership changes.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Held by who asks to join, and by who bootstraps a cluster: each speaks to the same nodes, one
-    /// without a cluster id and one with a new one.
-    pub(crate) asking: tokio::sync::Mutex<()>,
+    /// Serialises join and bootstrap. Both contact the same seeds, a join without a cluster ID and
+    /// a bootstrap with a new one.
+    pub(crate) join_lock: tokio::sync::Mutex<()>,
 }
 
 impl Core {
@@ -109,11 +111,11 @@ impl Core {
         self.metrics.borrow().current_leader
     }
 
-    /// Waits until somebody else than `leader` leads.
+    /// Waits until a node other than `leader` is the leader.
     pub(crate) async fn led_by_another(&self, leader: NodeId) {
-        // The standing may lag, and then names the leader before this one.
-        let other = |_: &Standing| self.leader().is_some_and(|now| now != leader);
-        if self.standing.clone().wait_for(other).await.is_err() {
+        // Read the metrics, because the watched value may lag and still name an earlier leader.
+        let other = |_: &Topology| self.leader().is_some_and(|now| now != leader);
+        if self.topology.clone().wait_for(other).await.is_err() {
             std::future::pending().await
         }
     }
@@ -122,8 +124,8 @@ impl Core {
         self.metrics.borrow().state == ServerState::Leader
     }
 
-    /// Whether we lead, with nobody else in Raft's membership, and have applied an entry of our term,
-    /// so that all before it are applied, too.
+    /// Whether this node is the leader and only member, and has applied an entry of its own term,
+    /// which implies that all earlier entries are applied.
     pub(crate) fn is_alone(&self) -> bool {
         let metrics = self.metrics.borrow();
         let applied = metrics.last_applied.map(|id| id.leader_id.term);
@@ -132,14 +134,14 @@ impl Core {
             && metrics.membership_config.membership().nodes().count() == 1
     }
 
-    /// Waits until no routes are withheld.
+    /// Requests all withheld routes, and waits until they are in the replicated state.
     pub(crate) async fn await_routes(&self) {
         self.routes_needed.send_replace(true);
         self.routes_needed.closed().await;
     }
 
-    /// The feature level of the cluster. It never falls, so once it is ours the state need not be
-    /// locked for it.
+    /// The cluster's feature level. It never decreases, so once it reaches this build's level, the
+    /// cached value is returned without locking the state.
     pub(crate) fn level(&self) -> u32 {
         match self.level.load(Ordering::Relaxed) {
             FEATURES.. => FEATURES,
@@ -151,24 +153,24 @@ impl Core {
         }
     }
 
-    /// Whether all members know batches with numbers.
+    /// Whether all members support numbered batches.
     pub(crate) fn numbers_batches(&self) -> bool {
         self.level() >= NUMBERED_LEVEL
     }
 
-    /// Hands a batch over to our own log, behind all that were before.
+    /// Queues a batch for the local log, after all batches queued earlier.
     pub(crate) fn write(&self, batch: Batch) -> Written {
         let is_numbered = matches!(batch.commands.first(), Some(Command::Numbered(_)));
         let shares = is_numbered && self.level() >= JOINT_LEVEL;
         self.write_queue.write(batch, shares)
     }
 
-    /// Whether changes are to go into our own log.
+    /// Whether this node accepts writes: it is the leader and is not transferring leadership.
     pub(crate) fn takes_changes(&self) -> bool {
-        self.is_leader() && !self.handing_over.load(Ordering::Relaxed)
+        self.is_leader() && !self.transferring.load(Ordering::Relaxed)
     }
 
-    /// What Raft's membership says of us.
+    /// This node's entry for the Raft membership.
     pub(crate) fn info(&self) -> NodeInfo {
         let identity = self.identity.lock();
         NodeInfo {
@@ -178,7 +180,7 @@ impl Core {
         }
     }
 
-    /// The members that Raft works with, also those not committed yet.
+    /// The effective Raft membership, including uncommitted changes.
     pub(crate) fn members(&self) -> BTreeMap<NodeId, NodeInfo> {
         let metrics = self.metrics.borrow();
         let membership = metrics.membership_config.membership();
@@ -202,12 +204,12 @@ impl Core {
         })
     }
 
-    /// Waits until this node has applied the entry at `index`.
+    /// Waits until this node has applied the entry at `index`. Returns false if Raft stops first.
     pub(crate) async fn applied(&self, index: u64) -> bool {
         self.replica.applied().wait_for(|next| *next > index).await.is_ok()
     }
 
-    /// Waits until `holds`, at most until `limit` has passed.
+    /// Waits up to `limit` for the Raft metrics to satisfy `holds`, and returns whether they did.
     pub(crate) async fn metrics_until(
         &self,
         limit: Duration,
@@ -218,14 +220,14 @@ impl Core {
     }
 }
 
-/// The port asks at each handshake who is who.
+/// The current and former members, which the cluster port checks at each handshake.
 pub(crate) struct KnownMembers {
     members: ArcSwap<BTreeMap<NodeId, [u8; 16]>>,
-    /// All whose admission is known to be committed, including those who have left since.
+    /// All nodes whose admission is known to be committed, including those removed since.
     admitted: Mutex<BTreeSet<NodeId>>,
     complete_since: Mutex<LeaseTime>,
     metrics: OnceLock<watch::Receiver<Metrics>>,
-    /// The last one that expected to find a member of another cluster here.
+    /// The last handshake from a peer that expected a member of another cluster at this address.
     pub(crate) sought: watch::Sender<Option<Hello>>,
 }
 
@@ -240,9 +242,9 @@ impl KnownMembers {
         }
     }
 
-    /// Raft needs the port before it can tell anything.
+    /// Attaches Raft's metrics. They come after construction, because Raft needs the port to start.
     pub(crate) fn follow(&self, metrics: watch::Receiver<Metrics>) {
-        // There is one Raft.
+        // This is called only once, so `set` cannot fail.
         let _ = self.metrics.set(metrics);
     }
 
@@ -256,19 +258,19 @@ impl KnownMembers {
         self.members.load().keys().copied().collect()
     }
 
-    /// Since when nobody has left: the last time that somebody did, or the start of this process.
+    /// Time of the last member removal, or the start of this process if there was none.
     pub(crate) fn complete_since(&self) -> LeaseTime {
         *self.complete_since.lock()
     }
 
-    /// Whether `node` was a member and is none any more.
+    /// Whether `node` was a member and has been removed.
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {
         let admitted = self.admitted.lock();
         admitted.contains(&node) && !self.members.load().contains_key(&node)
     }
 
-    /// Takes the present members. An admission that is taken back is no removal: the node may have
-    /// joined under the next leader, and may be the one that has to bring us up to date.
+    /// Updates the current members. A rolled-back admission does not count as a removal: the node
+    /// may have joined under the next leader, and may be the one that has to bring us up to date.
     pub(crate) fn set(&self, members: &MemberSet) {
         let fresh: BTreeMap<_, _> =
             members.nodes.iter().map(|(id, info)| (*id, info.instance)).collect();
@@ -282,7 +284,7 @@ impl KnownMembers {
     }
 }
 
-/// What the port asks of the members.
+/// Answers the cluster port's questions about members and join tokens during handshakes.
 pub(crate) struct PortMembership {
     pub(crate) known: Arc<KnownMembers>,
     pub(crate) lease: Arc<HeldLease>,
@@ -313,7 +315,7 @@ impl Membership for PortMembership {
     }
 }
 
-/// What the leader of one term keeps.
+/// State that the leader keeps for one term.
 pub(crate) struct LeaderState {
     pub(crate) term: u64,
     pub(crate) grantor: Grantor,
@@ -323,7 +325,7 @@ pub(crate) struct LeaderState {
 mod tests {
     use super::*;
 
-    /// Whether node 2 counts as removed when it is gone from these members.
+    /// Whether node 2 counts as removed after it disappears from the given membership.
     fn is_removed_after(voters: &[NodeId], is_committed: bool) -> bool {
         let known = KnownMembers::new();
         let nodes = |ids: &[NodeId]| ids.iter().map(|id| (*id, NodeInfo::default())).collect();
@@ -335,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn an_admission_that_is_taken_back_is_no_removal() {
+    fn rolled_back_admission_is_not_a_removal() {
         assert!(!is_removed_after(&[1], false));
         assert!(is_removed_after(&[1], true));
         assert!(is_removed_after(&[1, 2], false), "a voter was admitted by an earlier entry");

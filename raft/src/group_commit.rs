@@ -1,8 +1,9 @@
-//! Batches that wait for the leader's log share an entry, whoever proposed them.
+//! Group commit: batches queued at the leader share one log entry, whichever member proposed them.
 //!
-//! openraft syncs the log once per entry, and does nothing else meanwhile: one after the other, the
-//! batches of three members would wait for three syncs. And each entry costs every member a sync and
-//! a dozen thread switches, however small it is, so a second one starts only beside a slow one.
+//! openraft syncs the log once per entry and does nothing else meanwhile, so separate entries for
+//! the batches of three members would wait for three syncs. Each entry, however small, also costs
+//! every member a sync and a dozen thread switches, so a second entry starts only if the first is
+//! slow.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -13,26 +14,27 @@ use crate::blocking::sleep_until;
 use crate::write_queue::{QueuedBatch, Reply};
 use crate::{batcher::BatchLimits, codec, core::Core};
 
-/// Entries under way: while the others store one, the next one is synced here.
-const UNDER_WAY_MAX: usize = 2;
+/// Maximum number of entries in flight: while the followers store one, the leader syncs the next.
+const IN_FLIGHT_MAX: usize = 2;
 
-/// One entry, and who waits for how many of its replies.
+/// One log entry, with the command count and the reply channel of each batch in it.
 struct CommitGroup {
     batch: Batch,
     waiting: Vec<(usize, Reply)>,
 }
 
-/// Makes entries of what waits, for as long as the node runs.
+/// Task that turns queued batches into log entries, for as long as the node runs.
 pub(crate) async fn write_entries(core: Arc<Core>) {
-    // Free again when an earlier run has panicked; who waited for what that one held is told.
-    let mut handed_over = core.write_queue.handed_over.lock().await;
-    let (mut queue, mut under_way) = (VecDeque::new(), JoinSet::new());
+    // A panic of this task releases the lock for the restart. Callers whose batches it held see
+    // their reply channel close.
+    let mut incoming = core.write_queue.receiver.lock().await;
+    let (mut queue, mut in_flight) = (VecDeque::new(), JoinSet::new());
     let mut started = Instant::now();
     loop {
-        while let Ok(batch) = handed_over.try_recv() {
+        while let Ok(batch) = incoming.try_recv() {
             queue.push_back(batch);
         }
-        let due = pause(under_way.len(), &core.options.batch).map(|pause| started + pause);
+        let due = pause(in_flight.len(), &core.options.batch).map(|pause| started + pause);
         let now = Instant::now();
         if due.is_some_and(|due| due <= now)
             && let Some(CommitGroup { batch, waiting }) = next(&mut queue, &core.options.batch)
@@ -41,39 +43,41 @@ pub(crate) async fn write_entries(core: Arc<Core>) {
             fail::fail_point!("raft::entries");
             started = now;
             if let Ok(written) = core.raft.client_write_ff(batch).await {
-                // Whoever waits has given up by then, and openraft forgets an entry when a snapshot of the
-                // next leader covers its place.
+                // openraft never answers for an entry that a snapshot of the next leader covers, so
+                // time out. The callers have given up by then.
                 let written = tokio::time::timeout(core.options.propose_timeout, written);
-                under_way.spawn(async move {
+                in_flight.spawn(async move {
                     match written.await {
                         Ok(Ok(Ok(written))) => share(written.data, waiting),
                         Ok(Ok(Err(error))) => refuse(&error.to_string(), waiting),
                         Ok(Err(_)) => {}
-                        Err(_) => refuse("no majority has it yet", waiting),
+                        Err(_) => refuse("the entry was not committed in time", waiting),
                     }
                 });
             }
             continue;
         }
         tokio::select! {
-            Some(batch) = handed_over.recv() => queue.push_back(batch),
-            Some(_) = under_way.join_next() => {}
+            Some(batch) = incoming.recv() => queue.push_back(batch),
+            Some(_) = in_flight.join_next() => {}
             () = sleep_until(due.filter(|_| !queue.is_empty()).map(Instant::into_std)) => {}
         }
     }
 }
 
-/// How long after the last entry the next may start. None: not before one has ended.
-fn pause(under_way: usize, limits: &BatchLimits) -> Option<Duration> {
-    match under_way {
+/// Minimum delay between the last entry and the next. `None`: wait until an entry in flight
+/// completes.
+fn pause(in_flight: usize, limits: &BatchLimits) -> Option<Duration> {
+    match in_flight {
         0 => Some(Duration::ZERO),
-        1..UNDER_WAY_MAX => Some(limits.gather),
+        1..IN_FLIGHT_MAX => Some(limits.gather),
         _ => None,
     }
 }
 
-/// The batch that waits for longest, with as many behind it as may share its entry. Those that nobody
-/// waits for any more are left out: a leader without a majority would gather them without end.
+/// Takes the oldest queued batch, and as many following batches as may share its entry. Batches
+/// whose caller has given up are dropped, or a leader without a quorum would accumulate them
+/// indefinitely.
 fn next(queue: &mut VecDeque<QueuedBatch>, limits: &BatchLimits) -> Option<CommitGroup> {
     queue.retain(|waiting| !waiting.reply.is_closed());
     let QueuedBatch { mut batch, shares, reply } = queue.pop_front()?;
@@ -93,7 +97,7 @@ fn next(queue: &mut VecDeque<QueuedBatch>, limits: &BatchLimits) -> Option<Commi
     Some(CommitGroup { batch, waiting })
 }
 
-/// Gives each its own replies. Whoever asked may have gone.
+/// Splits the replies of an entry among its batches. Callers that have given up are ignored.
 fn share(Applied { index, replies }: Applied, waiting: Vec<(usize, Reply)>) {
     let mut replies = replies.into_iter();
     for (count, reply) in waiting {
@@ -102,7 +106,8 @@ fn share(Applied { index, replies }: Applied, waiting: Vec<(usize, Reply)>) {
     }
 }
 
-/// We led when we asked: the entry may be in our log and yet be committed by another.
+/// Fails all batches of an entry. The outcome is unknown: the entry may be in our log, and another
+/// leader may still commit it.
 fn refuse(error: &str, waiting: Vec<(usize, Reply)>) {
     for (_, reply) in waiting {
         let _ = reply.send(Err(error.to_owned()));
@@ -117,7 +122,7 @@ mod tests {
     use crate::write_queue::Written;
     use tokio::sync::oneshot;
 
-    /// How many commands of each of these batches come into which entry.
+    /// Groups `batches` into entries, and returns the command count of each batch in each entry.
     fn entries(batches: &[(&str, usize, bool)]) -> Vec<Vec<usize>> {
         let (mut queue, written) = queue(batches);
         let counts = |entry: CommitGroup| {
@@ -142,13 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_shares_an_entry_in_order_if_it_may() {
+    fn consecutive_shareable_batches_form_one_entry() {
         let waiting = [("a", 1, true), ("b", 2, true), ("c", 3, false), ("d", 4, true)];
         assert_eq!(entries(&waiting), [vec![1, 2], vec![3], vec![4]]);
     }
 
     #[test]
-    fn what_nobody_waits_for_any_more_is_left_out() {
+    fn batch_abandoned_by_its_caller_is_dropped() {
         let (mut queue, mut written) = queue(&[("a", 1, false), ("b", 2, false), ("c", 3, false)]);
         written.remove(1);
         let mut next = || next(&mut queue, &BatchLimits::default());
@@ -157,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_waits_only_while_another_is_under_way() {
+    fn entry_is_delayed_only_while_another_is_in_flight() {
         let limits = BatchLimits::default();
-        let pauses = [0, 1, UNDER_WAY_MAX].map(|under_way| pause(under_way, &limits));
+        let pauses = [0, 1, IN_FLIGHT_MAX].map(|in_flight| pause(in_flight, &limits));
         assert_eq!(pauses, [Some(Duration::ZERO), Some(limits.gather), None]);
     }
 
     #[test]
-    fn an_entry_has_a_limit() {
+    fn entry_respects_the_command_and_byte_limits() {
         assert_eq!(entries(&[("a", 4_000, true), ("b", 97, true)]), [[4_000], [97]]);
         let long = "x".repeat(BatchLimits::default().bytes / 2);
         let waiting = [(&*long, 1, true), (&*long, 1, true), ("c", 1, true)];
@@ -172,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn each_gets_its_own_replies() {
+    fn each_batch_of_an_entry_gets_its_own_replies() {
         let (replies, mut answers): (Vec<_>, Vec<_>) = [1, 2]
             .map(|count| (count, oneshot::channel()))
             .map(|(n, (tx, rx))| ((n, tx), rx))

@@ -1,4 +1,5 @@
-//! Who answers what on the cluster port: Raft's own requests here, the others' by registration.
+//! Request handlers for the cluster port. Raft's own requests are handled here; all others are
+//! dispatched to the handlers that other crates register.
 
 use std::{
     sync::{Arc, Weak},
@@ -21,7 +22,8 @@ fn core_of(core: &Weak<Core>) -> Result<Arc<Core>, RequestError> {
     core.upgrade().ok_or_else(|| RequestError::failed(kinds::STOPPING, "this node is stopping"))
 }
 
-/// The handshake keeps removed nodes out; this one was connected before it was removed.
+/// Returns the node's core, or an error if `from` was removed. The handshake rejects removed nodes,
+/// but a connection may predate the removal.
 fn core_for(core: &Weak<Core>, from: &PeerId) -> Result<Arc<Core>, RequestError> {
     let core = core_of(core)?;
     if core.known.is_removed(from.node_id.0) {
@@ -34,7 +36,7 @@ fn body_of<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
     codec::decode(body).map_err(|error| RequestError::failed(kinds::BAD_BODY, error.to_string()))
 }
 
-/// Requests on raft connections.
+/// Handles append, vote and lease requests on Raft connections.
 pub(crate) struct RaftRequests(pub(crate) Weak<Core>);
 
 impl RequestHandler for RaftRequests {
@@ -61,8 +63,9 @@ impl RequestHandler for RaftRequests {
     }
 }
 
-/// The part of a request that tells of committed entries, if there are such that are not applied:
-/// openraft would apply them after it has synced the new ones. `applied`: the next one to apply.
+/// Returns a copy of `request` without entries if its commit index covers entries that are not
+/// applied yet. Delivering the copy first keeps openraft from applying them only after it has
+/// synced the new entries. `applied` is the next index to apply.
 fn commits_first(
     applied: u64,
     request: &AppendEntriesRequest<TypeConfig>,
@@ -77,7 +80,7 @@ fn commits_first(
     })
 }
 
-/// Requests on query connections.
+/// Handles requests on query connections.
 pub(crate) struct Queries(pub(crate) Weak<Core>);
 
 impl RequestHandler for Queries {
@@ -93,7 +96,7 @@ impl RequestHandler for Queries {
                 Ok(Bytes::new())
             }
             kinds::SNAPSHOT_INSTALL => {
-                // Begun, it must come to its end, also when the asker gave up.
+                // Spawned, so that the installation completes even if the sender gives up.
                 tokio::spawn(async move { core.receiver.install(&core.raft, from, &body).await })
                     .await
                     .map_err(stopping)?
@@ -123,7 +126,7 @@ impl RequestHandler for Queries {
     }
 }
 
-/// Nodes that are not members yet.
+/// Handles join and address-change requests on join connections.
 pub(crate) struct Joins(pub(crate) Weak<Core>);
 
 impl RequestHandler for Joins {
@@ -140,29 +143,30 @@ impl RequestHandler for Joins {
     }
 }
 
-/// A removed member does not come in again this way: if we do not know of it yet, the leader does.
+/// Forwards a member's address change to the leader. A removed member cannot rejoin this way: if
+/// this node does not know of the removal yet, the leader does.
 async fn moved(core: &Arc<Core>, from: &PeerId, body: &[u8]) -> Result<Bytes, RequestError> {
-    // The leader may have to wait until it knows that nobody answers at the old address.
-    let limit = core.options.propose_timeout + moves::left_after(core);
+    // Allow extra time for the leader to confirm that the old address is dead.
+    let limit = core.options.propose_timeout + moves::dead_peer_timeout(core);
     match core.members().contains_key(&from.node_id.0) {
         true => ask_leader(core, LeaderRequest::Move(own_request(from, body)?), limit).await,
         false => Err(RequestError::failed(
             kinds::NOT_LEADER,
-            "the node is no member, as far as is known here",
+            "the node is not in this member's view of the membership",
         )),
     }
 }
 
 fn own_request(from: &PeerId, body: &[u8]) -> Result<JoinRequest, RequestError> {
     let request: JoinRequest = body_of(body)?;
-    // A certificate of the cluster lets a node speak for itself, not for another.
+    // A cluster certificate authorises a node to make requests only for itself.
     if request.node != from.node_id.0 || request.info.instance != from.instance.0 {
         return Err(RequestError::failed(kinds::REFUSED, "a node can only join as itself"));
     }
     Ok(request)
 }
 
-/// Hands a request for membership on to the leader.
+/// Forwards a membership request to the leader.
 async fn ask_leader(
     core: &Arc<Core>,
     request: LeaderRequest,
@@ -175,7 +179,7 @@ async fn ask_leader(
     })
 }
 
-/// Wires go to whoever registered for them.
+/// Passes incoming wires to the registered wire handler.
 pub(crate) struct Wires(pub(crate) Weak<Core>);
 
 impl Wires {
@@ -193,7 +197,7 @@ impl WireHandler for Wires {
         match self.handler() {
             Some(handler) => handler.open(from, lane, wire),
             // Dropping the wire closes it; the peer dials again.
-            None => tracing::debug!(node = %from.node_id, lane, "no one takes wires yet"),
+            None => tracing::debug!(node = %from.node_id, lane, "no wire handler is registered yet"),
         }
     }
 }
@@ -206,7 +210,7 @@ mod tests {
     use crate::types::{Entry, LogId};
 
     #[test]
-    fn what_is_committed_goes_first_when_it_is_not_applied_and_new_entries_come() {
+    fn unapplied_commit_index_is_delivered_before_new_entries() {
         let at = |index| LogId::new(CommittedLeaderId::new(1, 1), index);
         let request = |committed, entries: &[u64]| AppendEntriesRequest::<TypeConfig> {
             vote: Vote::new_committed(1, 1),
@@ -224,7 +228,7 @@ mod tests {
         assert!(commits_first(6, &request(6, &[])).is_none(), "nothing to sync");
         assert!(
             commits_first(8, &request(9, &[8, 9])).is_none(),
-            "what is committed comes only now"
+            "the committed entries arrive in this request"
         );
     }
 }

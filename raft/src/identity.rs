@@ -1,8 +1,9 @@
-//! Who this node is: one file in the data directory, and a lock so that only one process uses it.
+//! The node's identity file in the data directory, and the lock that restricts the directory to one
+//! process.
 //!
-//! The identity is made with the directory and never changes, except that it learns its cluster
-//! when it bootstraps or joins one, and counts its starts. Flags that contradict it are refused, flags
-//! that repeat it are harmless (J2, J4, J6; C2, C4).
+//! The identity is created with the directory. Afterwards only two parts change: the cluster, on
+//! bootstrap or join, and the count of starts. Flags that contradict the identity are refused, and
+//! flags that repeat it are harmless (J2, J4, J6; C2, C4).
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -21,11 +22,11 @@ use crate::{codec, types::NodeId};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeIdentity {
     pub(crate) node_id: NodeId,
-    /// Made with the directory (J4).
+    /// Random ID of the data directory, generated when it is created (J4).
     pub(crate) instance: [u8; 16],
     pub(crate) node_name: String,
     pub(crate) cluster: Option<ClusterIdentity>,
-    /// Number of this start.
+    /// Incremented at every start of the node.
     pub(crate) incarnation: u64,
 }
 
@@ -68,7 +69,7 @@ pub enum IdentityError {
     )]
     Lost(PathBuf),
     #[error(
-        "the Raft data of node {node:?} in {} is gone, and with it the node's vote; remove the \
+        "the Raft data of node {node:?} in {} is missing, including the node's vote; remove the \
          node from its cluster, empty the data directory and join again",
         dir.display()
     )]
@@ -80,7 +81,7 @@ pub enum IdentityError {
     HasLeft { node: String, dir: PathBuf },
     #[error(
         "node {node:?} had lost its disk and founded a second cluster beside the one that has it as \
-         a member, so it serves nobody. To go back, say `spanmq cluster remove {node} --yes` on \
+         a member, so it serves nobody. To rejoin, run `spanmq cluster remove {node} --yes` on \
          another member, empty the data directory {} and start the node with --join in place of \
          --init. To keep the second cluster: `spanmq cluster recover --data-dir {}`",
         dir.display(),
@@ -89,10 +90,10 @@ pub enum IdentityError {
     IsSecond { node: String, dir: PathBuf },
 }
 
-/// The folder of the data directory that has this crate's files.
+/// The subfolder of the data directory that holds this crate's files.
 pub(crate) const FOLDER: &str = "raft";
 
-/// The node's data directory, locked while this lives.
+/// The node's data directory, locked until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -119,7 +120,7 @@ impl DataDir {
         }
     }
 
-    /// What the operator gave as `--data-dir`, and so what advice must name.
+    /// The path given as `--data-dir`, which is the one that error messages must show.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -129,7 +130,7 @@ impl DataDir {
         self.path.join(FOLDER).join(name)
     }
 
-    /// Reads the identity, or makes one; counts the start either way.
+    /// Reads the identity or creates a new one, then increments and stores the incarnation.
     pub(crate) fn identify(
         &self,
         node_name: &str,
@@ -141,7 +142,8 @@ impl DataDir {
                 return Err(IdentityError::Lost(self.path.clone()));
             }
             None => NodeIdentity {
-                // Small enough for a JSON number, large enough not to meet another.
+                // 32 bits: small enough for a JSON number, large enough to make collisions
+                // unlikely.
                 node_id: u64::from(rand::random_range(1..=u32::MAX)),
                 instance: rand::random(),
                 node_name: node_name.to_owned(),
@@ -159,7 +161,7 @@ impl DataDir {
         Ok(crate::log::marks::replace(&self.file(), identity)?)
     }
 
-    /// The identity as it is stored.
+    /// Reads the identity file. Returns `None` if it does not exist.
     pub(crate) fn read(&self) -> Result<Option<NodeIdentity>, IdentityError> {
         #[cfg(feature = "mutants")]
         fail::fail_point!("mutant::init-anew", |_| {
@@ -180,7 +182,7 @@ impl DataDir {
         match decoded {
             Some(Ok(identity)) => Ok(Some(identity)),
             None | Some(Err(codec::CodecError::Empty)) => Err(IdentityError::Damaged(self.file())),
-            // The checksum holds, so these are the bytes that were written.
+            // The checksum is valid, so the file is intact but in a newer format.
             Some(Err(_)) => Err(IdentityError::Newer(self.file())),
         }
     }
@@ -215,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_keeps_its_identity_and_counts_its_starts() {
+    fn restart_keeps_the_identity_and_increments_the_incarnation() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::lock(temp.path()).unwrap();
         let first = dir.identify("n1@a", "east").unwrap();
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn another_name_or_cluster_is_refused_and_nothing_changes() {
+    fn wrong_node_or_cluster_name_is_refused_without_changes() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::lock(temp.path()).unwrap();
         let mut known = dir.identify("n1@a", "east").unwrap();
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_of_a_newer_version_is_not_called_damaged() {
+    fn identity_from_a_newer_version_is_not_reported_as_damaged() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::lock(temp.path()).unwrap();
         let mut longer = codec::encode(&dir.identify("n1@a", "east").unwrap());

@@ -1,5 +1,5 @@
-//! How a node comes to its cluster: is let in, or comes back, and announces itself. How a cluster
-//! begins is in `bootstrap`, what follows from the membership in `members`.
+//! Joining a cluster, and announcing this node to it after a join or restart. `bootstrap` creates a
+//! cluster, and `members` reacts to membership changes.
 
 use std::{
     net::SocketAddr,
@@ -24,18 +24,18 @@ use crate::core::{Core, Phase};
 use crate::handlers::{Joins, Queries, RaftRequests, Wires};
 use crate::leader::{self, LeaderRequest};
 use crate::options::PortSecurity;
-use crate::stage::{CERTIFICATES, JoinError, fail, has_log};
+use crate::stage::{CERTIFICATES, JoinError, fail, record_has_log};
 use crate::{address, codec, kinds};
 
-/// Pause between two rounds of asking all seeds.
+/// Pause between two rounds of contacting all seeds.
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
-/// Pause before a node announces itself again whose name was taken.
+/// Pause before the node retries an announcement that failed because its name was taken.
 const NAME_PAUSE: Duration = Duration::from_secs(2);
 const ASK_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the log of a cluster that let us in may take to begin.
+/// How long an admitted node waits for its first log entry before it repeats the join request.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Opens the cluster port, once the node knows how to protect it.
+/// Opens the cluster port unless it is open already. The port's credentials must be set first.
 pub(crate) async fn listen(core: &Arc<Core>, address: SocketAddr) -> Result<(), JoinError> {
     if core.port.lock().is_some() {
         return Ok(());
@@ -54,7 +54,7 @@ pub(crate) async fn listen(core: &Arc<Core>, address: SocketAddr) -> Result<(), 
     Ok(())
 }
 
-/// `--join`, and `cluster join` on a node that waits.
+/// Joins a cluster through `seeds`. Implements `--join`, and `cluster join` on a waiting node.
 pub(crate) async fn join(
     core: &Arc<Core>,
     seeds: &[String],
@@ -67,8 +67,8 @@ pub(crate) async fn join(
         let credentials = get_certificate(core, seeds, token, timeout).await?;
         core.context.replace_security(Security::Tls(credentials));
     }
-    // We listen before we ask: the leader calls us as soon as it has let us in. Strangers are
-    // refused as long as we belong to no cluster.
+    // Listen before sending the request, because the leader dials us as soon as it has admitted us.
+    // Unknown nodes are refused while we belong to no cluster.
     listen(core, core.options.listen).await?;
     ask_seeds(core, seeds, timeout.map(|limit| limit.saturating_sub(began.elapsed()))).await?;
     become_member(core, seeds.to_vec());
@@ -109,7 +109,7 @@ async fn get_certificate(
     }
 }
 
-/// Asks the seeds in turn until one lets us in, then adopts its cluster.
+/// Contacts the seeds in turn until one admits this node, then adopts that seed's cluster.
 pub(crate) async fn ask_seeds(
     core: &Arc<Core>,
     seeds: &[String],
@@ -117,17 +117,17 @@ pub(crate) async fn ask_seeds(
 ) -> Result<(), JoinError> {
     let own = core.info().addr;
     let others = seeds.iter().filter(|seed| **seed != own).cloned().collect();
-    let mut asking = JoinAttempt::new(Instant::now(), others, timeout);
-    // `cluster init` may come while we ask others that wait as we do.
+    let mut attempt = JoinAttempt::new(Instant::now(), others, timeout);
+    // `cluster init` may make this node a member while the loop polls other waiting nodes.
     while !is_member(core) {
-        match asking.next(Instant::now())? {
+        match attempt.next(Instant::now())? {
             Next::Ask(seed) => {
-                if ask_seed(core, &mut asking, &seed).await? {
+                if ask_seed(core, &mut attempt, &seed).await? {
                     return Ok(());
                 }
             }
-            Next::Pause { has_company } => {
-                if has_company {
+            Next::Pause { others_waiting } => {
+                if others_waiting {
                     tracing::info!(
                         "no cluster yet: waiting for `spanmq cluster init` on one of the nodes"
                     );
@@ -139,13 +139,13 @@ pub(crate) async fn ask_seeds(
     Ok(())
 }
 
-/// Whether we are in.
-async fn ask_seed(core: &Core, asking: &mut JoinAttempt, seed: &str) -> Result<bool, JoinError> {
-    let _one = core.asking.lock().await;
+/// Sends a join request to one seed, and returns whether this node is a member afterwards.
+async fn ask_seed(core: &Core, attempt: &mut JoinAttempt, seed: &str) -> Result<bool, JoinError> {
+    let _one = core.join_lock.lock().await;
     if is_member(core) {
         return Ok(true);
     }
-    if !asking.greeted(greeting(core.pool.greet(seed).await)) {
+    if !attempt.greeted(handshake_result(core.pool.greet(seed).await)) {
         return Ok(false);
     }
     let request = JoinRequest { node: core.me, info: core.info() };
@@ -158,19 +158,19 @@ async fn ask_seed(core: &Core, asking: &mut JoinAttempt, seed: &str) -> Result<b
             }
             Err(error) => (JoinAnswer::NotNow(format!("{seed}: {error}")), None),
         };
-    let is_in = asking.judged(verdict)?;
+    let is_in = attempt.judged(verdict)?;
     if is_in {
-        tracing::info!(%seed, "this node was let in; the log of its cluster comes next");
+        tracing::info!(%seed, "this node was let in; waiting for the cluster's log");
     }
     cluster.map_or(Ok(()), |id| adopt(core, id.0))?;
     Ok(is_in)
 }
 
-fn greeting(greeted: Result<PeerId, DialError>) -> Greeting {
-    match greeted {
+fn handshake_result(result: Result<PeerId, DialError>) -> Greeting {
+    match result {
         Ok(_) => Greeting::Welcome,
         Err(DialError::Refused(Refusal::NotReady)) => Greeting::Waits,
-        // One of several names of ours.
+        // The seed is this node under another address, which is no reason to give up.
         Err(error @ DialError::Refused(Refusal::Itself)) => Greeting::NotNow(with_causes(&error)),
         Err(error) if error.is_final() => Greeting::Never(with_causes(&error)),
         Err(error) => Greeting::NotNow(with_causes(&error)),
@@ -188,34 +188,37 @@ fn adopt(core: &Core, id: [u8; 16]) -> Result<(), JoinError> {
     Ok(())
 }
 
-/// `asked`: who let us in, if that was just now.
+/// Enters the member phase and starts the announcement task. `asked` holds the seeds if the node
+/// has just joined through them.
 pub(crate) fn become_member(core: &Arc<Core>, asked: Vec<String>) {
     core.phase.send_replace(Phase::Member);
     tokio::spawn(announce(core.clone(), asked));
 }
 
-/// Tells the cluster of this run of the node: once it is a member with a leader.
+/// Announces this incarnation of the node to the cluster, once the node has a log and a leader.
 async fn announce(core: Arc<Core>, asked: Vec<String>) {
-    // Our log must have begun: then our vote counts from now on.
+    // Wait for the first log entry. From then on this node's vote may count.
     while !core.metrics_until(LOG_TIMEOUT, |now| now.last_log_index.is_some()).await {
-        // Who is removed before that hears it from nobody, so we ask again, as after a restart.
+        // A node that is removed before its first entry is never notified, so repeat the join
+        // request, as after a restart.
         let asked = ask_seeds(&core, &asked, Some(LOG_TIMEOUT)).await;
         if let Err(error @ JoinError::NotJoined(NotJoined::Refused { .. })) = asked {
             return fail(&core, &error);
         }
     }
-    if let Err(error) = has_log(&core) {
+    if let Err(error) = record_has_log(&core) {
         tracing::error!(%error, "the identity file cannot be written");
     }
-    tell(&core).await;
+    announce_member(&core).await;
 }
 
-/// Puts what others are to know of this node into the replicated state.
-pub(crate) async fn tell(core: &Arc<Core>) {
+/// Writes this node's addresses, version and incarnation to the replicated state. Retries until
+/// that is done or the node stops being a member.
+pub(crate) async fn announce_member(core: &Arc<Core>) {
     while *core.phase.borrow() == Phase::Member {
-        if address::tell(core).await
+        if address::report_address(core).await
             && address::read_barrier(core).await.is_ok()
-            && tell_member(core).await
+            && propose_member(core).await
         {
             return;
         }
@@ -223,26 +226,26 @@ pub(crate) async fn tell(core: &Arc<Core>) {
     }
 }
 
-async fn tell_member(core: &Arc<Core>) -> bool {
+async fn propose_member(core: &Arc<Core>) -> bool {
     let command = Command::Cluster(ClusterCommand::PutMember(member(core)));
     let request = LeaderRequest::Propose(Batch::from(command));
     match leader::ask(core, request, core.options.propose_timeout).await {
         Ok(leader::LeaderAnswer::Applied(applied)) => {
             match applied.replies.first() {
                 Some(Reply::Cluster(ClusterReply::Done { .. } | ClusterReply::Unchanged)) => {}
-                // It would meet a command that it does not know, and stop there.
+                // This build would halt at the first command that it does not support.
                 Some(Reply::Cluster(ClusterReply::MemberTooOld { .. })) => {
                     let level = core.replica.read().cluster().features();
                     fail(core, &JoinError::TooOld { level });
                 }
-                // A removed node of that name, which the leader is about to forget.
+                // A removed node still has this name, and the leader is about to delete its record.
                 Some(Reply::Cluster(ClusterReply::NameTaken { by })) => {
                     tracing::warn!(by, "a removed member still has this node's name; trying again");
                     tokio::time::sleep(NAME_PAUSE).await;
                     return false;
                 }
                 reply => {
-                    tracing::error!(?reply, "the cluster did not take this node's announcement");
+                    tracing::error!(?reply, "the cluster rejected this node's announcement");
                 }
             }
             true
@@ -256,16 +259,16 @@ async fn tell_member(core: &Arc<Core>) -> bool {
 
 fn member(core: &Core) -> Member {
     let identity = core.identity.lock();
-    let told = core.told.lock();
+    let announcement = core.announcement.lock();
     Member {
         id: core.me,
         name: identity.node_name.as_str().into(),
         disk_id: u128::from_be_bytes(identity.instance),
         incarnation: identity.incarnation,
         cluster_addr: core.advertised.lock().as_str().into(),
-        api_addr: told.api_addr.as_str().into(),
-        mqtt_addrs: told.mqtt_addrs.iter().map(|addr| addr.as_str().into()).collect(),
-        version: told.version.as_str().into(),
-        features: told.features,
+        api_addr: announcement.api_addr.as_str().into(),
+        mqtt_addrs: announcement.mqtt_addrs.iter().map(|addr| addr.as_str().into()).collect(),
+        version: announcement.version.as_str().into(),
+        features: announcement.features,
     }
 }

@@ -1,38 +1,38 @@
 //! The opcodes of this crate on the cluster port. Part of the wire format.
 
-/// On raft connections.
+/// Request kinds on Raft connections.
 pub(crate) const APPEND: u16 = 1;
 pub(crate) const VOTE: u16 = 2;
 pub(crate) const LEASE: u16 = 3;
 
-/// On query connections.
+/// Request kinds on query connections.
 pub(crate) const SNAPSHOT_PART: u16 = 1;
 pub(crate) const SNAPSHOT_INSTALL: u16 = 2;
 pub(crate) const LEADER: u16 = 3;
 pub(crate) const ELECT: u16 = 4;
-/// A member that no leader reaches any more tells its new address to whom it can reach; also on join
-/// connections.
+/// A member that the leader can no longer reach sends its new address to any member. Also valid on
+/// join connections.
 pub(crate) const MOVED: u16 = 5;
-/// An append without entries, while a large one occupies the raft connection. Releases up to 0.3.0 answer
-/// that they do not know it.
+/// An append without entries, sent while a large append occupies the Raft connection. Releases up
+/// to 0.3.0 reject it as an unknown kind.
 pub(crate) const HEARTBEAT: u16 = 6;
 
-/// On join connections.
+/// Request kinds on join connections.
 pub(crate) const JOIN: u16 = 1;
 
-/// Other crates' queries have kinds from here on.
+/// First query kind that other crates may use.
 pub const APPLICATION_KINDS: u16 = 256;
 
-/// Codes of failures.
+/// Error codes in failure responses.
 pub(crate) const REFUSED: u16 = 1;
 pub(crate) const NOT_LEADER: u16 = 2;
 pub(crate) const UNKNOWN_OUTCOME: u16 = 3;
 pub(crate) const BAD_BODY: u16 = 4;
 pub(crate) const STOPPING: u16 = 5;
 pub(crate) const OUT_OF_PLACE: u16 = 6;
-/// The asker was removed from the cluster.
+/// The requesting node was removed from the cluster.
 pub(crate) const REMOVED: u16 = 7;
-/// The leader's disk has no room for another entry.
+/// The leader's disk is full.
 pub(crate) const DISK_FULL: u16 = 8;
-/// Set by the port, as when an answer does not fit a frame.
+/// Error code set by the cluster port itself, for example when a response exceeds the frame size.
 pub(crate) const UNSPECIFIED: u16 = 0;

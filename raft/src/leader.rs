@@ -1,4 +1,4 @@
-//! What only the leader can do, asked of it from any node.
+//! Requests that only the leader can serve, and their forwarding from any node to the leader.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -18,14 +18,15 @@ use crate::reconfigure::reconfigure;
 use crate::types::{Metrics, NodeId};
 use crate::{codec, kinds, lease_tasks, moves};
 
-/// Pause before asking again: the port dials, an election runs.
+/// Pause before a request to the leader is retried, to let a connection attempt or an election
+/// finish.
 const PAUSE: Duration = Duration::from_millis(25);
-/// How often a voter is told to stand before its leader goes on.
-const HAND_OVER_ATTEMPTS: usize = 3;
-/// For entries that are under way when it stops taking changes.
+/// How often a leadership transfer asks the target to start an election before it gives up.
+const TRANSFER_ATTEMPTS: usize = 3;
+/// Time allowed for in-flight entries to complete after the leader stops accepting writes.
 const SETTLE: Duration = Duration::from_millis(100);
 
-/// A request that ends at the leader.
+/// A request that only the leader can serve.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum LeaderRequest {
     Propose(Batch),
@@ -40,20 +41,22 @@ pub(crate) enum LeaderRequest {
     Transfer {
         to: Option<NodeId>,
     },
-    /// From [`WITHOUT_LEVEL`] on.
+    /// Like `AwaitVisible`, but skips member `without` if it is silent. Requires feature level
+    /// [`WITHOUT_LEVEL`].
     AwaitVisibleWithout {
         index: u64,
         without: NodeId,
     },
-    /// A member tells its address. It may have been removed by the time this arrives.
+    /// A member reports its address. The member may have been removed by the time this arrives.
     Move(JoinRequest),
 }
 
-/// The feature level of members that know [`LeaderRequest::AwaitVisibleWithout`].
+/// The feature level that introduces [`LeaderRequest::AwaitVisibleWithout`].
 const WITHOUT_LEVEL: u32 = 2;
 
 impl LeaderRequest {
-    /// An older leader waits for all.
+    /// Builds the request to wait until `index` is visible. If the cluster's feature level is too
+    /// low for `without`, the request waits for all members.
     pub(crate) fn visible(core: &Core, index: u64, without: Option<NodeId>) -> Self {
         match without.filter(|_| core.level() >= WITHOUT_LEVEL) {
             Some(without) => Self::AwaitVisibleWithout { index, without },
@@ -61,19 +64,20 @@ impl LeaderRequest {
         }
     }
 
-    /// Whether it does no harm to ask again when it is open whether it was carried out.
-    fn may_repeat(&self) -> bool {
+    /// Whether the request is safe to retry when its outcome is unknown.
+    fn is_retryable(&self) -> bool {
         match self {
             Self::Propose(batch) => matches!(batch.commands.first(), Some(Command::Numbered(_))),
-            // The next leader would hand it over, too, perhaps back to this one.
+            // On a retry the new leader would transfer leadership again, possibly back to this
+            // node.
             Self::Transfer { to: None } => false,
             _ => true,
         }
     }
 
-    /// Whether the next leader can answer it as well, while this one is silent.
-    fn may_move(&self) -> bool {
-        self.may_repeat()
+    /// Whether the request may be resent to a new leader while the old leader has not responded.
+    fn may_redirect(&self) -> bool {
+        self.is_retryable()
             && !matches!(
                 self,
                 Self::Admit(_) | Self::Move(_) | Self::Remove { .. } | Self::Transfer { .. }
@@ -88,12 +92,12 @@ pub(crate) enum LeaderAnswer {
     Done,
 }
 
-/// Why there is no answer.
+/// Why a request to the leader failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LeaderError {
     #[error("no leader with a quorum of voters could be reached; nothing was changed")]
     NoLeader,
-    #[error("the leader was lost before it answered; whether the change was made is open")]
+    #[error("the leader was lost before it answered; the change may or may not have been made")]
     Unknown,
     #[error("{0}")]
     Refused(String),
@@ -101,16 +105,17 @@ pub(crate) enum LeaderError {
     DiskFull,
 }
 
-/// Asks the leader, wherever it is, until it answers or `limit` has passed.
+/// Sends `request` to the current leader, local or remote, and retries until it is answered or
+/// `limit` has passed.
 pub(crate) async fn ask(
     core: &Arc<Core>,
     mut request: LeaderRequest,
     limit: Duration,
 ) -> Result<LeaderAnswer, LeaderError> {
     let deadline = Instant::now() + limit;
-    let mut open = false;
+    let mut maybe_executed = false;
     loop {
-        // The one before it may have been given up meanwhile.
+        // Refresh `awaited`, because an earlier batch may have been abandoned in the meantime.
         let awaited = core.awaited.load(Ordering::Relaxed);
         if let LeaderRequest::Propose(batch) = &mut request
             && matches!(batch.commands.first(), Some(Command::Numbered(of)) if of.awaited < awaited)
@@ -120,7 +125,7 @@ pub(crate) async fn ask(
         }
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(if open { LeaderError::Unknown } else { LeaderError::NoLeader });
+            return Err(if maybe_executed { LeaderError::Unknown } else { LeaderError::NoLeader });
         }
         let leader = core.leader();
         let answered = match leader {
@@ -128,9 +133,10 @@ pub(crate) async fn ask(
                 let answer = tokio::time::timeout(left, answer(core, request.clone())).await;
                 answer.unwrap_or(Err(RequestError::Deadline))
             }
-            Some(leader) if request.may_move() => tokio::select! {
+            Some(leader) if request.may_redirect() => tokio::select! {
                 answer = ask_remote(core, leader, &request, left) => answer,
-                // One that is paused or cut off would hold the request for as long as it may take.
+                // Stop waiting on a leader change: a paused or partitioned leader would hold the
+                // request until the timeout.
                 () = core.led_by_another(leader) => Err(RequestError::Disconnected),
             },
             Some(leader) => ask_remote(core, leader, &request, left).await,
@@ -142,13 +148,13 @@ pub(crate) async fn ask(
                 return Err(LeaderError::Refused(message));
             }
             Err(RequestError::Failed { code: kinds::DISK_FULL, .. }) => {
-                return Err(if open { LeaderError::Unknown } else { LeaderError::DiskFull });
+                return Err(if maybe_executed { LeaderError::Unknown } else { LeaderError::DiskFull });
             }
-            Err(error) if is_open(&error) => {
-                if !request.may_repeat() {
+            Err(error) if is_outcome_unknown(&error) => {
+                if !request.is_retryable() {
                     return Err(LeaderError::Unknown);
                 }
-                open = true;
+                maybe_executed = true;
             }
             Err(error) => tracing::debug!(?leader, %error, "asking the leader again"),
         }
@@ -160,16 +166,17 @@ pub(crate) async fn ask(
     }
 }
 
-/// Our own state keeps the replies to our batches. That is the only way to get those that do not fit
-/// a frame, such as the subscriptions of many sessions that resume at once.
+/// Looks up the replies to an already applied batch in the local state. This is the only way to get
+/// replies that exceed the frame size, such as the subscriptions of many sessions that resume at
+/// once.
 fn applied_already(core: &Core, request: &LeaderRequest) -> Option<Applied> {
     let LeaderRequest::Propose(batch) = request else { return None };
     let state = core.replica.read();
     Some(Applied { index: state.applied(), replies: state.replies_to(batch)? })
 }
 
-/// Whether the request may have been carried out.
-fn is_open(error: &RequestError) -> bool {
+/// Whether the request may have been executed despite this error.
+fn is_outcome_unknown(error: &RequestError) -> bool {
     matches!(
         error,
         RequestError::Deadline
@@ -194,7 +201,7 @@ async fn ask_remote(
     let ask =
         |request: &LeaderRequest| peer.query(kinds::LEADER, codec::encode(request).into(), limit);
     let answer = match (ask(request).await, request) {
-        // An older leader has one request for joins and moves.
+        // An older leader does not know `Move`, and handles address changes through `Admit`.
         (Err(RequestError::Failed { code: kinds::BAD_BODY, .. }), LeaderRequest::Move(moved)) => {
             ask(&LeaderRequest::Admit(moved.clone())).await?
         }
@@ -203,7 +210,7 @@ async fn ask_remote(
     codec::decode(&answer).map_err(|_| RequestError::Disconnected)
 }
 
-/// Carries out a request on the leader.
+/// Executes a request on the leader.
 pub(crate) async fn answer(
     core: &Arc<Core>,
     request: LeaderRequest,
@@ -245,7 +252,7 @@ async fn admit(
     goal: Goal,
 ) -> Result<LeaderAnswer, RequestError> {
     let (left, former_holder) =
-        tokio::join!(moves::check_left(core, &request), moves::former_holder(core, &request));
+        tokio::join!(moves::check_vacated(core, &request), moves::former_holder(core, &request));
     left.map_err(|refusal| refused(&refusal))?;
     let _one = core.changing.lock().await;
     read_index(core).await?;
@@ -265,7 +272,7 @@ async fn admit(
     Ok(LeaderAnswer::Done)
 }
 
-/// Asked twice, or asked again after a lost answer, it does no harm.
+/// Removes `node` from the membership. Idempotent, so it can be retried after a lost response.
 async fn remove(core: &Core, node: NodeId) -> Result<LeaderAnswer, RequestError> {
     let _one = core.changing.lock().await;
     read_index(core).await?;
@@ -274,8 +281,8 @@ async fn remove(core: &Core, node: NodeId) -> Result<LeaderAnswer, RequestError>
     Ok(LeaderAnswer::Done)
 }
 
-/// Lets another voter lead: no more heartbeats from us, and the other is told to stand when the
-/// followers' trust in us has run out.
+/// Transfers leadership to another voter: stops the heartbeats, and asks the target to start an
+/// election once the followers' leader lease has expired.
 async fn transfer(core: &Core, to: Option<NodeId>) -> Result<LeaderAnswer, RequestError> {
     let target = {
         let metrics = core.metrics.borrow();
@@ -289,46 +296,48 @@ async fn transfer(core: &Core, to: Option<NodeId>) -> Result<LeaderAnswer, Reque
         let wanted = to.map_or("another voter".to_owned(), |to| format!("voter {to}"));
         refused(&MembershipRefusal::NoSuchMember { wanted })
     })?;
-    let _until_the_end = HandingOver::begin(core)?;
-    match hand_over(core, target).await {
+    let _guard = TransferGuard::begin(core)?;
+    match trigger_election(core, target).await {
         true => Ok(LeaderAnswer::Done),
         false => Err(RequestError::Deadline),
     }
 }
 
-/// While this lives, the leader sends no heartbeats and takes no changes. Also when whoever asked for
-/// it gives up in the middle: a node that stayed so could never lead again.
-struct HandingOver<'a>(&'a Core);
+/// Guard for a leadership transfer: until it is dropped, the leader sends no heartbeats and accepts
+/// no writes. Dropping restores both even if the transfer is cancelled; otherwise the node could
+/// never lead again.
+struct TransferGuard<'a>(&'a Core);
 
-impl<'a> HandingOver<'a> {
+impl<'a> TransferGuard<'a> {
     fn begin(core: &'a Core) -> Result<Self, RequestError> {
-        if core.handing_over.swap(true, Ordering::Relaxed) {
-            return Err(refused(&MembershipRefusal::HandingOver));
+        if core.transferring.swap(true, Ordering::Relaxed) {
+            return Err(refused(&MembershipRefusal::TransferInProgress));
         }
         core.raft.runtime_config().heartbeat(false);
         Ok(Self(core))
     }
 }
 
-impl Drop for HandingOver<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
         self.0.raft.runtime_config().heartbeat(true);
-        self.0.handing_over.store(false, Ordering::Relaxed);
+        self.0.transferring.store(false, Ordering::Relaxed);
     }
 }
 
-/// Tells `target` to stand once the others' trust in us has run out. What was under way renews it,
-/// so that the first attempt may come too early.
-async fn hand_over(core: &Core, target: NodeId) -> bool {
-    let trust = Duration::from_millis(core.raft.config().election_timeout_max);
-    for _ in 0..HAND_OVER_ATTEMPTS {
-        tokio::time::sleep(SETTLE + trust).await;
+/// Asks `target` to start an election once the followers' leader lease has expired, and returns
+/// whether another node became leader. In-flight entries renew that lease, so the first attempt may
+/// be too early.
+async fn trigger_election(core: &Core, target: NodeId) -> bool {
+    let leader_lease = Duration::from_millis(core.raft.config().election_timeout_max);
+    for _ in 0..TRANSFER_ATTEMPTS {
+        tokio::time::sleep(SETTLE + leader_lease).await;
         if let Some(peer) = core.pool.get(PortNodeId(target)) {
-            let asked = peer.query(kinds::ELECT, bytes::Bytes::new(), trust).await;
-            tracing::info!(target, ?asked, "handing over the leadership");
+            let asked = peer.query(kinds::ELECT, bytes::Bytes::new(), leader_lease).await;
+            tracing::info!(target, ?asked, "transferring the leadership");
         }
         let other = |now: &Metrics| now.current_leader.is_some_and(|leader| leader != core.me);
-        if core.metrics_until(trust, other).await {
+        if core.metrics_until(leader_lease, other).await {
             return true;
         }
     }

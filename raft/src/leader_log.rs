@@ -9,7 +9,7 @@ use crate::core::Core;
 use crate::kinds;
 
 pub(crate) fn not_leader() -> RequestError {
-    RequestError::failed(kinds::NOT_LEADER, "this node does not lead")
+    RequestError::failed(kinds::NOT_LEADER, "this node is not the leader")
 }
 
 pub(crate) fn stopping(error: impl std::fmt::Display) -> RequestError {
@@ -33,26 +33,26 @@ pub(crate) async fn write(core: &Core, batch: Batch) -> Result<Applied, RequestE
             return Err(not_leader());
         }
     }
-    // Another entry could only wait, with its caller (P11).
+    // On a full disk, refuse the batch: its entry and its caller could only block (P11).
     let written = (!core.log.disk_full()).then(|| core.write(batch));
-    // Also of what is refused, as it does not come again.
+    // Record refused batches too: they are not retried, and later batches must not wait for them.
     if let Some(of) = &of {
-        core.sequencer.over(term, of);
+        core.sequencer.mark_done(term, of);
     }
     let Some(written) = written else {
         return Err(RequestError::failed(kinds::DISK_FULL, "the leader's disk is full"));
     };
     match written.await {
         Ok(written) => written.map_err(|error| RequestError::failed(kinds::UNKNOWN_OUTCOME, error)),
-        Err(_) => Err(stopping("Raft has ended")),
+        Err(_) => Err(stopping("Raft has stopped")),
     }
 }
 
-/// Asks a quorum whether we still lead; up to here the log has to be applied for a fresh read. Also
-/// before each change of the membership: Raft works at once with one that is in its own log only, and a
-/// leader that is cut off must not take such a one (J7).
+/// Confirms leadership with a quorum, and returns the index that must be applied for a linearizable
+/// read. Also called before each membership change: Raft uses a new membership as soon as it is in
+/// the local log, so a partitioned leader must not append one (J7).
 pub(crate) async fn read_index(core: &Core) -> Result<u64, RequestError> {
-    // openraft says nothing while its log waits for the disk.
+    // The timeout is needed because openraft does not respond while its log is blocked on the disk.
     let asked = tokio::time::timeout(core.options.propose_timeout, core.raft.get_read_log_id());
     match asked.await {
         Ok(Ok((index, _))) => Ok(index.map_or(0, |id| id.index)),

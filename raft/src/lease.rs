@@ -1,15 +1,19 @@
 //! Leases: which members may acknowledge publishes, and when a subscription is visible to all of
 //! them (docs/guarantees.md). Pure: time comes in as an argument.
 //!
-//! Why it is safe. A member's lease counts from when it *sent* the request, the leader's record of
-//! it from when it arrived, so the member's ends first. Whoever holds one counts four fifths of what
-//! all others wait ([`held_for`]): two clocks that are being set right may go 8 % too fast and 8 % too
-//! slow. A grant never reaches further than one lease after the leader last knew a quorum behind it. A new leader does not know the leases of an
-//! older one: for one whole lease from its election it lets nobody answer before every member has
-//! told it that it has applied the change. A member that lags behind what was released gets none.
+//! Safety argument:
+//! - A member counts a grant from when it *sent* the request, and the leader from when the request
+//!   arrived, so the member's lease ends first.
+//! - A holder relies on only four fifths of the time that the others wait ([`held_for`]), because
+//!   clocks that are being slewed may run 8 % fast or 8 % slow.
+//! - A grant never extends more than one lease past the leader's last quorum confirmation.
+//! - A new leader does not know its predecessor's grants. For one full lease after its election, it
+//!   reports a change as visible only after every member has reported applying it.
+//! - A member that has not applied all changes reported as visible gets no lease.
 //!
-//! A member that is silent may be left out: the dead owner of a session that goes on elsewhere. What
-//! it still acknowledges lies in its own copy of the session, and follows that.
+//! A visibility wait may skip one silent member: the dead owner of a session that resumes on
+//! another node. Messages that this member still acknowledges are stored in its own copy of the
+//! session, and follow the session later.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,24 +24,26 @@ use std::{
 
 use crate::types::NodeId;
 
-/// Default length of a lease: what all others wait.
+/// Default lease duration. This is how long the other nodes wait for an unresponsive lease holder.
 pub const LEASE: Duration = Duration::from_secs(3);
 
-/// How long whoever holds a lease, the leader too, counts on it.
+/// How long a holder, including the leader, relies on its lease. The rest is a margin for clock
+/// drift.
 pub(crate) fn held_for(lease: Duration) -> Duration {
     lease * 4 / 5
 }
 /// How long a member may lag before its lease is no longer renewed.
 pub const LAG_MAX: Duration = Duration::from_secs(1);
 
-/// A lease that was gone for so long counts as a lapse. Shorter than `RaftOptions::gone_after`, by
-/// more than an answer of the leader takes.
+/// Minimum time without a lease that counts as a lapse. It is shorter than
+/// `RaftOptions::gone_after` by more than the leader's response time.
 const LAPSE: Duration = Duration::from_secs(1);
 
-/// Members ask every tenth of a lease, so one that was not heard for so long is dead or cut off.
+/// A member that has sent no lease request for this long counts as dead or partitioned. Members
+/// renew every tenth of a lease.
 const SILENT: Duration = Duration::from_millis(600);
 
-/// A point on the clock that also counts while the machine is suspended.
+/// An instant on a monotonic clock that keeps running while the machine is suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct LeaseTime(u64);
 
@@ -47,7 +53,7 @@ impl LeaseTime {
         Self(spanmq_clock::Instant::now().since_boot_ms())
     }
 
-    /// Time from `earlier` to this; zero if that is later.
+    /// Time elapsed from `earlier` to `self`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
@@ -60,7 +66,8 @@ impl Add<Duration> for LeaseTime {
     }
 }
 
-/// The lease of this node. Read on each acknowledgement, so it is one atomic number.
+/// This node's lease. It is checked for every acknowledgement, so the expiry time is a single
+/// atomic.
 #[derive(Debug, Default)]
 pub struct HeldLease {
     until: AtomicU64,
@@ -68,18 +75,20 @@ pub struct HeldLease {
 }
 
 impl HeldLease {
-    /// Whether this node may acknowledge what it matched before `now`.
+    /// Whether the lease is valid at `now`, so that this node may acknowledge publishes that it
+    /// routed before `now`.
     pub fn is_held(&self, now: LeaseTime) -> bool {
         now.0 < self.until.load(Ordering::Acquire)
     }
 
-    /// How often the lease came back after it had been gone for a second or longer. The leader may
-    /// have collected this node's routes meanwhile: they have to be told again.
+    /// How often the lease was regained after a gap of a second or longer. The leader may have
+    /// removed this node's routes during such a gap, so they must be announced again.
     pub fn lapses(&self) -> u64 {
         self.lapses.load(Ordering::Acquire)
     }
 
-    /// A grant that was asked for at `sent`. Grants come late and out of order; the longest counts.
+    /// Records a grant that was requested at `sent`. Grants may arrive late and out of order; the
+    /// latest expiry wins.
     pub(crate) fn granted(&self, sent: LeaseTime, duration: Duration) {
         let before = self.until.fetch_max((sent + duration).0, Ordering::AcqRel);
         if before > 0 && sent.since(LeaseTime(before)) >= LAPSE {
@@ -93,38 +102,41 @@ impl HeldLease {
 struct Granted {
     applied: u64,
     until: LeaseTime,
-    heard: LeaseTime,
+    last_request: LeaseTime,
 }
 
 /// Whether a change is visible on every member that may acknowledge.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
     Yes,
-    /// Not before somebody reports progress, or this time comes.
+    /// Not visible yet. Check again when a member reports progress, or at this time.
     NotBefore(LeaseTime),
 }
 
-/// The leases that a leader has given, for one term of leadership.
+/// The leases that a leader has granted during one term.
 #[derive(Debug)]
 pub(crate) struct Grantor {
     me: NodeId,
     lease: Duration,
     lag_max: Duration,
     elected_at: LeaseTime,
-    /// Leases of earlier leaders have ended here.
+    /// The time by which all leases granted by earlier leaders have expired.
     settled_at: LeaseTime,
-    /// Who else may hold one until then. `None`: also others, whom we do not know.
+    /// The other nodes that may hold a lease from an earlier leader. `None` if that set is unknown.
     holders: Option<BTreeSet<NodeId>>,
-    /// A quorum stood behind us at this time, or later.
+    /// Send time of the latest heartbeat that a quorum acknowledged.
     confirmed: Option<LeaseTime>,
-    /// Since when we have heard the others without a break: a machine that slept was deaf.
-    listens_since: LeaseTime,
+    /// Start of the current period of uninterrupted quorum contact. A suspended leader could not
+    /// receive lease requests.
+    in_contact_since: LeaseTime,
     granted: BTreeMap<NodeId, Granted>,
-    /// Members whose routes are being collected: no lease until they have applied that.
+    /// Members whose routes are being garbage-collected. They get no lease until they have applied
+    /// the removal.
     collecting: BTreeSet<NodeId>,
-    /// Somebody was told that changes up to here are visible.
+    /// The highest log index that was reported as visible. A member must have applied it to get a
+    /// lease.
     released: u64,
-    /// Changes whose visibility is waited for, and since when.
+    /// Log indexes whose visibility is awaited, each with the time at which the wait began.
     waiting: BTreeMap<u64, LeaseTime>,
 }
 
@@ -145,7 +157,7 @@ impl Grantor {
             settled_at: now + lease,
             holders,
             confirmed: None,
-            listens_since: now,
+            in_contact_since: now,
             granted: BTreeMap::new(),
             collecting: BTreeSet::new(),
             released: 0,
@@ -153,31 +165,32 @@ impl Grantor {
         }
     }
 
-    /// The leader before may have let changes be answered up to `last`, the end of the log at the
-    /// election: nobody gets a lease who has not applied them.
-    pub(crate) fn behind(self, last: u64) -> Self {
+    /// Denies leases to members that have not applied index `last`, the end of the log at the
+    /// election. The previous leader may have reported changes up to there as visible.
+    pub(crate) fn requiring_applied(self, last: u64) -> Self {
         Self { released: last, ..self }
     }
 
     /// A quorum has answered a heartbeat that was sent at `sent`.
     pub(crate) fn confirm(&mut self, sent: LeaseTime) {
         if self.confirmed.is_some_and(|last| sent.since(last) > self.lease) {
-            self.listens_since = sent;
+            self.in_contact_since = sent;
         }
         self.confirmed = self.confirmed.max(Some(sent));
     }
 
-    /// A member asks for its lease and tells how far it has applied. Returns for how long.
+    /// Handles a lease request from `member`, which has applied the log up to `applied`. Returns
+    /// the granted duration, or `None` if the lease is denied.
     pub(crate) fn renew(
         &mut self,
         now: LeaseTime,
         member: NodeId,
         applied: u64,
     ) -> Option<Duration> {
-        let unknown = Granted { applied: 0, until: now, heard: now };
+        let unknown = Granted { applied: 0, until: now, last_request: now };
         let known = self.granted.entry(member).or_insert(unknown);
-        known.heard = now;
-        // Not the highest so far: a member that has restarted may have less than it had.
+        known.last_request = now;
+        // Overwrite instead of taking the maximum: a restart can lower a member's applied index.
         known.applied = applied;
         let overdue = self
             .waiting
@@ -197,42 +210,43 @@ impl Grantor {
         Some(held)
     }
 
-    /// How long `member` has been without a lease, whoever gave it.
+    /// How long `member` has been without a lease from this or any earlier leader.
     pub(crate) fn without_lease(&self, now: LeaseTime, member: NodeId) -> Duration {
         let ended = self.granted.get(&member).map_or(self.settled_at, |known| known.until);
-        now.since(ended.max(self.settled_at).max(self.listens_since))
+        now.since(ended.max(self.settled_at).max(self.in_contact_since))
     }
 
-    /// Whether the routes of `member` may be collected now. If so it gets no lease until
-    /// [`Grantor::collected`] says where that stands in the log, and it has applied that
-    /// (P5: no route of a lease holder is ever collected).
+    /// Returns whether the routes of `member` may be garbage-collected now. If so, the member gets
+    /// no lease until [`Grantor::collected`] reports the log index of the removal and the member
+    /// has applied it (P5: a lease holder's routes are never collected).
     pub(crate) fn begin_collecting(
         &mut self,
         now: LeaseTime,
         member: NodeId,
         after: Duration,
     ) -> bool {
-        let listens = self.confirmed.is_some_and(|last| now.since(last) <= self.lease);
+        let in_contact = self.confirmed.is_some_and(|last| now.since(last) <= self.lease);
         let is_gone = self.without_lease(now, member) >= after;
-        let due = listens && is_gone && now >= self.settled_at + after;
+        let due = in_contact && is_gone && now >= self.settled_at + after;
         due && self.collecting.insert(member)
     }
 
-    /// The collection of `member` was applied at `index`, or failed.
+    /// Records that the removal of `member`'s routes was applied at `index`. `None`: nothing was
+    /// written.
     pub(crate) fn collected(&mut self, member: NodeId, index: Option<u64>) {
         self.collecting.remove(&member);
         self.released = self.released.max(index.unwrap_or(0));
     }
 
-    /// Whether the change at `index`, which is applied here, is applied on all that hold a lease,
-    /// but for `without`, once that is silent.
+    /// Whether all lease holders have applied the change at `index`, which the leader has already
+    /// applied. The member `without` is skipped once it is silent.
     pub(crate) fn visible(
         &mut self,
         now: LeaseTime,
         index: u64,
         without: Option<NodeId>,
     ) -> Visibility {
-        let silent_at = without.map(|member| self.heard(member) + SILENT);
+        let silent_at = without.map(|member| self.last_request(member) + SILENT);
         let without = without.filter(|_| silent_at.is_some_and(|at| at <= now));
         let behind = if now < self.settled_at && !self.all_have(index, without) {
             Some(self.settled_at)
@@ -257,12 +271,13 @@ impl Grantor {
         }
     }
 
-    /// When `member` last asked; at the latest when we were elected.
-    fn heard(&self, member: NodeId) -> LeaseTime {
-        self.granted.get(&member).map_or(self.elected_at, |known| known.heard)
+    /// Time of `member`'s last lease request, or of this leader's election if it has sent none.
+    fn last_request(&self, member: NodeId) -> LeaseTime {
+        self.granted.get(&member).map_or(self.elected_at, |known| known.last_request)
     }
 
-    /// Whether everybody with a lease of an earlier leader has told us that it has applied `index`.
+    /// Whether every node that may hold a lease from an earlier leader has reported applying
+    /// `index`.
     fn all_have(&self, index: u64, without: Option<NodeId>) -> bool {
         let has = |member| self.granted.get(member).is_some_and(|known| known.applied >= index);
         let holders = self.holders.as_ref();

@@ -1,4 +1,4 @@
-//! Leases at work: each member asks the leader for its own, the leader keeps account.
+//! The lease tasks: each member renews its lease with the leader, and the leader tracks the grants.
 //! The decisions are in `lease`.
 
 use std::{sync::Arc, time::Duration};
@@ -18,31 +18,32 @@ use crate::{
     types::NodeId,
 };
 
-/// The least time between two reports of entries that change no route.
+/// Minimum interval between progress reports to the leader for entries that change no route.
 const REPORT_GAP: Duration = Duration::from_millis(20);
 
-/// A member tells how far it has applied, and asks for its lease.
+/// A member's lease renewal request, which also reports its applied index.
 #[derive(Debug, Serialize, Deserialize)]
 struct LeaseRequest {
     /// Index of the next entry to be applied.
     applied: u64,
 }
 
-/// `None`: catch up first, or the leader does not know a quorum behind it.
+/// The leader's response to a lease request. `None` means denied: the member must catch up first,
+/// or no quorum has confirmed the leader recently.
 #[derive(Debug, Serialize, Deserialize)]
 struct LeaseAnswer {
     granted_ms: Option<u64>,
 }
 
-/// The leader has stepped down while we waited.
+/// This node lost its leadership during the wait.
 #[derive(Debug)]
 pub(crate) struct NotLeader;
 
-/// Follows the leadership: a new account for each new term.
+/// Task that resets the leader's lease state whenever this node gains or loses leadership.
 pub(crate) async fn follow_leadership(core: Arc<Core>) {
-    let mut standing = core.standing.clone();
+    let mut topology = core.topology.clone();
     loop {
-        let leader_state = standing.borrow_and_update().leads_in;
+        let leader_state = topology.borrow_and_update().leads_in;
         {
             let mut known = core.leader_state.lock();
             if known.as_ref().map(|known| known.term) != leader_state {
@@ -50,26 +51,26 @@ pub(crate) async fn follow_leadership(core: Arc<Core>) {
                 core.leader_state_changed.notify_waiters();
             }
         }
-        if standing.changed().await.is_err() {
+        if topology.changed().await.is_err() {
             return;
         }
     }
 }
 
-/// The account of a leader that was elected just now.
+/// Creates the lease state for a newly elected leader.
 fn grantor(core: &Core) -> Grantor {
     let (now, options) = (LeaseTime::now(), &core.options);
     let mut others = core.known.ids();
     others.extend(core.members().into_keys());
     others.remove(&core.me);
-    // Who has left a moment ago may still hold a lease.
+    // A recently removed member may still hold a lease, so the set of holders may be unknown.
     let is_known = others.is_empty() || now.since(core.known.complete_since()) >= options.lease;
     let last = core.metrics.borrow().last_log_index.unwrap_or(0);
     let others = is_known.then_some(others);
-    Grantor::new(core.me, now, options.lease, options.lag_max, others).behind(last)
+    Grantor::new(core.me, now, options.lease, options.lag_max, others).requiring_applied(last)
 }
 
-/// While we lead, asks a quorum again and again whether we still do.
+/// Task that periodically confirms this node's leadership with a quorum, and renews its own lease.
 pub(crate) async fn confirm_leadership(core: Arc<Core>) {
     let pause = core.options.lease / 10;
     loop {
@@ -84,23 +85,24 @@ pub(crate) async fn confirm_leadership(core: Arc<Core>) {
             }
             tokio::time::sleep(pause).await;
         } else {
-            // Leadership may have come between the look and the wait.
+            // Use a timeout: the node may have become leader between the check above and this wait.
             let _ = tokio::time::timeout(pause, core.leader_state_changed.notified()).await;
         }
     }
 }
 
-/// Asks the leader for our lease: regularly, and whenever we have applied more. Subscribers wait for
-/// the word of new routes, so that goes at once; other entries wait for [`REPORT_GAP`].
+/// Task that renews this node's lease with the leader, periodically and whenever it has applied
+/// more entries. Route changes are reported immediately, because subscribers wait for them; other
+/// entries wait for [`REPORT_GAP`].
 pub(crate) async fn renew_lease(core: Arc<Core>) {
     let pause = core.options.lease / 10;
     let (mut applied, mut routed) = (core.replica.applied(), core.replica.routed());
-    let mut standing = core.standing.clone();
+    let mut topology = core.topology.clone();
     loop {
-        // It moves before `applied` does.
+        // `routed` is updated before `applied`, so take the maximum of both.
         let next = *routed.borrow_and_update();
         let next = next.max(*applied.borrow_and_update());
-        let (leader, asked) = (standing.borrow_and_update().leader, Instant::now());
+        let (leader, asked) = (topology.borrow_and_update().leader, Instant::now());
         #[cfg(feature = "testing")]
         fail::fail_point!("raft::lease");
         if let Some(leader) = leader.filter(|leader| *leader != core.me) {
@@ -114,7 +116,7 @@ pub(crate) async fn renew_lease(core: Arc<Core>) {
         tokio::select! {
             biased;
             changed = routed.changed() => if changed.is_err() { return },
-            changed = standing.wait_for(|now| now.leader != leader) => if changed.is_err() { return },
+            changed = topology.wait_for(|now| now.leader != leader) => if changed.is_err() { return },
             () = applied_more => {}
             () = tokio::time::sleep(pause) => {}
         }
@@ -136,7 +138,7 @@ async fn ask_for_lease(core: &Core, leader: NodeId, applied: u64) {
     }
 }
 
-/// Members without a lease for longer than a moment; only the leader knows.
+/// Members that have been without a lease for at least `gone_after`. Empty except on the leader.
 pub(crate) fn without_lease(core: &Core) -> Vec<NodeId> {
     let leader_state = core.leader_state.lock();
     let Some(leader_state) = leader_state.as_ref() else { return Vec::new() };
@@ -157,7 +159,7 @@ pub(crate) fn answer_lease(core: &Core, from: NodeId, body: &[u8]) -> Result<Byt
         let mut leader_state = core.leader_state.lock();
         let leader_state = leader_state
             .as_mut()
-            .ok_or_else(|| RequestError::failed(kinds::NOT_LEADER, "this node does not lead"))?;
+            .ok_or_else(|| RequestError::failed(kinds::NOT_LEADER, "this node is not the leader"))?;
         leader_state.grantor.renew(LeaseTime::now(), from, index)
     };
     core.leader_state_changed.notify_waiters();
@@ -165,15 +167,15 @@ pub(crate) fn answer_lease(core: &Core, from: NodeId, body: &[u8]) -> Result<Byt
     Ok(codec::encode(&LeaseAnswer { granted_ms }).into())
 }
 
-/// Waits, on the leader, until the change at `index` is applied on every member with a lease, but
-/// for `without`.
+/// On the leader, waits until every lease holder has applied the change at `index`. The member
+/// `without` is skipped once it is silent.
 pub(crate) async fn await_visible(
     core: &Core,
     index: u64,
     without: Option<NodeId>,
 ) -> Result<(), NotLeader> {
     let term = core.leader_state.lock().as_ref().map(|leader_state| leader_state.term);
-    // It was committed by the leader before us, perhaps, and is still on its way into our view.
+    // The previous leader may have committed the change, so it may not be applied here yet.
     let applied = tokio::time::timeout(core.options.propose_timeout, core.applied(index));
     if applied.await != Ok(true) {
         return Err(NotLeader);
@@ -190,8 +192,8 @@ pub(crate) async fn await_visible(
             Visibility::Yes => return Ok(()),
             Visibility::NotBefore(then) => {
                 let wait = then.since(LeaseTime::now()) + Duration::from_millis(1);
-                // Progress that comes after the look above is not lost: the notification was
-                // asked for before it.
+                // Progress reported after the check above is not missed, because `progress` was
+                // created before the check.
                 let _ = tokio::time::timeout(wait, progress).await;
             }
         }

@@ -1,5 +1,6 @@
-//! Feature levels: releases that know different commands run together. Each member tells the highest
-//! level that it can apply; the leader raises that of the cluster when all are there.
+//! Feature levels let releases with different command sets run in one cluster. Each member
+//! announces the highest level that it can apply, and the leader raises the cluster's level once
+//! all support it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,10 +9,11 @@ use spanmq_state::{Batch, Cluster, Command, command::ClusterCommand};
 use crate::core::Core;
 use crate::leader_log;
 
-/// Pause between two looks.
+/// Interval between checks whether the feature level can be raised.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// While we lead: lets the cluster use what all members know by now.
+/// Task that, on the leader, raises the cluster's feature level to the highest that all members
+/// support.
 pub(crate) async fn follow(core: Arc<Core>) {
     loop {
         tokio::time::sleep(PAUSE).await;
@@ -21,20 +23,21 @@ pub(crate) async fn follow(core: Arc<Core>) {
         let id = core.identity.lock().cluster.as_ref().map(|known| u128::from_be_bytes(known.id));
         let due = due(core.replica.read().cluster(), id);
         let Some(command) = due else { continue };
-        tracing::info!(?command, "all members are ready for it");
+        tracing::info!(?command, "proposing a command that all members support");
         if let Err(error) = leader_log::write(&core, Batch::from(Command::Cluster(command))).await {
-            tracing::debug!(%error, "tried again later");
+            tracing::debug!(%error, "the proposal failed; retrying later");
         }
     }
 }
 
-/// What the cluster can do now and has not done. `id`: that of the cluster as its members use it.
+/// The command to propose next, if any: raise the feature level, or update the cluster ID in the
+/// state. `id` is the cluster ID in this node's identity.
 fn due(cluster: &Cluster, id: Option<u128>) -> Option<ClusterCommand> {
     let level = cluster.members().map(|member| member.features).min()?;
     if level > cluster.features() {
         return Some(ClusterCommand::RaiseFeatures { level });
     }
-    // After a recovery the state still has the id from before.
+    // After `cluster recover`, the replicated state still has the old cluster ID.
     let refound = ClusterCommand::Refound { cluster_id: id? };
     let is_old = cluster.identity().is_some_and(|known| Some(known.cluster_id) != id);
     let level = Command::Cluster(refound.clone()).level();
@@ -67,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_member_holds_newer_commands_back_until_it_is_upgraded() {
+    fn feature_level_rises_only_after_the_oldest_member_is_upgraded() {
         let mut state = State::default();
         apply(&mut state, 1, ClusterCommand::Found { cluster_id: 7, name: "east".into() });
         apply(&mut state, 2, member(1, 1));

@@ -4,16 +4,18 @@
 //! talk to the other nodes. It lives on a tokio runtime of its own (threads `raft`), with one plain
 //! thread for the log (`raft-log`), so that nothing on the publish path shares a thread with it.
 //!
-//! Where the decisions are, all pure: who may join, who votes, who bootstraps a cluster
-//! (`spanmq-membership`), who may acknowledge (`lease`), what goes into one entry (`batcher`, `group_commit`), what a command does (`spanmq-state`). The rest
-//! carries them out: `log` and `machine` under openraft, `network` and `transfer` between nodes,
-//! `bootstrap` and `join` from an empty directory to a member, `leader` for what only the leader can do.
+//! The decisions are pure: joining, voting and bootstrap (`spanmq-membership`), which nodes may
+//! acknowledge publishes (`lease`), the content of an entry (`batcher`, `group_commit`), and the
+//! effect of a command (`spanmq-state`). The other modules do the I/O: `log` and `machine` are
+//! openraft's storage, `network` and `transfer` connect the nodes, `bootstrap` and `join` turn an
+//! empty directory into a member, and `leader` serves the requests that need the leader.
 //!
-//! *Invariants:* the log and the vote are fsynced before anybody hears of them (docs/guarantees.md); a node
-//! without its Raft data never speaks under its old id (J4); a lease never outlives what its
-//! leader knew of its quorum (`lease`).
+//! *Invariants:* the log and the vote are fsynced before they are reported to any node
+//! (docs/guarantees.md); a node that lost its Raft data never takes part under its old ID (J4); a
+//! lease never extends more than one lease duration past its leader's last quorum confirmation
+//! (`lease`).
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]
-// openraft's traits return its large errors; they occur when the node stops.
+// openraft's traits dictate these large error types, which occur only when the node stops.
 #![allow(clippy::result_large_err)]
 
 mod address;
@@ -78,7 +80,7 @@ pub use status::{MemberStatus, Role, Status};
 pub use types::NodeId;
 pub use withheld::Withholding;
 
-/// What peers' answers and wires are made of.
+/// Cluster port types that appear in this crate's API.
 pub use spanmq_port::{
     ClusterSecret, Credentials, DialMap, GivenFiles, JoinToken, PeerId, PeerState, PortTuning,
     RequestError, Wire, WireHandler, WireInbound,

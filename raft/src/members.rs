@@ -1,4 +1,4 @@
-//! Whom this node knows and dials, and how it learns that it was removed.
+//! Keeps the cluster port's peer list in line with the membership, and detects this node's removal.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,20 +7,21 @@ use spanmq_port::{NodeId as PortNodeId, PeerState, RequestError};
 
 use crate::core::{Core, Phase};
 use crate::stage::set_stage;
-use crate::standing::{Standing, member_set, membership};
+use crate::standing::{Topology, member_set, membership};
 use crate::types::NodeId;
 use crate::{kinds, lease_tasks};
 
-/// How long a voter may take to say that we were removed.
+/// Timeout for asking a voter whether this node was removed.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Follows the membership: whom the port knows and dials, and whether we still belong to it.
+/// Task that applies membership changes to the port's known members and peer pool, and checks
+/// whether this node is still a member.
 pub(crate) async fn follow_members(core: Arc<Core>) {
-    let mut standing = core.standing.clone();
+    let mut topology = core.topology.clone();
     let mut followed = None;
     loop {
-        let has_changed = |_: &Standing| followed != Some(membership(&core.metrics.borrow()));
-        if standing.wait_for(has_changed).await.is_err() {
+        let has_changed = |_: &Topology| followed != Some(membership(&core.metrics.borrow()));
+        if topology.wait_for(has_changed).await.is_err() {
             return;
         }
         let members = {
@@ -41,8 +42,8 @@ pub(crate) async fn follow_members(core: Arc<Core>) {
     }
 }
 
-/// Looks for the word of most voters that we were removed: without us in the membership, the
-/// entry that says so is not sent to us.
+/// Task that, while there is no leader, checks whether a majority of the other voters report this
+/// node as removed. A removed node may never receive the log entry that removes it.
 pub(crate) async fn notice_removal(core: Arc<Core>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -53,11 +54,11 @@ pub(crate) async fn notice_removal(core: Arc<Core>) {
             }
             metrics.membership_config.voter_ids().filter(|id| *id != core.me).collect()
         };
-        let mut say_so = 0;
+        let mut confirmations = 0;
         for id in &voters {
-            say_so += usize::from(says_removed(&core, *id).await);
+            confirmations += usize::from(says_removed(&core, *id).await);
         }
-        if say_so * 2 > voters.len() {
+        if confirmations * 2 > voters.len() {
             removed(&core);
             return;
         }
@@ -73,7 +74,7 @@ async fn says_removed(core: &Core, voter: NodeId) -> bool {
     matches!(asked, Err(RequestError::Failed { code: kinds::REMOVED, .. }))
 }
 
-/// This node does not belong to its cluster any more.
+/// Records, on disk and in the phase, that this node was removed from its cluster.
 pub(crate) fn removed(core: &Core) {
     if *core.phase.borrow() == Phase::Removed {
         return;

@@ -1,8 +1,8 @@
 //! What the leader checks before it records a member's new address.
 //!
-//! That a member answers does not mean that it is still at its recorded address: a dial map or a
-//! forwarded port may lead from there to the new one. So the leader goes by the address that the
-//! answering process gives for itself.
+//! A response from a member does not prove that it is still at its recorded address: a dial map or
+//! a forwarded port may redirect that address to the new one. So the leader relies on the address
+//! that the responding process advertises.
 
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ use spanmq_port::{NodeId as PortNodeId, Peer, PeerState};
 use crate::core::Core;
 use crate::types::NodeId;
 
-/// Refuses the move of a member while another process with its identity answers elsewhere.
-pub(crate) async fn check_left(
+/// Refuses a member's address change while another process with the same identity responds at a
+/// different address.
+pub(crate) async fn check_vacated(
     core: &Core,
     request: &JoinRequest,
 ) -> Result<(), MembershipRefusal> {
@@ -37,8 +38,8 @@ pub(crate) async fn check_left(
     }
 }
 
-/// The member that is recorded at the address to which another moves, if it answers from elsewhere.
-/// Without this, members that have swapped addresses would each be refused because of the other.
+/// Returns the member that is recorded at the requested address but advertises a different one, if
+/// any. Without this, two members that swapped addresses would block each other's address change.
 pub(crate) async fn former_holder(core: &Core, request: &JoinRequest) -> Option<NodeId> {
     let (mut members, wanted) = (core.members(), request.info.addr.as_str());
     members.remove(&request.node)?;
@@ -58,10 +59,10 @@ pub(crate) async fn former_holder(core: &Core, request: &JoinRequest) -> Option<
 }
 
 async fn wait_for(core: &Core, peer: &Peer, holds: impl FnMut(&PeerState) -> bool) -> bool {
-    tokio::time::timeout(left_after(core), peer.state().wait_for(holds)).await.is_ok()
+    tokio::time::timeout(dead_peer_timeout(core), peer.state().wait_for(holds)).await.is_ok()
 }
 
-/// A connection may outlive its machine for so long.
-pub(crate) fn left_after(core: &Core) -> Duration {
+/// How long a connection can appear alive after the peer's machine has died.
+pub(crate) fn dead_peer_timeout(core: &Core) -> Duration {
     core.options.port.dead_after + core.options.port.ping_every
 }

@@ -1,8 +1,9 @@
 //! How openraft reaches the other members: requests on the port's raft connections, snapshots on
 //! the query connections, where they do not delay a heartbeat.
 //!
-//! A voter that hears no heartbeat stands for election, and then rejects the entry or snapshot that was on its
-//! way in the old term. So while either is on a slow line, heartbeats take the other connection.
+//! A voter that receives no heartbeat starts an election, and then rejects the entry or snapshot
+//! that was in transit in the old term. So while either is crossing a slow network, heartbeats use
+//! the other connection.
 
 use std::{convert::Infallible, future::Future, time::Duration};
 
@@ -49,7 +50,7 @@ impl RaftNetworkFactory<TypeConfig> for Networks {
     }
 }
 
-/// Requests to one member.
+/// The openraft client for RPCs to one member.
 pub(crate) struct Network {
     pool: PeerPool,
     target: NodeId,
@@ -64,7 +65,7 @@ impl Network {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, RpcError> {
-        // The pool is asked each time: a member that moved has another peer.
+        // Look up the peer each time, because an address change replaces it in the pool.
         let Some(peer) = self.pool.get(PortNodeId(self.target)) else {
             let error = AnyError::error("the node is not among the peers");
             return Err(Unreachable::new(&error).into());
@@ -74,8 +75,9 @@ impl Network {
         codec::decode(&answer).map_err(|error| NetworkError::new(&error).into())
     }
 
-    /// Sends one heartbeat past an unanswered append. Not while the raft connection is down: a leader that
-    /// cannot replicate must not keep the member from electing another.
+    /// Sends a heartbeat on the query connection, bypassing an unanswered append. Skipped while the
+    /// Raft connection is down: a leader that cannot replicate must not stop the member from
+    /// electing another.
     fn heartbeat_past_append(&self, vote: Vote) {
         let peer = self.pool.get(PortNodeId(self.target));
         if let Some(peer) = peer.filter(|peer| peer.state().borrow().is_up()) {
@@ -85,7 +87,8 @@ impl Network {
     }
 }
 
-/// An append that says nothing about the log, so it may overtake any other.
+/// Encodes a heartbeat: an append without a log position or entries, which may safely overtake
+/// other appends.
 fn heartbeat(vote: Vote) -> Bytes {
     let request = AppendEntriesRequest::<TypeConfig> {
         vote,
@@ -96,11 +99,12 @@ fn heartbeat(vote: Vote) -> Bytes {
     codec::encode(&request).into()
 }
 
-/// openraft sends no heartbeats to a member while a snapshot is on its way there.
+/// Sends heartbeats during a snapshot transfer, because openraft sends none to that member
+/// meanwhile.
 async fn heartbeats_past_snapshot(peer: &Peer, vote: Vote, pause: Duration) -> Infallible {
     loop {
         tokio::time::sleep(pause).await;
-        // The transfer itself reports a member that is gone or has a later term.
+        // Ignore the result: the transfer itself reports a dead member or a higher term.
         drop(peer.raft(kinds::APPEND, heartbeat(vote), pause).await);
     }
 }
@@ -112,7 +116,8 @@ fn rpc_error(error: RequestError) -> RpcError {
     }
 }
 
-/// The member has the entries up to `last`, of those up to `end` that it was to get.
+/// The append response for a member that has stored the entries up to `last`, when openraft asked
+/// to replicate up to `end`.
 fn up_to(last: LogId, end: LogId) -> AppendEntriesResponse<NodeId> {
     if last == end {
         AppendEntriesResponse::Success
@@ -131,20 +136,20 @@ impl RaftNetwork<TypeConfig> for Network {
         let Some(end) = request.entries.last().map(|entry| entry.log_id) else {
             return self.ask(kinds::APPEND, &request, limit).await;
         };
-        let unanswered = self.pace.silence();
+        let unanswered = self.pace.check_timeout();
         let unanswered =
             unanswered.filter(|last| request.entries.iter().any(|entry| entry.log_id == *last));
         if let Some(last) = unanswered {
             self.heartbeat_past_append(request.vote);
-            // Safe to ask: openraft has an append on disk before it looks at the next request, so a
-            // member that says yes will keep it.
-            let question = AppendEntriesRequest::<TypeConfig> {
+            // Probe whether the unanswered append arrived. This is safe: openraft syncs an append
+            // before it handles the next request, so success means that the entries are durable.
+            let probe = AppendEntriesRequest::<TypeConfig> {
                 vote: request.vote,
                 prev_log_id: Some(last),
                 leader_commit: request.leader_commit,
                 entries: Vec::new(),
             };
-            match self.ask(kinds::APPEND, &question, limit).await? {
+            match self.ask(kinds::APPEND, &probe, limit).await? {
                 AppendEntriesResponse::Success => {
                     self.pace.settled();
                     return Ok(up_to(last, end));

@@ -1,4 +1,4 @@
-//! One node of the control group: what the rest of the broker holds of it.
+//! `RaftNode`: the handle through which the rest of the broker uses the Raft group.
 
 use std::{
     sync::{Arc, mpsc as std_mpsc},
@@ -24,27 +24,27 @@ use crate::lease::{HeldLease, LeaseTime};
 use crate::machine::{Events, StateRef};
 use crate::options::Announcement;
 use crate::peers::Peers;
-use crate::propose::{self, HANDED_OVER_MAX, Proposal, ProposeError};
+use crate::propose::{self, PROPOSAL_CHANNEL_SIZE, Proposal, ProposeError};
 use crate::stage::JoinError;
 use crate::start::{self, StartError};
 use crate::status::{self, Status};
 use crate::types::NodeId;
 use crate::{RaftOptions, address, bootstrap, join, lease_tasks, members, tasks};
 
-/// Threads of the runtime that Raft and the cluster port live on, where there are cores for them: they
-/// wake each other all the time.
+/// Maximum number of threads for Raft and the cluster port. Small machines get only one, because
+/// the threads wake each other constantly.
 const THREADS_MAX: usize = 2;
-/// How long a stop waits for Raft before it goes on without.
+/// How long a shutdown waits for Raft to stop before it continues anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a membership change did not come about.
+/// Why a membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     #[error("{0}")]
     Refused(String),
     #[error("no leader with a quorum of voters could be reached; nothing was changed")]
     NoQuorum,
-    #[error("the leader was lost before it answered; look at the status and ask again if needed")]
+    #[error("the leader was lost before it answered; check the status and retry if needed")]
     Unknown,
     #[error("this node is stopping")]
     Stopping,
@@ -61,8 +61,8 @@ impl From<LeaderError> for MembershipError {
     }
 }
 
-/// A handle to the node; cheap to clone. Dropping the last one ends the node like a power cut;
-/// [`RaftNode::shutdown`] ends it politely.
+/// A handle to the node; cheap to clone. Dropping the last handle stops the node abruptly, like a
+/// crash; [`RaftNode::shutdown`] stops it gracefully.
 #[derive(Clone)]
 pub struct RaftNode(Arc<Inner>);
 
@@ -83,9 +83,9 @@ impl Drop for Inner {
 }
 
 impl RaftNode {
-    /// Opens the data directory and starts. Returns as soon as the local state stands; the way to
-    /// the cluster goes on in the background, see [`RaftNode::ready`]. Blocks briefly; may be
-    /// called from anywhere.
+    /// Opens the data directory and starts Raft. Returns once the local state is loaded; joining
+    /// the cluster continues in the background, see [`RaftNode::ready`]. Blocks briefly, and may be
+    /// called inside or outside a runtime.
     ///
     /// # Errors
     /// [`StartError`] when the data directory cannot or must not be used.
@@ -103,7 +103,7 @@ impl RaftNode {
         // Not `block_on`: the caller may be inside of another runtime.
         let (sender, receiver) = std_mpsc::sync_channel(1);
         handle.spawn(async move {
-            // The caller waits for it.
+            // The send cannot fail, because the caller is waiting on the receiver.
             let _ = sender.send(start::open(options, dir, identity).await);
         });
         let opened = receiver.recv();
@@ -111,12 +111,13 @@ impl RaftNode {
             match opened.unwrap_or_else(|_| Err(StartError::Raft("the start panicked".into()))) {
                 Ok(opened) => opened,
                 Err(error) => {
-                    // Dropping it would block, which a caller inside of a runtime must not.
+                    // Dropping the runtime would block, which is not allowed inside another
+                    // runtime.
                     runtime.shutdown_background();
                     return Err(error);
                 }
             };
-        let (proposals, queue) = mpsc::channel(HANDED_OVER_MAX);
+        let (proposals, queue) = mpsc::channel(PROPOSAL_CHANNEL_SIZE);
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
         tasks::spawn(&handle, &core, "proposals", move |core| propose::gather(core, queue.clone()));
         tasks::spawn_all(&handle, &core);
@@ -125,11 +126,11 @@ impl RaftNode {
         Ok(Self(Arc::new(Inner { core, views, proposals, handle, runtime })))
     }
 
-    /// Ends when the node belongs to its cluster, knows a leader and has applied what was
+    /// Resolves when the node belongs to its cluster, knows a leader and has applied all entries
     /// committed before.
     ///
     /// # Errors
-    /// A sentence when that will not come about.
+    /// A message with the reason if the node will never become ready.
     pub async fn ready(&self) -> Result<(), String> {
         let mut phase = self.0.core.phase.subscribe();
         loop {
@@ -154,16 +155,16 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Where the node stands, now and with every change.
+    /// Watches the node's lifecycle phase.
     pub fn phase(&self) -> watch::Receiver<Phase> {
         self.0.core.phase.subscribe()
     }
 
-    /// `cluster init`: makes a new cluster of this node, which waits with an empty directory. With
-    /// `alone` also when a node that was named to it (`--join`) does not answer.
+    /// `cluster init`: bootstraps a new cluster on this node, which must be waiting with an empty
+    /// data directory. With `alone`, it proceeds even if a seed (`--join`) does not respond.
     ///
     /// # Errors
-    /// [`JoinError`] when it, or one that was named to it, belongs to a cluster already.
+    /// [`JoinError`] if this node or one of its seeds already belongs to a cluster.
     pub async fn init_cluster(&self, alone: bool) -> Result<(), JoinError> {
         let core = self.0.core.clone();
         self.enter_cluster(async move { bootstrap::init(&core, alone).await }).await
@@ -172,7 +173,7 @@ impl RaftNode {
     /// `cluster join`: joins the cluster of `seeds`, on a node that waits without `--join`.
     ///
     /// # Errors
-    /// [`JoinError`]; the node then waits on.
+    /// [`JoinError`]; the node then returns to waiting.
     pub async fn join_cluster(
         &self,
         seeds: Vec<String>,
@@ -193,7 +194,7 @@ impl RaftNode {
         .await
     }
 
-    /// One step at a time, which comes to its end also when the asker gives up.
+    /// Runs a bootstrap or join, one at a time. It completes even if the caller gives up.
     async fn enter_cluster(
         &self,
         step: impl Future<Output = Result<(), JoinError>> + Send + 'static,
@@ -206,8 +207,8 @@ impl RaftNode {
         done.await.unwrap_or_else(|_| Err(JoinError::Raft("this node is stopping".into())))
     }
 
-    /// Changes the replicated state; resolves when the change is applied on *this* node, also
-    /// when another leads. Many callers' commands share one log entry; those of one call stay
+    /// Changes the replicated state. Resolves when the change is applied on *this* node, even if
+    /// another node leads. Commands of many callers share one log entry; those of one call stay
     /// together and in order.
     ///
     /// # Errors
@@ -232,13 +233,13 @@ impl RaftNode {
         let (reply, answer) = oneshot::channel();
         let proposal = Proposal { commands, reply };
         // The first poll fixes the order, so it must not yield when the task's budget is used up.
-        let handing_over = tokio::task::unconstrained(self.0.proposals.send(proposal));
-        handing_over.await.map_err(|_| ProposeError::Stopping)?;
+        let sending = tokio::task::unconstrained(self.0.proposals.send(proposal));
+        sending.await.map_err(|_| ProposeError::Stopping)?;
         answer.await.unwrap_or(Err(ProposeError::Stopping))
     }
 
-    /// Waits until every member that holds a lease has the routes that this node has now: a publish
-    /// through any of them finds these (docs/guarantees.md).
+    /// Waits until every lease holder has the routes that this node has now, so that a publish
+    /// through any member matches them (docs/guarantees.md).
     ///
     /// # Errors
     /// [`ProposeError::NotVisible`], [`ProposeError::Stopping`].
@@ -247,8 +248,8 @@ impl RaftNode {
         self.await_visible(index, None).await
     }
 
-    /// Waits until every member that holds a lease has applied what is applied here now. One is left
-    /// out if it is silent: it would be waited for until its lease has ended.
+    /// Waits until every lease holder has applied what this node has applied so far. Skips `member`
+    /// if it is silent, instead of waiting for its lease to expire.
     ///
     /// # Errors
     /// [`ProposeError::NotVisible`], [`ProposeError::Stopping`].
@@ -260,7 +261,7 @@ impl RaftNode {
     async fn await_visible(&self, index: u64, without: Option<NodeId>) -> Result<(), ProposeError> {
         let core = self.0.core.clone();
         let request = LeaderRequest::visible(&core, index, without);
-        // A laggard's lease may have to end, and a new leader waits for one more.
+        // Allow for a lagging member's lease to expire, plus one more lease after a leader change.
         let limit = core.options.lease * 2 + core.options.lag_max + core.options.propose_timeout;
         let waited = self.0.handle.spawn(async move { leader::ask(&core, request, limit).await });
         match waited.await {
@@ -270,10 +271,10 @@ impl RaftNode {
         }
     }
 
-    /// After this, [`RaftNode::state`] shows all that was committed anywhere before the call.
+    /// Waits until [`RaftNode::state`] reflects everything committed before the call.
     ///
     /// # Errors
-    /// [`ProposeError::NoQuorum`]: what this node has may be old; [`ProposeError::Stopping`].
+    /// [`ProposeError::NoQuorum`]: the local state may be stale; [`ProposeError::Stopping`].
     pub async fn read_barrier(&self) -> Result<u64, ProposeError> {
         let core = self.0.core.clone();
         let waited = self.0.handle.spawn(async move { address::read_barrier(&core).await });
@@ -285,30 +286,30 @@ impl RaftNode {
         self.0.core.level()
     }
 
-    /// Tells the other members more of this node, such as addresses that are known only now.
+    /// Updates and republishes this node's announcement, such as newly bound addresses.
     pub fn announce(&self, change: impl FnOnce(&mut Announcement)) {
         let core = self.0.core.clone();
-        change(&mut core.told.lock());
-        self.0.handle.spawn(async move { join::tell(&core).await });
+        change(&mut core.announcement.lock());
+        self.0.handle.spawn(async move { join::announce_member(&core).await });
     }
 
-    /// The replicated state as applied here, held still while the answer lives: be quick, apply
-    /// waits. Clone it to look longer.
+    /// Read-locks the local replicated state. The guard blocks applying entries, so drop it
+    /// quickly, or clone the state for longer use.
     pub fn state(&self) -> StateRef<'_> {
         self.0.core.replica.read()
     }
 
-    /// [`Self::state`] for threads that must not wait: none while an entry is applied.
+    /// Non-blocking [`Self::state`]: returns `None` while an entry is being applied.
     pub fn try_state(&self) -> Option<StateRef<'_>> {
         self.0.core.replica.try_read()
     }
 
-    /// A reader of the publishers' view, for one thread.
+    /// Creates a reader of the route view that publishers match against, for use by one thread.
     pub fn reader(&self) -> ViewReader {
         self.0.views.reader()
     }
 
-    /// Whether this node may acknowledge what it matched before this call (docs/guarantees.md).
+    /// Whether this node holds its lease, and so may acknowledge publishes (docs/guarantees.md).
     pub fn lease_held(&self) -> bool {
         self.0.core.lease.is_held(LeaseTime::now())
     }
@@ -319,35 +320,35 @@ impl RaftNode {
         core.log.committed().is_some_and(|last| last.index >= *core.replica.applied().borrow())
     }
 
-    /// The lease itself, for those who ask often. Look with [`LeaseTime::now`].
+    /// A shared handle to the lease, for frequent checks against [`LeaseTime::now`].
     pub fn lease(&self) -> Arc<HeldLease> {
         self.0.core.lease.clone()
     }
 
-    /// Members that have been without a lease for [`RaftOptions::gone_after`]: their wills and
-    /// sessions are for others to take over. Only the leader knows; elsewhere empty.
+    /// Members that have had no lease for [`RaftOptions::gone_after`], so that other nodes may
+    /// handle their wills and sessions. Empty except on the leader.
     pub fn members_without_lease(&self) -> Vec<NodeId> {
         lease_tasks::without_lease(&self.0.core)
     }
 
-    /// Index of the next entry to be applied, now and with every change: entries below it are.
+    /// Watches the index of the next entry to be applied; all entries below it are applied.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.0.core.replica.applied()
     }
 
-    /// The events that a listener `wants`, from now on. That is asked on the thread that applies the
-    /// log, so it must be quick.
+    /// Subscribes to future events that match the filter `wants`. The filter runs on the thread
+    /// that applies the log, so it must be fast.
     pub fn events(&self, wants: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Events {
         self.0.core.replica.events(wants)
     }
 
-    /// The leader, now and with every change.
+    /// Watches the ID of the current leader.
     pub fn leader(&self) -> watch::Receiver<Option<NodeId>> {
-        let mut standing = self.0.core.standing.clone();
-        let (sender, receiver) = watch::channel(standing.borrow_and_update().leader);
+        let mut topology = self.0.core.topology.clone();
+        let (sender, receiver) = watch::channel(topology.borrow_and_update().leader);
         self.0.handle.spawn(async move {
-            while !sender.is_closed() && standing.changed().await.is_ok() {
-                let leader = standing.borrow_and_update().leader;
+            while !sender.is_closed() && topology.changed().await.is_ok() {
+                let leader = topology.borrow_and_update().leader;
                 sender.send_if_modified(|known| std::mem::replace(known, leader) != leader);
             }
         });
@@ -359,48 +360,48 @@ impl RaftNode {
         self.0.core.is_leader()
     }
 
-    /// Whether there is no other member, and what is committed is applied here. False while that is
-    /// not certain.
+    /// Whether this node is the only member and has applied all committed entries. False while that
+    /// is uncertain.
     pub fn is_alone(&self) -> bool {
         self.0.core.is_alone()
     }
 
-    /// Whether the log waits for room on the disk.
+    /// Whether log writes are blocked because the disk is full.
     pub fn is_disk_full(&self) -> bool {
         self.0.core.log.disk_full()
     }
 
-    /// This node's number.
+    /// This node's ID.
     pub fn id(&self) -> NodeId {
         self.0.core.me
     }
 
-    /// Number of this run of the node.
+    /// This node's incarnation, which increases with every start.
     pub fn incarnation(&self) -> u64 {
         self.0.core.identity.lock().incarnation
     }
 
-    /// Whether this run began with an older copy of the data folder than the last run had.
+    /// Whether this run started from a data directory that is older than the node's previous run.
     pub fn was_restored(&self) -> bool {
         self.0.core.run.get() == Some(&true)
     }
 
-    /// `host:port` of the cluster port as others are told; empty before it listens.
+    /// The advertised `host:port` of the cluster port; may be empty until the port listens.
     pub fn cluster_addr(&self) -> String {
         self.0.core.advertised.lock().clone()
     }
 
-    /// A node's view of its cluster.
+    /// This node's current view of itself and its cluster.
     pub fn status(&self) -> Status {
         status::status(&self.0.core)
     }
 
-    /// The other nodes.
+    /// A handle for sending queries and opening wires to the other members.
     pub fn peers(&self) -> Peers {
         Peers { core: self.0.core.clone(), handle: self.0.handle.clone() }
     }
 
-    /// A token that lets a node join, good for `valid_for` or without end.
+    /// Creates a join token that is valid for `valid_for`, or indefinitely if that is `None`.
     ///
     /// # Errors
     /// [`CaError::NoCaKey`] when the operator's own certificates, or none, are in use.
@@ -411,7 +412,7 @@ impl RaftNode {
         }
     }
 
-    /// Removes a member, dead or alive. Asking twice does no harm.
+    /// Removes a member, dead or alive. Idempotent.
     ///
     /// # Errors
     /// [`MembershipError`].
@@ -425,9 +426,9 @@ impl RaftNode {
     /// [`MembershipError`].
     pub async fn leave(&self) -> Result<(), MembershipError> {
         if self.is_leader() && self.status().members.iter().filter(|m| m.voter).count() > 1 {
-            // Not needed for safety, but spares the others an election time-out.
+            // Not needed for safety, but saves the other members an election timeout.
             if let Err(error) = self.transfer_leader(None).await {
-                tracing::info!(%error, "leaving while leading");
+                tracing::info!(%error, "leaving without a leadership transfer");
             }
         }
         self.remove(self.id()).await?;
@@ -435,8 +436,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Lets another voter lead; `None` picks the one whose log is furthest. Takes about one
-    /// election time-out, during which nothing is decided.
+    /// Transfers leadership to voter `to`; `None` picks the voter with the most complete log. Takes
+    /// about one election timeout, during which nothing is committed.
     ///
     /// # Errors
     /// [`MembershipError`].
@@ -444,7 +445,7 @@ impl RaftNode {
         self.change(LeaderRequest::Transfer { to }).await
     }
 
-    /// Takes a snapshot now and purges the log behind it.
+    /// Triggers a snapshot, after which the entries that it covers can be purged.
     ///
     /// # Errors
     /// [`MembershipError::Stopping`].
@@ -454,12 +455,12 @@ impl RaftNode {
         triggered.await.ok().and_then(Result::ok).ok_or(MembershipError::Stopping)
     }
 
-    /// Stops: no more proposals, Raft ended, files closed. The other members notice at once.
+    /// Stops proposals and Raft, and closes files and connections. Peers notice immediately.
     pub async fn shutdown(&self) {
         let core = self.0.core.clone();
         let stopped = self.0.handle.spawn(async move {
             let log = core.log.clone();
-            // Frees Raft from a write that waits for a full disk.
+            // Unblock Raft if a write is waiting on a full disk.
             let _ = tokio::task::spawn_blocking(move || log.stop_waiting()).await;
             if tokio::time::timeout(STOP_TIMEOUT, core.raft.shutdown()).await.is_err() {
                 tracing::warn!("raft did not stop in time");

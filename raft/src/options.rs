@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! Startup options of a Raft node.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -8,19 +8,20 @@ use spanmq_state::command::FEATURES;
 
 use crate::{batcher::BatchLimits, fatal::FatalHook};
 
-/// How a node with an empty data directory comes to its cluster. A directory that belongs to a
-/// cluster is started as it is; the flags are then ignored with a notice (J6).
+/// How a node with an empty data directory gets a cluster. If the directory already belongs to a
+/// cluster, the mode is ignored and a notice is logged (J6).
 #[derive(Debug, Clone, Default)]
 pub enum StartMode {
     /// `--init`: make a new cluster, of which this node is the first member.
     Init,
-    /// `--join`: ask these members, in turn, until one lets us in.
+    /// `--join`: contact the seed nodes in turn until one admits this node.
     Join {
-        /// `host:port` of cluster ports; our own may be among them.
+        /// `host:port` of the seeds' cluster ports. The list may include this node.
         seeds: Vec<String>,
-        /// From `spanmq cluster token`; not needed with `--dev` or own certificates.
+        /// Join token from `spanmq cluster token`. Not needed with `--dev` or operator-provided
+        /// certificates.
         token: Option<JoinToken>,
-        /// How long to try. `None`: for ever.
+        /// Join timeout. `None`: retry forever.
         timeout: Option<Duration>,
     },
     /// Wait for [`RaftNode::init_cluster`](crate::RaftNode::init_cluster).
@@ -31,23 +32,24 @@ pub enum StartMode {
 /// How the cluster port is protected.
 #[derive(Debug, Clone, Default)]
 pub enum PortSecurity {
-    /// A CA of the cluster's own, made by `--init` and handed on by join token.
+    /// TLS with the cluster's own CA, which `--init` creates and joining nodes obtain with a join
+    /// token.
     #[default]
     ClusterCa,
-    /// The operator's certificates.
+    /// TLS with certificates provided by the operator.
     Given(Arc<Credentials>),
     /// `--dev`: plain text between loopback addresses.
     Dev,
 }
 
-/// What others are told of this node besides its cluster port.
+/// The details that this node announces to the cluster, in addition to its cluster address.
 #[derive(Debug, Clone)]
 pub struct Announcement {
     /// `host:port` of the REST API, as other nodes reach it.
     pub api_addr: String,
     /// `scheme://host:port` of the MQTT listeners.
     pub mqtt_addrs: Vec<String>,
-    /// The build, for people.
+    /// The software version, for display only.
     pub version: String,
     /// The highest feature level this build can apply.
     pub features: u32,
@@ -64,7 +66,7 @@ impl Default for Announcement {
     }
 }
 
-/// What a node is started with.
+/// Startup options of a Raft node.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
     /// The node's data directory; Raft's files are in its folder `raft`.
@@ -79,8 +81,8 @@ pub struct RaftOptions {
     pub advertise: Option<String>,
     pub start_mode: StartMode,
     pub security: PortSecurity,
-    /// What the cluster's own CA is made of, where all nodes were given the same. Default: none, the
-    /// first node makes a CA.
+    /// The shared secret from which all nodes derive the cluster CA. Default: none; the first node
+    /// generates a CA.
     pub secret: Option<ClusterSecret>,
     pub announcement: Announcement,
     pub dial_map: DialMap,
@@ -88,23 +90,23 @@ pub struct RaftOptions {
     /// Pause between two heartbeats of the leader. A round trip between members must be shorter.
     /// Default: 150 ms.
     pub heartbeat: Duration,
-    /// Silence of the leader after which a member has stood for election, at the latest.
-    /// Default: 1 s.
+    /// Maximum time without contact from the leader before a member starts an election. Default: 1
+    /// s.
     pub election: Duration,
     /// Log entries after which a snapshot is taken. Default: 20,000.
     pub snapshot_after: u64,
-    /// Most members that vote; further ones are learners. Default: 5.
+    /// Maximum number of voters; further members are learners. Default: 5.
     pub voters_max: usize,
     /// Length of a lease (docs/guarantees.md). Default: 3 s.
     pub lease: Duration,
     /// How long a member may lag before its lease is no longer renewed. Default: 1 s.
     pub lag_max: Duration,
-    /// How long after the end of a member's lease its routes go. Default: 2 s.
+    /// How long after a member's lease expires its routes are removed. Default: 2 s.
     pub gone_after: Duration,
     /// How long a proposal waits for a leader and a quorum. Default: 5 s.
     pub propose_timeout: Duration,
     pub batch: BatchLimits,
-    /// What ends the process when going on would be wrong.
+    /// The hook that ends the process after a fatal error.
     pub on_fatal: FatalHook,
 }
 
@@ -141,9 +143,9 @@ impl RaftOptions {
         }
     }
 
-    /// openraft's settings. A follower stands for election when the leader's lease (openraft's
-    /// `election_timeout_max`) and a random time up to as much again have passed in silence, so
-    /// half of [`RaftOptions::election`] goes to each.
+    /// Builds openraft's configuration. A follower starts an election after hearing nothing for the
+    /// leader lease (openraft's `election_timeout_max`) plus a random time of up to the same
+    /// length, so each gets half of [`RaftOptions::election`].
     pub(crate) fn raft_config(&self) -> openraft::Config {
         let heartbeat = ms(self.heartbeat).max(1);
         let longest = (ms(self.election) / 2).max(heartbeat + 2);
@@ -172,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_the_times_openraft_accepts_them_and_a_silent_leader_is_replaced_in_time() {
+    fn timing_options_yield_a_valid_config_within_the_election_limit() {
         for (heartbeat, election) in
             [(150, 1_000), (10, 30), (10_000, 60_000), (100, 600), (500, 600)]
         {

@@ -1,70 +1,73 @@
-//! In which order and way batches of proposals go, also when their leader is lost. Pure.
+//! Decides the order in which this node's proposal batches are sent and retried. Pure.
 //!
-//! Batches of one node stay in order, though several go at a time: our own log keeps their order, and
-//! so does another leader. Those whose leader is lost before it answers go again, one after the other,
-//! before any new one.
+//! A node's batches stay in order although several are in flight, because both the local log and a
+//! remote leader preserve their order. Batches whose leader is lost before it responds are retried
+//! one at a time, before any new batch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How batches go at the moment; it changes only when none is under way.
+/// How batches are currently submitted. The mode changes only while no batch is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Into our own log, several at a time.
+    /// This node leads: batches are written directly to the local log, several at a time.
     Direct,
-    /// By asking whoever leads, who keeps them in order ([`crate::sequencer`]).
-    Asked,
+    /// Batches are sent as requests to the current leader, which keeps them in order
+    /// ([`crate::sequencer`]).
+    Forwarded,
 }
 
-/// Batches of type `S` by their numbers.
+/// Tracks in-flight batches and retries by batch number. `S` is the batch type.
 #[derive(Debug)]
 pub(crate) struct Order<S> {
     mode: Mode,
-    /// Whose answer is awaited.
+    /// Numbers of the batches that still await a result.
     numbers: BTreeSet<u64>,
-    /// To go again.
+    /// Batches to retry because their leader was lost, by number.
     lost: BTreeMap<u64, S>,
 }
 
 impl<S> Order<S> {
     pub(crate) fn new() -> Self {
-        Self { mode: Mode::Asked, numbers: BTreeSet::new(), lost: BTreeMap::new() }
+        Self { mode: Mode::Forwarded, numbers: BTreeSet::new(), lost: BTreeMap::new() }
     }
 
-    /// How the next batch may go, if one may. `idle`: none is under way.
+    /// The mode for sending the next batch, or `None` if it must wait. `idle`: no batch is in
+    /// flight.
     pub(crate) fn mode(&mut self, leads: bool, idle: bool) -> Option<Mode> {
         let direct = leads && self.lost.is_empty();
         if idle {
-            self.mode = if direct { Mode::Direct } else { Mode::Asked };
+            self.mode = if direct { Mode::Direct } else { Mode::Forwarded };
         }
         let open = match self.mode {
             Mode::Direct => direct,
-            Mode::Asked => idle || (!leads && self.lost.is_empty()),
+            Mode::Forwarded => idle || (!leads && self.lost.is_empty()),
         };
         open.then_some(self.mode)
     }
 
-    /// Whether what goes now has to be over before anything else goes.
-    pub(crate) fn is_repeating(&self) -> bool {
+    /// Whether retries are pending. They must be sent one at a time, before any new batch.
+    pub(crate) fn has_retries(&self) -> bool {
         !self.lost.is_empty()
     }
 
-    /// The batch that goes before any new one.
-    pub(crate) fn again(&mut self) -> Option<S> {
+    /// Takes the oldest batch that must be retried.
+    pub(crate) fn next_retry(&mut self) -> Option<S> {
         self.lost.pop_first().map(|(_, batch)| batch)
     }
 
-    /// A new batch goes; yields the lowest number that is awaited.
+    /// Registers a new batch, and returns the lowest batch number that still awaits a result.
     pub(crate) fn begin(&mut self, number: u64) -> u64 {
         self.numbers.insert(number);
         self.numbers.first().copied().unwrap_or(number)
     }
 
-    /// The lowest number that is awaited, 0 when none is.
+    /// The lowest batch number that still awaits a result, or 0 if there is none.
     pub(crate) fn awaited(&self) -> u64 {
         self.numbers.first().copied().unwrap_or(0)
     }
 
-    /// A batch has its answer, or lost its leader before that.
+    /// Records that a batch is no longer in flight. `lost` holds the batch if it must be retried
+    /// because its leader was lost.
     pub(crate) fn ended(&mut self, number: u64, lost: Option<S>) {
         match lost {
             Some(batch) => _ = self.lost.insert(number, batch),
@@ -78,19 +81,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_way_changes_only_when_nothing_is_under_way() {
+    fn mode_changes_only_while_no_batch_is_in_flight() {
         let mut order = Order::<&str>::new();
         assert_eq!(order.mode(true, true), Some(Mode::Direct));
         assert_eq!(order.mode(true, false), Some(Mode::Direct));
-        assert_eq!(order.mode(false, false), None, "what is under way may still be lost");
-        assert_eq!(order.mode(false, true), Some(Mode::Asked));
-        assert_eq!(order.mode(false, false), Some(Mode::Asked), "the leader keeps the order");
-        assert_eq!(order.mode(true, false), None, "also when we lead by now");
+        assert_eq!(order.mode(false, false), None, "in-flight batches may still be lost");
+        assert_eq!(order.mode(false, true), Some(Mode::Forwarded));
+        assert_eq!(order.mode(false, false), Some(Mode::Forwarded), "the leader keeps the order");
+        assert_eq!(order.mode(true, false), None, "wait even after becoming leader");
         assert_eq!(order.mode(true, true), Some(Mode::Direct));
     }
 
     #[test]
-    fn what_lost_its_leader_goes_again_in_order_before_anything_new() {
+    fn lost_batches_are_retried_in_order_before_new_ones() {
         let mut order = Order::new();
         order.mode(true, true);
         assert_eq!([1, 2, 3].map(|number| order.begin(number)), [1, 1, 1]);
@@ -99,12 +102,12 @@ mod tests {
         order.ended(1, None);
         order.ended(2, Some("second"));
         for batch in [(2, "second"), (3, "third")] {
-            assert_eq!(order.mode(true, true), Some(Mode::Asked));
-            assert_eq!(order.again(), Some(batch.1));
+            assert_eq!(order.mode(true, true), Some(Mode::Forwarded));
+            assert_eq!(order.next_retry(), Some(batch.1));
             assert_eq!(order.mode(true, false), None, "one at a time");
             order.ended(batch.0, None);
         }
-        assert_eq!((order.mode(true, true), order.again()), (Some(Mode::Direct), None));
+        assert_eq!((order.mode(true, true), order.next_retry()), (Some(Mode::Direct), None));
         assert_eq!(order.begin(4), 4, "all before it are answered");
     }
 }

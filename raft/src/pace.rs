@@ -1,55 +1,56 @@
-//! How much of the log goes to a member in one request. Pure.
+//! Adapts the number of log entries per replication request to a member's network path. Pure.
 //!
-//! openraft waits for an answer as long as the pause between two heartbeats, and then sends the same
-//! again. Over a path that needs longer for it, that would go on for ever. But what was sent arrives:
-//! so after a silence the member is asked whether it has it, which is a short question, and less goes
-//! at once until answers come in time.
+//! openraft waits one heartbeat interval for a response and then resends the same entries. On a
+//! path that needs longer, that would repeat forever, although the entries do arrive. So after a
+//! timeout a short probe asks the member whether it has them, and requests shrink until responses
+//! arrive in time.
 
 use crate::types::LogId;
 
-/// As many as openraft puts into a request.
+/// Maximum number of entries that openraft puts into a request.
 const ENTRIES_MAX: usize = 256;
 
-/// What is known of the path to one member.
+/// Request size control for replication to one member.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// Entries in the next request at most.
+    /// Maximum number of entries in the next request.
     entries_max: usize,
-    /// How many entries the request had that is not answered, and the last of them.
-    open: Option<(usize, LogId)>,
+    /// Entry count and last log ID of the unanswered request, if any.
+    unanswered: Option<(usize, LogId)>,
 }
 
 impl Pace {
     pub(crate) fn new() -> Self {
-        Self { entries_max: ENTRIES_MAX, open: None }
+        Self { entries_max: ENTRIES_MAX, unanswered: None }
     }
 
-    /// Before a request: the last entry of the one before, if that was not answered in time.
-    pub(crate) fn silence(&mut self) -> Option<LogId> {
-        let (entries, last) = self.open?;
+    /// Call before each request. If the previous request timed out, halves the request size and
+    /// returns that request's last log ID.
+    pub(crate) fn check_timeout(&mut self) -> Option<LogId> {
+        let (entries, last) = self.unanswered?;
         self.entries_max = (entries.min(self.entries_max) / 2).max(1);
         Some(last)
     }
 
-    /// How many of `waiting` entries go at once.
+    /// How many of the `waiting` entries to send in the next request.
     pub(crate) fn take(&self, waiting: usize) -> usize {
         waiting.min(self.entries_max)
     }
 
     pub(crate) fn sent(&mut self, entries: usize, last: LogId) {
-        self.open = Some((entries, last));
+        self.unanswered = Some((entries, last));
     }
 
-    /// The answer came in time.
+    /// Records a timely response, which lets the request size grow again.
     pub(crate) fn answered(&mut self) {
-        if let Some((entries, _)) = self.open.take() {
+        if let Some((entries, _)) = self.unanswered.take() {
             self.entries_max = self.entries_max.max(entries * 2).min(ENTRIES_MAX);
         }
     }
 
-    /// After a silence the member has said whether it has the entries of the last request.
+    /// Records that the member answered the probe that follows a timeout.
     pub(crate) fn settled(&mut self) {
-        self.open = None;
+        self.unanswered = None;
     }
 }
 
@@ -60,10 +61,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_long_as_answers_come_everything_goes_at_once() {
+    fn request_size_is_not_reduced_while_responses_are_timely() {
         let mut pace = Pace::new();
         for waiting in [1, 256, 3] {
-            assert_eq!(pace.silence(), None);
+            assert_eq!(pace.check_timeout(), None);
             assert_eq!(pace.take(waiting), waiting);
             pace.sent(waiting, log_id(1, 1, 9));
             pace.answered();
@@ -71,17 +72,17 @@ mod tests {
     }
 
     #[test]
-    fn after_silences_less_goes_and_after_answers_more_again() {
+    fn request_size_shrinks_on_timeouts_and_grows_on_responses() {
         let mut pace = Pace::new();
         let last = log_id(1, 1, 9);
         pace.sent(5, last);
-        assert_eq!(pace.silence(), Some(last));
+        assert_eq!(pace.check_timeout(), Some(last));
         assert_eq!(pace.take(5), 2);
-        assert_eq!(pace.silence(), Some(last), "the question was not answered either");
-        assert_eq!((pace.take(5), pace.silence()), (1, Some(last)));
-        assert_eq!(pace.take(5), 1, "one goes always");
+        assert_eq!(pace.check_timeout(), Some(last), "the probe timed out too");
+        assert_eq!((pace.take(5), pace.check_timeout()), (1, Some(last)));
+        assert_eq!(pace.take(5), 1, "at least one entry is always sent");
         pace.settled();
-        assert_eq!(pace.silence(), None);
+        assert_eq!(pace.check_timeout(), None);
         pace.sent(1, last);
         pace.answered();
         assert_eq!(pace.take(300), 2);

@@ -9,7 +9,8 @@ use tokio::{runtime::Handle, sync::watch};
 
 use crate::{core::Core, kinds::APPLICATION_KINDS, types::NodeId};
 
-/// The other nodes. Cheap to clone; usable from any thread and runtime.
+/// A handle for communicating with the other members. Cheap to clone; usable from any thread and
+/// runtime.
 #[derive(Clone)]
 pub struct Peers {
     pub(crate) core: Arc<Core>,
@@ -17,7 +18,8 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Asks `node` and waits for its answer. To ask ourselves is an error: call the handler.
+    /// Sends a query to `node` and waits for the response. Querying the local node is an error;
+    /// call the handler directly instead.
     ///
     /// # Errors
     /// [`RequestError`]; after `Disconnected` and `Deadline` the request may have been carried
@@ -30,7 +32,7 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Bytes, RequestError> {
         let peer = self.member(node)?;
-        // The port's timers need its runtime, whoever calls.
+        // Run on the Raft runtime, which the port's timers need, whatever the caller's runtime.
         let asked = self.handle.spawn(async move { peer.query(kind, body, timeout).await });
         asked.await.unwrap_or(Err(RequestError::Disconnected))
     }
@@ -57,8 +59,8 @@ impl Peers {
         })
     }
 
-    /// From now on `handler` answers queries of `kind`, on the threads of Raft: it must not
-    /// block. Handlers must not keep a [`RaftNode`](crate::RaftNode) alive that is to be dropped.
+    /// Registers `handler` for queries of `kind`. It runs on the Raft threads, so it must not
+    /// block. It must not hold a [`RaftNode`](crate::RaftNode) that is meant to be dropped.
     ///
     /// # Panics
     /// When `kind` is below [`APPLICATION_KINDS`], which are Raft's own.
@@ -72,23 +74,23 @@ impl Peers {
         queries.insert(kind, Arc::new(move |from, body| Box::pin(handler(from, body))));
     }
 
-    /// Lane `lane` of the wires to `node`, `None` when it is not a member. One owner per lane;
-    /// what was not acknowledged is the owner's to send again.
+    /// The wire to `node` on channel `lane`, or `None` if `node` is not a member. Each channel must
+    /// have a single owner, which is responsible for resending unacknowledged data.
     pub fn wire(&self, node: NodeId, lane: u16) -> Option<Wire> {
         self.core.pool.get(PortNodeId(node)).map(|peer| peer.wire(lane))
     }
 
-    /// From now on `handler` takes the wires that other nodes open.
+    /// Registers `handler` for the wires that other nodes open.
     pub fn on_wire(&self, handler: impl WireHandler) {
         *self.core.handlers.wires.write() = Some(Arc::new(handler));
     }
 
-    /// Whether `node` can be reached, now and with every change; `None` when it is not a member.
+    /// Watches the connection state of `node`. `None` if it is not a member.
     pub fn state(&self, node: NodeId) -> Option<watch::Receiver<PeerState>> {
         self.core.pool.get(PortNodeId(node)).map(|peer| peer.state())
     }
 
-    /// The other members.
+    /// IDs of the other members.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.core.pool.all().into_iter().map(|peer| peer.node().0).collect()
     }

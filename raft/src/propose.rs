@@ -1,8 +1,8 @@
-//! Proposals on their way into the log: gathered here, written by the leader, resolved when this
+//! The proposal pipeline: proposals are batched here, written by the leader, and resolved once this
 //! node has applied them.
 //!
-//! Batches whose leader is lost are proposed again; the state knows them by their numbers, so each
-//! counts once. Their order is kept by `order`.
+//! Batches whose leader is lost are proposed again. The state deduplicates them by batch number, so
+//! each is applied once. `order` keeps their order.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -12,7 +12,7 @@ use std::{
 use spanmq_state::{Applied, Batch, Command, Reply, command::Numbered};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use crate::batcher::{Batcher, NotTaken, Weight};
+use crate::batcher::{Batcher, Rejection, Weight};
 use crate::blocking::sleep_until;
 use crate::codec;
 use crate::core::Core;
@@ -20,37 +20,38 @@ use crate::leader::{self, LeaderAnswer, LeaderError, LeaderRequest};
 use crate::order::{Mode, Order};
 use crate::write_queue::Written;
 
-/// Proposals that were handed over but not yet weighed into the batcher.
-pub(crate) const HANDED_OVER_MAX: usize = 16_384;
+/// Capacity of the channel that passes proposals to the batcher task.
+pub(crate) const PROPOSAL_CHANNEL_SIZE: usize = 16_384;
 
-/// Batches on their way to another leader: while one is synced there, the next one gathers, and a
-/// second one is there in time for the next sync.
-const ASKED_MAX: usize = 2;
+/// Maximum number of batches in flight to a remote leader. With two, the second batch arrives while
+/// the leader syncs the first, in time for the next sync.
+const FORWARDED_MAX: usize = 2;
 
-/// Why a proposal has no reply.
+/// Why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was changed.
+    /// No leader with a quorum was reachable. The proposal was not applied.
     #[error("no leader with a quorum of voters could be reached; nothing was changed")]
     NoQuorum,
-    /// The change may come about, or not.
-    #[error("the leader was lost before it answered; whether the change was made is open")]
+    /// The outcome is unknown: the proposal may or may not be applied.
+    #[error("the leader was lost before it answered; the change may or may not have been made")]
     Unknown,
     #[error("the proposal has {bytes} bytes, more than the {limit} that one entry may have")]
     TooLarge { bytes: usize, limit: usize },
-    /// Nothing was changed; reads go on.
+    /// The leader's disk is full. The proposal was not applied; reads still work.
     #[error("the leader's disk is full; nothing was changed")]
     DiskFull,
-    #[error("too many proposals wait for the leader; try again later")]
+    #[error("too many proposals are waiting for the leader; try again later")]
     Busy,
-    /// Made, but not seen in time: by this node, or by another that was waited for.
-    #[error("the change was made, but is not yet seen everywhere it should be")]
+    /// The change is committed, but this node or an awaited member did not apply it in time.
+    #[error("the change was made, but is not yet visible on all required nodes")]
     NotVisible,
     #[error("this node is stopping")]
     Stopping,
     #[error("this node belongs to no cluster yet")]
     NotAMember,
-    /// Nothing was changed. Happens while two releases run together.
+    /// A command needs a higher feature level than the cluster has, as during a rolling upgrade.
+    /// The proposal was not applied.
     #[error(
         "this needs feature level {needed}, and the cluster has {level}: upgrade the members that are older"
     )]
@@ -79,27 +80,29 @@ impl Proposal {
     }
 }
 
-/// A batch, and who waits for what it leads to.
+/// A submitted batch, with the reply channels of its proposals.
 struct Sent {
-    /// None while a member does not know numbers: such a batch is never proposed twice.
+    /// The batch number. `None` while some member does not support numbered batches; such a batch
+    /// is never retried.
     number: Option<u64>,
     batch: Batch,
     shares: Vec<(usize, oneshot::Sender<Result<Applied, ProposeError>>)>,
     deadline: tokio::time::Instant,
-    /// It may be in a log already.
-    open: bool,
+    /// Whether an earlier attempt may already have written the batch to a log.
+    maybe_written: bool,
 }
 
-/// A batch is no longer under way.
+/// Reports to the batcher task that a batch is no longer in flight.
 struct Ended {
     number: Option<u64>,
-    /// Its leader was lost before it answered.
+    /// The batch to retry, if its leader was lost before it responded.
     lost: Option<Sent>,
 }
 
-/// Gathers proposals and sends them on, until the handles are gone.
+/// Task that batches proposals and submits them, until all node handles are dropped.
 pub(crate) async fn gather(core: Arc<Core>, proposals: Arc<Mutex<mpsc::Receiver<Proposal>>>) {
-    // Free again when an earlier run has panicked; who waited for what that one held is told.
+    // A panic of this task releases the lock for the restart. Callers whose proposals it held see
+    // their reply channel close.
     let mut proposals = proposals.lock().await;
     let mut batcher = Batcher::new(core.options.batch.clone(), Instant::now());
     let (done, mut finished) = mpsc::unbounded_channel();
@@ -107,13 +110,13 @@ pub(crate) async fn gather(core: Arc<Core>, proposals: Arc<Mutex<mpsc::Receiver<
     loop {
         let mode = order.mode(core.takes_changes(), batcher.is_idle());
         if let Some(mode) = mode {
-            let again = order.is_repeating();
+            let is_retrying = order.has_retries();
             batcher.set_in_flight_limit(match mode {
                 Mode::Direct => core.options.batch.in_flight,
-                Mode::Asked if core.numbers_batches() && !again => ASKED_MAX,
-                Mode::Asked => 1,
+                Mode::Forwarded if core.numbers_batches() && !is_retrying => FORWARDED_MAX,
+                Mode::Forwarded => 1,
             });
-            if let Some(sent) = order.again() {
+            if let Some(sent) = order.next_retry() {
                 batcher.started();
                 tokio::spawn(ask(core.clone(), sent, done.clone()));
             }
@@ -148,17 +151,17 @@ fn take(batcher: &mut Batcher<Proposal>, proposal: Proposal) {
     let weight = proposal.weight();
     if let Err((proposal, why)) = batcher.push(proposal, weight) {
         let error = match why {
-            NotTaken::TooLarge { bytes, limit } => ProposeError::TooLarge { bytes, limit },
-            NotTaken::Full => ProposeError::Busy,
+            Rejection::TooLarge { bytes, limit } => ProposeError::TooLarge { bytes, limit },
+            Rejection::Full => ProposeError::Busy,
         };
-        // The caller may have gone.
+        // The caller may have stopped waiting.
         let _ = proposal.reply.send(Err(error));
     }
 }
 
-/// Makes one entry of proposals, with a number once all members know such.
+/// Combines proposals into one batch, which is numbered if all members support that.
 fn number(core: &Core, proposals: Vec<Proposal>, order: &mut Order<Sent>) -> Sent {
-    // Exactly, as the log keeps it.
+    // Allocate the exact capacity, because the log cache keeps this vector.
     let count = 1 + proposals.iter().map(|it| it.commands.len()).sum::<usize>();
     let (mut commands, mut shares) =
         (Vec::with_capacity(count), Vec::with_capacity(proposals.len()));
@@ -175,7 +178,7 @@ fn number(core: &Core, proposals: Vec<Proposal>, order: &mut Order<Sent>) -> Sen
         commands.extend(proposal.commands);
     }
     let deadline = tokio::time::Instant::now() + core.options.propose_timeout;
-    Sent { number, batch: Batch::new(commands), shares, deadline, open: false }
+    Sent { number, batch: Batch::new(commands), shares, deadline, maybe_written: false }
 }
 
 fn send(core: &Arc<Core>, sent: Sent, mode: Mode, done: &mpsc::UnboundedSender<Ended>) {
@@ -184,7 +187,7 @@ fn send(core: &Arc<Core>, sent: Sent, mode: Mode, done: &mpsc::UnboundedSender<E
             let _ = done.send(Ended { number: sent.number, lost: None });
             return resolve(sent.shares, Err(ProposeError::DiskFull));
         }
-        // Handing over is what fixes the order, so it happens before the task begins.
+        // Queue the batch before spawning the task, because queueing determines the log order.
         let written = core.write(sent.batch.clone());
         tokio::spawn(await_local(core.clone(), sent, written, done.clone()));
     } else {
@@ -200,9 +203,10 @@ async fn await_local(
 ) {
     let result = match tokio::time::timeout_at(sent.deadline, written).await {
         Ok(Ok(Ok(applied))) => Ok(applied),
-        // We led when we asked: the entry may be in our log and yet be committed by another.
+        // Leadership was lost, but another leader may still commit the entry. A numbered batch is
+        // safe to retry.
         Ok(Ok(Err(_))) if sent.number.is_some() => {
-            sent.open = true;
+            sent.maybe_written = true;
             let _ = done.send(Ended { number: sent.number, lost: Some(sent) });
             return;
         }
@@ -218,20 +222,20 @@ async fn ask(core: Arc<Core>, sent: Sent, done: mpsc::UnboundedSender<Ended>) {
     let result = match leader::ask(&core, request, limit).await {
         Ok(LeaderAnswer::Applied(applied)) => Ok(applied),
         Ok(LeaderAnswer::Index(_) | LeaderAnswer::Done) => Err(ProposeError::Unknown),
-        Err(_) if sent.open => Err(ProposeError::Unknown),
+        Err(_) if sent.maybe_written => Err(ProposeError::Unknown),
         Err(error) => Err(error.into()),
     };
     end(&core, sent, result, &done).await;
 }
 
-/// Tells everybody what came of a batch.
+/// Reports the result of a batch to the batcher task and to the callers of its proposals.
 async fn end(
     core: &Core,
     sent: Sent,
     result: Result<Applied, ProposeError>,
     done: &mpsc::UnboundedSender<Ended>,
 ) {
-    // The next batch may go before this one is applied here.
+    // Let the next batch be sent before this one is applied locally.
     let _ = done.send(Ended { number: sent.number, lost: None });
     let result = match result.and_then(|applied| answered(sent.number, applied)) {
         Ok(applied) => applied_here(core, applied).await,
@@ -240,7 +244,8 @@ async fn end(
     resolve(sent.shares, result);
 }
 
-/// The replies to the proposals, with the index at which they first came about.
+/// Strips the reply to the batch number from `applied`, and sets the index to the one at which the
+/// batch was first applied.
 fn answered(number: Option<u64>, mut applied: Applied) -> Result<Applied, ProposeError> {
     if number.is_none() {
         return Ok(applied);
@@ -253,7 +258,8 @@ fn answered(number: Option<u64>, mut applied: Applied) -> Result<Applied, Propos
     Ok(applied)
 }
 
-/// The leader has applied it; we follow, unless nobody reaches us.
+/// Waits until this node has applied a batch that the leader has applied. Times out if replication
+/// does not reach this node.
 async fn applied_here(core: &Core, applied: Applied) -> Result<Applied, ProposeError> {
     match tokio::time::timeout(core.options.propose_timeout, core.applied(applied.index)).await {
         Ok(true) => Ok(applied),
@@ -274,7 +280,7 @@ fn resolve(
             }
             Err(error) => Err(error.clone()),
         };
-        // The caller may have gone.
+        // The caller may have stopped waiting.
         let _ = reply.send(mine);
     }
 }

@@ -1,8 +1,8 @@
 //! Changes of the membership on the leader, see `spanmq_membership::next_step`.
 //!
-//! openraft takes the second step of a change of voters in the future of whoever asked for the first,
-//! and does not answer when a snapshot of the next leader covers the change. So a step is only handed
-//! over to it, and what came of that is read off the membership.
+//! openraft runs the second step of a voter change in the future of the caller that requested the
+//! first, and never responds if a snapshot of the next leader covers the change. So each step is
+//! submitted without awaiting it, and its result is read from the membership.
 
 use std::{
     pin::pin,
@@ -28,12 +28,12 @@ use crate::standing::{member_set, membership};
 use crate::status::is_reachable;
 use crate::types::{Metrics, NodeId, NodeInfo};
 
-/// Between two looks what is due.
+/// Interval between checks for a voter change to complete or a learner to promote.
 const PAUSE: Duration = Duration::from_millis(200);
 const FORGET_PAUSE: Duration = Duration::from_secs(1);
 
-/// While we lead: ends the change of voters that a leader before us, or an asker who has given up, left
-/// half done, and lets learners vote that have caught up.
+/// Task that, on the leader, completes a voter change left unfinished by an earlier leader or a
+/// cancelled request, and promotes learners that have caught up.
 pub(crate) async fn settle_voters(core: Arc<Core>) {
     loop {
         tokio::time::sleep(PAUSE).await;
@@ -41,7 +41,7 @@ pub(crate) async fn settle_voters(core: Arc<Core>) {
             continue;
         }
         let _one = core.changing.lock().await;
-        // What was due may have been a change under way.
+        // Check again under the lock: the goal may have belonged to a change in progress.
         let Some(goal) = goal(&core) else { continue };
         let settled = async {
             read_index(&core).await?;
@@ -49,13 +49,14 @@ pub(crate) async fn settle_voters(core: Arc<Core>) {
         };
         match settled.await {
             Ok(()) => tracing::info!(?goal, "the voters have changed"),
-            Err(error) => tracing::debug!(?goal, %error, "tried again later"),
+            Err(error) => tracing::debug!(?goal, %error, "the membership update failed; retrying later"),
         }
     }
 }
 
-/// While we lead: forgets a removed node again if its announcement reached the log after [`forget`].
-/// It would keep its name from a new member, and hold back the feature level.
+/// Task that, on the leader, deletes a removed node's record again if its announcement reached the
+/// log after [`forget`]. The record would block its name for new members, and hold back the feature
+/// level.
 pub(crate) async fn forget_removed(core: Arc<Core>) {
     loop {
         tokio::time::sleep(FORGET_PAUSE).await;
@@ -67,13 +68,14 @@ pub(crate) async fn forget_removed(core: Arc<Core>) {
             && let Some(node) = removed_but_announced(&core)
             && let Err(error) = forget(&core, node).await
         {
-            tracing::debug!(node, %error, "tried again later");
+            tracing::debug!(node, %error, "the membership update failed; retrying later");
         }
     }
 }
 
 fn removed_but_announced(core: &Core) -> Option<NodeId> {
-    // In this order, because a node is a member before it announces itself.
+    // Read the announcements before the membership, because a node is a member before it announces
+    // itself.
     let announced: Vec<_> =
         core.replica.read().cluster().members().map(|member| member.id).collect();
     let members = member_set(&core.metrics.borrow());
@@ -97,8 +99,8 @@ fn goal(core: &Core) -> Option<Goal> {
     due(&member_set(&metrics), core.options.voters_max, &learners)
 }
 
-/// Changes the membership until `goal` has come about, not longer than a proposal may take. Given up at
-/// any place, the change is ended by [`settle_voters`]. Whoever calls holds [`Core::changing`].
+/// Changes the membership until `goal` is reached or the proposal timeout expires. If the change is
+/// abandoned midway, [`settle_voters`] completes it. The caller must hold [`Core::changing`].
 pub(crate) async fn reconfigure(core: &Core, goal: &Goal) -> Result<(), RequestError> {
     let deadline = Instant::now() + core.options.propose_timeout;
     let mut metrics = core.metrics.clone();
@@ -117,16 +119,17 @@ pub(crate) async fn reconfigure(core: &Core, goal: &Goal) -> Result<(), RequestE
         match tokio::time::timeout_at(deadline, moved).await {
             Ok(Ok(now)) if membership(&now) == at => return Err(not_leader()),
             Ok(Ok(_)) => {}
-            Ok(Err(_)) => return Err(stopping("Raft has ended")),
+            Ok(Err(_)) => return Err(stopping("Raft has stopped")),
             Err(_) => {
-                let error = "no majority has taken the change of members yet";
+                let error = "the membership change is not committed yet";
                 return Err(RequestError::failed(kinds::UNKNOWN_OUTCOME, error));
             }
         }
     }
 }
 
-/// Each step changes the membership of that moment, so that one which comes late does no harm.
+/// Submits one membership step. Steps are relative to the current membership, so a delayed step is
+/// harmless.
 async fn take(core: &Core, step: Step) -> Result<(), RequestError> {
     let change = match step {
         Step::Done | Step::Wait => return Ok(()),
@@ -148,18 +151,18 @@ async fn take(core: &Core, step: Step) -> Result<(), RequestError> {
     if !core.is_leader() {
         return Err(not_leader());
     }
-    hand_over(core, change);
+    submit(core, change);
     Ok(())
 }
 
-/// The first time that it is polled, the future gives one step to openraft, which carries it out also
-/// when the future is gone.
-fn hand_over(core: &Core, change: ChangeMembers<NodeId, NodeInfo>) {
-    let handed_over = pin!(core.raft.change_membership(change, false));
-    let _ = handed_over.poll(&mut Context::from_waker(Waker::noop()));
+/// Submits `change` without waiting. The first poll of the future passes one step to openraft,
+/// which executes it even after the future is dropped.
+fn submit(core: &Core, change: ChangeMembers<NodeId, NodeInfo>) {
+    let submission = pin!(core.raft.change_membership(change, false));
+    let _ = submission.poll(&mut Context::from_waker(Waker::noop()));
 }
 
-/// Takes the node out of the replicated state, with its routes.
+/// Deletes the node's member record and routes from the replicated state.
 async fn forget(core: &Core, node: NodeId) -> Result<(), RequestError> {
     let incarnation =
         core.replica.read().cluster().member(node).map_or(u64::MAX, |member| member.incarnation);
@@ -179,15 +182,15 @@ mod tests {
     use super::*;
     use crate::{PortSecurity, RaftNode, RaftOptions, StartMode, codec};
 
-    /// Longest wait for anything; generous, because the machine may be shared.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    /// Timeout for every wait in these tests; generous, because the machine may be shared.
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     struct Nodes {
         nodes: Vec<RaftNode>,
         _dir: tempfile::TempDir,
     }
 
-    /// As many nodes as that, of which the first leads.
+    /// Starts a cluster of `count` nodes, with the first as leader.
     async fn nodes(count: u8, tune: impl Fn(&mut RaftOptions)) -> Nodes {
         let dir = tempfile::tempdir().unwrap();
         let mut nodes: Vec<RaftNode> = Vec::new();
@@ -201,20 +204,20 @@ mod tests {
                 Some(first) => StartMode::Join {
                     seeds: vec![first.cluster_addr()],
                     token: None,
-                    timeout: Some(PATIENCE),
+                    timeout: Some(TIMEOUT),
                 },
             };
             tune(&mut options);
             nodes.push(RaftNode::start(options).unwrap());
             let ready = nodes.last().unwrap().ready();
-            tokio::time::timeout(PATIENCE, ready).await.unwrap().unwrap();
+            tokio::time::timeout(TIMEOUT, ready).await.unwrap().unwrap();
         }
         Nodes { nodes, _dir: dir }
     }
 
     async fn holds(core: &Core, what: &str, of: impl Fn(&MemberSet) -> bool) {
         let now = |now: &Metrics| of(&member_set(now)) && membership(now).1;
-        let seen = core.metrics_until(PATIENCE, now).await;
+        let seen = core.metrics_until(TIMEOUT, now).await;
         assert!(seen, "{what}: {:?}", member_set(&core.metrics.borrow()));
     }
 
@@ -223,38 +226,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_removal_whose_asker_has_given_up_between_its_steps_is_finished() {
+    async fn removal_abandoned_between_its_steps_is_completed() {
         let all = nodes(3, |_| ()).await;
         let (core, gone) = (all.nodes[0].core(), all.nodes[2].id());
         holds(core, "all vote", voters(&[3])).await;
-        // Asked once and dropped, it takes the first step only.
-        hand_over(core, ChangeMembers::RemoveVoters([gone].into()));
+        // The request is polled once and dropped, so only its first step is executed.
+        submit(core, ChangeMembers::RemoveVoters([gone].into()));
         holds(core, "it is gone", |member_set| {
             voters(&[2])(member_set) && !member_set.nodes.contains_key(&gone)
         })
         .await;
-        assert!(core.replica.read().cluster().member(gone).is_none(), "also from the state");
+        assert!(core.replica.read().cluster().member(gone).is_none(), "also removed from the state");
     }
 
     #[tokio::test]
-    async fn a_member_that_tells_its_address_while_it_is_removed_stays_out() {
+    async fn address_change_during_removal_does_not_readmit_the_member() {
         let all = nodes(3, |_| ()).await;
         let (core, gone) = (all.nodes[0].core(), all.nodes[2].core());
         holds(core, "all vote", voters(&[3])).await;
         let one = core.changing.lock().await;
         let body = codec::encode(&JoinRequest { node: gone.me, info: gone.info() }).into();
         let follower = all.nodes[1].cluster_addr();
-        let mut told = pin!(gone.pool.ask(&follower, Purpose::Join, kinds::MOVED, body, PATIENCE));
-        let early = tokio::time::timeout(Duration::from_secs(1), &mut told).await;
+        let mut move_request = pin!(gone.pool.ask(&follower, Purpose::Join, kinds::MOVED, body, TIMEOUT));
+        let early = tokio::time::timeout(Duration::from_secs(1), &mut move_request).await;
         assert!(early.is_err(), "it waits at the leader");
         reconfigure(core, &Goal::Gone(gone.me)).await.unwrap();
         drop(one);
-        let answer = told.await.map(drop);
+        let answer = move_request.await.map(drop);
         assert!(!core.members().contains_key(&gone.me), "{answer:?}");
     }
 
     #[tokio::test]
-    async fn an_announcement_that_comes_after_the_removal_is_forgotten() {
+    async fn announcement_arriving_after_removal_is_deleted() {
         let all = nodes(2, |_| ()).await;
         let (core, gone) = (all.nodes[0].core(), all.nodes[1].id());
         let announced = |node| core.replica.read().cluster().member(node).cloned();
@@ -263,18 +266,18 @@ mod tests {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        tokio::time::timeout(PATIENCE, until(true)).await.unwrap();
+        tokio::time::timeout(TIMEOUT, until(true)).await.unwrap();
         let late = ClusterCommand::PutMember(Member::clone(&announced(gone).unwrap()));
         all.nodes[0].remove(gone).await.unwrap();
         let one = core.changing.lock().await;
         write(core, Batch::from(Command::Cluster(late))).await.unwrap();
         assert!(announced(gone).is_some());
         drop(one);
-        tokio::time::timeout(PATIENCE, until(false)).await.unwrap();
+        tokio::time::timeout(TIMEOUT, until(false)).await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_change_that_no_majority_takes_is_given_up_and_holds_up_no_other() {
+    async fn change_without_a_quorum_times_out_and_does_not_block_the_next() {
         let short = |options: &mut RaftOptions| options.propose_timeout = Duration::from_secs(1);
         let mut all = nodes(2, short).await;
         let core = all.nodes[0].core().clone();

@@ -1,9 +1,9 @@
-//! A member whose cluster has lost its majority for good goes on alone, on the operator's word
-//! (J5).
+//! Disaster recovery: on the operator's request, a member whose cluster has permanently lost its
+//! quorum continues as a single-node cluster (J5).
 //!
-//! Its log gets a membership of this node only, under a higher term, and the node a new cluster id:
-//! former members that come back after all are refused at the handshake instead of voting on with
-//! it. Whatever the log holds is taken for committed, also what no majority had confirmed yet.
+//! A membership of only this node is appended to its log in a higher term. The node also gets a new
+//! cluster ID, so former members that return are refused at the handshake and cannot vote. The
+//! whole log is treated as committed, including entries that no majority had confirmed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,10 +29,10 @@ use crate::{
     types::{Entry, LogId, NodeId, NodeInfo, Vote},
 };
 
-/// Entries looked through at a time.
-const PORTION: u64 = 1_024;
+/// Number of log entries read at a time while searching for the latest membership.
+const SCAN_ENTRIES: u64 = 1_024;
 
-/// Why a member cannot go on alone.
+/// Why a member cannot be recovered as a single-node cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub enum RecoverError {
     Log(String),
 }
 
-/// A member that does not run, with its files locked.
+/// The opened and locked data directory of a stopped member.
 pub struct Stopped {
     dir: DataDir,
     identity: NodeIdentity,
@@ -61,7 +61,8 @@ impl Stopped {
     /// Opens the files of a stopped member; nothing is changed.
     ///
     /// # Errors
-    /// [`RecoverError`], also when its log is damaged: then another member has to go on.
+    /// [`RecoverError`], including a damaged log, in which case another member must be recovered
+    /// instead.
     pub async fn open(path: &Path) -> Result<Self, RecoverError> {
         if !path.join(FOLDER).is_dir() {
             return Err(RecoverError::NotAMember(path.to_owned()));
@@ -79,7 +80,7 @@ impl Stopped {
         let mut from = state.last_purged_log_id.map_or(0, |id| id.index + 1);
         let next = state.last_log_id.map_or(0, |id| id.index + 1);
         while from < next {
-            let until = next.min(from + PORTION);
+            let until = next.min(from + SCAN_ENTRIES);
             for entry in log.try_get_log_entries(from..until).await.map_err(unreadable)? {
                 if let EntryPayload::Membership(later) = entry.payload {
                     membership = later;
@@ -110,13 +111,13 @@ impl Stopped {
         names
     }
 
-    /// Term and index of the last entry in its log. Of several survivors the one with the highest
-    /// knows most.
+    /// Term and index of the last log entry. Among several surviving members, the one with the
+    /// highest value has the most complete log.
     pub fn last_entry(&self) -> (u64, u64) {
         self.last.map_or((0, 0), |id| (id.leader_id.term, id.index))
     }
 
-    /// Makes this node the only member of its cluster. Broken off, it can be done again.
+    /// Makes this node the only member of its cluster. Safe to repeat after an interruption.
     ///
     /// # Errors
     /// [`RecoverError`].
@@ -125,10 +126,10 @@ impl Stopped {
         if self.voters == BTreeSet::from([me]) {
             return self.keep_second();
         }
-        // First the new id: from here on no former member talks to this node.
+        // Store the new cluster ID first, so that no former member can connect from here on.
         if let Some(cluster) = &mut self.identity.cluster {
             cluster.id = rand::random();
-            cluster.stage = cluster.stage.on_the_operators_word();
+            cluster.stage = cluster.stage.after_recovery();
         }
         self.dir.write(&self.identity)?;
         let voted = self.log.read_vote().await.map_err(unreadable)?;
@@ -158,11 +159,12 @@ impl Stopped {
 }
 
 impl Stopped {
-    /// A second cluster is one of its own from now on: the operator gives up the older one.
+    /// Accepts a duplicate cluster as a regular one, because the operator abandons the older
+    /// cluster.
     fn keep_second(mut self) -> Result<(), RecoverError> {
         match &mut self.identity.cluster {
             Some(cluster) if cluster.stage == Stage::Second => {
-                cluster.stage = cluster.stage.on_the_operators_word();
+                cluster.stage = cluster.stage.after_recovery();
             }
             _ => return Err(RecoverError::AloneAlready(self.identity.node_name)),
         }
@@ -170,7 +172,7 @@ impl Stopped {
     }
 }
 
-/// What takes a member out of the replicated state: its routes, and itself.
+/// The commands that delete a member's routes and record from the replicated state.
 fn forget(node: NodeId) -> [Command; 2] {
     [
         Command::Route(RouteCommand::NodeGone { node, incarnation: u64::MAX }),

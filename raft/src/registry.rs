@@ -11,10 +11,10 @@ use spanmq_port::{RequestError, WireHandler};
 
 use crate::types::NodeId;
 
-type Answer = Pin<Box<dyn Future<Output = Result<Bytes, RequestError>> + Send>>;
-type QueryHandler = Arc<dyn Fn(NodeId, Bytes) -> Answer + Send + Sync>;
+type HandlerFuture = Pin<Box<dyn Future<Output = Result<Bytes, RequestError>> + Send>>;
+type QueryHandler = Arc<dyn Fn(NodeId, Bytes) -> HandlerFuture + Send + Sync>;
 
-/// What other crates have registered.
+/// The query and wire handlers that other crates have registered.
 #[derive(Default)]
 pub(crate) struct Handlers {
     pub(crate) queries: RwLock<HashMap<u16, QueryHandler>>,

@@ -1,9 +1,9 @@
-//! Routes of members that are gone (docs/guarantees.md): the leader
-//! takes them away when their lease has ended a while ago, but for those that persistent sessions
-//! need. What is published for these meanwhile belongs into the spools; without the routes it would
-//! be acknowledged and lost.
+//! Garbage collection of dead members' routes (docs/guarantees.md). Some time after a member's
+//! lease has expired, the leader removes its routes, except those that persistent sessions need.
+//! Messages for those sessions must be spooled; without the routes they would be acknowledged and
+//! lost.
 //!
-//! A member that comes back tells all its routes again, see [`HeldLease::lapses`].
+//! A member that returns announces all its routes again, see [`HeldLease::lapses`].
 //!
 //! [`HeldLease::lapses`]: crate::HeldLease::lapses
 
@@ -25,14 +25,15 @@ use crate::lease::LeaseTime;
 use crate::lease_tasks::without_lease;
 use crate::types::NodeId;
 
-/// What was left of a member's routes when it was looked at last.
+/// The time of the last collection for a dead member, and a digest of the routes that it kept.
 struct RemainingRoutes {
     incarnation: u64,
     at: LeaseTime,
     routes: u64,
 }
 
-/// Looks at the members without a lease again and again: their sessions move to others, or end.
+/// Task that collects the routes of members without a lease. It revisits them periodically, because
+/// their sessions move to other nodes or expire.
 pub(crate) async fn collect_dead(core: Arc<Core>) {
     let mut known: HashMap<NodeId, RemainingRoutes> = HashMap::new();
     loop {
@@ -50,7 +51,7 @@ pub(crate) async fn collect_dead(core: Arc<Core>) {
 
 fn due(core: &Core, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u64)> {
     let (now, after) = (LeaseTime::now(), core.options.gone_after);
-    // A pass over the directory each time.
+    // Revisit a member only rarely, because each visit scans the session directory.
     let pause = core.options.lease * 2;
     let was_seen = |node, incarnation| {
         known.get(&node).is_some_and(|left: &RemainingRoutes| {
@@ -61,7 +62,7 @@ fn due(core: &Core, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u6
     let Some(leader_state) = leader_state.as_mut() else { return Vec::new() };
     let state = core.replica.read();
     let others = state.cluster().members().filter(|member| member.id != core.me);
-    // The routes of a home that is served elsewhere are up to its server.
+    // Skip homes that have failed over to another node: their primary manages their routes.
     let others = others.filter(|member| state.cluster().server_of(member.id) == member.id);
     let have = others.filter_map(|member| {
         let run = state.routes().node(member.id)?;
@@ -73,15 +74,15 @@ fn due(core: &Core, known: &HashMap<NodeId, RemainingRoutes>) -> Vec<(NodeId, u6
     .collect()
 }
 
-/// Leaves a member only the routes that its persistent sessions need. Yields where the last change
-/// stands in the log, if there was one.
+/// Removes all routes of a member except those that its persistent sessions need. Returns the log
+/// index of the last change, if there was one.
 async fn collect(
     core: &Core,
     node: NodeId,
     incarnation: u64,
     known: &mut HashMap<NodeId, RemainingRoutes>,
 ) -> Option<u64> {
-    // A copy of some pointers: the pass over them keeps nobody waiting.
+    // The clone copies only pointers, and lets the scan run without the state lock.
     let sessions = core.replica.read().sessions().clone();
     let needed = sessions.routes_of(node);
     drop(sessions);
@@ -95,7 +96,7 @@ async fn collect(
     for command in commands(node, incarnation, needed) {
         let Ok(applied) = leader_log::write(core, Batch::from(Command::Route(command))).await
         else {
-            // Again at the next look.
+            // Retry at the next check.
             known.remove(&node);
             break;
         };
@@ -104,7 +105,8 @@ async fn collect(
     index
 }
 
-/// Those that are there already stay matched throughout.
+/// The commands that replace a member's routes with `needed`. Routes that are kept remain active
+/// throughout the replacement.
 fn commands(node: NodeId, incarnation: u64, needed: Vec<RouteChange>) -> Vec<RouteCommand> {
     if needed.is_empty() {
         return vec![RouteCommand::NodeGone { node, incarnation }];

@@ -1,5 +1,6 @@
-//! A member has several batches on their way to the leader at once. They come into its log in the
-//! order of their numbers: the state takes a lower one that comes behind a higher one for a repeat.
+//! Orders each member's batches on the leader. A member has several batches in flight, and they
+//! must enter the log in number order, because the state treats a lower number after a higher one
+//! as a duplicate.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -9,12 +10,14 @@ use tokio::sync::Notify;
 
 use crate::types::NodeId;
 
-/// How long a batch waits for the one before it; then its member asks again.
+/// How long a batch waits for its predecessor. After that it is refused, and its member retries.
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// What another leader has written is seen in the state only, which does not tell.
+/// Interval for polling the state, which shows batches written by an earlier leader but sends no
+/// notification.
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 
-/// What has gone into our log, by member. Only what went there in this term is certain to be in it.
+/// Tracks the last batch of each member that this leader has written. Only batches written in the
+/// current term are certain to be in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     written: Mutex<Written>,
@@ -24,7 +27,7 @@ pub(crate) struct Sequencer {
 #[derive(Debug, Default)]
 struct Written {
     term: u64,
-    /// The last batch, with the incarnation of its member.
+    /// Incarnation and number of each member's last written batch.
     last: HashMap<NodeId, (u64, u64)>,
 }
 
@@ -36,8 +39,8 @@ impl Written {
         &mut self.last
     }
 
-    /// Whether all batches before this one are in the log, or nobody waits for them any more.
-    /// `applied`: the last one that the state knows.
+    /// Whether batch `of` may be written: all earlier batches are in the log or abandoned.
+    /// `applied` is the incarnation and number of the member's last batch in the state.
     fn is_turn(&mut self, term: u64, of: &Numbered, applied: Option<(u64, u64)>) -> bool {
         let written = self.of(term).get(&of.node).copied();
         let last = written.max(applied).filter(|(incarnation, _)| *incarnation == of.incarnation);
@@ -46,7 +49,8 @@ impl Written {
 }
 
 impl Sequencer {
-    /// Waits until it is the batch's turn. False: those before it do not come.
+    /// Waits until batch `of` may be written. Returns false if its predecessors do not arrive in
+    /// time.
     pub(crate) async fn wait(
         &self,
         term: u64,
@@ -65,8 +69,8 @@ impl Sequencer {
         tokio::time::timeout(WAIT_MAX, turn).await.is_ok()
     }
 
-    /// The batch has its place in our log, or is not to get one.
-    pub(crate) fn over(&self, term: u64, of: &Numbered) {
+    /// Records that batch `of` was queued for the log or refused, which unblocks its successor.
+    pub(crate) fn mark_done(&self, term: u64, of: &Numbered) {
         let mut written = self.written.lock();
         let last = written.of(term).entry(of.node).or_default();
         *last = (*last).max((of.incarnation, of.number));
@@ -84,33 +88,33 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_goes_when_the_one_before_it_is_written_or_awaited_by_nobody() {
+    fn batch_proceeds_once_its_predecessor_is_written_or_abandoned() {
         let sequencer = Sequencer::default();
         let is_turn = |of: &Numbered, applied| sequencer.written.lock().is_turn(3, of, applied);
-        assert!(is_turn(&batch(1, 5, 5), None), "nothing before it is under way");
+        assert!(is_turn(&batch(1, 5, 5), None), "no earlier batch is in flight");
         assert!(!is_turn(&batch(1, 6, 5), None));
-        sequencer.over(3, &batch(1, 5, 5));
+        sequencer.mark_done(3, &batch(1, 5, 5));
         assert!(is_turn(&batch(1, 6, 5), None));
         assert!(!is_turn(&batch(1, 7, 5), None));
         assert!(!is_turn(&batch(2, 6, 5), None), "another run of that member");
         assert!(is_turn(&batch(1, 7, 5), Some((1, 6))), "another leader has written it");
-        assert!(is_turn(&batch(1, 5, 5), None), "a repeat");
+        assert!(is_turn(&batch(1, 5, 5), None), "a duplicate");
     }
 
     #[test]
-    fn what_was_written_in_an_earlier_term_may_be_lost() {
+    fn predecessor_written_in_an_earlier_term_does_not_count() {
         let sequencer = Sequencer::default();
-        sequencer.over(3, &batch(1, 5, 5));
+        sequencer.mark_done(3, &batch(1, 5, 5));
         assert!(!sequencer.written.lock().is_turn(4, &batch(1, 6, 5), None));
     }
 
     #[tokio::test]
-    async fn whoever_waits_is_told() {
+    async fn waiting_batch_is_woken_when_its_predecessor_is_written() {
         let sequencer = Sequencer::default();
         let next = batch(1, 6, 5);
         let (is_turn, ()) = tokio::join!(sequencer.wait(3, &next, || None), async {
             tokio::task::yield_now().await;
-            sequencer.over(3, &batch(1, 5, 5));
+            sequencer.mark_done(3, &batch(1, 5, 5));
         });
         assert!(is_turn);
     }

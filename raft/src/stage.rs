@@ -1,4 +1,4 @@
-//! How far bootstrap or join has come, and why it failed.
+//! Errors of bootstrap and join, and updates of the node's persisted membership stage.
 
 use spanmq_membership::{NotJoined, Stage};
 use spanmq_port::{CaError, DialError, ListenError};
@@ -9,7 +9,7 @@ use crate::core::{Core, Phase};
 
 pub(crate) const CERTIFICATES: &str = "cluster-tls";
 
-/// Why a node does not come to its cluster.
+/// Why a node failed to bootstrap, join or rejoin a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(
@@ -17,10 +17,10 @@ pub enum JoinError {
     )]
     AlreadyMember { name: String },
     #[error(
-        "this node does not wait for a cluster: it was started with --join, or has one already"
+        "this node is not waiting for a cluster: it was started with --join, or already belongs to one"
     )]
     NotWaiting,
-    #[error("this node is on its way into a cluster already")]
+    #[error("this node is already bootstrapping or joining a cluster")]
     Busy,
     #[error(transparent)]
     NotJoined(#[from] NotJoined),
@@ -33,19 +33,19 @@ pub enum JoinError {
     )]
     TokenOfAnother,
     #[error(
-        "{seed} belongs to a cluster, or founds one at this moment; this node joins it by itself, so there is nothing to do"
+        "{seed} belongs to a cluster, or is creating one; this node joins it automatically, so there is nothing to do"
     )]
     ClusterExists { seed: String },
     #[error(
         "{seed} cannot be in one cluster with this node; correct its flags or the list of --join"
     )]
-    SeedUnlike {
+    SeedIncompatible {
         seed: String,
         #[source]
         source: DialError,
     },
     #[error(
-        "{seed} does not answer, and it may belong to a cluster already; start it first, or say --alone if you know that it does not"
+        "{seed} does not answer, and it may belong to a cluster already; start it first, or pass --alone if you know that it does not"
     )]
     SeedSilent {
         seed: String,
@@ -57,11 +57,11 @@ pub enum JoinError {
     )]
     CertificatesMissing,
     #[error(
-        "the cluster of {by} has this node as a member, in a data directory that is gone: it has founded a second cluster and serves nobody. To go back, say `spanmq cluster remove {node} --yes` on {by}, empty the data folder here, and start this node with `--join {address}` in place of --init. To keep the second cluster: `spanmq cluster recover --data-dir DIR`"
+        "the cluster of {by} lists this node as a member, but the node has lost that data directory: it has founded a second cluster and serves nobody. To rejoin, run `spanmq cluster remove {node} --yes` on {by}, empty the data folder here, and start this node with `--join {address}` in place of --init. To keep the second cluster: `spanmq cluster recover --data-dir DIR`"
     )]
     Second { by: String, node: String, address: String },
     #[error(
-        "another copy of this node's data directory has run meanwhile, and the cluster takes what this process says for old; delete the copy and start this node again"
+        "another copy of this node's data directory has run meanwhile, so the cluster ignores this process as outdated; delete the copy and start this node again"
     )]
     OtherCopy,
     #[error(transparent)]
@@ -74,13 +74,13 @@ pub enum JoinError {
         "the cluster has feature level {level}, which this program does not know; install the version that the other members run"
     )]
     TooOld { level: u32 },
-    #[error("Raft refused to begin: {0}")]
+    #[error("Raft could not initialize the cluster: {0}")]
     Raft(String),
 }
 
 pub(crate) fn fail(core: &Core, error: &JoinError) {
     let text = with_causes(error);
-    tracing::error!(reason = %text, "this node could not come to its cluster");
+    tracing::error!(reason = %text, "this node could not bootstrap or join its cluster");
     core.phase.send_replace(Phase::Failed(text));
 }
 
@@ -88,8 +88,8 @@ pub(crate) fn set_stage(core: &Core, stage: Stage) -> Result<(), IdentityError> 
     change_stage(core, |_| stage)
 }
 
-/// The node has a log, and with it perhaps a vote.
-pub(crate) fn has_log(core: &Core) -> Result<(), IdentityError> {
+/// Records in the identity file that the node has a Raft log, and so may have voted.
+pub(crate) fn record_has_log(core: &Core) -> Result<(), IdentityError> {
     change_stage(core, Stage::with_log)
 }
 

@@ -1,5 +1,5 @@
-//! Who leads and who is a member. openraft's metrics change several times with each entry, so those
-//! who wait for these two wait here.
+//! A watch on the leader and the membership. openraft's metrics change several times per entry, so
+//! tasks that need only these two values wait here instead.
 
 use openraft::ServerState;
 use spanmq_membership::MemberSet;
@@ -7,16 +7,16 @@ use tokio::sync::watch;
 
 use crate::types::{LogId, Metrics, NodeId};
 
-/// The part of the metrics that seldom changes.
+/// The rarely changing part of the Raft metrics: leadership and membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct Topology {
     pub(crate) leader: Option<NodeId>,
-    /// The term, while this node leads.
+    /// The current term if this node is the leader, otherwise `None`.
     pub(crate) leads_in: Option<u64>,
     membership: (Option<LogId>, bool),
 }
 
-impl Standing {
+impl Topology {
     fn of(metrics: &Metrics) -> Self {
         Self {
             leader: metrics.current_leader,
@@ -25,7 +25,8 @@ impl Standing {
         }
     }
 
-    /// Follows the metrics until Raft ends. They are never older than the standing.
+    /// Derives a watch from `metrics` that is updated until Raft stops. It may lag behind the
+    /// metrics, but is never ahead of them.
     pub(crate) fn follow(mut metrics: watch::Receiver<Metrics>) -> watch::Receiver<Self> {
         let (sender, receiver) = watch::channel(Self::of(&metrics.borrow_and_update()));
         tokio::spawn(async move {
@@ -38,13 +39,13 @@ impl Standing {
     }
 }
 
-/// Where the membership stands in the log, and whether it is committed.
+/// The log ID of the latest membership entry, and whether that entry is committed.
 pub(crate) fn membership(metrics: &Metrics) -> (Option<LogId>, bool) {
     let at = *metrics.membership_config.log_id();
     (at, at.map(|id| id.index) <= metrics.last_applied.map(|id| id.index))
 }
 
-/// The members by the last entry in the log, committed or not.
+/// The membership according to the latest membership entry in the log, committed or not.
 pub(crate) fn member_set(metrics: &Metrics) -> MemberSet {
     let members = metrics.membership_config.membership();
     MemberSet {

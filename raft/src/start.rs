@@ -1,4 +1,4 @@
-//! From a data directory to a running Raft: what is read, what is refused.
+//! Node startup: loads and validates the data directory, then starts Raft.
 
 use std::sync::{
     Arc,
@@ -26,7 +26,7 @@ use crate::options::{PortSecurity, StartMode};
 use crate::registry::Handlers;
 use crate::sequencer::Sequencer;
 use crate::stage::{CERTIFICATES, JoinError, fail};
-use crate::standing::Standing;
+use crate::standing::Topology;
 use crate::transfer::Receiver;
 use crate::types::{NodeId, Raft};
 use crate::write_queue::WriteQueue;
@@ -42,7 +42,7 @@ pub enum StartError {
     #[error("the snapshots cannot be read")]
     Snapshots(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error(
-        "the log begins behind entry {purged}, and no sound snapshot reaches that far; remove this \
+        "the log is purged up to entry {purged}, and no intact snapshot covers it; remove this \
          node from the cluster, empty its data directory and join again"
     )]
     SnapshotLost { purged: u64 },
@@ -74,14 +74,14 @@ pub(crate) async fn open(
     check_raft_data(&dir, &identity, &log)?;
     let snapshots = loaded.dir.clone();
     let (state_machine, replica, views) = StateMachine::new(loaded, options.on_fatal.clone());
-    let log = log.within(state_machine.snapshot());
+    let log = log.limit_purges_to(state_machine.snapshot());
     let known = Arc::new(KnownMembers::new());
     let lease = Arc::new(HeldLease::default());
     let me = identity.node_id;
     log.resign(me);
-    let acquainted =
+    let port_membership =
         PortMembership { known: known.clone(), lease: lease.clone(), replica: replica.clone(), me };
-    let context = port_context(&options, &identity, acquainted);
+    let context = port_context(&options, &identity, port_membership);
     let pool = PeerPool::new(context.clone());
     let config = options.raft_config().validate();
     let config = config.map_err(|error| StartError::Raft(error.to_string()))?;
@@ -99,7 +99,7 @@ pub(crate) async fn open(
         me,
         log,
         replica,
-        standing: Standing::follow(metrics.clone()),
+        topology: Topology::follow(metrics.clone()),
         metrics,
         raft,
         context,
@@ -107,7 +107,7 @@ pub(crate) async fn open(
         known,
         port: Mutex::new(None),
         advertised: Mutex::new(options.advertise.clone().unwrap_or_default()),
-        told: Mutex::new(options.announcement.clone()),
+        announcement: Mutex::new(options.announcement.clone()),
         lease,
         leader_state: Mutex::new(None),
         leader_state_changed: tokio::sync::Notify::new(),
@@ -119,17 +119,17 @@ pub(crate) async fn open(
         sequencer: Sequencer::default(),
         write_queue: WriteQueue::new(),
         level: AtomicU32::new(0),
-        handing_over: AtomicBool::new(false),
+        transferring: AtomicBool::new(false),
         phase: watch::Sender::new(Phase::Joining),
         routes_needed: watch::Sender::new(false),
         changing: tokio::sync::Mutex::new(()),
-        asking: tokio::sync::Mutex::new(()),
+        join_lock: tokio::sync::Mutex::new(()),
         options,
     };
     Ok((Arc::new(core), views))
 }
 
-/// The log and the snapshot that it goes on from.
+/// Opens the log and the newest intact snapshot, and checks that there is no gap between them.
 pub(crate) fn open_files(
     dir: &DataDir,
     fatal: &FatalHook,
@@ -144,7 +144,8 @@ pub(crate) fn open_files(
     }
 }
 
-/// A member without its Raft data has lost its vote; one that has left does not come back.
+/// Refuses to start a member that has lost its Raft data (and so its vote), has left its cluster,
+/// or has bootstrapped a duplicate cluster.
 pub(crate) fn check_raft_data(
     dir: &DataDir,
     identity: &NodeIdentity,
@@ -161,9 +162,9 @@ pub(crate) fn check_raft_data(
 fn port_context(
     options: &RaftOptions,
     identity: &NodeIdentity,
-    acquainted: PortMembership,
+    port_membership: PortMembership,
 ) -> PortContext {
-    let told = spanmq_port::Identity {
+    let port_identity = spanmq_port::Identity {
         cluster_id: identity.cluster.as_ref().map(|cluster| spanmq_port::ClusterId(cluster.id)),
         cluster_name: options.cluster_name.clone(),
         node_id: PortNodeId(identity.node_id),
@@ -174,14 +175,15 @@ fn port_context(
     };
     let security = match &options.security {
         PortSecurity::Given(credentials) => Security::Tls(credentials.clone()),
-        // The cluster's own certificates are put in before the port listens or dials.
+        // For `ClusterCa` this is a placeholder, replaced before the port listens or dials.
         PortSecurity::ClusterCa | PortSecurity::Dev => Security::Dev,
     };
     let (dial_map, tuning) = (options.dial_map.clone(), options.port.clone());
-    PortContext::new(told, security, acquainted, dial_map, tuning)
+    PortContext::new(port_identity, security, port_membership, dial_map, tuning)
 }
 
-/// Nobody else could vote, so there is no silence to wait for.
+/// Starts an election immediately if this node is the only voter, instead of waiting for the
+/// election timeout.
 async fn elect_at_once_if_alone(raft: &Raft, me: NodeId) {
     let alone = {
         let metrics = raft.metrics();
@@ -190,11 +192,11 @@ async fn elect_at_once_if_alone(raft: &Raft, me: NodeId) {
         voters == [me] && metrics.current_leader != Some(me)
     };
     if alone && let Err(error) = raft.trigger().elect().await {
-        tracing::error!(%error, "raft ended at its start");
+        tracing::error!(%error, "raft stopped during startup");
     }
 }
 
-/// Brings the node to its cluster, as flags and data directory say.
+/// Resumes, bootstraps or joins a cluster, depending on the data directory and the start mode.
 pub(crate) async fn enter_cluster(core: Arc<Core>) {
     let cluster = core.identity.lock().cluster.clone();
     let result = match (cluster, core.options.start_mode.clone()) {

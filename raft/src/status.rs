@@ -1,4 +1,4 @@
-//! What a node says of itself and its cluster, from what it knows at the moment.
+//! A node's status report on itself and its cluster, based on local knowledge.
 
 use openraft::ServerState;
 use spanmq_membership::{failures_left, failures_tolerated};
@@ -7,7 +7,7 @@ use spanmq_state::Digest;
 
 use crate::{core::Core, lease::LeaseTime, types::NodeId};
 
-/// What a node does in its Raft group.
+/// A node's role in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Leader,
@@ -24,7 +24,8 @@ pub struct MemberStatus {
     pub name: String,
     pub addr: String,
     pub voter: bool,
-    /// Whether its cluster port answers us. We ourselves are always reachable.
+    /// Whether this node is connected to the member's cluster port. Always true for this node
+    /// itself.
     pub reachable: bool,
 }
 
@@ -40,33 +41,33 @@ pub struct Status {
     pub term: u64,
     pub leader: Option<NodeId>,
     pub members: Vec<MemberStatus>,
-    /// Whether a membership change is under way: until it ends, more voters may be needed.
+    /// Whether a membership change is in progress. Until it ends, a quorum may need more voters.
     pub changing: bool,
-    /// Whether the members that are to vote do, and no change of that is under way. Until then the
-    /// cluster survives fewer failures than its size promises.
+    /// Whether all due promotions to voter are complete and no membership change is in progress.
+    /// Until then the cluster tolerates fewer failures than its size suggests.
     pub settled: bool,
-    /// How many more voters may fail now; none without a majority.
+    /// How many more voters may fail now. `None` if the quorum is already lost.
     pub failures_left: Option<usize>,
-    /// How many voters may fail, by their number.
+    /// How many voter failures a cluster with this number of voters tolerates.
     pub failures_tolerated: usize,
-    /// Two voters tolerate no more failures than one.
+    /// Whether there are exactly two voters, which tolerate no more failures than one voter.
     pub two_voters: bool,
     pub last_log: Option<u64>,
     pub committed: Option<u64>,
     pub applied: Option<u64>,
     pub purged: Option<u64>,
     pub snapshot: Option<u64>,
-    /// Of the state at `applied` (P9).
+    /// Digest of the replicated state at index `applied` (P9).
     pub digest: Digest,
     /// Whether this node may acknowledge publishes.
     pub lease_held: bool,
-    /// Writes wait for space.
+    /// Whether log writes are blocked because the disk is full.
     pub disk_full: bool,
 }
 
 pub(crate) fn status(core: &Core) -> Status {
-    // In this order: a snapshot that is installed in between must not show as a log that is purged
-    // further than it was applied.
+    // Read `purged` before `applied`, so that a snapshot installed in between does not make the log
+    // appear purged beyond the applied index.
     let purged = core.log.purged();
     let snapshot = core.log.snapshot();
     let (applied, digest) = core.replica.digest();

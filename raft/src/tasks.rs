@@ -11,7 +11,8 @@ use crate::{
     route_gc,
 };
 
-/// Runs `task` until it ends by itself, or the runtime does.
+/// Runs `task` under a supervisor, which restarts it after a panic, until it returns or the runtime
+/// stops.
 pub(crate) fn spawn<F>(
     runtime: &Handle,
     core: &Arc<Core>,
@@ -24,7 +25,7 @@ pub(crate) fn spawn<F>(
     Supervisor::new(runtime.clone()).spawn(format!("raft: {name}"), move || task(core.clone()));
 }
 
-/// Starts the tasks that need nothing but the node.
+/// Starts all background tasks that depend only on `core`.
 pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) {
     spawn(runtime, core, "entries", group_commit::write_entries);
     spawn(runtime, core, "members", members::follow_members);
@@ -32,9 +33,9 @@ pub(crate) fn spawn_all(runtime: &Handle, core: &Arc<Core>) {
     spawn(runtime, core, "removed members", reconfigure::forget_removed);
     spawn(runtime, core, "removal", members::notice_removal);
     spawn(runtime, core, "older cluster", bootstrap::detect_duplicate);
-    spawn(runtime, core, "place", address::hold);
+    spawn(runtime, core, "place", address::keep_registered);
     spawn(runtime, core, "levels", levels::follow);
-    spawn(runtime, core, "certificates", certificates::keep);
+    spawn(runtime, core, "certificates", certificates::maintain);
     spawn(runtime, core, "leadership", lease_tasks::follow_leadership);
     spawn(runtime, core, "confirmation", lease_tasks::confirm_leadership);
     spawn(runtime, core, "lease", lease_tasks::renew_lease);

@@ -1,7 +1,7 @@
-//! Snapshots on their way to a member that is too far behind for the log.
+//! Snapshot transfer to a member that is too far behind to catch up from the log.
 //!
-//! The file travels in parts with their offsets, is checked as a whole at the other end (every
-//! chunk's checksum, and that it decodes), and only then given to Raft (C3).
+//! The file is sent in parts with their offsets. The receiver verifies the whole file (every
+//! chunk's checksum, and that it decodes) before it passes the snapshot to Raft (C3).
 
 use std::{io::Write, os::unix::fs::FileExt, path::PathBuf, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{codec, kinds};
 const PART_BYTES: usize = 512 << 10;
 /// How long the member may take to store a part that has arrived.
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
-/// Reading a snapshot of millions of routes takes seconds.
+/// Timeout for installing a snapshot. Reading one with millions of routes takes seconds.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(110);
 const ATTEMPTS: u32 = 5;
 
@@ -42,10 +42,10 @@ struct Install {
 pub(crate) enum SendError {
     #[error("cannot read the snapshot")]
     Read(#[from] std::io::Error),
-    #[error("the member did not take the snapshot")]
+    #[error("the member did not accept the snapshot")]
     Request(#[from] RequestError),
     #[error("the member's answer cannot be read")]
-    Answer(#[from] codec::CodecError),
+    BadResponse(#[from] codec::CodecError),
 }
 
 /// Sends `snapshot` and has it installed; returns the receiver's vote.
@@ -58,7 +58,7 @@ pub(crate) async fn send(peer: &Peer, vote: Vote, snapshot: &Snapshot) -> Result
         let mut data = vec![0; length];
         file.file.read_exact_at(&mut data, offset)?;
         let part = Part { snapshot: id.clone(), offset, total: file.bytes, data: data.into() };
-        ask_patiently(peer, kinds::SNAPSHOT_PART, codec::encode(&part).into()).await?;
+        send_with_retries(peer, kinds::SNAPSHOT_PART, codec::encode(&part).into()).await?;
         offset += length as u64;
     }
     let install = Install { vote, snapshot: id.clone(), total: file.bytes };
@@ -67,8 +67,9 @@ pub(crate) async fn send(peer: &Peer, vote: Vote, snapshot: &Snapshot) -> Result
     Ok(codec::decode(&answer)?)
 }
 
-/// A part may come twice: the receiver knows by its offset.
-async fn ask_patiently(peer: &Peer, kind: u16, body: Bytes) -> Result<(), RequestError> {
+/// Sends a snapshot part, and retries on connection errors and timeouts. The receiver detects a
+/// duplicate by its offset.
+async fn send_with_retries(peer: &Peer, kind: u16, body: Bytes) -> Result<(), RequestError> {
     let mut attempt = 1;
     loop {
         match peer.transfer(kind, body.clone(), PART_TIMEOUT).await {
@@ -81,7 +82,7 @@ async fn ask_patiently(peer: &Peer, kind: u16, body: Bytes) -> Result<(), Reques
     }
 }
 
-/// The receiving end: one snapshot at a time.
+/// Receives snapshots from the leader, one at a time.
 pub(crate) struct Receiver {
     dir: SnapshotDir,
     current: Mutex<Option<Receiving>>,
@@ -101,15 +102,15 @@ impl Receiver {
         Self { dir, current: Mutex::new(None) }
     }
 
-    /// Takes one part.
+    /// Appends one received part to the temporary snapshot file.
     pub(crate) async fn part(&self, from: NodeId, body: &[u8]) -> Result<(), RequestError> {
         let part: Part = codec::decode(body).map_err(bad_body)?;
         if part.total > SNAPSHOT_BYTES_MAX {
-            return Err(refused("the snapshot is larger than any can be"));
+            return Err(refused("the snapshot exceeds the size limit"));
         }
         let mut current = self.current.lock().await;
         if part.offset == 0 {
-            // Another sender, or the same from the start: what came before is void.
+            // Offset 0 starts a new transfer, from any sender, and discards the previous one.
             *current = Some(self.begin(from, &part).map_err(|error| refused(&error.to_string()))?);
         }
         let receiving = current
@@ -123,7 +124,7 @@ impl Receiver {
         if part.offset != receiving.received || end > receiving.total {
             return Err(out_of_place());
         }
-        // Half a megabyte into the page cache: not worth a thread of its own.
+        // Writing half a megabyte to the page cache is too quick to need `spawn_blocking`.
         let written = block_in_place(|| receiving.file.write_all(&part.data));
         written.map_err(|error| refused(&error.to_string()))?;
         receiving.received = end;
@@ -137,7 +138,7 @@ impl Receiver {
         Ok(Receiving { from, snapshot, path, file, received: 0, total })
     }
 
-    /// Checks what was received and gives it to Raft.
+    /// Verifies the received snapshot and passes it to Raft for installation.
     pub(crate) async fn install(
         &self,
         raft: &Raft,
@@ -181,5 +182,5 @@ fn refused(reason: &str) -> RequestError {
 }
 
 fn out_of_place() -> RequestError {
-    RequestError::failed(kinds::OUT_OF_PLACE, "this part does not follow what came before")
+    RequestError::failed(kinds::OUT_OF_PLACE, "the snapshot part is out of sequence")
 }

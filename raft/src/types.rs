@@ -1,4 +1,4 @@
-//! What openraft is made of here: which types its group carries.
+//! The openraft type configuration, and aliases for the openraft types that use it.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -28,7 +28,8 @@ pub(crate) type Snapshot = openraft::Snapshot<TypeConfig>;
 pub(crate) type StorageError = openraft::StorageError<NodeId>;
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
 
-/// A whole snapshot, open for reading: it can be sent even after a newer one has replaced it.
+/// A complete snapshot file, open for reading, so it can be sent even after a newer snapshot has
+/// replaced it.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,

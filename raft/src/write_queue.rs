@@ -1,39 +1,39 @@
-//! Batches that wait for the leader's log; `group_commit` writes them.
+//! The queue of batches waiting for the leader's log. `group_commit` writes them.
 
 use spanmq_state::{Applied, Batch};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-/// What came of a batch; an error says why that is open.
+/// Sends the result of a batch. An error means that the outcome is unknown, and gives the reason.
 pub(crate) type Reply = oneshot::Sender<Result<Applied, String>>;
-/// The other end; closed when Raft has ended.
+/// Receives the result of a batch. The channel closes if Raft stops.
 pub(crate) type Written = oneshot::Receiver<Result<Applied, String>>;
 
 pub(crate) struct QueuedBatch {
     pub(crate) batch: Batch,
-    /// Whether it may share an entry.
+    /// Whether the batch may share a log entry with other batches.
     pub(crate) shares: bool,
     pub(crate) reply: Reply,
 }
 
-/// The way into the log of this node while it leads. It holds not more than the requests that the port
-/// lets into work, and the batches that this node has under way.
+/// Queue of batches for the local log while this node leads. Its length is bounded by the cluster
+/// port's limit on concurrent requests plus this node's own in-flight batches.
 pub(crate) struct WriteQueue {
-    pub(crate) hand_over: mpsc::UnboundedSender<QueuedBatch>,
-    pub(crate) handed_over: Mutex<mpsc::UnboundedReceiver<QueuedBatch>>,
+    pub(crate) sender: mpsc::UnboundedSender<QueuedBatch>,
+    pub(crate) receiver: Mutex<mpsc::UnboundedReceiver<QueuedBatch>>,
 }
 
 impl WriteQueue {
     pub(crate) fn new() -> Self {
-        let (hand_over, handed_over) = mpsc::unbounded_channel();
-        Self { hand_over, handed_over: Mutex::new(handed_over) }
+        let (sender, receiver) = mpsc::unbounded_channel();
+        Self { sender, receiver: Mutex::new(receiver) }
     }
 
-    /// Takes a batch; those taken earlier come first in the log. `shares`: it is numbered, and all
-    /// members can apply several such at once.
+    /// Queues a batch; batches enter the log in queue order. `shares` means that the batch is
+    /// numbered and that all members can apply several numbered batches from one entry.
     pub(crate) fn write(&self, batch: Batch, shares: bool) -> Written {
         let (reply, written) = oneshot::channel();
-        // The other end is beside it.
-        let _ = self.hand_over.send(QueuedBatch { batch, shares, reply });
+        // The send cannot fail, because `self` owns the receiver.
+        let _ = self.sender.send(QueuedBatch { batch, shares, reply });
         written
     }
 }

@@ -1,10 +1,10 @@
-//! What a log held when it was closed. Only a crash tears a tail: whatever is missing of a log that was
-//! closed is damage, and records that were promised are gone with it.
+//! The close marker: a file that records which records a log held when it was closed cleanly. Only
+//! a crash can tear the tail of a log, so any record missing from a closed log counts as damage.
 //!
 //! ```text
-//! note = version u32 | first sequence u64 | next sequence u64 | crc32 u32
+//! marker = version u32 | first sequence u64 | next sequence u64 | crc32 u32
 //! ```
-//! The note goes before anything in the log changes.
+//! The marker is removed before the log is modified.
 
 use std::{fs, io, path::Path};
 
@@ -14,29 +14,29 @@ use crate::{
     files::{self, io_error},
 };
 
-/// File that tells what a closed log held. A program that does not know it takes it for a leftover by
-/// this name, and removes it when it opens the log.
+/// File name of the close marker. A version that does not know the marker treats this name as a
+/// leftover temporary file, and removes it when it opens the log.
 pub const NAME: &str = "closed.seg.tmp";
 const VERSION: u32 = 1;
 const BYTES: usize = 24;
 
-/// The records of a closed log.
+/// The range of records that the log held when it was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Closed {
-    /// Sequence of the first one in the oldest file.
+    /// Sequence number of the first record in the oldest segment file.
     pub(crate) first: u64,
-    /// The sequence behind the last one.
+    /// One past the sequence number of the last record.
     pub(crate) next: u64,
 }
 
-/// The note in `dir`. One that cannot be read says nothing.
+/// Reads the close marker in `dir`. A missing or corrupt marker yields `None`.
 pub(crate) fn read(dir: &Path) -> Result<Option<Closed>, SegmentError> {
     let path = dir.join(NAME);
     match fs::read(&path) {
         Ok(bytes) => {
             let closed = decode(&bytes);
             if closed.is_none() {
-                tracing::warn!(file = %path.display(), "what a log held at its end cannot be read");
+                tracing::warn!(file = %path.display(), "ignoring the corrupt close marker of a log");
             }
             Ok(closed)
         }
@@ -49,7 +49,7 @@ pub(crate) fn write(dir: &Path, closed: Closed, faults: &dyn Faults) -> Result<(
     files::create_durably(&dir.join(NAME), &encode(closed), faults).map(drop)
 }
 
-/// Takes the note away, durably.
+/// Removes the close marker durably.
 pub(crate) fn remove(dir: &Path) -> Result<(), SegmentError> {
     let path = dir.join(NAME);
     match fs::remove_file(&path) {

@@ -14,14 +14,14 @@ pub enum SegmentError {
         source: io::Error,
     },
     #[error(
-        "{} is damaged at offset {offset} (record {sequence}): {detail}; `spanmq repair --data-dir DIR`, \
-         with the data folder of this node, tells what can be saved, and how",
+        "{} is damaged at offset {offset} (record {sequence}): {detail}; run `spanmq repair --data-dir DIR` \
+         with this node's data folder to see what can be saved, and how",
         file.display()
     )]
     Damaged { file: PathBuf, offset: u64, sequence: u64, detail: &'static str },
     #[error(
         "records {missing_from}..{missing_to} are missing before {}; restore the lost file from a \
-         backup, or see what `spanmq repair --data-dir DIR` says, with the data folder of this node",
+         backup, or run `spanmq repair --data-dir DIR` with this node's data folder",
         file.display()
     )]
     Gap { file: PathBuf, missing_from: u64, missing_to: u64 },
@@ -34,8 +34,8 @@ pub enum SegmentError {
 }
 
 impl SegmentError {
-    /// Whether the disk (or quota) is full: refuse writes, keep serving reads, try again later
-    /// (P11).
+    /// Whether the disk (or quota) is full. Callers should refuse writes, keep serving reads and
+    /// retry later (P11).
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::Io { source, .. } if matches!(
             source.kind(),
@@ -43,7 +43,8 @@ impl SegmentError {
         ))
     }
 
-    /// Whether the files contradict themselves, so that reading on would answer wrongly.
+    /// Whether the files are corrupt, incomplete or in an unknown format, so that their data cannot
+    /// be trusted.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Gap { .. } | Self::Version { .. })
     }

@@ -1,62 +1,65 @@
-//! Where tests and fail points make the disk fail (N11).
+//! Disk fault injection for tests and fail points (N11).
 
 use std::{io, path::Path, sync::Arc};
 
-/// What happens to one write.
+/// The failure to inject into a write.
 #[derive(Debug)]
 pub enum WriteFault {
-    /// Nothing is written.
+    /// The write fails with this error, and nothing is written.
     Fail(io::Error),
-    /// This many bytes are written, then the error comes.
+    /// A short write: this many bytes are written, then the write fails with the error.
     Short(usize, io::Error),
 }
 
-/// Asked before each access to a segment file. The default answers let everything pass.
+/// Fault injection hooks, called around each access to a segment file. The default methods inject
+/// no faults.
 pub trait Faults: Send + Sync + 'static {
-    /// Before `bytes` bytes are written to `file`.
+    /// Called before `bytes` bytes are written to `file`. Returns the fault to inject, if any.
     fn on_write(&self, file: &Path, bytes: usize) -> Option<WriteFault> {
         let _ = (file, bytes);
         None
     }
-    /// Before `file` is synced.
+    /// Called before `file` is synced. Returns the error to inject, if any.
     fn on_sync(&self, file: &Path) -> Option<io::Error> {
         let _ = file;
         None
     }
-    /// The first `end` bytes of `file` survive a power loss from now on.
+    /// Called after a sync: the first `end` bytes of `file` are durable.
     fn on_synced(&self, file: &Path, end: u64) {
         let _ = (file, end);
     }
-    /// Before `file` is shortened, also when a failed write is undone.
+    /// Called before `file` is truncated, including the rollback of a failed write. Returns the
+    /// error to inject, if any.
     fn on_truncate(&self, file: &Path) -> Option<io::Error> {
         let _ = file;
         None
     }
-    /// Before a record is read from `file`.
+    /// Called before a record is read from `file`. Returns the error to inject, if any.
     fn on_read(&self, file: &Path) -> Option<io::Error> {
         let _ = file;
         None
     }
 }
 
-/// The disk as it is.
+/// Injects no faults.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoFaults;
 
 impl Faults for NoFaults {}
 
-/// What befalls logs that are opened without faults of their own: nothing, but what the fail points
-/// of a build for tests say.
+/// The fault injector for logs that are opened without one. It injects nothing, except in test
+/// builds, where it obeys the fail points.
 #[must_use]
 #[cfg(not(feature = "testing"))]
-pub fn of_this_build() -> Arc<dyn Faults> {
+pub fn default_faults() -> Arc<dyn Faults> {
     Arc::new(NoFaults)
 }
 
-/// As in other builds, with the fail points.
+/// The fault injector for logs that are opened without one. In this test build it obeys the fail
+/// points.
 #[must_use]
 #[cfg(feature = "testing")]
-pub fn of_this_build() -> Arc<dyn Faults> {
+pub fn default_faults() -> Arc<dyn Faults> {
     Arc::new(points::FailPoints)
 }
 
@@ -64,9 +67,10 @@ pub fn of_this_build() -> Arc<dyn Faults> {
 mod points {
     use super::{Faults, Path, WriteFault, io};
 
-    /// The fail points `disk::write` and `disk::sync` of a node that runs: `return(full)`,
-    /// `return(broken)`, `return(short)`, `sleep(ms)`. With `disk::synced` on, the file `X.synced`
-    /// tells how much of `X.seg` survives a power loss, for whoever plays one (N12).
+    /// Injects faults into a running node through the fail points `disk::write` and `disk::sync`:
+    /// `return(full)`, `return(broken)`, `return(short)`, `sleep(ms)`. With `disk::synced` on, the
+    /// file `X.synced` records how many bytes of `X.seg` are durable, so that a test can simulate a
+    /// power loss (N12).
     pub(super) struct FailPoints;
 
     impl Faults for FailPoints {
@@ -85,12 +89,12 @@ mod points {
 
         fn on_synced(&self, file: &Path, end: u64) {
             fail::fail_point!("disk::synced", |_| {
-                // In one step: a node that is killed meanwhile must not leave an empty word.
-                let (new, told) =
+                // Write and rename, so that a node killed at this point leaves no empty file.
+                let (new, target) =
                     (file.with_extension("synced-new"), file.with_extension("synced"));
                 let written = std::fs::write(&new, end.to_string());
-                if let Err(error) = written.and_then(|()| std::fs::rename(&new, &told)) {
-                    tracing::error!(%error, "what is synced cannot be told");
+                if let Err(error) = written.and_then(|()| std::fs::rename(&new, &target)) {
+                    tracing::error!(%error, "cannot record the synced length of a segment");
                 }
             });
         }

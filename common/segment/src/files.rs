@@ -1,4 +1,4 @@
-//! Files and directories: private modes, and names that survive a power loss.
+//! File and directory helpers: owner-only permissions, and durable creation and renaming.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -9,8 +9,7 @@ use std::{
 
 use crate::{SegmentError, fault::Faults, fault::WriteFault};
 
-/// Creates `dir` and its parents with mode 0700 (A8); an existing one stays
-/// as it is.
+/// Creates `dir` and its parents with mode 0700 (A8). An existing directory is left unchanged.
 ///
 /// # Errors
 /// [`SegmentError::Io`] with the directory's name.
@@ -22,7 +21,7 @@ pub fn create_private_dir(dir: &Path) -> Result<(), SegmentError> {
     dir.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir)
 }
 
-/// Makes the names inside `dir` durable.
+/// Syncs `dir`, which makes its directory entries durable.
 ///
 /// # Errors
 /// [`SegmentError::Io`] with the directory's name.
@@ -30,11 +29,11 @@ pub fn sync_dir(dir: &Path) -> Result<(), SegmentError> {
     File::open(dir).and_then(|file| file.sync_all()).map_err(io_error("sync", dir))
 }
 
-/// Puts `bytes` in the place of `file` (mode 0600): after a crash the old or the new content is
-/// there, never a mixture, and the new one once this has returned.
+/// Atomically replaces the content of `file` (mode 0600) with `bytes`. After a crash the file has
+/// either the old or the new content. The new content is durable once this returns.
 ///
 /// # Errors
-/// [`SegmentError::Io`]; the old content is then still there.
+/// [`SegmentError::Io`]; the file then keeps its old content.
 pub fn replace_file(file: &Path, bytes: &[u8]) -> Result<(), SegmentError> {
     let temporary = with_suffix(file, "tmp");
     let written = create_private(&temporary).and_then(|mut out| {
@@ -42,7 +41,7 @@ pub fn replace_file(file: &Path, bytes: &[u8]) -> Result<(), SegmentError> {
         out.sync_all()
     });
     if let Err(source) = written {
-        // Frees the space again; the error that counts is the first one.
+        // Best-effort cleanup to free the space; the write error is the one to report.
         let _ = fs::remove_file(&temporary);
         return Err(io_error("write", &temporary)(source));
     }
@@ -58,7 +57,7 @@ pub(crate) fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Names the file and what was done to it in an error.
+/// Returns a closure that wraps an I/O error with the file name and the attempted action.
 pub(crate) fn io_error<'a>(
     action: &'static str,
     file: &'a Path,
@@ -70,7 +69,7 @@ fn create_private(file: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(file)
 }
 
-/// Creates a file with its first bytes, durably, and returns its handle.
+/// Durably creates a file with `content`, and returns its handle.
 pub(crate) fn create_durably(
     file: &Path,
     content: &[u8],
@@ -96,7 +95,7 @@ pub(crate) fn open_segment(file: &Path) -> Result<File, SegmentError> {
     OpenOptions::new().read(true).write(true).open(file).map_err(io_error("open", file))
 }
 
-/// Writes all of `bytes` at `offset`: one `write(2)` unless the kernel takes only a part.
+/// Writes all of `bytes` at `offset`, with one `write(2)` unless the kernel does a short write.
 pub(crate) fn write_at(
     out: &File,
     file: &Path,
@@ -112,18 +111,18 @@ pub(crate) fn write_at(
             return Err(error);
         }
     }
-    // What a file without a name holds is gone with the process.
-    match names_of(out)? {
+    // Fail if the file was unlinked: its data would be lost when the process exits.
+    match link_count(out)? {
         0 => Err(io::Error::new(io::ErrorKind::NotFound, "the file was deleted")),
         _ => Ok(()),
     }
 }
 
-/// How many hard links a file has.
+/// Number of hard links to `file`.
 ///
-/// Linux is asked for that alone. Once a file's times have been read, its next write takes exact
-/// ones, which makes the sync behind it a third slower.
-fn names_of(file: &File) -> io::Result<u64> {
+/// On Linux only the link count is requested. Reading a file's timestamps makes the next write
+/// record fine-grained timestamps, which makes the following sync a third slower.
+fn link_count(file: &File) -> io::Result<u64> {
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{AtFlags, StatxFlags, statx};
@@ -136,12 +135,12 @@ fn names_of(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.nlink())
 }
 
-/// What a sync covers.
+/// Selects between `fdatasync` and `fsync`.
 #[derive(Clone, Copy)]
 pub(crate) enum Extent {
-    /// The data and what is needed to read it.
+    /// The data and the metadata needed to read it (`fdatasync`).
     Data,
-    /// Also the file's attributes: after creation and shortening.
+    /// The data and all metadata (`fsync`). Used after creating or truncating a file.
     All,
 }
 

@@ -1,4 +1,5 @@
-//! Where each record lies: shared between the writer and its readers, locked only for moments.
+//! In-memory index of record positions, shared by the writer and its readers. Its lock is held only
+//! briefly.
 
 use std::{
     fs::File,
@@ -14,9 +15,9 @@ pub(crate) struct Segment {
     pub(crate) base: u64,
     pub(crate) path: Arc<Path>,
     pub(crate) file: Arc<File>,
-    /// Offset of each record; `None` while a sealed segment has not been read through.
+    /// File offset of each record. `None` for a sealed segment that has not been scanned yet.
     pub(crate) offsets: Option<Vec<u32>>,
-    /// Where the records end; without offsets the length of the file.
+    /// File offset of the end of the last record, or the file length if `offsets` is `None`.
     pub(crate) end: u64,
 }
 
@@ -41,22 +42,24 @@ impl Segment {
     }
 }
 
-/// All records of a log.
+/// The segments of a log and its range of sequence numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// Oldest first, sequences consecutive, never empty once the log is open.
+    /// Oldest segment first, with consecutive sequence numbers. Never empty once the log is open.
     pub(crate) segments: Vec<Segment>,
-    /// Older records are purged, even while their file is still there.
+    /// First readable sequence number. Older records count as purged even if their file still
+    /// exists.
     pub(crate) first: u64,
-    /// The sequence the next record gets.
+    /// Sequence number of the next record to be appended.
     pub(crate) next: u64,
-    /// Counts the changes that take records away, so that a reader whose file changed under it
-    /// can tell this from damage.
+    /// Incremented by every operation that removes records, so that a reader can distinguish a
+    /// concurrent removal from damage.
     pub(crate) removals: u64,
 }
 
 impl Index {
-    /// Position of the segment that holds `sequence`, if that is a record of the log.
+    /// Position in `segments` of the segment that holds record `sequence`, if the log has that
+    /// record.
     pub(crate) fn position(&self, sequence: u64) -> Option<usize> {
         if sequence < self.first || sequence >= self.next {
             return None;
@@ -73,7 +76,7 @@ impl Index {
     }
 }
 
-/// The index behind its lock.
+/// A shared, mutex-protected handle to the index.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SharedIndex(Arc<Mutex<Index>>);
 
@@ -83,7 +86,7 @@ impl SharedIndex {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Index> {
-        // Nothing that runs under the lock can leave the index half changed.
+        // Poisoning is ignored: no code under the lock can leave the index half updated.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,14 +4,14 @@
 //! sequence numbers; the name of a file is the sequence of its first record. One writer appends,
 //! any number of [`SegmentReader`]s read at the same time without waiting for its syncs.
 //!
-//! What is promised (P11, N8, N11–N13):
+//! Guarantees (P11, N8, N11–N13):
 //! - a batch is one `write(2)`; a batch that fails leaves the log as it was;
-//! - what [`SegmentLog::sync`] answered for is there after a power loss;
-//! - a tail that a crash tore before it was synced is cut when the log is opened, with a report;
-//! - damage anywhere else, and any behind [`SegmentLog::close`], is refused with the file, the offset
-//!   and what to do.
+//! - records covered by a successful [`SegmentLog::sync`] survive a power loss;
+//! - an unsynced tail torn by a crash is truncated and reported when the log is opened;
+//! - damage anywhere else, and any damage after [`SegmentLog::close`], is an error that names the
+//!   file, the offset and the remedy.
 //!
-//! What is left to others: what a record means, when to sync, how far to purge.
+//! The caller decides what a record means, when to sync, and how far to purge.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing))]
 
 mod closed;
@@ -29,7 +29,7 @@ mod spool;
 
 pub use closed::NAME as CLOSED;
 pub use error::SegmentError;
-pub use fault::{Faults, NoFaults, WriteFault, of_this_build};
+pub use fault::{Faults, NoFaults, WriteFault, default_faults};
 pub use files::{create_private_dir, replace_file, sync_dir};
 pub use log::SegmentLog;
 pub use options::{SegmentOptions, Verify};

@@ -16,7 +16,8 @@ use crate::{
     scan,
 };
 
-/// Offsets are kept in 32 bits, and a batch that opens a segment may be longer than a segment.
+/// Maximum size of a batch. Offsets are stored in 32 bits, and the first batch of a segment may
+/// exceed the segment size.
 const BATCH_BYTES_MAX: u64 = 1 << 30;
 
 /// Writes the records of one directory. There is one writer per directory.
@@ -27,13 +28,13 @@ pub struct SegmentLog {
     options: SegmentOptions,
     faults: Arc<dyn Faults>,
     index: SharedIndex,
-    /// Records before this one survive a power loss.
+    /// Records before this sequence number are durable.
     synced: u64,
-    /// Length of the newest file, with the zeros ahead of the records.
+    /// Length of the newest segment file, including preallocated space.
     allocated: u64,
-    /// A note beside the files tells what they hold.
+    /// Whether a close marker exists on disk for this log.
     closed: bool,
-    /// Set by a failure after which the file's content is unknown.
+    /// The error that stopped the log. Set when a failure leaves the file content unknown.
     stopped: Option<String>,
     buffer: Vec<u8>,
 }
@@ -45,10 +46,10 @@ impl SegmentLog {
     /// [`SegmentError::Damaged`], [`SegmentError::Gap`], [`SegmentError::Version`] when the files
     /// cannot be trusted; they are then left untouched.
     pub fn open(dir: &Path, options: SegmentOptions) -> Result<(Self, OpenReport), SegmentError> {
-        Self::open_with(dir, options, fault::of_this_build())
+        Self::open_with(dir, options, fault::default_faults())
     }
 
-    /// [`SegmentLog::open`] on a disk that fails when `faults` says so.
+    /// Like [`SegmentLog::open`], with `faults` as the fault injector.
     ///
     /// # Errors
     /// As [`SegmentLog::open`].
@@ -74,13 +75,14 @@ impl SegmentLog {
             stopped: None,
             buffer: Vec::new(),
         };
-        // What was read back may still be only in the page cache; later records count on it.
+        // The existing records may still be only in the page cache, but new records will mark them
+        // as synced.
         log.sync()?;
         Ok((log, report))
     }
 
-    /// Sequence of the oldest record that is kept. After a reopen this is the oldest one whose
-    /// file is still there, so who purges exactly remembers the position.
+    /// Sequence number of the oldest retained record. After a reopen this is the first record of
+    /// the oldest file, so a caller that needs the exact purge position must store it itself.
     pub fn first(&self) -> u64 {
         self.index.lock().first
     }
@@ -96,7 +98,7 @@ impl SegmentLog {
         self.synced
     }
 
-    /// Space the log takes.
+    /// Total size of the segment files, including preallocated space.
     pub fn bytes_on_disk(&self) -> u64 {
         let index = self.index.lock();
         let sealed = index.segments.len().saturating_sub(1);
@@ -138,8 +140,8 @@ impl SegmentLog {
         self.append_batch(&[payload])
     }
 
-    /// Appends records with one `write(2)` and returns the sequence of the first. They survive
-    /// the death of the process at once, a power loss after [`SegmentLog::sync`].
+    /// Appends records with one `write(2)` and returns the sequence number of the first. They
+    /// survive a process crash immediately, and a power loss only after [`SegmentLog::sync`].
     ///
     /// # Errors
     /// [`SegmentError::TooLarge`], [`SegmentError::Io`] (see [`SegmentError::is_no_space`]): no
@@ -174,8 +176,8 @@ impl SegmentLog {
     /// Makes all records durable.
     ///
     /// # Errors
-    /// [`SegmentError::Io`]: what was written since the last sync may be lost, and asking again
-    /// would not tell, so the log takes no more writes until it is reopened.
+    /// [`SegmentError::Io`]: records written since the last sync may be lost, and a retried sync
+    /// would not reveal that, so the log rejects writes until it is reopened.
     pub fn sync(&mut self) -> Result<(), SegmentError> {
         self.check_running()?;
         let (file, path, end, next) = {
@@ -190,11 +192,11 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Makes all records durable and notes what there is: when the log is opened again, anything that
-    /// is missing is damage then, and not the work of a crash. The log can be used on.
+    /// Syncs all records and writes the close marker, so that the next open treats any missing
+    /// record as damage instead of a torn tail. The log remains usable afterwards.
     ///
     /// # Errors
-    /// [`SegmentError::Io`]; the next opening cuts a torn tail, as after a crash.
+    /// [`SegmentError::Io`]; the next open then truncates a torn tail, as after a crash.
     pub fn close(&mut self) -> Result<(), SegmentError> {
         if !self.closed {
             self.sync()?;
@@ -205,7 +207,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Before anything changes that the note tells.
+    /// Removes the close marker, if any. Must be called before the segment files are modified.
     fn reopen(&mut self) -> Result<(), SegmentError> {
         if self.closed {
             closed::remove(&self.dir)?;
@@ -217,7 +219,7 @@ impl SegmentLog {
     /// Removes record `sequence` and all after it, durably.
     ///
     /// # Errors
-    /// [`SegmentError::Io`]: the log takes no more writes until it is reopened.
+    /// [`SegmentError::Io`]: the log rejects writes until it is reopened.
     pub fn truncate_from(&mut self, sequence: u64) -> Result<(), SegmentError> {
         self.check_running()?;
         if sequence >= self.next() {
@@ -227,7 +229,7 @@ impl SegmentLog {
         self.reopen()?;
         let dropped = self.shorten_index(sequence);
         self.synced = self.synced.min(self.next());
-        // Newest first: whatever remains after a crash is without holes.
+        // Delete the newest segment first, so that a crash leaves no gap.
         for segment in dropped.iter().rev() {
             self.remove(segment)?;
         }
@@ -244,11 +246,11 @@ impl SegmentLog {
         self.index.lock().segments.get(1).is_some_and(|second| second.base <= sequence)
     }
 
-    /// Forgets the records before `sequence`, and removes the files that hold no others. The
-    /// newest file always stays.
+    /// Purges the records before `sequence`, and deletes the files that hold only purged records.
+    /// The newest file is always kept.
     ///
     /// # Errors
-    /// [`SegmentError::Io`]: a file could not be removed; the records are forgotten all the same.
+    /// [`SegmentError::Io`]: a file could not be deleted; the records still count as purged.
     pub fn purge_before(&mut self, sequence: u64) -> Result<(), SegmentError> {
         let dropped: Vec<Segment> = {
             let mut index = self.index.lock();
@@ -262,7 +264,7 @@ impl SegmentLog {
             return Ok(());
         }
         self.reopen()?;
-        // Oldest first: whatever remains after a crash is without holes.
+        // Delete the oldest segment first, so that a crash leaves no gap.
         for segment in &dropped {
             fs::remove_file(&segment.path).map_err(io_error("remove", &segment.path))?;
         }
@@ -272,8 +274,8 @@ impl SegmentLog {
     /// Removes all records; the next one gets sequence `first`.
     ///
     /// # Errors
-    /// [`SegmentError::Io`]: the log takes no more writes until it is reopened. Who resets a log
-    /// opens it again with the same `first_sequence`, in case nothing else is left.
+    /// [`SegmentError::Io`]: the log rejects writes until it is reopened. Reopen it with
+    /// `first_sequence` set to `first`, in case no segment file is left.
     pub fn reset(&mut self, first: u64) -> Result<(), SegmentError> {
         self.check_running()?;
         self.reopen()?;
@@ -317,7 +319,8 @@ impl SegmentLog {
         }
     }
 
-    /// Writes the buffer at `end`, with zeros behind it when the file must grow anyway.
+    /// Writes the buffer at offset `end`. If the file has to grow, also preallocates zeros after
+    /// it.
     fn write(&mut self, end: u64) -> Result<(), SegmentError> {
         let (file, path) = {
             let index = self.index.lock();
@@ -334,7 +337,7 @@ impl SegmentLog {
         let mut written = files::write_at(&file, &path, &self.buffer, end, &*self.faults);
         self.buffer.truncate(bytes);
         if written.is_err() && padded > needed {
-            // A disk that is nearly full may still have room for the records alone.
+            // Retry without preallocation: a nearly full disk may still have space for the records.
             self.undo(&file, &path, end)?;
             padded = needed;
             written = files::write_at(&file, &path, &self.buffer, end, &*self.faults);
@@ -347,7 +350,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Takes a half-written batch away again.
+    /// Rolls back a partially written batch by truncating the file to `end`.
     fn undo(&mut self, file: &fs::File, path: &Path, end: u64) -> Result<(), SegmentError> {
         files::shorten(file, path, end, &*self.faults)
             .map_err(|source| self.stop(io_error("undo a failed write to", path)(source)))?;
@@ -355,7 +358,7 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Seals the newest segment and begins another.
+    /// Seals the newest segment and starts a new one.
     fn roll(&mut self) -> Result<(), SegmentError> {
         let newest = self.index.lock().newest().clone();
         if self.allocated > newest.end {
@@ -387,7 +390,7 @@ impl SegmentLog {
             .map_err(|source| self.stop(io_error("remove", &segment.path)(source)))
     }
 
-    /// Takes `sequence` and all after it out of the index; returns the segments that go.
+    /// Removes record `sequence` and all later ones from the index. Returns the segments to delete.
     fn shorten_index(&mut self, sequence: u64) -> Vec<Segment> {
         let mut index = self.index.lock();
         let oldest = index.segments.first().map_or(0, |segment| segment.base);

@@ -1,4 +1,4 @@
-//! Reads records while the writer goes on.
+//! Reads records concurrently with the writer.
 
 use std::{fs::File, os::unix::fs::FileExt, path::Path, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::{
     record, scan,
 };
 
-/// Bytes that [`Records`] asks for at a time.
+/// Read-ahead size of the [`Records`] iterator.
 const READ_AHEAD_BYTES: u64 = 256 << 10;
 
 /// Reads the records of a log. Cheap to clone; waits neither for writes nor for syncs.
@@ -21,12 +21,12 @@ pub struct SegmentReader {
     pub(crate) record_bytes_max: u32,
 }
 
-/// A run of records in one file.
+/// Location of consecutive records in one segment file.
 struct Run {
     file: Arc<File>,
     path: Arc<Path>,
     from: u64,
-    /// Where each record begins, and where the last one ends.
+    /// Start offset of each record, followed by the end offset of the last record.
     bounds: Vec<u64>,
     removals: u64,
 }
@@ -45,14 +45,14 @@ impl SegmentReader {
     /// The record `sequence`, or `None` when it is purged or not yet written.
     ///
     /// # Errors
-    /// [`SegmentError::Damaged`] and [`SegmentError::Io`]: the record is there, but cannot be
-    /// read. For a log whose records were promised, this is the moment to stop.
+    /// [`SegmentError::Damaged`] and [`SegmentError::Io`]: the record exists but cannot be read. A
+    /// caller that has acknowledged the record as durable should stop.
     pub fn read(&self, sequence: u64) -> Result<Option<Vec<u8>>, SegmentError> {
         Ok(self.read_range(sequence, sequence.saturating_add(1), 0)?.pop())
     }
 
-    /// Records `from..to`, as many as lie in one segment and fit in `bytes_max`, but at least
-    /// one if `from` exists.
+    /// Reads records `from..to`, limited to one segment and to `bytes_max`. Returns at least one
+    /// record if `from` exists.
     ///
     /// # Errors
     /// As [`SegmentReader::read`].
@@ -66,15 +66,15 @@ impl SegmentReader {
             let Some(run) = self.locate(from, to, bytes_max)? else { return Ok(Vec::new()) };
             match self.read_run(&run) {
                 Ok(records) => return Ok(records),
-                // The records went away while we read them: that is not damage.
+                // Records were removed during the read. That is not damage, so retry.
                 Err(_) if self.index.lock().removals != run.removals => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// The records from `sequence` on, up to those written when the iterator gets there. Starts
-    /// at the oldest record when `sequence` is purged.
+    /// Iterates over the records from `sequence` on, including records appended during the
+    /// iteration. Starts at the oldest record if `sequence` is purged.
     pub fn iter_from(&self, sequence: u64) -> Records {
         Records { reader: self.clone(), next: sequence, ahead: Vec::new().into_iter() }
     }
@@ -93,7 +93,7 @@ impl SegmentReader {
         self.locate(from, to, bytes_max)
     }
 
-    /// Makes sure the segment that ends in front of record `sequence` has been read through.
+    /// Ensures that the segment holding the record before `sequence` has been scanned.
     pub(crate) fn read_through_before(&self, sequence: u64) -> Result<(), SegmentError> {
         let (segment, after) = {
             let index = self.index.lock();
@@ -106,7 +106,7 @@ impl SegmentReader {
         }
     }
 
-    /// Reads a sealed segment through that was skipped at opening.
+    /// Scans and indexes a sealed segment that was skipped when the log was opened.
     fn read_through(
         &self,
         mut unread: Segment,
@@ -116,7 +116,7 @@ impl SegmentReader {
         unread.offsets = Some(contents.offsets);
         unread.end = contents.end;
         if let Some(after) = after {
-            scan::check_joint(&unread, &after)?;
+            scan::check_contiguous(&unread, &after)?;
         }
         let mut index = self.index.lock();
         if let Some(known) =

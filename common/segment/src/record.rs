@@ -1,19 +1,19 @@
-//! The bytes of a segment: its header and its records. Pure; nothing here touches a file.
+//! Encoding of segment headers and records. Pure: no file I/O.
 //!
 //! ```text
 //! segment = magic "SPANMQSG" | version u32 | reserved u32 | base sequence u64 | crc32 u32 | 0 u32
 //! record  = length u32 | crc32 u32 | sequence u64 | unsynced u32 | payload
 //! ```
-//! All numbers are little-endian. `length` counts what follows the checksum, so it is never 0 and
-//! zeros from preallocation end the scan. `unsynced` says how many records just before this one
-//! were not known to be synced when it was written: a bad record that a later one knew to be
-//! synced is damage, any other bad record is a torn tail.
+//! All numbers are little-endian. `length` counts the bytes after the checksum, so it is never 0
+//! and preallocated zeros end the scan. `unsynced` is the number of immediately preceding records
+//! that were not known to be synced when this record was written. A corrupt record is damage if a
+//! later record shows that it had been synced; otherwise it is a torn tail.
 
 /// Format version of segment files.
 pub(crate) const VERSION: u32 = 1;
 /// Length of the segment header.
 pub(crate) const HEADER_BYTES: u64 = 32;
-/// What a record costs besides its payload.
+/// Size of a record's header in bytes.
 pub(crate) const RECORD_HEAD_BYTES: usize = 20;
 
 const MAGIC: &[u8; 8] = b"SPANMQSG";
@@ -85,7 +85,7 @@ impl Record<'_> {
     }
 }
 
-/// Reads the record at the start of `bytes`; `None` when there is no whole, sound one.
+/// Decodes the record at the start of `bytes`. Returns `None` if it is incomplete or invalid.
 pub(crate) fn decode(bytes: &[u8], payload_bytes_max: u32) -> Option<Record<'_>> {
     let length = u32_at(bytes, 0)?;
     let payload_bytes = (length as usize).checked_sub(COUNTED_HEAD)?;
@@ -100,7 +100,7 @@ pub(crate) fn decode(bytes: &[u8], payload_bytes_max: u32) -> Option<Record<'_>>
     Some(Record { sequence: u64_at(bytes, 8)?, unsynced: u32_at(bytes, 16)?, payload })
 }
 
-/// The sequence a record at the start of `bytes` would have, sound or not.
+/// Reads the sequence number of the record at the start of `bytes` without validating the record.
 pub(crate) fn peek_sequence(bytes: &[u8]) -> Option<u64> {
     u64_at(bytes, 8)
 }
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_a_record_stay_as_they_are_in_version_1() {
+    fn record_encoding_matches_version_1_golden_bytes() {
         let mut out = Vec::new();
         encode(7, 2, b"hi", &mut out);
         assert_eq!(out[..4], [14, 0, 0, 0]);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_bit_anywhere_in_a_record_is_noticed() {
+    fn any_bit_flip_in_a_record_is_detected() {
         let mut out = Vec::new();
         encode(7, 2, b"payload", &mut out);
         for bit in 0..out.len() * 8 {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_bit_anywhere_in_a_header_is_noticed() {
+    fn any_bit_flip_in_a_header_is_detected() {
         let head = encode_header(99);
         assert_eq!(decode_header(&head), Ok(99));
         for bit in 0..28 * 8 {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_over_the_limit_is_not_read() {
+    fn record_over_the_size_limit_is_not_decoded() {
         let mut out = Vec::new();
         encode(0, 0, &[1; 100], &mut out);
         assert_eq!(decode(&out, 99), None);

@@ -1,8 +1,8 @@
-//! Looks through a log that cannot be opened, and saves what is sound of it.
+//! Inspects a damaged log and salvages its intact records.
 //!
-//! A lost record becomes an empty one, so that all others keep their sequence numbers. What an
-//! empty record means is the owner's affair: a session journal passes over it, a Raft log must not
-//! be salvaged at all, because a log with a hole would be trusted by its peers.
+//! A lost record is replaced by an empty one, so that all others keep their sequence numbers. The
+//! owner of the log interprets empty records: a session journal skips them. A Raft log must never
+//! be salvaged, because its peers would trust a log with missing entries.
 
 use std::{
     fs,
@@ -17,32 +17,33 @@ use crate::{
     scan,
 };
 
-/// Records written at once.
+/// Number of records per write to the salvaged log.
 const BATCH: usize = 1_024;
 
-/// What the files of a log hold.
+/// Result of inspecting the files of a log.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Inspection {
-    /// Files.
+    /// Number of segment files.
     pub segments: usize,
-    /// Sound records.
+    /// Number of intact records.
     pub records: u64,
-    /// Bytes of a torn tail: it was never synced, and the next start cuts it.
+    /// Size of the torn tail. It was never synced, and the next open truncates it.
     pub torn_bytes: u64,
-    /// What is lost, in order.
+    /// The ranges of lost records, in log order.
     pub damage: Vec<Damage>,
 }
 
-/// Records that cannot be read.
+/// A range of consecutive records that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// Where.
+    /// The file in which the damage was found.
     pub file: PathBuf,
-    /// From which byte on; 0: before its first record.
+    /// File offset at which the damage starts. 0: records are missing before the file's first
+    /// record.
     pub offset: u64,
-    /// Sequence of the first record that is lost.
+    /// Sequence number of the first lost record.
     pub first: u64,
-    /// How many are.
+    /// Number of lost records.
     pub lost: u64,
 }
 
@@ -54,15 +55,15 @@ pub fn inspect(dir: &Path) -> Result<Inspection, SegmentError> {
     walk(dir, |_, _| Ok(()))
 }
 
-/// Writes the sound records of the log in `dir` into a new log in its place; the old files are kept
-/// in `aside`, which must not exist.
+/// Replaces the log in `dir` with a new log that holds its intact records. The old files are moved
+/// to `aside`, which must not exist.
 ///
 /// # Errors
-/// [`SegmentError`]; the log is then as it was.
+/// [`SegmentError`]; the log is then unchanged.
 pub fn salvage(dir: &Path, aside: &Path) -> Result<Inspection, SegmentError> {
     let fresh = files::with_suffix(dir, "salvage");
     if fresh.exists() {
-        // Left by an attempt that did not end.
+        // Remove the leftovers of an interrupted salvage.
         fs::remove_dir_all(&fresh).map_err(io_error("remove", &fresh))?;
     }
     let first = scan::list(dir)?.first_key_value().map_or(0, |(base, _)| *base);
@@ -97,13 +98,13 @@ fn append(
     Ok(())
 }
 
-/// Hands every sound record to `each`, in order.
+/// Calls `each` for every intact record, in order.
 fn walk(
     dir: &Path,
     mut each: impl FnMut(u64, &[u8]) -> Result<(), SegmentError>,
 ) -> Result<Inspection, SegmentError> {
     let paths = scan::list(dir)?;
-    // What must be there, because the log was closed.
+    // If the log was closed cleanly, this range of records must exist.
     let closed = closed::read(dir)?.unwrap_or(Closed { first: u64::MAX, next: 0 });
     let mut found = Inspection { segments: paths.len(), ..Inspection::default() };
     let mut expected = paths.first_key_value().map_or(closed.next, |(base, _)| *base);
@@ -112,7 +113,7 @@ fn walk(
         found.damage.push(Damage { file: dir.to_owned(), offset: 0, first, lost });
     }
     let last = paths.last_key_value().map_or(0, |(base, _)| *base);
-    // Where the bad bytes began, until the next sound record tells how many records they were.
+    // Start of the current corrupt region. The next intact record shows how many records were lost.
     let mut bad: Option<(PathBuf, u64)> = None;
     for (base, path) in paths {
         let bytes = fs::read(&path).map_err(io_error("read", &path))?;
@@ -138,7 +139,7 @@ fn walk(
                 }
                 _ => {
                     let after = scan::sound_records_after(rest, expected, u32::MAX);
-                    if base == last && !after.knew_it_synced && expected >= closed.next {
+                    if base == last && !after.proves_synced && expected >= closed.next {
                         found.torn_bytes = rest.len() as u64;
                         break;
                     }

@@ -1,4 +1,4 @@
-//! Reads segments through when a log is opened, and tells a torn tail from damage.
+//! Scans the segments when a log is opened, and distinguishes a torn tail from damage.
 
 use std::{
     collections::BTreeMap,
@@ -17,24 +17,25 @@ use crate::{
     record::{self, BadHeader, HEADER_BYTES, RECORD_HEAD_BYTES},
 };
 
-/// What was found when a log was opened.
+/// Result of the scan done when a log is opened.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct OpenReport {
     pub segments: usize,
-    /// Records in the log, as far as the segments were read through.
+    /// Number of records in the segments that were scanned.
     pub records: u64,
-    /// Left by a crash in the middle of a write, and removed.
+    /// The torn tail that a crash during a write left behind, if any. It has been truncated.
     pub torn: Option<TornTail>,
 }
 
-/// The end of the newest segment as a crash left it. It was not synced, so nothing was promised.
+/// An incomplete write that a crash left at the end of the newest segment. It was never synced, so
+/// truncating it breaks no durability guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     pub file: PathBuf,
     pub offset: u64,
-    /// How much was cut off.
+    /// Number of bytes truncated.
     pub bytes: u64,
-    /// Sound records behind the torn one that had to go with it.
+    /// Number of intact records after the torn record that were truncated with it.
     pub sound_records: u64,
 }
 
@@ -43,8 +44,8 @@ pub(crate) fn segment_path(dir: &Path, base: u64) -> PathBuf {
     dir.join(format!("{base:020}.seg"))
 }
 
-/// Opens the segments of `dir`, creating the first one in an empty directory. If the log was closed,
-/// all that it held must be there.
+/// Opens the segments in `dir`, or creates the first segment if there is none. If the log was
+/// closed cleanly, all records in the range `closed` must exist.
 pub(crate) fn open(
     dir: &Path,
     options: &SegmentOptions,
@@ -72,7 +73,7 @@ pub(crate) fn open(
             segment.end = found.end;
         }
         if let Some(before) = segments.last() {
-            check_joint(before, &segment)?;
+            check_contiguous(before, &segment)?;
         }
         segments.push(segment);
     }
@@ -124,7 +125,7 @@ fn open_file(base: u64, path: PathBuf) -> Result<Segment, SegmentError> {
         Ok(found) if found == base => {
             Ok(Segment { base, path: path.into(), file: Arc::new(file), offsets: None, end })
         }
-        Ok(_) => Err(damaged("the name does not fit the header")),
+        Ok(_) => Err(damaged("the file name does not match the header")),
         Err(BadHeader::NotASegment) => Err(damaged("this is not a segment file")),
         Err(BadHeader::Checksum) => Err(damaged("the header fails its checksum")),
         Err(BadHeader::Version(version)) => {
@@ -133,7 +134,7 @@ fn open_file(base: u64, path: PathBuf) -> Result<Segment, SegmentError> {
     }
 }
 
-/// Whether the newest segment holds the last record that was there when the log was closed.
+/// Checks that the newest segment extends to the last record named in the close marker.
 fn check_end(newest: &Segment, found: &Contents, closed: Closed) -> Result<(), SegmentError> {
     let next = newest.base + found.offsets.len() as u64;
     if next >= closed.next {
@@ -150,7 +151,7 @@ fn check_end(newest: &Segment, found: &Contents, closed: Closed) -> Result<(), S
     })
 }
 
-/// Whether the oldest file is still there.
+/// Checks that the oldest segment named in the close marker still exists.
 fn check_begin(dir: &Path, oldest: Option<&Segment>, closed: Closed) -> Result<(), SegmentError> {
     let begins = oldest.map_or(closed.next, |segment| segment.base);
     if begins <= closed.first {
@@ -163,7 +164,7 @@ fn check_begin(dir: &Path, oldest: Option<&Segment>, closed: Closed) -> Result<(
     })
 }
 
-/// What a segment holds.
+/// Result of scanning one segment.
 pub(crate) struct Contents {
     pub(crate) offsets: Vec<u32>,
     pub(crate) end: u64,
@@ -192,7 +193,7 @@ pub(crate) fn read_through(
             }
             _ => {
                 let after = sound_records_after(rest, sequence, record_bytes_max);
-                if !newest || after.knew_it_synced {
+                if !newest || after.proves_synced {
                     return Err(SegmentError::Damaged {
                         file: segment.path.to_path_buf(),
                         offset: at as u64,
@@ -212,18 +213,18 @@ pub(crate) fn read_through(
     }
 }
 
-/// Sound records behind a bad one.
+/// Summary of the intact records that follow a corrupt record.
 #[derive(Default)]
-pub(crate) struct After {
+pub(crate) struct RecordsAfter {
     count: u64,
-    /// Where the first of them begins.
+    /// Offset of the first intact record, relative to the corrupt record.
     pub(crate) first_at: Option<usize>,
-    /// One of them was written when the bad one was known to be synced.
-    pub(crate) knew_it_synced: bool,
+    /// Whether a later record shows that the corrupt record had already been synced.
+    pub(crate) proves_synced: bool,
 }
 
-pub(crate) fn sound_records_after(rest: &[u8], bad: u64, record_bytes_max: u32) -> After {
-    let mut after = After::default();
+pub(crate) fn sound_records_after(rest: &[u8], bad: u64, record_bytes_max: u32) -> RecordsAfter {
+    let mut after = RecordsAfter::default();
     let mut at = 0;
     let highest = bad.saturating_add((rest.len() / RECORD_HEAD_BYTES) as u64 + 1);
     while let Some(candidate) = rest.get(at..) {
@@ -237,7 +238,7 @@ pub(crate) fn sound_records_after(rest: &[u8], bad: u64, record_bytes_max: u32) 
             Some(record) => {
                 after.count += 1;
                 after.first_at.get_or_insert(at);
-                after.knew_it_synced |= sequence.saturating_sub(u64::from(record.unsynced)) > bad;
+                after.proves_synced |= sequence.saturating_sub(u64::from(record.unsynced)) > bad;
                 at += record.bytes();
             }
             None => at += 1,
@@ -277,8 +278,8 @@ fn cut(segment: &Segment, torn: &TornTail, faults: &dyn Faults) -> Result<(), Se
     Ok(())
 }
 
-/// Whether `after` begins where `before` ends, as far as `before` has been read.
-pub(crate) fn check_joint(before: &Segment, after: &Segment) -> Result<(), SegmentError> {
+/// Checks that segment `after` starts where `before` ends. Passes if `before` has not been scanned.
+pub(crate) fn check_contiguous(before: &Segment, after: &Segment) -> Result<(), SegmentError> {
     let Some(offsets) = &before.offsets else { return Ok(()) };
     let next = before.base + offsets.len() as u64;
     if next < after.base {
@@ -293,7 +294,7 @@ pub(crate) fn check_joint(before: &Segment, after: &Segment) -> Result<(), Segme
             file: after.path.to_path_buf(),
             offset: 0,
             sequence: after.base,
-            detail: "it begins before the segment before it ends",
+            detail: "it overlaps the previous segment",
         });
     }
     Ok(())

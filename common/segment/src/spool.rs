@@ -11,21 +11,21 @@ use crate::{SegmentError, SegmentLog, SegmentOptions};
 
 const MARK: u8 = 0x12;
 
-/// What [`Spool::open`] finds, in the order in which it was written.
+/// A record that [`Spool::open`] replays. Records are replayed in write order.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Replayed {
     /// A record number and its message.
     Message(u64, Vec<u8>),
-    /// The messages before this record number are done.
+    /// A trim mark: the messages before this record number need not be sent any more.
     DoneBefore(u64),
 }
 
-/// Messages on disk, until their destination has them.
+/// An on-disk queue that holds messages until their destination has received them.
 #[derive(Debug)]
 pub struct Spool {
     dir: PathBuf,
     log: SegmentLog,
-    /// Appends survive a power loss (`durability = local+fsync`).
+    /// Whether each append is synced to disk (`durability = local+fsync`).
     fsync: bool,
 }
 
@@ -60,13 +60,13 @@ impl Spool {
         self.log.next()
     }
 
-    /// Space that its files take, with the records that are done.
+    /// Total size of the spool's files, including trimmed records that are not deleted yet.
     pub fn bytes_on_disk(&self) -> u64 {
         self.log.bytes_on_disk()
     }
 
-    /// Sizes the files for a spool that holds `bytes`. Space is freed by whole files, so a small spool
-    /// needs small ones, and a large one must not run out of descriptors.
+    /// Sets the segment size for a spool that holds `bytes`. Space is freed in whole files, so a
+    /// small spool needs small files, while a large spool must not run out of file descriptors.
     pub fn size_files_for(&mut self, bytes: u64) {
         let most = SegmentOptions::default().segment_bytes;
         self.log.set_segment_bytes((bytes / 8).clamp(1 << 20, most));
@@ -75,7 +75,7 @@ impl Spool {
     /// Appends messages in one write, and returns the record number of the first.
     ///
     /// # Errors
-    /// The disk failed: none of them may be acknowledged.
+    /// The write or sync failed: none of the messages may be acknowledged.
     pub fn append(&mut self, messages: &[impl AsRef<[u8]>]) -> Result<u64, SegmentError> {
         let first = self.log.append_batch(messages)?;
         if self.fsync {
@@ -111,7 +111,7 @@ impl Spool {
     /// Records a clean stop: anything missing at the next start is damage, not a torn tail.
     pub fn close(&mut self) {
         let closed = self.log.close();
-        self.warn(closed, "the end of a spool could not be noted");
+        self.warn(closed, "cannot record the clean shutdown of a spool");
     }
 
     fn warn(&self, result: Result<(), SegmentError>, what: &str) {
@@ -121,10 +121,10 @@ impl Spool {
     }
 }
 
-/// The folders in `dir`, where each is a spool. None if `dir` does not exist.
+/// Lists the subdirectories of `dir`, one per spool. Empty if `dir` does not exist.
 ///
 /// # Errors
-/// It cannot be listed.
+/// `dir` cannot be listed.
 pub fn folders_in(dir: &Path) -> Result<Vec<PathBuf>, SegmentError> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),

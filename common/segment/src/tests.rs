@@ -1,4 +1,4 @@
-//! The log against a model, against a disk that fails, and against files that were changed.
+//! Tests of the segment log: against a model, with disk faults, and with corrupted files.
 
 mod damage;
 mod disk_faults;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{SegmentLog, SegmentOptions, Verify};
 
-/// Small segments, so that a few records fill several.
+/// Options with small segments, so that a few records fill several segments.
 fn small() -> SegmentOptions {
     SegmentOptions { segment_bytes: 256, record_bytes_max: 1024, ..SegmentOptions::default() }
 }
@@ -38,7 +38,7 @@ fn ten_synced(dir: &Path) -> SegmentLog {
 }
 
 #[test]
-fn records_are_there_after_a_reopen() {
+fn records_survive_a_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let before = all(&ten_synced(dir.path()));
     assert_eq!(before.len(), 10);
@@ -61,7 +61,7 @@ fn files_and_directory_are_private() {
 }
 
 #[test]
-fn a_reset_log_goes_on_at_the_given_sequence() {
+fn reset_log_continues_at_the_given_sequence() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = ten_synced(dir.path());
     log.reset(100).unwrap();
@@ -72,7 +72,7 @@ fn a_reset_log_goes_on_at_the_given_sequence() {
 }
 
 #[test]
-fn a_purge_removes_whole_files_and_forgets_single_records() {
+fn purge_deletes_whole_files_and_hides_other_purged_records() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = ten_synced(dir.path());
     let files = segment_files(dir.path()).len();
@@ -87,7 +87,7 @@ fn a_purge_removes_whole_files_and_forgets_single_records() {
 }
 
 #[test]
-fn a_batch_longer_than_a_segment_gets_a_segment_of_its_own() {
+fn batch_larger_than_a_segment_gets_its_own_segment() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path(), &small());
     log.append(b"first").unwrap();
@@ -98,7 +98,7 @@ fn a_batch_longer_than_a_segment_gets_a_segment_of_its_own() {
 }
 
 #[test]
-fn segments_skipped_at_opening_are_read_when_needed() {
+fn segments_skipped_at_open_are_scanned_on_demand() {
     let dir = tempfile::tempdir().unwrap();
     let before = all(&ten_synced(dir.path()));
     let lazy = SegmentOptions { verify: Verify::Newest, ..small() };
@@ -112,7 +112,7 @@ fn segments_skipped_at_opening_are_read_when_needed() {
 }
 
 #[test]
-fn a_reader_follows_the_writer_and_notices_removals() {
+fn reader_sees_appends_and_truncations() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path(), &small());
     let reader = log.reader();
@@ -125,7 +125,7 @@ fn a_reader_follows_the_writer_and_notices_removals() {
 }
 
 #[test]
-fn a_range_is_limited_by_bytes_but_never_empty() {
+fn range_read_obeys_byte_limit_but_returns_at_least_one_record() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path(), &SegmentOptions::default());
     log.append_batch(&[[1u8; 100]; 10]).unwrap();

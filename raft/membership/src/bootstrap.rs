@@ -1,19 +1,21 @@
-//! Whether a node may bootstrap a cluster, by what those say that were named to it.
+//! Decides whether a node may bootstrap a cluster, based on the responses of its seed nodes
+//! (`--join`).
 
-/// What one of them said.
+/// Result of probing one seed node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeedStatus {
-    /// It belongs to no cluster, or is the first node under another of its names.
+    /// The seed belongs to no cluster, or is this node itself under another address.
     NoCluster,
-    /// It belongs to one, or bootstraps one at this moment.
+    /// The seed belongs to a cluster, or is bootstrapping one.
     Cluster,
-    /// The two could not be in one cluster: another name, another version, no certificate.
+    /// The seed cannot be in a cluster with this node: different cluster name or version, or no
+    /// certificate.
     Unlike,
-    /// Nothing.
+    /// The seed did not respond.
     Silence,
 }
 
-/// Why no cluster is bootstrapped.
+/// Why bootstrapping a cluster is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BootstrapRefusal {
     ClusterExists,
@@ -21,8 +23,8 @@ pub enum BootstrapRefusal {
     Silent,
 }
 
-/// What speaks against bootstrapping a cluster after this answer. `alone`: the operator knows that those who
-/// are silent have none.
+/// Returns the reason to refuse the bootstrap, given one seed's status. `alone` means that the
+/// operator confirms that unresponsive seeds belong to no cluster.
 #[must_use]
 pub fn bootstrap_refusal(seed_status: SeedStatus, alone: bool) -> Option<BootstrapRefusal> {
     match seed_status {
@@ -38,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_is_no_consent_but_on_the_word_of_the_operator() {
+    fn silent_seed_blocks_bootstrap_unless_alone_is_set() {
         assert_eq!(bootstrap_refusal(SeedStatus::Silence, false), Some(BootstrapRefusal::Silent));
         assert_eq!(bootstrap_refusal(SeedStatus::Silence, true), None);
         assert_eq!(

@@ -1,20 +1,23 @@
-//! A first node that has lost its disk bootstraps a second cluster beside its own. The members of the old
-//! one still dial it and say whom they expect: by that it knows.
+//! Detects a duplicate cluster. A first node that has lost its disk bootstraps a second cluster
+//! next to its original one. Members of the original cluster still dial it and state which node
+//! they expect, which reveals the mistake.
 
 use std::collections::BTreeSet;
 
 use crate::{ClusterIdentity, NodeId, Stage};
 
-/// Whether a member may say whom it expects where. One that lags may still expect a node that was
-/// removed, and found a cluster of its own since. Of two voters none is removed without the other.
+/// Whether this member's view of the membership is recent enough to state which node it expects at
+/// an address. A lagging member may still expect a node that was removed and has since bootstrapped
+/// its own cluster. With two voters no lease is needed, because a removal requires both.
 #[must_use]
 pub fn is_current(has_lease: bool, voters: &BTreeSet<NodeId>, me: NodeId) -> bool {
     has_lease || voters.len() == 2 && voters.contains(&me)
 }
 
-/// Whether the cluster of a node is a second one, when a member of another cluster with its name
-/// expects to find (`sought`) a member here. A node that joined its cluster, or goes on alone, does so
-/// on the word of an operator, and one with the expected number still has the disk.
+/// Whether this node's cluster is a duplicate, given that a member of another cluster with the same
+/// name expects the node `sought` here. It is not if this node joined its cluster or was recovered,
+/// since an operator chose that, or if it has the expected node ID, since it then still has its
+/// disk.
 #[must_use]
 pub fn is_duplicate(
     cluster: Option<&ClusterIdentity>,
@@ -39,25 +42,25 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_whose_name_has_another_number_in_an_older_cluster_has_lost_its_disk() {
+    fn same_name_with_another_id_in_older_cluster_is_a_duplicate() {
         assert!(second_at(Stage::Bootstrapped, (1, "n1@a")));
         assert!(second_at(Stage::Bootstrapping, (1, "n1@a")));
     }
 
     #[test]
-    fn a_cluster_that_expects_somebody_else_or_an_operator_has_spoken_for_changes_nothing() {
+    fn other_name_same_id_or_joined_node_is_not_a_duplicate() {
         assert!(!second_at(Stage::Bootstrapped, (1, "n2@a")), "this address was another node's");
-        assert!(!second_at(Stage::Member, (1, "n1@a")), "it joined, or goes on alone");
-        assert!(!second_at(Stage::Bootstrapped, ME), "it has its disk, and went on alone");
+        assert!(!second_at(Stage::Member, (1, "n1@a")), "it joined, or was recovered");
+        assert!(!second_at(Stage::Bootstrapped, ME), "same node ID, so the disk is intact");
         assert!(!is_duplicate(None, ME, (1, "n1@a")));
     }
 
     #[test]
-    fn who_may_have_missed_a_removal_does_not_speak_for_its_cluster() {
+    fn member_that_may_have_missed_a_removal_is_not_current() {
         let (two, three) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 3]));
         assert!(is_current(true, &three, 2));
         assert!(!is_current(false, &three, 2));
-        assert!(is_current(false, &two, 2), "without it nobody was removed");
+        assert!(is_current(false, &two, 2), "a removal needs both voters");
         assert!(!is_current(false, &two, 3));
     }
 }

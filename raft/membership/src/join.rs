@@ -1,60 +1,64 @@
-//! A node asks those that were named to it, in turn and again and again, until one lets it in.
+//! The join loop: a node contacts its seed nodes in turn, round after round, until one admits it.
 
 use std::time::{Duration, Instant};
 
 use crate::join_deadline::{JoinDeadline, NotJoined, SeedAnswer};
 
-/// What came of the handshake with one of them.
+/// Result of the handshake with a seed node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Greeting {
-    /// It belongs to a cluster and listens to us.
+    /// The seed belongs to a cluster and accepted the connection.
     Welcome,
-    /// It belongs to no cluster either.
+    /// The seed belongs to no cluster yet.
     Waits,
-    /// One of the two sides has said no for good.
+    /// One side refused the handshake permanently.
     Never(String),
-    /// No answer, or a reason that passes.
+    /// No response, or a transient failure.
     NotNow(String),
 }
 
-/// What came of the request to join.
+/// Result of a join request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JoinAnswer {
     LetIn,
-    /// The word of the cluster's leader.
+    /// The cluster's leader refused the join, with this reason.
     Refused(String),
     NotNow(String),
 }
 
-/// What to do next.
+/// The next action of the join loop.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// Greet this one; if [`JoinAttempt::greeted`] says so, ask it to let us in.
+    /// Handshake with this seed. If [`JoinAttempt::greeted`] returns true, send it the join
+    /// request.
     Ask(String),
-    /// All were asked: a moment of rest. `has_company`: others wait as we do, which was not said yet.
-    Pause { has_company: bool },
+    /// The round is over; pause before the next. `others_waiting` is true the first time that a round
+    /// finds a seed that is also waiting for a cluster.
+    Pause { others_waiting: bool },
 }
 
-/// The asking so far.
+/// State of the join loop.
 #[derive(Debug)]
 pub struct JoinAttempt {
     seeds: Vec<String>,
     asked: usize,
     answers: Vec<SeedAnswer>,
     deadline: JoinDeadline,
-    company_was_told: bool,
+    waiting_reported: bool,
 }
 
 impl JoinAttempt {
-    /// Asks `seeds`, for as long as `limit`.
+    /// Starts a join attempt through `seeds` that times out after `limit`.
     #[must_use]
     pub fn new(now: Instant, seeds: Vec<String>, limit: Option<Duration>) -> Self {
         let deadline = JoinDeadline::new(now, limit);
-        Self { seeds, asked: 0, answers: Vec::new(), deadline, company_was_told: false }
+        Self { seeds, asked: 0, answers: Vec::new(), deadline, waiting_reported: false }
     }
 
+    /// Returns the next action of the join loop.
+    ///
     /// # Errors
-    /// [`NotJoined`]: it is time to give up.
+    /// [`NotJoined`]: the join was refused or has timed out.
     pub fn next(&mut self, now: Instant) -> Result<Next, NotJoined> {
         if let Some(seed) = self.seeds.get(self.asked) {
             self.asked += 1;
@@ -62,13 +66,13 @@ impl JoinAttempt {
         }
         self.asked = 0;
         let answers = std::mem::take(&mut self.answers);
-        let company = answers.contains(&SeedAnswer::Waits);
+        let seed_is_waiting = answers.contains(&SeedAnswer::Waits);
         self.deadline.round(now, answers)?;
-        let has_company = company && !std::mem::replace(&mut self.company_was_told, true);
-        Ok(Next::Pause { has_company })
+        let others_waiting = seed_is_waiting && !std::mem::replace(&mut self.waiting_reported, true);
+        Ok(Next::Pause { others_waiting })
     }
 
-    /// Whether to ask this one to let us in.
+    /// Records the handshake result, and returns whether to send the join request to this seed.
     pub fn greeted(&mut self, greeting: Greeting) -> bool {
         self.answers.push(match greeting {
             Greeting::Welcome => return true,
@@ -79,10 +83,10 @@ impl JoinAttempt {
         false
     }
 
-    /// Whether we are in.
+    /// Records the response to the join request, and returns whether this node was admitted.
     ///
     /// # Errors
-    /// [`NotJoined::Refused`]: the cluster does not want us; no other seed would say otherwise.
+    /// [`NotJoined::Refused`]: the leader refused this node, so trying other seeds is pointless.
     pub fn judged(&mut self, verdict: JoinAnswer) -> Result<bool, NotJoined> {
         match verdict {
             JoinAnswer::LetIn => Ok(true),
@@ -99,43 +103,43 @@ impl JoinAttempt {
 mod tests {
     use super::*;
 
-    fn asking(now: Instant) -> JoinAttempt {
+    fn attempt(now: Instant) -> JoinAttempt {
         JoinAttempt::new(now, vec!["a".into(), "b".into()], Some(Duration::from_secs(10)))
     }
 
     #[test]
-    fn each_is_asked_in_turn_and_after_a_pause_again() {
+    fn seeds_are_tried_in_turn_and_retried_after_a_pause() {
         let t0 = Instant::now();
-        let mut asking = asking(t0);
+        let mut attempt = attempt(t0);
         for _ in 0..2 {
             for seed in ["a", "b"] {
-                assert_eq!(asking.next(t0), Ok(Next::Ask(seed.into())));
-                assert!(!asking.greeted(Greeting::NotNow("silent".into())));
+                assert_eq!(attempt.next(t0), Ok(Next::Ask(seed.into())));
+                assert!(!attempt.greeted(Greeting::NotNow("silent".into())));
             }
-            assert_eq!(asking.next(t0), Ok(Next::Pause { has_company: false }));
+            assert_eq!(attempt.next(t0), Ok(Next::Pause { others_waiting: false }));
         }
-        assert_eq!(asking.next(t0), Ok(Next::Ask("a".into())));
-        assert!(asking.greeted(Greeting::Welcome));
-        assert_eq!(asking.judged(JoinAnswer::LetIn), Ok(true));
+        assert_eq!(attempt.next(t0), Ok(Next::Ask("a".into())));
+        assert!(attempt.greeted(Greeting::Welcome));
+        assert_eq!(attempt.judged(JoinAnswer::LetIn), Ok(true));
     }
 
     #[test]
-    fn company_is_told_of_once() {
+    fn other_waiting_seeds_are_reported_only_once() {
         let t0 = Instant::now();
-        let mut asking = JoinAttempt::new(t0, vec!["a".into()], None);
-        for has_company in [true, false] {
-            assert_eq!(asking.next(t0), Ok(Next::Ask("a".into())));
-            assert!(!asking.greeted(Greeting::Waits));
-            assert_eq!(asking.next(t0), Ok(Next::Pause { has_company }));
+        let mut attempt = JoinAttempt::new(t0, vec!["a".into()], None);
+        for others_waiting in [true, false] {
+            assert_eq!(attempt.next(t0), Ok(Next::Ask("a".into())));
+            assert!(!attempt.greeted(Greeting::Waits));
+            assert_eq!(attempt.next(t0), Ok(Next::Pause { others_waiting }));
         }
     }
 
     #[test]
-    fn the_word_of_the_leader_counts_at_once() {
+    fn refusal_by_the_leader_ends_the_join_immediately() {
         let t0 = Instant::now();
-        let mut asking = asking(t0);
+        let mut attempt = attempt(t0);
         let reason = "the name is taken".to_owned();
-        let refused = asking.judged(JoinAnswer::Refused(reason.clone()));
+        let refused = attempt.judged(JoinAnswer::Refused(reason.clone()));
         assert_eq!(refused, Err(NotJoined::Refused { reason }));
     }
 }

@@ -1,15 +1,15 @@
-//! When a node that asks to join gives up. Pure: the answers and the time come in as arguments.
+//! Decides when a joining node gives up. Pure: the seeds' responses and the time are arguments.
 //!
-//! Who is refused is told so within seconds; who meets nobody tries on until its time is over; who
-//! meets others that wait like itself waits with them.
+//! A refused node gives up within seconds. A node that reaches no seed retries until its timeout. A
+//! node whose seeds are also waiting for a cluster waits indefinitely.
 
 use std::time::{Duration, Instant};
 
-/// How long a refusal stands before it counts while other seeds do not answer: one of them may belong
-/// to the right cluster.
+/// How long a refusal must persist before the join fails while other seeds are unresponsive. One of
+/// those seeds may belong to the right cluster.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// Why a node that asked to join gives up.
+/// Why a join attempt failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotJoined {
     #[error("no member let this node in within {limit:?}; the last answer was: {last}")]
@@ -18,18 +18,18 @@ pub enum NotJoined {
     Refused { reason: String },
 }
 
-/// What a seed that did not let us in answered.
+/// The response of a seed that did not admit this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SeedAnswer {
-    /// No, and asking again is of no use.
+    /// A permanent refusal; retrying is pointless.
     Refused(String),
-    /// It belongs to no cluster either.
+    /// The seed belongs to no cluster yet.
     Waits,
-    /// Nothing, or not now.
+    /// No response, or a transient failure.
     NotNow(String),
 }
 
-/// The asking so far.
+/// Tracks the timeout and the refusals of a join attempt.
 #[derive(Debug)]
 pub struct JoinDeadline {
     limit: Option<Duration>,
@@ -38,16 +38,16 @@ pub struct JoinDeadline {
 }
 
 impl JoinDeadline {
-    /// Begins to ask, for as long as `limit`.
+    /// Starts the timeout `limit` at `now`. `None` means no timeout.
     #[must_use]
     pub fn new(now: Instant, limit: Option<Duration>) -> Self {
         Self { limit, began: now, refused_at: None }
     }
 
-    /// All seeds were asked once more.
+    /// Records the responses from one round over all seeds.
     ///
     /// # Errors
-    /// [`NotJoined`]: it is over.
+    /// [`NotJoined`]: the join was refused or has timed out.
     pub fn round(&mut self, now: Instant, answers: Vec<SeedAnswer>) -> Result<(), NotJoined> {
         if answers.contains(&SeedAnswer::Waits) {
             *self = Self::new(now, self.limit);
@@ -72,7 +72,7 @@ impl JoinDeadline {
         }
         match self.limit.filter(|limit| now - self.began >= *limit) {
             Some(limit) => {
-                let last = last.unwrap_or_else(|| "no other node was named".to_owned());
+                let last = last.unwrap_or_else(|| "--join names no other node".to_owned());
                 Err(NotJoined::Timeout { limit, last })
             }
             None => Ok(()),
@@ -93,25 +93,25 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_by_all_counts_at_once_and_one_among_the_silent_after_a_moment() {
+    fn refusal_ends_the_join_at_once_or_after_grace_if_seeds_are_silent() {
         let t0 = Instant::now();
-        let mut asking = JoinDeadline::new(t0, None);
-        assert!(matches!(asking.round(t0, vec![no()]), Err(NotJoined::Refused { .. })));
-        let mut asking = JoinDeadline::new(t0, None);
-        assert!(asking.round(t0, vec![no(), silent()]).is_ok());
-        assert!(asking.round(t0 + GRACE / 2, vec![silent(), no()]).is_ok());
-        let refused = asking.round(t0 + GRACE, vec![no(), silent()]);
+        let mut deadline = JoinDeadline::new(t0, None);
+        assert!(matches!(deadline.round(t0, vec![no()]), Err(NotJoined::Refused { .. })));
+        let mut deadline = JoinDeadline::new(t0, None);
+        assert!(deadline.round(t0, vec![no(), silent()]).is_ok());
+        assert!(deadline.round(t0 + GRACE / 2, vec![silent(), no()]).is_ok());
+        let refused = deadline.round(t0 + GRACE, vec![no(), silent()]);
         assert!(matches!(refused, Err(NotJoined::Refused { .. })));
     }
 
     #[test]
-    fn silence_counts_when_the_time_is_over_and_waiting_together_never() {
+    fn silent_seeds_time_out_and_a_waiting_seed_resets_the_timeout() {
         let (t0, limit) = (Instant::now(), Duration::from_secs(60));
-        let mut asking = JoinDeadline::new(t0, Some(limit));
-        assert!(asking.round(t0 + limit / 2, vec![silent()]).is_ok());
-        assert!(asking.round(t0 + limit * 2, vec![silent(), SeedAnswer::Waits]).is_ok());
-        assert!(asking.round(t0 + limit * 5 / 2, vec![silent()]).is_ok());
-        let over = asking.round(t0 + limit * 3, vec![silent()]);
+        let mut deadline = JoinDeadline::new(t0, Some(limit));
+        assert!(deadline.round(t0 + limit / 2, vec![silent()]).is_ok());
+        assert!(deadline.round(t0 + limit * 2, vec![silent(), SeedAnswer::Waits]).is_ok());
+        assert!(deadline.round(t0 + limit * 5 / 2, vec![silent()]).is_ok());
+        let over = deadline.round(t0 + limit * 3, vec![silent()]);
         assert!(matches!(over, Err(NotJoined::Timeout { .. })));
     }
 }

@@ -1,4 +1,5 @@
-//! Who may join, who votes, who may go. Pure: the leader asks before it changes the membership.
+//! Rules for admitting nodes, promoting voters and counting tolerated failures. Pure: the leader
+//! checks them before it changes the membership.
 
 use std::collections::BTreeSet;
 
@@ -6,36 +7,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// What Raft's membership says of a node: enough to reach it and to know it again.
+/// A node's entry in the Raft membership: its name, address and data directory ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     /// `NAME@HOST`.
     pub name: String,
     /// `host:port` of its cluster port.
     pub addr: String,
-    /// Made with the data directory; the same id with another instance is a wiped node
-    /// (J4).
+    /// Random ID generated with the data directory. The same node ID with a different instance
+    /// means that the node was wiped (J4).
     pub instance: [u8; 16],
 }
 
-/// A node asks to be a member, or tells its new address.
+/// A node's request to join the cluster, or to update its address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
     pub node: NodeId,
     pub info: NodeInfo,
 }
 
-/// What the leader does about it.
+/// The leader's decision on an acceptable join request.
 #[derive(Debug, PartialEq, Eq)]
 pub enum JoinDecision {
-    /// As a learner; it votes later.
+    /// Add the node as a learner; it may be promoted to voter later.
     Add,
-    /// It is a member and has moved.
+    /// The node is already a member; update its address.
     Move,
     AlreadyMember,
 }
 
-/// Why a membership change is refused; the sentence says what to do.
+/// Why a membership change is refused. The message includes the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipRefusal {
     #[error(
@@ -54,7 +55,7 @@ pub enum MembershipRefusal {
     )]
     AddressTaken { name: String, addr: String },
     #[error(
-        "member {name:?} answers at {addr}, and this node has a copy of its data directory; end one of \
+        "member {name:?} answers at {addr}, and this node has a copy of its data directory; stop one of \
          the two, and start a new node with an empty directory"
     )]
     AnswersElsewhere { name: String, addr: String },
@@ -62,8 +63,8 @@ pub enum MembershipRefusal {
     NoSuchMember { wanted: String },
     #[error("node {name:?} is the only member that votes; stop it instead of removing it")]
     LastVoter { name: String },
-    #[error("the leadership is being handed over already; `spanmq cluster status` tells to whom")]
-    HandingOver,
+    #[error("a leadership transfer is already in progress; check `spanmq cluster status`")]
+    TransferInProgress,
 }
 
 /// Whether `request` is granted, given the present members.
@@ -99,15 +100,15 @@ pub struct Learner {
     pub id: NodeId,
     /// How far it is behind the leader, in entries.
     pub lag: Option<u64>,
-    /// Whether it lives, as far as the leader knows.
+    /// Whether the leader can currently reach the learner.
     pub answers: bool,
 }
 
-/// A learner this near to the end of the log may vote.
+/// Maximum lag, in log entries, at which a learner may be promoted to voter.
 const VOTER_LAG_MAX: u64 = 100;
 
-/// The learner that is to vote next, if another voter is wanted. One that has died a moment ago has
-/// almost the whole log, too, but as a voter it would only be missing.
+/// Picks the learner to promote next, if there are fewer than `voters_max` voters. Unreachable
+/// learners are skipped: one that has just died also has a small lag, but would be a missing voter.
 #[must_use]
 pub fn next_voter(voters: usize, voters_max: usize, learners: &[Learner]) -> Option<NodeId> {
     if voters >= voters_max {
@@ -119,16 +120,16 @@ pub fn next_voter(voters: usize, voters_max: usize, learners: &[Learner]) -> Opt
     ready.min_by_key(|learner| (learner.lag, learner.id)).map(|learner| learner.id)
 }
 
-/// How many voters may fail before the cluster cannot decide any more.
+/// How many voters may fail without the cluster losing its quorum.
 #[must_use]
 pub fn failures_tolerated(voters: usize) -> usize {
     voters.saturating_sub(1) / 2
 }
 
-/// How many more voters may fail now; none when too few answer already.
+/// How many more voters may fail now. `None` if the quorum is already lost.
 ///
-/// While the membership changes, each of `sets` has to agree. Until the last change is committed,
-/// a new leader may go by the one before it, which has one voter fewer or more.
+/// During a membership change, each voter set in `sets` needs a majority. Until the last change is
+/// committed, a new leader may use the previous membership, which has one voter fewer or more.
 pub fn failures_left(
     sets: &[BTreeSet<NodeId>],
     answers: impl Fn(&NodeId) -> bool,
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_is_added_and_asking_again_changes_nothing() {
+    fn new_node_is_added_and_a_repeated_join_is_a_no_op() {
         assert_eq!(ask(3, info("n3@c", "c:1", 3)), Ok(JoinDecision::Add));
         assert_eq!(ask(2, info("n2@b", "b:1", 2)), Ok(JoinDecision::AlreadyMember));
     }
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_learner_that_is_nearest_votes_next_while_voters_are_wanted() {
+    fn least_lagging_learner_is_promoted_below_the_voter_limit() {
         let learner = |id, lag| Learner { id, lag, answers: true };
         let learners =
             [learner(4, Some(101)), learner(5, Some(3)), learner(6, None), learner(7, Some(3))];
@@ -193,13 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_must_remain() {
+    fn tolerated_failures_leave_a_majority_of_voters() {
         let tolerated: Vec<_> = (0..=5).map(failures_tolerated).collect();
         assert_eq!(tolerated, [0, 0, 0, 1, 1, 2]);
     }
 
     #[test]
-    fn while_the_voters_change_each_set_of_them_must_be_able_to_decide() {
+    fn joint_consensus_needs_a_majority_in_each_voter_set() {
         let (two, three) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 2, 3]));
         let left = |sets: &[&BTreeSet<NodeId>], dead: NodeId, committed| {
             let sets: Vec<_> = sets.iter().copied().cloned().collect();
@@ -207,7 +208,7 @@ mod tests {
         };
         assert_eq!(left(&[&three], 0, true), Some(1));
         assert_eq!(left(&[&three], 3, true), Some(0));
-        assert_eq!(left(&[&three], 0, false), Some(0), "the two alone may still count");
+        assert_eq!(left(&[&three], 0, false), Some(0), "the old two voters may still apply");
         assert_eq!(left(&[&two, &three], 0, true), Some(0));
         assert_eq!(left(&[&two, &three], 3, true), Some(0));
         assert_eq!(left(&[&two, &three], 2, true), None, "one of two is no majority");

@@ -1,11 +1,11 @@
-//! How a node comes to a cluster, and whom a cluster lets in (P10, J1–J8).
+//! Rules for bootstrapping a cluster, joining one and changing its membership (P10, J1–J8).
 //!
-//! Decides who may join and who votes, by which steps that comes about, when a node that asks gives up,
-//! whether one may bootstrap a cluster, and what a restart goes on with. Leaves the network, the disk, the clock and Raft to the
-//! shell (`spanmq-raft`).
+//! Decides which nodes may join and vote, the steps of a membership change, when a joining node
+//! gives up, whether a node may bootstrap a cluster, and how a restarted node resumes. The network,
+//! the disk, the clock and Raft are left to the shell (`spanmq-raft`).
 //!
-//! *Invariants*: a node belongs to one cluster until its disk is emptied; one is bootstrapped only where
-//! every node that was named says that it has none.
+//! *Invariants*: a node belongs to one cluster until its disk is wiped; a cluster is bootstrapped
+//! only if every seed node reports that it has none.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod bootstrap;
@@ -29,5 +29,5 @@ pub use join_rules::{
 };
 pub use reconfigure::{Goal, MemberSet, Step, due, next_step};
 
-/// A member, as Raft numbers it. Drawn at random when a data directory is made, never used again.
+/// The Raft ID of a member. Chosen at random when a data directory is created, and never reused.
 pub type NodeId = u64;

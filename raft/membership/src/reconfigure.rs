@@ -1,74 +1,77 @@
-//! How the members change: one committed step after the other, each decided by what is committed, so
-//! that any leader goes on where the one before it has stopped.
+//! Plans membership changes one committed step at a time. Each step depends only on the committed
+//! membership, so any leader can continue a change that its predecessor started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Learner, MembershipRefusal, NodeId, NodeInfo, next_voter};
 
-/// The members as the leader has them.
+/// The membership according to the leader's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberSet {
-    /// Who votes. While that changes, the voters of before and those to come, each of whom decide.
+    /// The voter set. During joint consensus, the old and the new set, each of which needs a
+    /// majority.
     pub voters: Vec<BTreeSet<NodeId>>,
     pub nodes: BTreeMap<NodeId, NodeInfo>,
-    /// Whether a majority has it. Until then nothing else can be changed.
+    /// Whether this membership is committed. No further change may start until it is.
     pub is_committed: bool,
 }
 
 impl MemberSet {
-    /// The members whose admission can no longer be taken back. A voter was a committed learner first.
+    /// The members whose admission is committed. That includes every voter, because a voter was a
+    /// committed learner first.
     pub fn admitted(&self) -> impl Iterator<Item = NodeId> {
         let votes = |node: &NodeId| self.voters.iter().any(|set| set.contains(node));
         self.nodes.keys().copied().filter(move |node| self.is_committed || votes(node))
     }
 }
 
-/// What is to come about.
+/// The desired outcome of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Goal {
-    /// No change of voters is half done.
+    /// No voter change is in progress (no joint consensus).
     Settled,
     Member {
         node: NodeId,
         info: NodeInfo,
     },
-    /// A member is at this address. Unlike [`Goal::Member`], this does not undo a removal.
+    /// The member has this address. Unlike [`Goal::Member`], this does not re-add a removed node.
     Moved {
         node: NodeId,
         info: NodeInfo,
     },
     Voter(NodeId),
-    /// It is no member any more.
+    /// The node is no longer a member.
     Gone(NodeId),
 }
 
-/// What the leader does next for a wish.
+/// The leader's next action towards a `Goal`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: it has come about.
+    /// The goal has been reached.
     Done,
-    /// Nothing, until a majority has the step before.
+    /// Wait until the previous membership change is committed.
     Wait,
-    /// The second half of a change of voters. Those `leaving` are members no more after it.
+    /// Leave joint consensus, which completes a voter change. The nodes in `leaving` stop being
+    /// members.
     Finish {
         leaving: Vec<NodeId>,
     },
-    /// The first half, for a learner.
+    /// Enter joint consensus to promote this learner to voter.
     Promote(NodeId),
-    /// The first half, for a voter that is to go.
+    /// Enter joint consensus to remove this voter.
     Demote(NodeId),
     Put {
         node: NodeId,
         info: NodeInfo,
     },
-    /// A learner goes.
+    /// Remove this learner from the membership.
     Drop(NodeId),
 }
 
-/// What brings `goal` nearer.
+/// Returns the next step towards `goal`.
 ///
-/// A half-done change is always finished, never taken back: the leader was elected by both sets of
-/// voters, and the end needs only one of them.
+/// A voter change in joint consensus is always completed, never rolled back: the leader was elected
+/// by both voter sets, and the final membership needs only the new one.
 ///
 /// # Errors
 /// [`MembershipRefusal::LastVoter`].
@@ -76,25 +79,25 @@ pub fn next_step(member_set: &MemberSet, goal: &Goal) -> Result<Step, Membership
     if !member_set.is_committed {
         return Ok(Step::Wait);
     }
-    let has_come = match goal {
+    let is_reached = match goal {
         Goal::Settled => member_set.voters.len() <= 1,
         Goal::Member { node, info } => member_set.nodes.get(node) == Some(info),
         Goal::Moved { node, info } => member_set.nodes.get(node).is_none_or(|known| known == info),
-        // Who was removed meanwhile needs no vote.
+        // A node that was removed in the meantime needs no promotion.
         Goal::Voter(node) => {
             !member_set.nodes.contains_key(node)
                 || member_set.voters.iter().all(|set| set.contains(node))
         }
         Goal::Gone(node) => !member_set.nodes.contains_key(node),
     };
-    if has_come {
+    if is_reached {
         return Ok(Step::Done);
     }
-    if let [before @ .., to_come] = &*member_set.voters
+    if let [before @ .., new_voters] = &*member_set.voters
         && !before.is_empty()
     {
         let leaving: BTreeSet<_> = before.iter().flatten().copied().collect();
-        return Ok(Step::Finish { leaving: leaving.difference(to_come).copied().collect() });
+        return Ok(Step::Finish { leaving: leaving.difference(new_voters).copied().collect() });
     }
     Ok(match goal {
         Goal::Settled => Step::Done,
@@ -113,11 +116,12 @@ pub fn next_step(member_set: &MemberSet, goal: &Goal) -> Result<Step, Membership
     })
 }
 
-/// What the leader has to bring about without being asked.
+/// The membership change that the leader should start on its own: completing a voter change, or
+/// promoting a learner.
 #[must_use]
 pub fn due(member_set: &MemberSet, voters_max: usize, learners: &[Learner]) -> Option<Goal> {
     match &*member_set.voters {
-        // Whoever has begun something waits for it.
+        // A change is in flight, and the caller that started it waits for its commit.
         _ if !member_set.is_committed => None,
         [voters] => next_voter(voters.len(), voters_max, learners).map(Goal::Voter),
         [] => None,
@@ -141,7 +145,7 @@ mod tests {
         }
     }
 
-    /// What Raft makes of a step.
+    /// Applies `step` to `member_set` as Raft would.
     fn take(member_set: &mut MemberSet, step: &Step) {
         let mut voters = member_set.voters.last().cloned().unwrap();
         match step {
@@ -159,7 +163,7 @@ mod tests {
         member_set.voters.push(voters);
     }
 
-    /// The steps until the wish has come about.
+    /// Applies steps until `goal` is reached, and returns them.
     fn steps(member_set: &mut MemberSet, goal: &Goal) -> Vec<Step> {
         let mut steps = Vec::new();
         loop {
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_comes_to_vote_and_a_voter_goes_in_two_steps() {
+    fn promotion_and_voter_removal_each_take_two_steps() {
         let mut members = member_set(&[1, 2, 3], &[&[1, 2]]);
         let finish = |leaving: &[NodeId]| Step::Finish { leaving: leaving.to_vec() };
         assert_eq!(steps(&mut members, &Goal::Voter(3)), [Step::Promote(3), finish(&[])]);
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_leader_finishes_what_the_one_before_it_has_begun() {
+    fn new_leader_completes_an_unfinished_voter_change() {
         let learners = [Learner { id: 5, lag: Some(0), answers: true }];
         let promotion = member_set(&[1, 2, 3, 5], &[&[1, 2], &[1, 2, 3]]);
         let removal = member_set(&[1, 2, 3, 5], &[&[1, 2, 3], &[1, 2]]);
@@ -194,22 +198,22 @@ mod tests {
             assert_eq!(due(&members, 5, &learners), Some(Goal::Settled));
             steps(&mut members, &Goal::Settled);
             assert_eq!(members, end);
-            assert_eq!(due(&members, 5, &learners), Some(Goal::Voter(5)), "others come after it");
+            assert_eq!(due(&members, 5, &learners), Some(Goal::Voter(5)), "promotions come next");
         }
     }
 
     #[test]
-    fn another_wish_comes_behind_a_change_that_is_half_done() {
+    fn unfinished_voter_change_completes_before_a_new_goal() {
         let mut members = member_set(&[1, 2, 3, 4], &[&[1, 2, 3], &[1, 2]]);
         steps(&mut members, &Goal::Voter(4));
         assert_eq!(members, member_set(&[1, 2, 4], &[&[1, 2, 4]]));
         let mut members = member_set(&[1, 2, 3], &[&[1, 2, 3], &[1, 2]]);
         steps(&mut members, &Goal::Gone(3));
-        assert_eq!(members, member_set(&[1, 2], &[&[1, 2]]), "asked again of the next leader");
+        assert_eq!(members, member_set(&[1, 2], &[&[1, 2]]), "retried on the next leader");
     }
 
     #[test]
-    fn what_no_majority_has_is_neither_built_on_nor_called_done() {
+    fn every_goal_waits_while_the_membership_is_uncommitted() {
         let uncommitted = |voters| MemberSet { is_committed: false, ..member_set(&[1, 2], voters) };
         let learners = [Learner { id: 2, lag: Some(0), answers: true }];
         for members in [uncommitted(&[&[1]]), uncommitted(&[&[1], &[1, 2]])] {
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_let_in_and_moves_and_a_learner_goes_in_one_step() {
+    fn admission_address_change_and_learner_removal_take_one_step() {
         let mut members = member_set(&[1], &[&[1]]);
         let moved = NodeInfo { addr: "b:1".into(), ..info(2) };
         for info in [info(2), moved] {
@@ -230,11 +234,11 @@ mod tests {
             assert_eq!(steps(&mut members, &goal), [], "asked again");
         }
         assert_eq!(steps(&mut members, &Goal::Gone(2)), [Step::Drop(2)]);
-        assert_eq!(steps(&mut members, &Goal::Voter(2)), [], "it went before it could vote");
+        assert_eq!(steps(&mut members, &Goal::Voter(2)), [], "removed before its promotion");
     }
 
     #[test]
-    fn a_move_does_not_undo_a_removal_that_is_done_or_half_done() {
+    fn address_change_does_not_undo_a_pending_or_completed_removal() {
         let info = NodeInfo { addr: "b:1".into(), ..info(3) };
         let goal = Goal::Moved { node: 3, info: info.clone() };
         let mut members = member_set(&[1, 2, 3], &[&[1, 2, 3]]);
@@ -245,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_voter_stays_also_when_the_other_one_is_on_its_way_out() {
+    fn last_voter_cannot_be_removed_even_during_a_voter_change() {
         let refused = |members: &MemberSet| {
             matches!(next_step(members, &Goal::Gone(1)), Err(MembershipRefusal::LastVoter { .. }))
         };
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_has_died_does_not_come_to_vote() {
+    fn unreachable_learner_is_not_promoted() {
         let members = member_set(&[1, 2, 3], &[&[1]]);
         let learner = |id, answers| Learner { id, lag: Some(id), answers };
         let learners = [learner(2, false), learner(3, true)];
@@ -265,7 +269,7 @@ mod tests {
         assert_eq!(
             due(&members, 5, &learners[..1]),
             None,
-            "one voter more than live could not decide"
+            "promoting a dead learner would lose the quorum"
         );
         assert_eq!(due(&members, 1, &learners), None);
     }

@@ -8,7 +8,7 @@ fn at(ms: u64) -> LeaseTime {
     T0 + Duration::from_millis(ms)
 }
 
-/// A leader whose waiting time is over, confirmed at 3,000 ms.
+/// A leader whose predecessor's leases have expired, and which a quorum confirmed at 3,000 ms.
 fn settled() -> Grantor {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None);
     grantor.confirm(at(3_000));
@@ -16,7 +16,7 @@ fn settled() -> Grantor {
 }
 
 #[test]
-fn a_new_leader_lets_nobody_answer_for_one_lease() {
+fn new_leader_reports_nothing_visible_for_one_lease() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None);
     grantor.confirm(T0);
     assert_eq!(grantor.visible(at(2_999), 5, None), Visibility::NotBefore(at(3_000)));
@@ -24,13 +24,13 @@ fn a_new_leader_lets_nobody_answer_for_one_lease() {
 }
 
 #[test]
-fn alone_there_is_nobody_to_wait_for() {
+fn single_member_sees_changes_as_visible_immediately() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, Some(BTreeSet::new()));
     assert_eq!(grantor.visible(T0, 5, None), Visibility::Yes);
 }
 
 #[test]
-fn a_new_leader_need_not_wait_for_whom_it_has_heard() {
+fn new_leader_stops_waiting_once_all_members_report_progress() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, Some(BTreeSet::from([2, 3])));
     grantor.renew(at(10), 2, 5);
     assert_eq!(grantor.visible(at(10), 5, None), Visibility::NotBefore(at(3_000)));
@@ -39,7 +39,7 @@ fn a_new_leader_need_not_wait_for_whom_it_has_heard() {
 }
 
 #[test]
-fn the_dead_owner_of_a_session_is_not_waited_for_once_it_is_silent() {
+fn visibility_wait_skips_the_excluded_member_once_it_is_silent() {
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
     grantor.renew(at(3_000), 3, 5);
@@ -49,7 +49,7 @@ fn the_dead_owner_of_a_session_is_not_waited_for_once_it_is_silent() {
 }
 
 #[test]
-fn nor_is_the_leader_before_this_one_but_everybody_else_is() {
+fn new_leader_skips_the_excluded_member_but_waits_for_the_rest() {
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, Some(BTreeSet::from([2, 3])));
     assert_eq!(grantor.visible(at(600), 5, Some(3)), Visibility::NotBefore(at(3_000)));
     grantor.renew(at(601), 2, 5);
@@ -66,7 +66,7 @@ fn a_change_is_visible_when_every_lease_holder_has_applied_it() {
 }
 
 #[test]
-fn a_laggard_is_renewed_for_a_second_and_then_waited_out() {
+fn lagging_member_is_renewed_for_a_second_then_its_lease_expires() {
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
     grantor.visible(at(3_000), 5, None);
@@ -82,7 +82,7 @@ fn a_laggard_is_renewed_for_a_second_and_then_waited_out() {
 }
 
 #[test]
-fn a_member_that_restarts_with_less_than_it_had_applied_must_catch_up_first() {
+fn member_restarted_at_a_lower_index_gets_no_lease_until_caught_up() {
     let mut grantor = settled();
     assert!(grantor.renew(at(3_000), 2, 5).is_some());
     assert_eq!(grantor.visible(at(3_001), 5, None), Visibility::Yes);
@@ -91,22 +91,22 @@ fn a_member_that_restarts_with_less_than_it_had_applied_must_catch_up_first() {
 }
 
 #[test]
-fn a_leader_without_a_quorum_grants_nothing_that_outlives_it() {
+fn grants_end_within_one_lease_of_the_last_quorum_confirmation() {
     let mut grantor = settled();
     assert_eq!(grantor.renew(at(5_000), 2, 4), Some(Duration::from_millis(400)));
     assert_eq!(grantor.renew(at(5_400), 2, 4), None);
 }
 
 #[test]
-fn a_new_leader_gives_no_lease_to_who_lacks_what_the_one_before_let_be_answered() {
-    let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None).behind(7);
+fn new_leader_denies_leases_to_members_missing_earlier_entries() {
+    let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None).requiring_applied(7);
     grantor.confirm(T0);
     assert_eq!(grantor.renew(T0, 2, 6), None);
     assert_eq!(grantor.renew(T0, 2, 7), Some(held_for(LEASE)));
 }
 
 #[test]
-fn a_late_grant_does_not_shorten_a_lease_and_counts_from_the_request() {
+fn lease_runs_from_the_request_and_a_late_grant_never_shortens_it() {
     let lease = HeldLease::default();
     assert!(!lease.is_held(T0));
     lease.granted(at(100), LEASE);
@@ -116,46 +116,46 @@ fn a_late_grant_does_not_shorten_a_lease_and_counts_from_the_request() {
 }
 
 #[test]
-fn a_lease_that_was_gone_for_a_while_comes_back_as_a_lapse() {
+fn lease_regained_after_a_long_gap_counts_as_a_lapse() {
     let lease = HeldLease::default();
     lease.granted(at(0), LEASE);
     lease.granted(at(3_999), LEASE);
-    assert_eq!(lease.lapses(), 0, "the first is none, nor is a short gap");
+    assert_eq!(lease.lapses(), 0, "the first grant and a short gap are not lapses");
     lease.granted(at(7_999), LEASE);
     lease.granted(at(8_000), LEASE);
     assert_eq!(lease.lapses(), 1);
 }
 
 #[test]
-fn a_silent_members_routes_are_collected_once_and_it_gets_no_lease_meanwhile() {
+fn route_gc_of_a_silent_member_starts_once_and_blocks_its_lease() {
     let after = Duration::from_secs(2);
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
     grantor.confirm(at(5_500));
     assert!(!grantor.begin_collecting(at(7_999), 2, after), "its lease ended at 6,000");
     assert!(grantor.begin_collecting(at(8_000), 2, after));
-    assert!(!grantor.begin_collecting(at(8_001), 2, after), "that is under way");
+    assert!(!grantor.begin_collecting(at(8_001), 2, after), "already in progress");
     grantor.confirm(at(8_001));
     assert_eq!(grantor.renew(at(8_001), 2, 4), None);
     grantor.collected(2, Some(5));
-    assert_eq!(grantor.renew(at(8_002), 2, 4), None, "it must know of it first");
+    assert_eq!(grantor.renew(at(8_002), 2, 4), None, "it must apply the removal first");
     assert!(grantor.renew(at(8_003), 2, 5).is_some());
     assert!(!grantor.begin_collecting(at(8_004), 2, after));
 }
 
 #[test]
-fn a_leader_that_has_slept_gives_the_members_time_to_ask() {
+fn leader_delays_route_gc_after_being_suspended() {
     let (after, hours) = (Duration::from_secs(2), 7_200_000);
     let mut grantor = settled();
     grantor.renew(at(3_000), 2, 4);
-    assert!(!grantor.begin_collecting(at(hours), 2, after), "it has heard nobody since");
+    assert!(!grantor.begin_collecting(at(hours), 2, after), "no quorum contact since the suspend");
     grantor.confirm(at(hours + 1));
     assert!(!grantor.begin_collecting(at(hours + 2_000), 2, after));
     assert!(grantor.begin_collecting(at(hours + 2_001), 2, after));
 }
 
 #[test]
-fn a_new_leader_waits_for_leases_of_the_old_one_before_it_collects() {
+fn new_leader_waits_for_old_leases_to_expire_before_route_gc() {
     let after = Duration::from_secs(2);
     let mut grantor = Grantor::new(1, T0, LEASE, LAG_MAX, None);
     grantor.confirm(at(4_000));
@@ -168,12 +168,13 @@ enum Step {
     Pass(u64),
     Confirm,
     Apply(usize, u64),
-    /// A member asks; the answer reaches it after so many milliseconds.
+    /// A member requests its lease, and the leader handles the request this many milliseconds
+    /// later.
     Renew(usize, u64),
     Publish,
-    /// A member starts again, from a hint that lacks so many entries.
+    /// A member restarts, and its applied index falls back by this many entries.
     Restart(usize, u64),
-    /// Another leader, who knows everybody and nothing of the leases.
+    /// A new leader is elected. It knows all members, but none of the granted leases.
     Elect,
 }
 
@@ -189,16 +190,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What a clock shows that goes by so many percent of the time that passes.
+/// The reading after `passed_ms` of a clock that runs at `percent` of real time.
 fn shown(percent: u64, passed_ms: u64) -> LeaseTime {
     at(passed_ms * percent / 100)
 }
 
 proptest! {
-    /// Whenever the leader says "visible", no member that still trusts its lease lacks it, though
-    /// the clocks of all of them are being set right, at the speed that chrony has at most.
+    /// Whenever the leader reports a change as visible, every member with a valid lease has applied
+    /// it, even if all clocks are slewed at up to chrony's maximum rate.
     #[test]
-    fn nobody_with_a_lease_lacks_what_was_released(
+    fn lease_holders_have_applied_every_change_reported_visible(
         steps in proptest::collection::vec(step(), 1..120),
         speeds in proptest::array::uniform3(92u64..=108),
         leaders in proptest::collection::vec(92u64..=108, 1..5),
@@ -206,7 +207,7 @@ proptest! {
         let (mut now, mut term) = (0u64, 0);
         let elected = |now, last| {
             let others = Some(BTreeSet::from([2, 3, 4]));
-            Grantor::new(1, now, LEASE, LAG_MAX, others).behind(last)
+            Grantor::new(1, now, LEASE, LAG_MAX, others).requiring_applied(last)
         };
         let leads = |term: usize, now| shown(leaders[term % leaders.len()], now);
         let mut grantor = elected(leads(term, now), 0);

@@ -1,4 +1,5 @@
-//! The small files beside the log. Each is `crc32 u32 (little-endian) | codec body`.
+//! Marks: the small metadata files next to the Raft log. Each is `crc32 u32 (little-endian) | codec
+//! body`.
 
 use std::{
     fs::{File, OpenOptions},
@@ -12,10 +13,10 @@ use spanmq_segment::SegmentError;
 
 use crate::codec;
 
-/// A hint is padded to this length, so that writing it never changes the file's size.
+/// A hint file is padded to this length, so that writing it never changes the file size.
 const HINT_BYTES: usize = 64;
 
-/// Why a mark cannot be used.
+/// Why a metadata file of the log cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MarkError {
     #[error("cannot read {}", .0.display())]
@@ -27,12 +28,12 @@ pub(crate) enum MarkError {
     Damaged(PathBuf),
 }
 
-/// Replaces the mark in `file`; it is durable when this returns.
+/// Atomically replaces `file` with the checksummed `value`, which is durable when this returns.
 pub(crate) fn replace<T: Serialize>(file: &Path, value: &T) -> Result<(), SegmentError> {
     spanmq_segment::replace_file(file, &seal(value))
 }
 
-/// The mark in `file`, if there is one.
+/// Reads the checksummed value in `file`. Returns `None` if the file does not exist.
 pub(crate) fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, MarkError> {
     match std::fs::read(file) {
         Ok(bytes) => unseal(&bytes).map(Some).ok_or_else(|| MarkError::Damaged(file.to_owned())),
@@ -53,8 +54,8 @@ fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     (u32::from_le_bytes(*crc) == crc32fast::hash(body)).then(|| codec::decode(body).ok())?
 }
 
-/// A mark that is written often, in place, and not synced: after a power loss it may be old or
-/// unreadable, and then counts as absent.
+/// A metadata file that is overwritten often, in place and normally without a sync. After a power
+/// loss it may be stale, or corrupt and then treated as absent.
 #[derive(Debug)]
 pub(crate) struct Hint {
     file: File,
@@ -74,12 +75,12 @@ impl Hint {
         unseal(rest.get(..usize::from(*length))?)
     }
 
-    /// Writes the mark. Failing to is harmless, so nothing is reported.
+    /// Writes the hint without a sync. A failure is harmless, so it is ignored.
     pub(crate) fn write<T: Serialize>(&self, value: &T) {
         let _ = self.try_write(value);
     }
 
-    /// Writes the mark and makes it durable.
+    /// Writes the hint and syncs it.
     pub(crate) fn write_synced<T: Serialize>(&self, value: &T) -> io::Result<()> {
         self.try_write(value)?;
         self.file.sync_data()
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replaced_mark_reads_back_and_a_changed_one_is_refused() {
+    fn mark_file_round_trips_and_corruption_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("mark");
         assert_eq!(read::<u64>(&file).unwrap(), None);
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_reads_back_and_a_changed_one_counts_as_absent() {
+    fn hint_file_round_trips_and_a_corrupt_one_reads_as_absent() {
         let dir = tempfile::tempdir().unwrap();
         let hint = Hint::open(&dir.path().join("hint")).unwrap();
         assert_eq!(hint.read::<u64>(), None);

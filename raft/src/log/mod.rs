@@ -1,15 +1,15 @@
-//! The Raft log on disk: entries in segments, and four small marks beside them.
+//! The Raft log on disk: entries in segment files, plus four small metadata files (marks).
 //!
-//! What is decided here: when something is durable (always before openraft hears of it;
-//! docs/guarantees.md), what a full disk does (writes wait, reads go on; P11), and when the log may not
-//! be trusted (a synced entry is gone, an entry cannot be read back: the node stops, openraft issue 1795).
+//! Writes are durable before they are reported to openraft (docs/guarantees.md). On a full disk,
+//! writes wait and reads continue (P11). If a synced entry is missing or an entry cannot be read
+//! back, the log cannot be trusted and the node stops (openraft issue 1795).
 //!
 //! ```text
 //! raft/log/*.seg   entries, sequence = log index
 //! raft/vote        the vote, replaced as a whole, synced
-//! raft/purged      the last purged log id, replaced as a whole, synced before entries go
+//! raft/purged      the last purged log id, replaced as a whole, synced before the purge
 //! raft/committed   the last committed log id; a hint, not synced, and up to 10 ms old under load
-//! raft/synced      the last entry known to be synced; a hint, synced before entries are cut off
+//! raft/synced      the last entry known to be synced; a hint, synced before a truncation
 //! ```
 
 pub(crate) mod marks;

@@ -1,4 +1,4 @@
-//! Opens the log, and refuses one that has lost something it promised.
+//! Opens the Raft log, and refuses one that has lost synced data.
 
 use std::{path::Path, path::PathBuf, sync::Arc};
 
@@ -18,14 +18,15 @@ use crate::{
     types::{Entry, LogId, Vote},
 };
 
-/// How the log is kept.
+/// Storage settings of the Raft log.
 #[derive(Clone)]
 pub(crate) struct LogOptions {
     pub(crate) segment_bytes: u64,
-    /// Default: 1 MiB; a sync that need not grow the file is 2–3 times faster.
+    /// Preallocation step of segment files. Default: 1 MiB; a sync that does not grow the file is
+    /// 2–3 times faster.
     pub(crate) preallocate_bytes: u64,
-    /// Newest entries kept in memory, encoded size; decoded they take several times
-    /// as much. Default: 2 MiB, which is what openraft sends at once.
+    /// Limit on the encoded size of the newest entries cached in memory. Decoded, they take several
+    /// times as much. Default: 2 MiB, the size of one replication request.
     pub(crate) cache_bytes_max: usize,
     pub(crate) faults: Arc<dyn Faults>,
     pub(crate) fatal: FatalHook,
@@ -37,7 +38,7 @@ impl Default for LogOptions {
             segment_bytes: 32 << 20,
             preallocate_bytes: 1 << 20,
             cache_bytes_max: 2 << 20,
-            faults: spanmq_segment::of_this_build(),
+            faults: spanmq_segment::default_faults(),
             fatal: FatalHook::default(),
         }
     }
@@ -133,7 +134,8 @@ fn open_segments(
         torn_bytes = report.torn.as_ref().map_or(0, |torn| torn.bytes),
         "raft log opened"
     );
-    // A node that lost an entry it had answered for would take part in elections with a hole.
+    // Refuse to start if a synced entry is missing: the node may have acknowledged it, and must not
+    // vote without it.
     if let Some(synced) = files.synced.read::<LogId>()
         && synced.index >= segments.next()
         && synced.index >= first
@@ -142,7 +144,7 @@ fn open_segments(
         return Err(LogOpenError::Shortened { dir: dir.into(), next, synced: synced.index });
     }
     if segments.next() < first {
-        // A crash came between noting the purge and removing the entries.
+        // The node crashed after recording a purge but before removing the entries.
         segments.reset(first)?;
     }
     segments.purge_before(first)?;

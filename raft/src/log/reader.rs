@@ -17,11 +17,11 @@ use crate::{
     types::{Entry, StorageError, TypeConfig},
 };
 
-/// One replication request carries about this much; its frame may hold 16 MiB, and a single
-/// entry is at most 8 MiB.
+/// Target size of one replication request. A frame may hold 16 MiB, and a single entry is at most 8
+/// MiB.
 const REPLICATION_BYTES: usize = 2 << 20;
 
-/// Cheap to clone; one per replication stream.
+/// Reads log entries. Cheap to clone; each replication stream has its own.
 #[derive(Clone)]
 pub(crate) struct LogReader {
     pub(super) view: Arc<Mutex<View>>,
@@ -30,7 +30,7 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    /// Entries `from..to`, as far as they exist; at least one, up to about `bytes_max`.
+    /// Reads the existing entries in `from..to`, up to about `bytes_max` but at least one.
     async fn read(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<Entry>, StorageError> {
         let (from, to, cached_from) = {
             let view = self.view.lock();
@@ -49,7 +49,7 @@ impl LogReader {
             .await
             .map_err(|panic| storage_error(from, &panic))??;
         if found.is_empty() {
-            // A log that never held its first indexes: it begins with what is cached.
+            // The log never held these first indexes, so it starts with the cached entries.
             let view = self.view.lock();
             return Ok(view.cached(view.cached_from().max(from), to, bytes_max));
         }
@@ -74,8 +74,8 @@ impl LogReader {
         Ok(entries)
     }
 
-    /// An entry that was promised cannot be read: whatever we answered would be wrong
-    /// (openraft issue 1795).
+    /// Stops the node because a stored entry cannot be read. Any result returned to openraft would
+    /// be wrong (openraft issue 1795).
     fn stop(&self, index: u64, error: &(impl std::error::Error + 'static)) -> StorageError {
         let cause = FatalCause::Invariant(format!("raft log: reading entry {index}: {error}"));
         self.fatal.stop(&cause);

@@ -1,4 +1,4 @@
-//! The log store as openraft sees it.
+//! The implementation of openraft's log storage traits.
 
 use std::{
     fmt::Debug,
@@ -27,16 +27,17 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct LogStore {
     reader: LogReader,
-    // Before `thread`: the thread ends when no sender is left.
+    // Declared before `thread` so that it is dropped first: the thread ends when no sender is left.
     jobs: SyncSender<Job>,
-    /// What was read at opening, or written since.
+    /// The current vote, as read when the log was opened or saved since.
     vote: Arc<Mutex<Option<Vote>>>,
     committed: Arc<Mutex<Committed>>,
     thread: Arc<Mutex<Thread>>,
-    /// Nothing behind it is purged. None: whoever purges knows what is no longer needed.
+    /// The newest snapshot on disk; entries after it are never purged. `None`: purges are not
+    /// limited.
     snapshot: Option<watch::Receiver<Option<Snapshot>>>,
-    /// To be purged when the snapshot reaches so far.
-    overdue: Arc<Mutex<Option<LogId>>>,
+    /// A deferred purge, to be done once the snapshot covers this log ID.
+    deferred_purge: Arc<Mutex<Option<LogId>>>,
 }
 
 impl LogStore {
@@ -54,12 +55,13 @@ impl LogStore {
             committed,
             thread: Arc::new(Mutex::new(thread)),
             snapshot: None,
-            overdue: Arc::default(),
+            deferred_purge: Arc::default(),
         }
     }
 
-    /// A node that led when it stopped must be elected again. openraft would let it go on in the same term,
-    /// and with a folder from a backup it would write other entries under ids that its followers have.
+    /// Forces a node that was leader when it stopped to be elected again. openraft would let it
+    /// continue in the same term, and a node restored from a backup would then write different
+    /// entries under log IDs that its followers already have.
     pub(crate) fn resign(&self, me: crate::types::NodeId) {
         if let Some(vote) = &mut *self.vote.lock()
             && vote.leader_id().voted_for() == Some(me)
@@ -68,8 +70,8 @@ impl LogStore {
         }
     }
 
-    /// The same log, which from now on keeps what the present snapshot does not hold.
-    pub(crate) fn within(self, snapshot: watch::Receiver<Option<Snapshot>>) -> Self {
+    /// Makes the log keep all entries that the current `snapshot` does not cover.
+    pub(crate) fn limit_purges_to(self, snapshot: watch::Receiver<Option<Snapshot>>) -> Self {
         Self { snapshot: Some(snapshot), ..self }
     }
 
@@ -103,12 +105,13 @@ impl LogStore {
         self.vote.lock().is_none() && !self.has_begun()
     }
 
-    /// A full disk is not waited for any more: what waits is refused.
+    /// Makes writes fail on a full disk instead of waiting, including writes that are already
+    /// waiting.
     pub(crate) fn stop_waiting(&self) {
         self.thread.lock().stop_waiting();
     }
 
-    /// Ends the thread; what is written later is refused.
+    /// Stops the writer thread. Later writes fail.
     pub(crate) fn stop(&self) {
         let mut thread = self.thread.lock();
         thread.stop_waiting();
@@ -117,8 +120,8 @@ impl LogStore {
         thread.join();
     }
 
-    /// Forgets entries from `from` on; returns what is then the last one.
-    async fn make_room(&mut self, from: u64) -> Result<Option<LogId>, StorageError> {
+    /// Removes the entries from `from` on from the in-memory view, and returns the new last log ID.
+    async fn truncate_view(&mut self, from: u64) -> Result<Option<LogId>, StorageError> {
         if from >= self.reader.view.lock().next() {
             return Ok(self.reader.view.lock().last);
         }
@@ -138,16 +141,17 @@ impl LogStore {
             .map_err(|error| StorageIOError::write_logs(AnyError::new(&error)).into())
     }
 
-    /// Purges what had to wait for a snapshot, as new entries go behind that. Raft stands still
-    /// meanwhile, but the snapshot is installed by another task, and its sender goes with that.
-    async fn catch_up(&mut self) -> Result<(), StorageError> {
-        let Some(upto) = *self.overdue.lock() else { return Ok(()) };
+    /// Performs a deferred purge before new entries are written, after waiting for the snapshot
+    /// that it needs. This blocks Raft but cannot deadlock: another task installs the snapshot, and
+    /// the wait fails if that task ends.
+    async fn run_deferred_purge(&mut self) -> Result<(), StorageError> {
+        let Some(upto) = *self.deferred_purge.lock() else { return Ok(()) };
         if let Some(snapshot) = &mut self.snapshot {
             let installed = snapshot.wait_for(|known| reached(known) >= Some(upto)).await;
             installed.map_err(|error| StorageIOError::write_logs(AnyError::new(&error)))?;
         }
         self.purge_now(upto).await?;
-        *self.overdue.lock() = None;
+        *self.deferred_purge.lock() = None;
         Ok(())
     }
 
@@ -239,8 +243,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.catch_up().await?;
-        // What a snapshot covers already is not stored again.
+        self.run_deferred_purge().await?;
+        // Skip entries that are already purged, because a snapshot covers them.
         let kept_from = self.reader.view.lock().first();
         let mut entries =
             entries.into_iter().skip_while(|entry| entry.log_id.index < kept_from).peekable();
@@ -248,7 +252,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.log_io_completed(Ok(()));
             return Ok(());
         };
-        let before = self.make_room(first).await?;
+        let before = self.truncate_view(first).await?;
         let mut records = Vec::new();
         let mut last = None;
         {
@@ -267,25 +271,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.catch_up().await?;
+        self.run_deferred_purge().await?;
         let from = log_id.index;
-        let last = self.make_room(from).await?;
+        let last = self.truncate_view(from).await?;
         self.run(|done| Job::Truncate { from, last, done })
             .await
             .map_err(|error| StorageIOError::write_logs(AnyError::new(&error)).into())
     }
 
-    /// openraft orders this while the snapshot that replaces the entries is still being installed
-    /// (`following_handler`, `install_full_snapshot`). A node that died then would have neither: the
-    /// entries go when the snapshot is on disk, at the latest before the next one is written.
+    /// openraft requests a purge while the snapshot that replaces the entries is still being
+    /// installed (`following_handler`, `install_full_snapshot`). A crash at that point would leave
+    /// neither, so the purge is deferred until the snapshot is on disk, and done before the next
+    /// entry is written at the latest.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         if self.snapshot.is_some() && self.snapshot() < Some(log_id) {
-            let mut overdue = self.overdue.lock();
-            *overdue = (*overdue).max(Some(log_id));
+            let mut deferred_purge = self.deferred_purge.lock();
+            *deferred_purge = (*deferred_purge).max(Some(log_id));
             return Ok(());
         }
         self.purge_now(log_id).await?;
-        self.overdue.lock().take_if(|overdue| *overdue <= log_id);
+        self.deferred_purge.lock().take_if(|deferred_purge| *deferred_purge <= log_id);
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! The log over restarts, crashes, and a disk that fails. openraft's own store tests run in
-//! `machine::tests`.
+//! Tests of the Raft log across restarts, crashes and disk failures. openraft's own storage tests
+//! run in `machine::tests`.
 
 use std::{
     io,
@@ -25,7 +25,7 @@ use crate::{
     types::{Entry, Vote},
 };
 
-/// A node that stops, and a disk that fails on demand.
+/// Test environment that injects disk faults on demand and records a fatal stop of the node.
 #[derive(Clone, Default)]
 struct World {
     stopped: Arc<Mutex<Option<FatalCause>>>,
@@ -71,7 +71,7 @@ async fn indexes(log: &mut LogStore) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn entries_vote_and_ends_are_there_after_a_restart() {
+async fn entries_vote_and_log_bounds_survive_a_restart() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let mut log = world.open(dir.path()).unwrap();
     assert!(log.is_pristine());
@@ -92,7 +92,7 @@ async fn entries_vote_and_ends_are_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn the_last_commit_of_each_burst_reaches_its_hint_while_the_log_is_open() {
+async fn latest_commit_reaches_the_hint_file_without_closing_the_log() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let mut log = world.open(dir.path()).unwrap();
     let hint = super::marks::Hint::open(&dir.path().join("committed")).unwrap();
@@ -113,7 +113,7 @@ async fn the_last_commit_of_each_burst_reaches_its_hint_while_the_log_is_open() 
 }
 
 #[tokio::test]
-async fn a_log_that_a_snapshot_overtook_goes_on_behind_it() {
+async fn log_purged_past_its_end_continues_after_the_purge_point() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let mut log = world.open(dir.path()).unwrap();
     log.blocking_append(entries(0..5)).await.unwrap();
@@ -146,7 +146,7 @@ async fn a_log_that_lost_a_synced_entry_is_refused() {
     let mut log = world.open(dir.path()).unwrap();
     log.blocking_append(entries(0..5)).await.unwrap();
     drop(log);
-    // As after a crash, which may tear the end of a log, but not what was synced.
+    // Remove the close marker to simulate a crash, which may tear only the unsynced tail.
     std::fs::remove_file(dir.path().join("log").join(spanmq_segment::CLOSED)).unwrap();
     let segment = dir.path().join("log/00000000000000000000.seg");
     let mut bytes = std::fs::read(&segment).unwrap();
@@ -168,7 +168,7 @@ async fn a_damaged_vote_is_refused() {
 }
 
 #[tokio::test]
-async fn on_a_full_disk_an_append_waits_and_reads_go_on() {
+async fn full_disk_blocks_appends_but_not_reads() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let mut log = world.open(dir.path()).unwrap();
     log.blocking_append(entries(0..3)).await.unwrap();
@@ -187,7 +187,7 @@ async fn on_a_full_disk_an_append_waits_and_reads_go_on() {
 }
 
 #[tokio::test]
-async fn a_full_disk_does_not_hold_up_the_shutdown() {
+async fn full_disk_does_not_block_shutdown() {
     let (dir, world) = (tempfile::tempdir().unwrap(), World::default());
     let log = world.open(dir.path()).unwrap();
     world.full.store(true, Ordering::Relaxed);
@@ -224,7 +224,7 @@ async fn an_entry_that_cannot_be_read_back_stops_the_node() {
 async fn eventually(mut holds: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(20);
     while !holds() {
-        assert!(Instant::now() < until, "it did not come about in 20 s");
+        assert!(Instant::now() < until, "condition not met within 20 s");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

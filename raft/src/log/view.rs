@@ -1,4 +1,4 @@
-//! What is known of the log without touching the disk: its ends, and its newest entries.
+//! The in-memory view of the log: its first and last index, and a cache of its newest entries.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ pub(super) struct View {
     /// The last entry, or the last purged one when there is none.
     pub(super) last: Option<LogId>,
     pub(super) purged: Option<LogId>,
-    /// Entries `cache_from..`, with their encoded length; always the end of the log.
+    /// The newest entries of the log, each with its encoded length.
     cache: VecDeque<(Entry, usize)>,
     cache_bytes: usize,
     cache_bytes_max: usize,
@@ -36,14 +36,15 @@ impl View {
         self.cache.front().map_or(u64::MAX, |(entry, _)| entry.log_id.index)
     }
 
-    /// Takes a new entry at the end.
+    /// Appends an entry to the cache.
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) {
         self.last = Some(entry.log_id);
         self.cache_bytes += bytes;
         self.cache.push_back((entry, bytes));
     }
 
-    /// Forgets cached entries above the limit, but none from `written` on: they are nowhere else.
+    /// Evicts the oldest entries while the cache is over its limit. Entries from index `written` on
+    /// are kept, because they are not on disk yet.
     pub(super) fn trim(&mut self, written: u64) {
         while self.cache_bytes > self.cache_bytes_max && self.cached_from() < written {
             self.pop_oldest();
@@ -65,7 +66,7 @@ impl View {
         found
     }
 
-    /// Removes `from` and everything after it; `before` is the entry in front of it.
+    /// Removes entry `from` and all later ones. `before` is the ID of the preceding entry.
     pub(super) fn truncate(&mut self, from: u64, before: Option<LogId>) {
         while let Some((entry, bytes)) = self.cache.pop_back_if(|(e, _)| e.log_id.index >= from) {
             debug_assert!(entry.log_id.index >= from);
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_nowhere_else_stay_in_the_cache() {
+    fn entries_not_yet_on_disk_are_not_evicted() {
         let mut view = view(20, 5);
         view.trim(1);
         assert_eq!(view.cached_from(), 1);
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_ends_at_the_byte_limit_but_is_not_empty() {
+    fn cached_range_obeys_byte_limit_but_returns_at_least_one_entry() {
         let view = view(1000, 5);
         assert_eq!(indexes(&view.cached(1, 4, 1000)), [1, 2, 3]);
         assert_eq!(indexes(&view.cached(1, 4, 20)), [1, 2]);
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_and_purging_move_the_ends() {
+    fn truncate_and_purge_update_the_log_bounds() {
         let mut view = view(1000, 5);
         view.truncate(3, Some(log_id(1, 1, 2)));
         assert_eq!(view.next(), 3);

@@ -28,24 +28,25 @@ use crate::{
     types::{LogId, TypeConfig, Vote},
 };
 
-/// openraft waits for each append, so the queue never holds more than a few.
+/// Capacity of the job queue. openraft waits for each append, so it never holds more than a few
+/// jobs.
 const JOBS_MAX: usize = 1_024;
-/// Appends written and synced together.
+/// Maximum number of appends that are written and synced together.
 const GROUP_MAX: usize = 64;
-/// Pause before a full disk is tried again.
+/// Pause before a write is retried on a full disk.
 const FULL_DISK_RETRY: Duration = Duration::from_millis(200);
 
-/// While commits follow each other, their hint is written so often.
+/// Interval at which the commit hint file is rewritten while the commit index keeps advancing.
 const HINT_PERIOD: Duration = Duration::from_millis(10);
 
 /// The last entry that openraft said was committed.
 pub(super) struct Committed {
     pub(super) last: Option<LogId>,
-    /// The thread will look at it without being told.
+    /// Whether the writer thread is already due to check `last`, so that it needs no notification.
     pub(super) is_watched: bool,
 }
 
-/// Told when a job is done.
+/// Channel on which the result of a job is reported.
 pub(super) type Done = oneshot::Sender<Result<(), io::Error>>;
 
 /// One change of the log.
@@ -55,7 +56,7 @@ pub(super) enum Job {
         vote: Vote,
         done: Done,
     },
-    /// [`Committed`] has moved; nobody waits for it.
+    /// [`Committed`] has advanced, so the hint file needs an update. This job has no reply.
     Committed,
     /// Removes `from` and everything after it; `last` is then the last entry.
     Truncate {
@@ -73,14 +74,14 @@ pub(super) enum Job {
 /// Entries to be made durable together.
 pub(super) struct Append {
     pub(super) first: u64,
-    /// The entry in front, when others are overwritten.
+    /// ID of the entry before `first`. Needed when the append overwrites existing entries.
     pub(super) before: Option<LogId>,
     pub(super) last: LogId,
     pub(super) records: Vec<Vec<u8>>,
     pub(super) flushed: LogFlushed<TypeConfig>,
 }
 
-/// What the thread owns.
+/// The state owned by the log writer thread.
 pub(super) struct Writer {
     pub(super) segments: SegmentLog,
     pub(super) files: LogFiles,
@@ -89,9 +90,9 @@ pub(super) struct Writer {
     pub(super) fatal: FatalHook,
 }
 
-/// The other end, held by the store. The thread ends when the last sender of jobs is dropped.
+/// The store's handle to the writer thread. The thread ends when the last job sender is dropped.
 pub(super) struct Thread {
-    impatient: Arc<AtomicBool>,
+    fail_fast: Arc<AtomicBool>,
     full: Arc<AtomicBool>,
     handle: Option<JoinHandle<()>>,
 }
@@ -102,9 +103,9 @@ impl Thread {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// From now on a full disk is not waited for.
+    /// Makes writes fail on a full disk instead of waiting for space.
     pub(super) fn stop_waiting(&self) {
-        self.impatient.store(true, Ordering::Relaxed);
+        self.fail_fast.store(true, Ordering::Relaxed);
     }
 
     /// Waits for the thread's end.
@@ -125,10 +126,10 @@ impl Drop for Thread {
 
 pub(super) fn start(writer: Writer) -> io::Result<(SyncSender<Job>, Thread)> {
     let (sender, jobs) = sync_channel(JOBS_MAX);
-    let [impatient, full] = std::array::from_fn(|_| Arc::new(AtomicBool::new(false)));
+    let [fail_fast, full] = std::array::from_fn(|_| Arc::new(AtomicBool::new(false)));
     let mut running = Running {
         writer,
-        impatient: impatient.clone(),
+        fail_fast: fail_fast.clone(),
         full: full.clone(),
         failed: None,
         hinted: None,
@@ -138,16 +139,16 @@ pub(super) fn start(writer: Writer) -> io::Result<(SyncSender<Job>, Thread)> {
         let _critical = Critical("the writer of the Raft log");
         running.run(&jobs);
     })?;
-    Ok((sender, Thread { impatient, full, handle: Some(handle) }))
+    Ok((sender, Thread { fail_fast, full, handle: Some(handle) }))
 }
 
 struct Running {
     writer: Writer,
-    impatient: Arc<AtomicBool>,
+    fail_fast: Arc<AtomicBool>,
     full: Arc<AtomicBool>,
-    /// After a failure everything is refused.
+    /// The first write failure. Once it is set, all further writes fail.
     failed: Option<String>,
-    /// What the hint of the last commit says, and when it is looked at again.
+    /// The commit ID last written to the hint file. `hint_due` is when to check it again.
     hinted: Option<LogId>,
     hint_due: Option<Instant>,
 }
@@ -155,7 +156,7 @@ struct Running {
 impl Running {
     fn run(&mut self, jobs: &Receiver<Job>) {
         let mut held = None;
-        // The store sends `Stop` last of all, or goes away.
+        // Run until the store sends `Stop` or is dropped.
         loop {
             match held.take().or_else(|| self.next(jobs)) {
                 None | Some(Job::Stop) => return self.close(),
@@ -176,7 +177,7 @@ impl Running {
         }
     }
 
-    /// Writes the hint if it is behind, and then goes on watching it.
+    /// Writes the commit hint if it is out of date, and in that case schedules another check.
     fn hint_commit(&mut self) {
         let mut committed = self.writer.committed.lock();
         let is_behind = std::mem::replace(&mut self.hinted, committed.last) != committed.last;
@@ -195,28 +196,29 @@ impl Running {
         {
             tracing::warn!(
                 error = with_causes(&error),
-                "the end of the raft log could not be noted"
+                "cannot record the clean shutdown of the raft log"
             );
         }
     }
 
-    /// Does one job, or several appends at once; returns a job that was taken but not done.
+    /// Performs one job, or several appends at once. Returns a job that was dequeued but not
+    /// performed.
     fn perform(&mut self, job: Job, jobs: &Receiver<Job>) -> Option<Job> {
         match job {
             Job::Append(append) => return self.append_group(append, jobs),
             Job::Vote { vote, done } => {
                 let result =
-                    self.persistently("vote", |writer| marks::replace(&writer.files.vote, &vote));
+                    self.retry_while_full("vote", |writer| marks::replace(&writer.files.vote, &vote));
                 let _ = done.send(result);
             }
             Job::Committed => self.hint_commit(),
             Job::Truncate { from, last, done } => {
-                let result = self.persistently("truncate", |writer| writer.truncate(from, last));
+                let result = self.retry_while_full("truncate", |writer| writer.truncate(from, last));
                 let _ = done.send(result);
             }
             Job::Stop => return Some(Job::Stop),
             Job::Purge { upto, done } => {
-                let result = self.persistently("purge", |writer| writer.purge(upto));
+                let result = self.retry_while_full("purge", |writer| writer.purge(upto));
                 let _ = done.send(result);
             }
         }
@@ -233,7 +235,7 @@ impl Running {
                 Err(_) => break,
             }
         }
-        let result = self.persistently("append", |writer| writer.append(&group));
+        let result = self.retry_while_full("append", |writer| writer.append(&group));
         for append in group {
             append.flushed.log_io_completed(match &result {
                 Ok(()) => Ok(()),
@@ -243,9 +245,9 @@ impl Running {
         held
     }
 
-    /// Does `work`; on a full disk again and again, because refusing would stop Raft for good,
-    /// while a node that only waits goes on when space returns (P11).
-    fn persistently(
+    /// Runs `work`, and retries for as long as the disk is full. An error would stop Raft
+    /// permanently, whereas a waiting node resumes when space is freed (P11).
+    fn retry_while_full(
         &mut self,
         what: &'static str,
         mut work: impl FnMut(&mut Writer) -> Result<(), SegmentError>,
@@ -257,13 +259,13 @@ impl Running {
             match work(&mut self.writer) {
                 Ok(()) => {
                     if self.full.swap(false, Ordering::Relaxed) {
-                        tracing::info!(what, "the disk has room again; the raft log goes on");
+                        tracing::info!(what, "the disk has free space again; raft log writes resume");
                     }
                     return Ok(());
                 }
-                Err(error) if error.is_no_space() && !self.impatient() => {
+                Err(error) if error.is_no_space() && !self.fail_fast() => {
                     if !self.full.swap(true, Ordering::Relaxed) {
-                        tracing::error!(what, %error, "the disk is full; free some space, the raft log waits for it");
+                        tracing::error!(what, %error, "the disk is full; raft log writes are blocked until you free some space");
                     }
                     std::thread::sleep(FULL_DISK_RETRY);
                 }
@@ -274,15 +276,15 @@ impl Running {
 
     fn fail(&mut self, what: &'static str, error: &SegmentError) -> io::Error {
         let text = format!("raft log: {what}: {}", with_causes(error));
-        if !self.impatient() {
+        if !self.fail_fast() {
             self.writer.fatal.stop(&FatalCause::Disk(text.clone()));
         }
         self.failed = Some(text.clone());
         io::Error::other(text)
     }
 
-    fn impatient(&self) -> bool {
-        self.impatient.load(Ordering::Relaxed)
+    fn fail_fast(&self) -> bool {
+        self.fail_fast.load(Ordering::Relaxed)
     }
 }
 
@@ -290,7 +292,7 @@ impl Writer {
     fn append(&mut self, group: &[Append]) -> Result<(), SegmentError> {
         let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(()) };
         if self.segments.first() == self.segments.next() && self.segments.next() < first.first {
-            // Only a log that is empty begins further on.
+            // An empty log may start at a later index.
             self.segments.reset(first.first)?;
         }
         if self.segments.next() > first.first {
@@ -306,14 +308,15 @@ impl Writer {
     }
 
     fn truncate(&mut self, from: u64, last: Option<LogId>) -> Result<(), SegmentError> {
-        // First the mark: a power loss in between must not look like a lost entry.
+        // Lower the synced mark first, so that a power loss in between does not look like a lost
+        // entry.
         if let Some(last) = last {
             self.files.synced.write_synced(&last)
         } else {
             self.files.synced.write_synced(&())
         }
         .map_err(|source| SegmentError::Io {
-            action: "write the mark of synced entries beside",
+            action: "write the `synced` file next to",
             file: self.files.vote.clone(),
             source,
         })?;
@@ -330,7 +333,7 @@ impl Writer {
     }
 }
 
-/// The files of the log.
+/// The metadata files of the log.
 pub(super) struct LogFiles {
     pub(super) vote: PathBuf,
     pub(super) purged: PathBuf,

@@ -1,4 +1,4 @@
-//! Takes a snapshot: pointers under the lock, bytes outside of it.
+//! Builds a snapshot. Only pointers are copied under the state lock; encoding happens outside it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,12 +11,12 @@ use super::{
 };
 use crate::types::{Snapshot, SnapshotMeta, StorageError, TypeConfig};
 
-/// Pause before a snapshot that failed is tried again. Raft would stop for good; the log only
-/// grows meanwhile.
+/// Pause before a failed snapshot is retried. Returning the error would stop Raft permanently,
+/// whereas retrying only lets the log grow.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// The current snapshot, which is on disk: shared by builder and state machine, and watched by the
-/// log, which purges nothing beyond it.
+/// The current snapshot on disk. The builder and the state machine share it, and the log watches it
+/// to avoid purging beyond it.
 pub(super) type Current = Arc<watch::Sender<Option<Snapshot>>>;
 
 pub(crate) struct SnapshotBuilder {
@@ -37,7 +37,7 @@ impl SnapshotBuilder {
         tracing::info!(meta = %self.meta, bytes = file.bytes, "snapshot written");
         let snapshot = Snapshot { meta: self.meta.clone(), snapshot: Box::new(file) };
         self.current.send_if_modified(|current| {
-            // A snapshot from the leader may have come in between; the further one counts.
+            // A snapshot from the leader may have been installed meanwhile. Keep the newer one.
             let known = current.as_ref().map(|known| known.meta.last_log_id);
             let is_further = known.is_none_or(|known| known <= self.meta.last_log_id);
             if is_further {
@@ -59,7 +59,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Arc<SnapshotBuilder> {
                 Ok(Ok(snapshot)) => return Ok(snapshot),
                 Ok(Err(error)) => {
                     let full = error.is_no_space();
-                    tracing::error!(%error, full, "writing a snapshot failed; it is tried again");
+                    tracing::error!(%error, full, "writing a snapshot failed; retrying");
                     tokio::time::sleep(RETRY).await;
                 }
                 Err(panic) => {

@@ -1,4 +1,4 @@
-//! The directory of snapshots: which one is current, which may go.
+//! The snapshot directory: file naming, finding the newest snapshot, and deleting old ones.
 
 use std::{
     collections::BTreeMap,
@@ -9,11 +9,11 @@ use std::{
 use super::file::{SnapshotError, io_error};
 use crate::types::SnapshotMeta;
 
-/// Newest snapshots that are kept; the one before the last helps when the last is damaged and the
-/// log still reaches back.
+/// Number of snapshots kept. The second newest is the fallback if the newest is damaged and the log
+/// still reaches back far enough.
 const KEPT: usize = 2;
 
-/// Where snapshots lie. Names sort by the index they reach.
+/// The directory of snapshot files. File names sort by the snapshot's last log index.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotDir(PathBuf);
 
@@ -28,7 +28,7 @@ impl SnapshotDir {
         Ok(dir)
     }
 
-    /// Whole snapshots, newest first.
+    /// Paths of the complete snapshots, newest first.
     pub(crate) fn newest_first(&self) -> Result<Vec<PathBuf>, SnapshotError> {
         let by_index: BTreeMap<(u64, PathBuf), ()> = self
             .files()?
@@ -38,18 +38,19 @@ impl SnapshotDir {
         Ok(by_index.into_keys().rev().map(|(_, file)| file).collect())
     }
 
-    /// The name of the snapshot `meta`.
+    /// The file path for the snapshot described by `meta`.
     pub(crate) fn path_of(&self, meta: &SnapshotMeta) -> PathBuf {
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        self.0.join(format!("{index:020}-{}.snap", plain(&meta.snapshot_id)))
+        self.0.join(format!("{index:020}-{}.snap", sanitize(&meta.snapshot_id)))
     }
 
-    /// A name for a snapshot that is being written or received.
+    /// A temporary path for a snapshot that is being written or received.
     pub(crate) fn temporary(&self, what: &str) -> PathBuf {
-        self.0.join(format!("{}.tmp", plain(what)))
+        self.0.join(format!("{}.tmp", sanitize(what)))
     }
 
-    /// Removes all but the newest snapshots. Those being sent stay readable through their handle.
+    /// Deletes all but the newest snapshots. A snapshot that is being sent stays readable through
+    /// its open handle.
     pub(crate) fn retain_newest(&self) -> Result<(), SnapshotError> {
         for file in self.newest_first()?.into_iter().skip(KEPT) {
             fs::remove_file(&file).map_err(io_error("remove the old", &file))?;
@@ -63,8 +64,8 @@ impl SnapshotDir {
     }
 }
 
-/// A snapshot id comes from another node, so it does not go into a path as it is.
-fn plain(text: &str) -> String {
+/// Sanitises `text` for use in a file name, because a snapshot ID may come from another node.
+fn sanitize(text: &str) -> String {
     text.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(80).collect()
 }
 
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_two_stay_and_unfinished_ones_go() {
+    fn cleanup_keeps_the_newest_two_snapshots_and_no_temporary_files() {
         let temp = tempfile::tempdir().unwrap();
         let dir = SnapshotDir::open(temp.path()).unwrap();
         let paths: Vec<_> = [9, 10, 100].map(|index| dir.path_of(&meta(index, "x"))).into();
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_from_elsewhere_cannot_leave_the_directory() {
+    fn snapshot_id_cannot_cause_path_traversal() {
         let temp = tempfile::tempdir().unwrap();
         let dir = SnapshotDir::open(temp.path()).unwrap();
         let path = dir.path_of(&meta(1, "../../etc/passwd"));

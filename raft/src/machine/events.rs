@@ -1,4 +1,5 @@
-//! Tells listeners of the events that they asked for, and wakes no other.
+//! Delivers state change events to listeners. A listener is woken only for events that match its
+//! filter.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -7,13 +8,14 @@ use parking_lot::Mutex;
 use spanmq_state::Event;
 use tokio::sync::Notify;
 
-/// Entries whose events wait for a slow listener; one that falls behind reads the state anew.
+/// Maximum backlog of a listener, in log entries. On overflow the backlog is dropped, and the
+/// listener must reread the state.
 const ENTRIES_MAX: usize = 4_096;
 
-/// What a listener hears.
+/// A notification delivered to an event listener.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// The events of one entry.
+    /// The matching events of one log entry.
     Events(Vec<Event>),
     /// Anything may have changed: a snapshot was installed, or the listener fell behind.
     Missed,
@@ -25,43 +27,44 @@ pub struct Events(Arc<Listener>);
 struct Listener {
     wants: Box<dyn Fn(&Event) -> bool + Send + Sync>,
     waiting: Mutex<VecDeque<Heard>>,
-    told: Notify,
+    wakeup: Notify,
 }
 
 impl Events {
-    /// Waits for the next. Safe to cancel.
+    /// Waits for the next notification. Cancel-safe.
     pub async fn next(&mut self) -> Heard {
-        // A long backlog must not hold up the other tasks of the listener's thread.
+        // Yield regularly, so that a long backlog does not starve other tasks on the listener's
+        // thread.
         tokio::task::coop::consume_budget().await;
         loop {
-            if let Some(heard) = self.0.waiting.lock().pop_front() {
-                return heard;
+            if let Some(received) = self.0.waiting.lock().pop_front() {
+                return received;
             }
-            self.0.told.notified().await;
+            self.0.wakeup.notified().await;
         }
     }
 }
 
 impl Listener {
-    fn tell(&self, heard: Heard) {
+    fn notify(&self, received: Heard) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= ENTRIES_MAX {
             *waiting = VecDeque::from([Heard::Missed]);
         }
-        waiting.push_back(heard);
+        waiting.push_back(received);
         drop(waiting);
-        self.told.notify_one();
+        self.wakeup.notify_one();
     }
 }
 
-/// All who listen.
+/// All registered event listeners.
 #[derive(Default)]
 pub(super) struct Listeners(Mutex<Vec<Weak<Listener>>>);
 
 impl Listeners {
     pub(super) fn add(&self, wants: impl Fn(&Event) -> bool + Send + Sync + 'static) -> Events {
         let listener =
-            Listener { wants: Box::new(wants), waiting: Mutex::default(), told: Notify::new() };
+            Listener { wants: Box::new(wants), waiting: Mutex::default(), wakeup: Notify::new() };
         let listener = Arc::new(listener);
         let mut all = self.0.lock();
         all.retain(|other| other.strong_count() > 0);
@@ -69,7 +72,7 @@ impl Listeners {
         Events(listener)
     }
 
-    pub(super) fn tell(&self, events: &[Event]) {
+    pub(super) fn notify(&self, events: &[Event]) {
         if events.is_empty() {
             return;
         }
@@ -77,13 +80,13 @@ impl Listeners {
             let wanted = events.iter().filter(|event| (listener.wants)(event));
             let wanted: Vec<Event> = wanted.cloned().collect();
             if !wanted.is_empty() {
-                listener.tell(Heard::Events(wanted));
+                listener.notify(Heard::Events(wanted));
             }
         }
     }
 
-    pub(super) fn tell_missed(&self) {
-        self.present().iter().for_each(|listener| listener.tell(Heard::Missed));
+    pub(super) fn notify_missed(&self) {
+        self.present().iter().for_each(|listener| listener.notify(Heard::Missed));
     }
 
     fn present(&self) -> Vec<Arc<Listener>> {
@@ -101,33 +104,33 @@ mod tests {
         Event::Remote { peer: name.to_string().into() }
     }
 
-    fn heard(events: &mut Events) -> Vec<Heard> {
+    fn received(events: &mut Events) -> Vec<Heard> {
         std::iter::from_fn(|| events.next().now_or_never()).collect()
     }
 
     #[test]
-    fn a_listener_hears_only_what_it_wants() {
+    fn listener_receives_only_events_matching_its_filter() {
         let listeners = Listeners::default();
         let mut events = listeners.add(|event| matches!(event, Event::Remote { .. }));
-        listeners.tell(&[Event::Cluster]);
-        listeners.tell(&[remote(1), Event::Cluster, remote(2)]);
-        listeners.tell_missed();
-        assert_eq!(heard(&mut events), [Heard::Events(vec![remote(1), remote(2)]), Heard::Missed]);
+        listeners.notify(&[Event::Cluster]);
+        listeners.notify(&[remote(1), Event::Cluster, remote(2)]);
+        listeners.notify_missed();
+        assert_eq!(received(&mut events), [Heard::Events(vec![remote(1), remote(2)]), Heard::Missed]);
     }
 
     #[test]
-    fn one_that_falls_behind_is_told_so_and_costs_the_others_nothing() {
+    fn slow_listener_gets_missed_notice_without_affecting_others() {
         let listeners = Listeners::default();
         let [mut slow, mut quick] = [(); 2].map(|()| listeners.add(|_| true));
         for name in 0..=ENTRIES_MAX {
-            listeners.tell(&[remote(name)]);
-            assert_eq!(heard(&mut quick), [Heard::Events(vec![remote(name)])]);
+            listeners.notify(&[remote(name)]);
+            assert_eq!(received(&mut quick), [Heard::Events(vec![remote(name)])]);
         }
-        assert_eq!(heard(&mut slow), [Heard::Missed, Heard::Events(vec![remote(ENTRIES_MAX)])]);
+        assert_eq!(received(&mut slow), [Heard::Missed, Heard::Events(vec![remote(ENTRIES_MAX)])]);
     }
 
     #[test]
-    fn what_a_listener_holds_goes_with_it() {
+    fn dropping_a_listener_frees_its_filter() {
         let (listeners, held) = (Listeners::default(), Arc::new(()));
         let inside = held.clone();
         drop(listeners.add(move |_| Arc::strong_count(&inside) > 0));

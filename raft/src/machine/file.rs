@@ -1,12 +1,12 @@
-//! A snapshot as a file.
+//! The snapshot file format.
 //!
 //! ```text
 //! file   = magic "SPANMQSS" | version u32 | record*
 //! record = kind u8 | length u32 | crc32 u32 | body      kinds: 1 meta, 2 chunk, 3 end
 //! ```
 //! Numbers are little-endian; the checksum covers kind, length and body. The end record holds the
-//! number of chunks, so a file that was cut off at a record is noticed. A file gets its name only
-//! when it is whole and synced (C3).
+//! number of chunks, so truncation at a record boundary is detected. A file gets its final name
+//! only when it is complete and synced (C3).
 
 use std::{
     fs::{File, OpenOptions},
@@ -102,7 +102,7 @@ impl SnapshotWriter {
         self.record(KIND_CHUNK, body)
     }
 
-    /// Syncs the file and gives it its name, durably.
+    /// Syncs the file and durably renames it to `path`.
     pub(crate) fn finish(mut self, path: &Path) -> Result<SnapshotFile, SnapshotError> {
         let chunks = self.chunks;
         self.record(KIND_END, &chunks.to_le_bytes())?;
@@ -131,7 +131,7 @@ pub(crate) fn create_private(path: &Path) -> Result<File, SnapshotError> {
     options.open(path).map_err(io_error("create", path))
 }
 
-/// Gives a whole, synced file its name.
+/// Durably renames a complete, synced snapshot file to its final `path`.
 pub(super) fn publish(temporary: &Path, path: &Path) -> Result<SnapshotFile, SnapshotError> {
     std::fs::rename(temporary, path).map_err(io_error("rename", path))?;
     if let Some(dir) = path.parent() {
@@ -140,7 +140,8 @@ pub(super) fn publish(temporary: &Path, path: &Path) -> Result<SnapshotFile, Sna
     SnapshotFile::open(path)
 }
 
-/// Reads a snapshot; `chunk` takes its parts in order and may refuse them with a reason.
+/// Reads a snapshot file, and passes each chunk in order to `chunk`, which may reject it with a
+/// reason.
 pub(crate) fn read(
     path: &Path,
     mut chunk: impl FnMut(&[u8]) -> Result<(), String>,
@@ -194,7 +195,7 @@ impl Reader {
         let length = u32::from_le_bytes(self.take()?);
         let crc = u32::from_le_bytes(self.take()?);
         if length as usize > SNAPSHOT_CHUNK_MAX {
-            return Err(self.damaged("a record is longer than any can be"));
+            return Err(self.damaged("a record exceeds the size limit"));
         }
         if self.offset + u64::from(length) > self.file_bytes {
             return Err(self.damaged("it is cut off"));
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_reads_back() {
+    fn snapshot_file_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let (meta, chunks) = read_all(&write(dir.path())).unwrap();
         assert_eq!(meta.snapshot_id, "1-1-7");
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_either_read_back_or_not_written() {
+    fn large_chunk_round_trips_and_oversized_chunk_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let temporary = dir.path().join("s.tmp");
         let mut writer = SnapshotWriter::create(&temporary, &SnapshotMeta::default()).unwrap();
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_anywhere_is_noticed() {
+    fn any_corrupt_byte_in_a_snapshot_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = write(dir.path());
         let whole = std::fs::read(&path).unwrap();
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_off_file_is_noticed_wherever_it_ends() {
+    fn snapshot_truncated_at_any_length_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = write(dir.path());
         let whole = std::fs::read(&path).unwrap();
@@ -308,12 +309,12 @@ mod tests {
     }
 
     #[test]
-    fn an_announced_length_beyond_the_limit_takes_no_memory() {
+    fn oversized_record_length_is_refused_before_allocation() {
         let dir = tempfile::tempdir().unwrap();
         let path = write(dir.path());
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[13..17].copy_from_slice(&u32::MAX.to_le_bytes());
         std::fs::write(&path, bytes).unwrap();
-        assert!(read_all(&path).unwrap_err().to_string().contains("longer than any"));
+        assert!(read_all(&path).unwrap_err().to_string().contains("exceeds the size limit"));
     }
 }

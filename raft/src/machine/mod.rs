@@ -1,8 +1,9 @@
 //! The state machine: `spanmq_state::State` behind openraft, its views, and its snapshots.
 //!
-//! What is decided here: when readers see a change (after the whole entry, before its proposer is
-//! told), how a snapshot is taken (pointers under the lock, bytes outside of it), and which
-//! snapshot a node starts from. What a command does is `spanmq-state`'s matter.
+//! This module decides when readers see a change (after the whole entry is applied, before its
+//! proposer gets the reply), how a snapshot is taken (pointers are copied under the lock and
+//! encoded outside it), and which snapshot a node starts from. `spanmq-state` defines the effect of
+//! commands.
 
 mod build;
 mod dir;

@@ -1,4 +1,4 @@
-//! The state on this node, as others may look at it.
+//! This node's copy of the replicated state, and read access to it.
 
 use std::{ops::Deref, sync::Arc};
 
@@ -37,23 +37,23 @@ impl Replica {
         })
     }
 
-    /// The state, held still while the answer lives: be quick.
+    /// Read-locks the state. Drop the guard quickly, because it blocks applying entries.
     pub(crate) fn read(&self) -> StateRef<'_> {
         StateRef(self.inner.read())
     }
 
-    /// The same without waiting: none while an entry is applied.
+    /// Non-blocking `read`: returns `None` while an entry is being applied.
     pub(crate) fn try_read(&self) -> Option<StateRef<'_>> {
         self.inner.try_read().map(StateRef)
     }
 
-    /// Next index to be applied, now and with every change: `n` means entries below `n` are.
+    /// Watches the next index to be applied: `n` means that all entries below `n` are applied.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// As [`Self::applied`], but it moves only when the publishers' view changes: a node that has
-    /// applied so far routes as this one does.
+    /// Like [`Self::applied`], but advances only when the publishers' route view changes. A node
+    /// that has applied up to this index has the same routes as this node.
     pub(crate) fn routed(&self) -> watch::Receiver<u64> {
         self.routed.subscribe()
     }
@@ -62,14 +62,14 @@ impl Replica {
         self.listeners.add(wants)
     }
 
-    /// The last applied entry and the digest there, read together (P9).
+    /// The last applied log ID and the state digest at that entry, read atomically (P9).
     pub(crate) fn digest(&self) -> (Option<LogId>, Digest) {
         let inner = self.inner.read();
         (inner.applied, inner.state.digest())
     }
 
-    pub(super) fn look<T>(&self, look: impl FnOnce(&Inner) -> T) -> T {
-        look(&self.inner.read())
+    pub(super) fn with_inner<T>(&self, read: impl FnOnce(&Inner) -> T) -> T {
+        read(&self.inner.read())
     }
 
     pub(super) fn apply(&self, id: LogId, batch: &Batch, changes: &mut Changes) -> Vec<Reply> {
@@ -78,7 +78,8 @@ impl Replica {
         inner.state.apply(id.index, batch, changes)
     }
 
-    /// An entry that changes nothing but the position, and perhaps the membership.
+    /// Applies a blank or membership entry, which changes only the applied index and the
+    /// membership.
     pub(super) fn advance(&self, id: LogId, membership: Option<StoredMembership>) {
         let mut inner = self.inner.write();
         inner.applied = Some(id);
@@ -89,24 +90,25 @@ impl Replica {
     }
 
     pub(super) fn replace(&self, fresh: Inner) {
-        // The old state is dropped outside of the lock: a big one takes a while.
+        // Drop the old state outside the lock, because freeing a large state is slow.
         let _old = std::mem::replace(&mut *self.inner.write(), fresh);
-        self.listeners.tell_missed();
+        self.listeners.notify_missed();
         self.published(true);
     }
 
-    /// Readers and proposers hear of it when views and state have it.
+    /// Publishes the applied index to readers and proposers. Call this after the state and the
+    /// views are updated.
     pub(super) fn published(&self, has_routes: bool) {
         let position = position(self.inner.read().applied);
         if has_routes {
-            // First: a proposer that hears of its entry asks for this next.
+            // Update `routed` first: a proposer reads it as soon as it sees its entry applied.
             self.routed.send_replace(position);
         }
         self.applied.send_replace(position);
     }
 
-    pub(super) fn tell(&self, events: &[Event]) {
-        self.listeners.tell(events);
+    pub(super) fn notify(&self, events: &[Event]) {
+        self.listeners.notify(events);
     }
 }
 
@@ -114,7 +116,7 @@ fn position(applied: Option<LogId>) -> u64 {
     applied.map_or(0, |id| id.index + 1)
 }
 
-/// The state, held still while this lives.
+/// A read guard on the replicated state. No entry can be applied until it is dropped.
 pub struct StateRef<'a>(RwLockReadGuard<'a, Inner>);
 
 impl Deref for StateRef<'_> {

@@ -1,4 +1,4 @@
-//! The state machine as openraft sees it.
+//! The implementation of openraft's state machine trait.
 
 use std::{path::Path, sync::Arc};
 
@@ -21,14 +21,15 @@ use crate::types::{
     Entry, LogId, Snapshot, SnapshotFile, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
 
-/// No snapshot is longer (C3).
+/// Maximum size of a snapshot (C3).
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 16 << 30;
 
-/// Changes that wait to be shown to readers, unless one entry has more: of an entry they see all or
-/// nothing. What holds them keeps the room of as many as there ever were.
-const SHOWN_AT_ONCE: usize = 4_096;
+/// Number of buffered view changes at which they are published to readers. One entry may exceed it,
+/// because readers see an entry atomically. The limit matters because the buffers keep their peak
+/// capacity.
+const BUFFERED_CHANGES_MAX: usize = 4_096;
 
-/// What a node starts from.
+/// The state and snapshot loaded from disk at startup.
 pub(crate) struct Loaded {
     pub(crate) dir: SnapshotDir,
     state: State,
@@ -36,7 +37,7 @@ pub(crate) struct Loaded {
 }
 
 impl Loaded {
-    /// The members as the snapshot knows them.
+    /// The membership stored in the snapshot.
     pub(crate) fn membership(&self) -> StoredMembership {
         self.snapshot.as_ref().map(|known| known.meta.last_membership.clone()).unwrap_or_default()
     }
@@ -47,7 +48,7 @@ impl Loaded {
     }
 }
 
-/// Reads the newest snapshot that is sound. The caller compares it with where the log begins.
+/// Loads the newest intact snapshot. The caller must check that it reaches the start of the log.
 pub(crate) fn load_newest(path: &Path) -> Result<Loaded, SnapshotError> {
     let dir = SnapshotDir::open(path)?;
     for file in dir.newest_first()? {
@@ -77,7 +78,7 @@ pub(crate) fn read_state(path: &Path) -> Result<(SnapshotMeta, State), SnapshotE
     Ok((meta, state))
 }
 
-/// Applies entries; the only one who writes.
+/// Applies log entries. It is the only writer of the replicated state.
 pub(crate) struct StateMachine {
     replica: Arc<Replica>,
     /// Only ever used through `get_mut`; openraft wants its state machine `Sync`.
@@ -90,7 +91,8 @@ pub(crate) struct StateMachine {
 }
 
 impl StateMachine {
-    /// The machine, what others may read of it, and the publishers' view.
+    /// Returns the state machine, a read handle to its state, and a factory for readers of the
+    /// route view.
     pub(crate) fn new(loaded: Loaded, fatal: FatalHook) -> (Self, Arc<Replica>, ViewReaderFactory) {
         let (applied, membership) = match &loaded.snapshot {
             Some(snapshot) => (snapshot.meta.last_log_id, snapshot.meta.last_membership.clone()),
@@ -112,7 +114,7 @@ impl StateMachine {
         (machine, replica, readers)
     }
 
-    /// The newest snapshot that is on disk and in the state.
+    /// Watches the newest snapshot that is both on disk and reflected in the state.
     pub(crate) fn snapshot(&self) -> watch::Receiver<Option<Snapshot>> {
         self.current.subscribe()
     }
@@ -128,21 +130,22 @@ impl StateMachine {
             EntryPayload::Normal(batch) => {
                 self.check_version(id, &batch)?;
                 let replies = self.replica.apply(id, &batch, &mut self.changes);
-                self.replica.tell(&std::mem::take(&mut self.changes.events));
+                self.replica.notify(&std::mem::take(&mut self.changes.events));
                 return Ok(Applied { index: id.index, replies });
             }
         }
         Ok(nothing)
     }
 
-    /// Readers see what was applied up to `index`.
-    fn show(&mut self, index: u64) {
+    /// Publishes the buffered view changes, up to log index `index`, to readers.
+    fn publish_view(&mut self, index: u64) {
         self.view.get_mut().absorb(self.changes.view.drain(..), index);
-        // A long entry must not hold its room for ever.
-        self.changes.view.shrink_to(SHOWN_AT_ONCE);
+        // Release the extra capacity that a large entry needed.
+        self.changes.view.shrink_to(BUFFERED_CHANGES_MAX);
     }
 
-    /// Skipping an entry would make this node's state differ from the others' (P9).
+    /// Stops the node if the batch has an unsupported version. Skipping it would make this node's
+    /// state diverge from the others' (P9).
     fn check_version(&self, id: LogId, batch: &Batch) -> Result<(), StorageError> {
         if batch.is_supported() {
             return Ok(());
@@ -161,7 +164,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Arc<SnapshotBuilder>;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
-        Ok(self.replica.look(|inner| (inner.applied, inner.membership.clone())))
+        Ok(self.replica.with_inner(|inner| (inner.applied, inner.membership.clone())))
     }
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<Applied>, StorageError>
@@ -169,14 +172,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // The log goes on while applying stands still: this node lags and says so to nobody.
+        // Lets tests pause applying while replication continues, so that this node lags silently.
         blocking::fail_point("raft::apply").await;
         let (mut replies, mut has_routes) = (Vec::new(), false);
         for entry in entries {
             let applied = self.apply_entry(entry)?;
             has_routes |= !self.changes.view.is_empty();
-            if self.changes.view.len() >= SHOWN_AT_ONCE {
-                self.show(applied.index);
+            if self.changes.view.len() >= BUFFERED_CHANGES_MAX {
+                self.publish_view(applied.index);
             }
             replies.push(applied);
             if replies.len() % 16 == 0 {
@@ -184,7 +187,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
         }
         if let Some(last) = replies.last() {
-            self.show(last.index);
+            self.publish_view(last.index);
         }
         self.replica.published(has_routes);
         Ok(replies)
@@ -194,7 +197,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.snapshots += 1;
         let (last_log_id, last_membership, content) = self
             .replica
-            .look(|inner| (inner.applied, inner.membership.clone(), inner.state.snapshot()));
+            .with_inner(|inner| (inner.applied, inner.membership.clone(), inner.state.snapshot()));
         let snapshot_id = last_log_id.map_or_else(
             || format!("0-0-0-{}", self.snapshots),
             |id| {
@@ -237,7 +240,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 file::publish(&snapshot.path, &path)?
             };
             if meta_inside.last_log_id != meta.last_log_id {
-                let detail = "it reaches another entry than announced".to_owned();
+                let detail = "its last entry differs from the announced one".to_owned();
                 return Err(SnapshotError::Damaged { file: path, offset: 0, detail });
             }
             Ok((Snapshot { meta, snapshot: Box::new(file) }, state))
@@ -255,7 +258,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.replica.replace(Inner { state, applied, membership });
         self.current.send_replace(Some(snapshot));
         block_in_place(|| self.dir.retain_newest())
-            .unwrap_or_else(|error| tracing::warn!(%error, "old snapshots stay"));
+            .unwrap_or_else(|error| tracing::warn!(%error, "cannot delete old snapshots"));
         Ok(())
     }
 

@@ -1,4 +1,5 @@
-//! openraft's tests of log store and state machine, and ours of what it does not cover.
+//! Runs openraft's test suite for the log store and state machine, plus tests for cases that it
+//! does not cover.
 
 use std::{path::Path, sync::Arc};
 
@@ -36,7 +37,7 @@ fn machine(dir: &Path) -> (StateMachine, Arc<Replica>) {
 }
 
 #[test]
-fn the_stores_pass_the_tests_of_openraft() {
+fn stores_pass_the_openraft_test_suite() {
     Suite::test_all(Builder).unwrap();
 }
 
@@ -68,7 +69,7 @@ async fn a_restarted_machine_begins_with_its_newest_snapshot() {
 }
 
 #[tokio::test]
-async fn a_damaged_snapshot_is_passed_over_for_an_older_one() {
+async fn damaged_snapshot_falls_back_to_an_older_one() {
     let dir = tempfile::tempdir().unwrap();
     let (mut first, _) = machine(dir.path());
     first.apply([setting(1, "1")]).await.unwrap();
@@ -84,7 +85,7 @@ async fn a_damaged_snapshot_is_passed_over_for_an_older_one() {
 }
 
 #[tokio::test]
-async fn only_an_entry_that_changes_the_view_counts_as_routed() {
+async fn routed_index_advances_only_when_the_route_view_changes() {
     let dir = tempfile::tempdir().unwrap();
     let (mut machine, replica) = machine(dir.path());
     let route = |index| {
@@ -122,20 +123,21 @@ async fn an_installed_snapshot_replaces_state_view_and_position() {
     assert_eq!(again.applied_state().await.unwrap().0, Some(log_id(1, 1, 7)));
 }
 
-/// What openraft orders while a snapshot is still being installed (0.9.25, `install_full_snapshot`).
+/// openraft requests the purge while the snapshot is still being installed (0.9.25,
+/// `install_full_snapshot`).
 #[tokio::test]
-async fn the_log_is_purged_when_the_snapshot_that_replaces_it_is_installed() {
+async fn purge_is_deferred_until_the_snapshot_is_installed() {
     let (leader_dir, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (mut leader, _) = machine(leader_dir.path());
     leader.apply([setting(7, "seven")]).await.unwrap();
     let sent = snapshot_of(&mut leader).await;
     let (mut follower, _) = machine(dir.path());
     let open = || LogStore::open(&dir.path().join("raft"), &LogOptions::default()).unwrap();
-    let mut log = open().within(follower.snapshot());
+    let mut log = open().limit_purges_to(follower.snapshot());
     log.blocking_append((1..4).map(|index| setting(index, "old"))).await.unwrap();
     log.purge(log_id(1, 1, 7)).await.unwrap();
-    assert_eq!(log.purged(), None, "dead now, the node would have neither log nor snapshot");
-    // A new leader may have more before the snapshot is installed.
+    assert_eq!(log.purged(), None, "a crash now would leave neither log nor snapshot");
+    // A new leader may send more entries before the snapshot is installed.
     let appending = {
         let mut log = log.clone();
         tokio::spawn(async move { log.blocking_append([setting(8, "eight")]).await })
@@ -153,18 +155,18 @@ async fn the_log_is_purged_when_the_snapshot_that_replaces_it_is_installed() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_snapshot_that_never_comes_is_told() {
+async fn append_fails_if_the_awaited_snapshot_is_never_installed() {
     let dir = tempfile::tempdir().unwrap();
     let (follower, _) = machine(dir.path());
     let log = LogStore::open(&dir.path().join("raft"), &LogOptions::default()).unwrap();
-    let mut log = log.within(follower.snapshot());
+    let mut log = log.limit_purges_to(follower.snapshot());
     log.purge(log_id(1, 1, 7)).await.unwrap();
     drop(follower);
     assert!(log.blocking_append([setting(8, "eight")]).await.is_err());
 }
 
 #[tokio::test]
-async fn a_snapshot_holds_the_state_as_it_was_when_it_was_begun() {
+async fn snapshot_excludes_entries_applied_after_it_started() {
     let dir = tempfile::tempdir().unwrap();
     let (mut first, replica) = machine(dir.path());
     first.apply([setting(1, "1")]).await.unwrap();
@@ -177,7 +179,7 @@ async fn a_snapshot_holds_the_state_as_it_was_when_it_was_begun() {
 }
 
 #[tokio::test]
-async fn an_entry_of_a_later_version_stops_the_node_and_changes_nothing() {
+async fn entry_with_a_newer_version_stops_the_node_without_applying() {
     let dir = tempfile::tempdir().unwrap();
     let stopped = Arc::new(parking_lot::Mutex::new(None));
     let hook = {

@@ -1,5 +1,5 @@
-//! Three nodes: they form, agree, lose leaders, catch up, shrink (docs/dev/chaos.md, J and R scenarios at
-//! the level of this crate).
+//! Three-node tests: cluster formation, replication, leader loss, catch-up and member removal (the
+//! J and R scenarios of docs/dev/chaos.md, at the level of this crate).
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn leader_of(nodes: &[RaftNode]) -> Option<usize> {
 }
 
 #[tokio::test]
-async fn three_nodes_form_and_every_one_of_them_takes_proposals() {
+async fn three_nodes_form_a_cluster_and_each_accepts_proposals() {
     let sites = sites();
     let nodes = three(&sites).await;
     for (n, node) in nodes.iter().enumerate() {
@@ -38,7 +38,7 @@ async fn three_nodes_form_and_every_one_of_them_takes_proposals() {
 }
 
 #[tokio::test]
-async fn a_subscription_that_is_visible_is_in_the_view_of_every_node_with_a_lease() {
+async fn visible_route_is_in_the_view_of_every_lease_holder() {
     let sites = sites();
     let nodes = three(&sites).await;
     holds("all hold leases", || nodes.iter().all(RaftNode::lease_held)).await;
@@ -52,14 +52,14 @@ async fn a_subscription_that_is_visible_is_in_the_view_of_every_node_with_a_leas
         for node in &nodes {
             let (mut reader, mut targets) = (node.reader(), Targets::default());
             assert!(reader.targets(&filter, &mut targets));
-            // Looked at after matching, as a publisher does.
+            // Check the lease after matching the routes, as the publish path does.
             assert!(!targets.is_empty() || !node.lease_held(), "round {n}");
         }
     }
 }
 
 #[tokio::test]
-async fn what_changes_no_route_becomes_visible_too() {
+async fn non_route_change_becomes_visible_on_every_lease_holder() {
     let sites = sites();
     let nodes = three(&sites).await;
     holds("all hold leases", || nodes.iter().all(RaftNode::lease_held)).await;
@@ -74,7 +74,7 @@ async fn what_changes_no_route_becomes_visible_too() {
 }
 
 #[tokio::test]
-async fn when_the_leader_dies_another_takes_over_and_nothing_is_lost() {
+async fn leader_crash_elects_a_new_leader_without_data_loss() {
     let sites = sites();
     let mut nodes = Vec::from(three(&sites).await);
     put(&nodes[1], "before", "1").await;
@@ -91,7 +91,7 @@ async fn when_the_leader_dies_another_takes_over_and_nothing_is_lost() {
 }
 
 #[tokio::test]
-async fn the_routes_of_a_dead_member_go_and_those_of_the_living_stay() {
+async fn only_the_routes_of_a_dead_member_are_removed() {
     let sites = sites()
         .map(|site| Site { tune: |options| options.lease = Duration::from_millis(1_500), ..site });
     let mut nodes = Vec::from(three(&sites).await);
@@ -105,12 +105,12 @@ async fn the_routes_of_a_dead_member_go_and_those_of_the_living_stay() {
         let (mut reader, mut targets) = (nodes[0].reader(), Targets::default());
         reader.targets(&format!("of/{n}"), &mut targets) && !targets.is_empty()
     };
-    holds("its routes go", || !wanted(dead)).await;
+    holds("its routes are removed", || !wanted(dead)).await;
     assert!((0..3).filter(|n| *n != dead).all(wanted));
 }
 
 #[tokio::test]
-async fn without_a_quorum_proposals_fail_in_time_and_reads_are_not_called_fresh() {
+async fn proposals_and_read_barriers_fail_without_a_quorum() {
     let sites = sites().map(|site| Site {
         tune: |options| options.propose_timeout = Duration::from_millis(800),
         ..site
@@ -120,18 +120,18 @@ async fn without_a_quorum_proposals_fail_in_time_and_reads_are_not_called_fresh(
     let alone = nodes.pop().unwrap();
     eventually("a fresh read", async || alone.read_barrier().await.ok()).await;
     nodes.clear();
-    eventually("it notices", async || {
+    eventually("it detects the lost quorum", async || {
         let refused = put_once(&alone, "a", "2").await.err()?;
         matches!(refused, ProposeError::NoQuorum).then_some(())
     })
     .await;
     assert_eq!(alone.read_barrier().await, Err(ProposeError::NoQuorum));
-    assert_eq!(value(&alone, "a").as_deref(), Some("1"), "what it has stays readable");
+    assert_eq!(value(&alone, "a").as_deref(), Some("1"), "local state stays readable");
     holds("its lease ends", || !alone.lease_held()).await;
 }
 
 #[tokio::test]
-async fn a_straggler_gets_a_snapshot_and_catches_up_without_new_writes() {
+async fn lagging_member_catches_up_by_snapshot_without_new_writes() {
     let sites = sites().map(|site| Site { tune: |options| options.snapshot_after = 30, ..site });
     let [first, second, third] = three(&sites).await;
     third.shutdown().await;
@@ -139,9 +139,9 @@ async fn a_straggler_gets_a_snapshot_and_catches_up_without_new_writes() {
     for n in 0..150 {
         put(&first, "n", &n.to_string()).await;
     }
-    // Twice the snapshot distance behind is what openraft sends a snapshot for.
+    // openraft sends a snapshot to a member that lags by twice `snapshot_after`.
     holds("the log is purged", || first.status().purged.is_some_and(|index| index > 60)).await;
-    holds("on both", || second.status().purged.is_some_and(|index| index > 60)).await;
+    holds("second log is purged", || second.status().purged.is_some_and(|index| index > 60)).await;
     let third = sites[2].restart(StartMode::Wait).await;
     holds("it catches up", || value(&third, "n").as_deref() == Some("149")).await;
     assert!(third.status().snapshot.is_some());
@@ -164,7 +164,7 @@ async fn all_nodes_restarted_at_once_serve_again() {
 }
 
 #[tokio::test]
-async fn a_member_that_comes_back_under_another_address_is_found_again() {
+async fn member_restarted_at_a_new_address_rejoins() {
     let mut sites = sites();
     let [first, second, third] = three(&sites).await;
     third.shutdown().await;
@@ -188,7 +188,7 @@ async fn a_wiped_node_is_refused_until_the_old_member_is_removed() {
     })
     .await;
     let wiped = sites[2].join(&[&first]);
-    let reason = tokio::time::timeout(common::PATIENCE, wiped.ready()).await.unwrap().unwrap_err();
+    let reason = tokio::time::timeout(common::TIMEOUT, wiped.ready()).await.unwrap().unwrap_err();
     assert!(reason.contains("belongs to member") && reason.contains("remove"), "{reason}");
     assert_eq!(first.status().members.len(), 3, "nothing changed");
     drop(wiped);
@@ -201,7 +201,7 @@ async fn a_wiped_node_is_refused_until_the_old_member_is_removed() {
 }
 
 #[tokio::test]
-async fn joining_through_a_node_that_is_cut_off_fails_in_time_and_changes_nothing() {
+async fn join_through_a_node_without_quorum_times_out_without_changes() {
     let sites = sites().map(|site| Site {
         tune: |options| options.propose_timeout = Duration::from_millis(700),
         ..site
@@ -216,14 +216,14 @@ async fn joining_through_a_node_that_is_cut_off_fails_in_time_and_changes_nothin
         timeout: Some(Duration::from_secs(2)),
     };
     let node = newcomer.start(start_mode);
-    let reason = tokio::time::timeout(common::PATIENCE, node.ready()).await.unwrap().unwrap_err();
+    let reason = tokio::time::timeout(common::TIMEOUT, node.ready()).await.unwrap().unwrap_err();
     assert!(reason.contains("no leader with a quorum"), "{reason}");
     assert_eq!(alone.status().members.len(), 3);
     assert_eq!(node.status().cluster_id, None);
 }
 
 #[tokio::test]
-async fn nodes_with_equal_join_flags_wait_until_one_is_told_to_found_the_cluster() {
+async fn nodes_with_the_same_seeds_wait_for_cluster_init() {
     let sites = sites();
     let seeds: Vec<String> = sites.iter().map(|site| format!("127.0.0.1:{}", site.port)).collect();
     let start_mode = || StartMode::Join { seeds: seeds.clone(), token: None, timeout: None };
@@ -235,7 +235,8 @@ async fn nodes_with_equal_join_flags_wait_until_one_is_told_to_found_the_cluster
     voters(&nodes[0], 3).await;
     let id = nodes[0].status().cluster_id;
     assert!(nodes.iter().all(|node| node.status().cluster_id == id));
-    // The first one, wiped and restarted with the same flags, is refused; it founds nothing.
+    // The first node, wiped and restarted with the same flags, is refused and bootstraps no
+    // cluster.
     let mut nodes = nodes;
     let first = nodes.remove(0);
     first.shutdown().await;
@@ -245,7 +246,7 @@ async fn nodes_with_equal_join_flags_wait_until_one_is_told_to_found_the_cluster
     })
     .await;
     let wiped = sites[0].start(start_mode());
-    let reason = tokio::time::timeout(common::PATIENCE, wiped.ready()).await.unwrap().unwrap_err();
+    let reason = tokio::time::timeout(common::TIMEOUT, wiped.ready()).await.unwrap().unwrap_err();
     assert!(reason.contains("belongs to member"), "{reason}");
     assert_eq!(wiped.status().cluster_id, None);
 }
@@ -273,7 +274,7 @@ async fn a_member_joins_while_the_log_is_purged_and_snapshots_are_sent() {
 }
 
 #[tokio::test]
-async fn a_node_with_a_damaged_log_does_not_start_and_the_others_go_on() {
+async fn node_with_a_damaged_log_fails_to_start_and_the_rest_continue() {
     let sites = sites();
     let [first, second, third] = three(&sites).await;
     for n in 0..20 {
@@ -297,7 +298,7 @@ async fn a_node_with_a_damaged_log_does_not_start_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn two_clusters_of_one_name_stay_two() {
+async fn two_clusters_with_the_same_name_do_not_merge() {
     let (one, other) = (Site::new("n1"), Site::new("n2"));
     let first = one.init();
     let second = other.init();
@@ -314,7 +315,7 @@ async fn two_clusters_of_one_name_stay_two() {
 }
 
 #[tokio::test]
-async fn members_leave_one_after_the_other_also_the_leader() {
+async fn successive_leaders_can_leave_until_one_voter_remains() {
     let sites = sites();
     let mut nodes = Vec::from(three(&sites).await);
     put(&nodes[0], "a", "1").await;
@@ -334,14 +335,14 @@ async fn members_leave_one_after_the_other_also_the_leader() {
 }
 
 #[tokio::test]
-async fn a_removed_node_does_not_come_back_by_itself() {
+async fn removed_node_detects_its_removal_and_refuses_to_restart() {
     let sites = sites();
     let [first, second, third] = three(&sites).await;
     first.remove(third.id()).await.unwrap();
     first.remove(third.id()).await.unwrap();
     voters(&second, 2).await;
     assert!(second.status().two_voters);
-    holds("it is told", || *third.phase().borrow() == Phase::Removed).await;
+    holds("it detects its removal", || *third.phase().borrow() == Phase::Removed).await;
     drop(third);
     eventually("it does not start", async || {
         let refused = RaftNode::start(sites[2].options(StartMode::Wait)).err()?.to_string();
@@ -351,7 +352,7 @@ async fn a_removed_node_does_not_come_back_by_itself() {
 }
 
 #[tokio::test]
-async fn leadership_is_handed_over_on_request() {
+async fn leadership_is_transferred_on_request() {
     let sites = sites();
     let nodes = three(&sites).await;
     let target = nodes[2].id();
@@ -361,7 +362,7 @@ async fn leadership_is_handed_over_on_request() {
 }
 
 #[tokio::test]
-async fn members_above_the_limit_learn_and_do_not_vote() {
+async fn members_beyond_the_voter_limit_stay_learners() {
     let tune = |options: &mut spanmq_raft::RaftOptions| options.voters_max = 1;
     let sites = [Site::tuned("n1", tune), Site::tuned("n2", tune)];
     let first = sites[0].init();
@@ -395,7 +396,7 @@ async fn nodes_answer_each_others_queries() {
 }
 
 #[tokio::test]
-async fn with_tls_a_token_lets_a_node_in_and_a_node_without_one_stays_out() {
+async fn joining_a_tls_cluster_requires_a_token() {
     let tune = |options: &mut spanmq_raft::RaftOptions| options.security = PortSecurity::ClusterCa;
     let sites = [Site::tuned("n1", tune), Site::tuned("n2", tune), Site::tuned("n3", tune)];
     let first = sites[0].init();
@@ -404,7 +405,7 @@ async fn with_tls_a_token_lets_a_node_in_and_a_node_without_one_stays_out() {
     let with_token = |token| StartMode::Join {
         seeds: vec![first.cluster_addr()],
         token,
-        timeout: Some(common::PATIENCE),
+        timeout: Some(common::TIMEOUT),
     };
     let second = sites[1].start(with_token(Some(token)));
     ready(&[&second]).await;
@@ -422,7 +423,7 @@ async fn with_tls_a_token_lets_a_node_in_and_a_node_without_one_stays_out() {
 }
 
 #[tokio::test]
-async fn with_the_token_of_another_cluster_a_node_is_refused_and_does_not_try_for_ever() {
+async fn token_of_another_cluster_is_refused_without_endless_retries() {
     let tune = |options: &mut spanmq_raft::RaftOptions| options.security = PortSecurity::ClusterCa;
     let sites = [Site::tuned("n1", tune), Site::tuned("n2", tune), Site::tuned("n3", tune)];
     let (first, other) = (sites[0].init(), sites[1].init());
@@ -430,7 +431,7 @@ async fn with_the_token_of_another_cluster_a_node_is_refused_and_does_not_try_fo
     let token = other.join_token(None).ok();
     let start_mode = StartMode::Join { seeds: vec![first.cluster_addr()], token, timeout: None };
     let node = sites[2].start(start_mode);
-    let reason = tokio::time::timeout(common::PATIENCE, node.ready()).await.unwrap().unwrap_err();
+    let reason = tokio::time::timeout(common::TIMEOUT, node.ready()).await.unwrap().unwrap_err();
     assert!(
         reason.contains("does not belong to the cluster that made this join token"),
         "{reason}"
@@ -439,7 +440,7 @@ async fn with_the_token_of_another_cluster_a_node_is_refused_and_does_not_try_fo
 }
 
 #[tokio::test]
-async fn of_two_that_are_told_to_found_the_cluster_at_once_at_most_one_does() {
+async fn concurrent_cluster_init_on_two_nodes_creates_at_most_one_cluster() {
     let sites = sites();
     let seeds: Vec<String> = sites.iter().map(|site| format!("127.0.0.1:{}", site.port)).collect();
     let start_mode = || StartMode::Join { seeds: seeds.clone(), token: None, timeout: None };

@@ -1,4 +1,4 @@
-//! Changes while the leadership moves.
+//! Tests of proposals during leader changes and outages.
 
 use std::{cell::Cell, time::Duration};
 
@@ -11,14 +11,14 @@ use spanmq_state::{
 };
 
 use crate::common::{
-    PATIENCE, Site, agree, eventually, holds, put, put_once, setting, three, value,
+    TIMEOUT, Site, agree, eventually, holds, put, put_once, setting, three, value,
 };
 
 fn leader_of(nodes: &[RaftNode]) -> Option<usize> {
     nodes.iter().position(|node| node.status().role == Role::Leader)
 }
 
-/// A change that can be made once only.
+/// A create-only command for a user, which fails if it is applied twice.
 fn user(name: String) -> Command {
     let record = SecretText::new("hash");
     let put = AccessCommand::Put {
@@ -31,7 +31,7 @@ fn user(name: String) -> Command {
     Command::Access(put)
 }
 
-/// Changes through one node, three at a time, until told to stop.
+/// Proposes changes through `node`, three at a time, until `stop` is set.
 async fn change(node: &RaftNode, name: usize, rounds: &Cell<u32>, stop: &Cell<bool>) {
     while !stop.get() {
         let round = rounds.get();
@@ -53,10 +53,10 @@ async fn change(node: &RaftNode, name: usize, rounds: &Cell<u32>, stop: &Cell<bo
 }
 
 #[tokio::test]
-async fn changes_of_a_leader_that_is_lost_are_made_by_the_next_one_and_only_once() {
-    // Elections take seconds here, and all changes wait for them.
-    let patient = |site| Site { tune: |options| options.propose_timeout = PATIENCE, ..site };
-    let sites = ["n1", "n2", "n3"].map(Site::new).map(patient);
+async fn proposals_are_applied_exactly_once_across_leader_changes() {
+    // Elections take seconds here and block all proposals, so use a long proposal timeout.
+    let long_timeout = |site| Site { tune: |options| options.propose_timeout = TIMEOUT, ..site };
+    let sites = ["n1", "n2", "n3"].map(Site::new).map(long_timeout);
     let nodes = three(&sites).await;
     let knows_numbers = |node: &RaftNode| node.state().cluster().features() >= 3;
     holds("all know numbered batches", || nodes.iter().all(knows_numbers)).await;
@@ -65,7 +65,7 @@ async fn changes_of_a_leader_that_is_lost_are_made_by_the_next_one_and_only_once
         for transfer in 1..=4 {
             holds("changes are made", || rounds.iter().all(|done| done.get() > transfer * 5)).await;
             let from = eventually("somebody leads", async || leader_of(&nodes)).await;
-            // It may have lost the leadership by itself.
+            // Ignore errors: the node may already have lost its leadership.
             let _ = nodes[from].transfer_leader(None).await;
             holds("another leads", || leader_of(&nodes).is_some_and(|now| now != from)).await;
         }
@@ -76,25 +76,25 @@ async fn changes_of_a_leader_that_is_lost_are_made_by_the_next_one_and_only_once
     agree(&nodes.each_ref()).await;
 }
 
-/// Proposes without a pause, whatever comes of it.
-async fn go_on(node: &RaftNode, after: Duration) {
+/// After the delay `after`, proposes continuously and ignores the results.
+async fn propose_forever(node: &RaftNode, after: Duration) {
     tokio::time::sleep(after).await;
     loop {
         let _ = put_once(node, "load", "x").await;
     }
 }
 
-/// There is always a batch under way that came while the one before it was.
+/// The load is staggered, so there is always a batch in flight that overlapped its predecessor.
 #[tokio::test]
-async fn changes_that_were_given_up_hold_up_none_that_come_after_them() {
-    let hasty = |site| Site {
+async fn timed_out_proposals_do_not_block_later_ones() {
+    let short_timeout = |site| Site {
         tune: |options| options.propose_timeout = Duration::from_millis(900),
         ..site
     };
-    let sites = ["n1", "n2", "n3"].map(Site::new).map(hasty);
+    let sites = ["n1", "n2", "n3"].map(Site::new).map(short_timeout);
     let [first, second, third] = three(&sites).await;
     holds("all know numbered batches", || third.state().cluster().features() >= 3).await;
-    let [a, b, c] = [0, 300, 600].map(|ms| go_on(&third, Duration::from_millis(ms)));
+    let [a, b, c] = [0, 300, 600].map(|ms| propose_forever(&third, Duration::from_millis(ms)));
     let load = async { tokio::join!(a, b, c) };
     let outage = async {
         first.shutdown().await;
@@ -111,15 +111,15 @@ async fn changes_that_were_given_up_hold_up_none_that_come_after_them() {
         .await;
     };
     tokio::select! {
-        _ = load => panic!("it goes on for ever"),
+        _ = load => panic!("the load must never end"),
         () = outage => {}
     }
 }
 
 #[tokio::test]
-async fn a_follower_gets_replies_that_do_not_fit_a_frame() {
-    let patient = |site| Site { tune: |options| options.propose_timeout = PATIENCE, ..site };
-    let sites = ["n1", "n2", "n3"].map(Site::new).map(patient);
+async fn follower_gets_replies_larger_than_the_frame_limit() {
+    let long_timeout = |site| Site { tune: |options| options.propose_timeout = TIMEOUT, ..site };
+    let sites = ["n1", "n2", "n3"].map(Site::new).map(long_timeout);
     let nodes = three(&sites).await;
     let leader = eventually("somebody leads", async || leader_of(&nodes)).await;
     let follower = &nodes[(leader + 1) % 3];
@@ -147,7 +147,7 @@ async fn a_follower_gets_replies_that_do_not_fit_a_frame() {
     let subscribe = SessionCommand::Subscriptions { client_id: "c".into(), epoch, changes };
     follower.propose(vec![Command::Session(subscribe)]).await.unwrap();
 
-    // 19 MB, as each reply has the filter.
+    // The replies total 19 MB, because each contains the long filter.
     let replies = follower.propose(vec![claim; 300]).await.unwrap();
     let once_each: Vec<_> = (1..=300).map(|number| (epoch + number, 1)).collect();
     assert_eq!(replies.iter().map(claimed).collect::<Vec<_>>(), once_each);

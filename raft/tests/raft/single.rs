@@ -1,4 +1,4 @@
-//! One node: it founds a cluster, keeps what it acknowledged, and comes back.
+//! Single-node tests: bootstrap, durability of acknowledged writes, and restart.
 
 use std::time::Duration;
 
@@ -62,9 +62,9 @@ async fn many_callers_share_entries_and_each_gets_its_own_replies() {
     assert!(node.status().applied.unwrap() - before < 400, "entries are shared");
 }
 
-/// More than tokio lets a task do before it has to yield.
+/// Makes more proposals than tokio's cooperative budget allows before a task must yield.
 #[tokio::test]
-async fn proposals_that_one_task_makes_at_once_keep_their_order() {
+async fn concurrent_proposals_from_one_task_keep_their_order() {
     let site = Site::new("n1");
     let node = site.init();
     ready(&[&node]).await;
@@ -78,7 +78,7 @@ async fn proposals_that_one_task_makes_at_once_keep_their_order() {
 }
 
 #[tokio::test]
-async fn a_proposal_that_is_too_long_is_refused_and_the_next_one_is_not() {
+async fn oversized_proposal_is_refused_and_the_next_succeeds() {
     let site = Site::new("n1");
     let node = site.init();
     ready(&[&node]).await;
@@ -88,14 +88,14 @@ async fn a_proposal_that_is_too_long_is_refused_and_the_next_one_is_not() {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_each_of_many_power_cuts() {
+async fn acknowledged_writes_survive_repeated_crashes() {
     let site = Site::new("n1");
     let mut node = site.init();
     ready(&[&node]).await;
     for round in 0..10 {
         put_once(&node, "round", &round.to_string()).await.unwrap();
         drop(node);
-        // The same flags as at first are harmless (J6).
+        // Restarting with the original `--init` flag is harmless (J6).
         node = site.restart(StartMode::Init).await;
         ready(&[&node]).await;
         assert_eq!(value(&node, "round"), Some(round.to_string()));
@@ -104,7 +104,7 @@ async fn what_was_acknowledged_is_there_after_each_of_many_power_cuts() {
 }
 
 #[tokio::test]
-async fn snapshots_are_taken_and_a_restart_begins_with_one() {
+async fn state_is_restored_from_a_snapshot_after_restart() {
     let site = Site::tuned("n1", |options| options.snapshot_after = 20);
     let node = site.init();
     ready(&[&node]).await;
@@ -138,7 +138,7 @@ async fn a_restarted_node_serves_without_waiting_for_an_election() {
 }
 
 #[tokio::test]
-async fn a_node_that_waits_founds_its_cluster_once() {
+async fn cluster_init_on_a_waiting_node_succeeds_only_once() {
     let site = Site::new("n1");
     let node = site.start(StartMode::Wait);
     holds("it waits", || *node.phase().borrow() == Phase::Waiting).await;
@@ -166,7 +166,7 @@ async fn a_single_node_may_move_to_another_address() {
 }
 
 #[tokio::test]
-async fn a_directory_is_not_used_by_two_nodes_nor_under_another_name() {
+async fn data_directory_rejects_a_second_process_or_another_node_name() {
     let site = Site::new("n1");
     let node = site.init();
     ready(&[&node]).await;
@@ -199,7 +199,7 @@ async fn a_member_that_lost_its_raft_data_does_not_start() {
 }
 
 #[tokio::test]
-async fn joining_nobody_fails_in_time_and_changes_nothing() {
+async fn join_with_an_unreachable_seed_times_out_without_changes() {
     let site = Site::new("n1");
     let start_mode = StartMode::Join {
         seeds: vec!["127.0.0.1:1".into()],

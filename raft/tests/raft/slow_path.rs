@@ -1,4 +1,4 @@
-//! A member behind a path that carries less than Raft would like.
+//! Tests of replication to a member behind a low-bandwidth network path.
 
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use tokio::{
 
 use crate::common::{Site, agree, eventually, free_port, holds, join, put, ready, value, voters};
 
-/// Connections to `port` go to the same node, each with `slice_bytes` every 10 ms.
-async fn slow_way_to(port: u16, slice_bytes: usize) -> u16 {
+/// Starts a throttling proxy to `port` and returns the proxy's port. Each connection forwards
+/// `slice_bytes` every 10 ms.
+async fn throttled_proxy(port: u16, slice_bytes: usize) -> u16 {
     let slow = free_port();
     let listener = TcpListener::bind(("127.0.0.1", slow)).await.unwrap();
     tokio::spawn(async move {
@@ -34,9 +35,9 @@ async fn slow_way_to(port: u16, slice_bytes: usize) -> u16 {
     slow
 }
 
-/// At 2 MB/s each entry takes longer than the pause between two heartbeats.
+/// At 2 MB/s, sending each entry takes longer than the heartbeat interval.
 #[tokio::test]
-async fn entries_that_travel_for_longer_than_a_heartbeat_arrive() {
+async fn entries_slower_than_the_heartbeat_interval_are_replicated() {
     let (first, second) = (Site::new("n1"), Site::new("n2"));
     let leader = first.init();
     ready(&[&leader]).await;
@@ -45,7 +46,7 @@ async fn entries_that_travel_for_longer_than_a_heartbeat_arrive() {
         put(&leader, &format!("long.{n}"), &text).await;
     }
     let mut options = second.options(join(&[&leader]));
-    options.advertise = Some(format!("127.0.0.1:{}", slow_way_to(second.port, 20_000).await));
+    options.advertise = Some(format!("127.0.0.1:{}", throttled_proxy(second.port, 20_000).await));
     let member = RaftNode::start(options).unwrap();
     ready(&[&member]).await;
     holds("it has all", || value(&member, "long.4").is_some_and(|long| long == text)).await;
@@ -53,13 +54,14 @@ async fn entries_that_travel_for_longer_than_a_heartbeat_arrive() {
     agree(&[&leader, &member]).await;
 }
 
-/// Three voters, and the address at which the third is reached at less than 50 kB/s.
+/// Starts three voters, the third behind a proxy slower than 50 kB/s. Also returns the proxy's
+/// address.
 async fn with_slow_voter(sites: &[Site; 3]) -> ([RaftNode; 3], String) {
     let first = sites[0].init();
     ready(&[&first]).await;
     let second = sites[1].join(&[&first]);
     ready(&[&second]).await;
-    let address = format!("127.0.0.1:{}", slow_way_to(sites[2].port, 500).await);
+    let address = format!("127.0.0.1:{}", throttled_proxy(sites[2].port, 500).await);
     let mut options = sites[2].options(join(&[&first]));
     options.advertise = Some(address.clone());
     let third = RaftNode::start(options).unwrap();
@@ -69,7 +71,7 @@ async fn with_slow_voter(sites: &[Site; 3]) -> ([RaftNode; 3], String) {
 }
 
 #[tokio::test]
-async fn an_entry_that_travels_for_longer_than_the_election_timeout_arrives() {
+async fn entry_slower_than_the_election_timeout_is_replicated() {
     let sites = ["n1", "n2", "n3"].map(Site::new);
     let ([first, _second, third], _) = with_slow_voter(&sites).await;
     let text = "x".repeat(300_000);
@@ -77,7 +79,7 @@ async fn an_entry_that_travels_for_longer_than_the_election_timeout_arrives() {
     holds("it arrives", || value(&third, "long").is_some_and(|long| long == text)).await;
 }
 
-/// Its first part alone takes more than 10 s.
+/// Sending the first part of the snapshot alone takes more than 10 s.
 #[tokio::test]
 async fn a_snapshot_reaches_a_voter_behind_a_slow_line() {
     let sites =

@@ -1,4 +1,4 @@
-//! Torn tails are cut, damage is refused.
+//! Tests that a torn tail is truncated and that any other damage is an error.
 
 use std::{fs, path::Path};
 
@@ -28,7 +28,7 @@ fn three_and_three(dir: &Path) -> u64 {
 }
 
 #[test]
-fn whichever_byte_of_the_unsynced_tail_is_garbled_the_synced_records_stay() {
+fn corruption_in_the_unsynced_tail_keeps_synced_records() {
     let dir = tempfile::tempdir().unwrap();
     let synced_bytes = three_and_three(dir.path()) as usize;
     let file = segment_files(dir.path()).remove(0);
@@ -47,7 +47,7 @@ fn whichever_byte_of_the_unsynced_tail_is_garbled_the_synced_records_stay() {
 }
 
 #[test]
-fn wherever_the_tail_is_cut_off_the_synced_records_stay_and_the_log_goes_on() {
+fn truncated_tail_keeps_synced_records_and_allows_appends() {
     let dir = tempfile::tempdir().unwrap();
     let synced_bytes = three_and_three(dir.path()) as usize;
     let file = segment_files(dir.path()).remove(0);
@@ -64,7 +64,7 @@ fn wherever_the_tail_is_cut_off_the_synced_records_stay_and_the_log_goes_on() {
 }
 
 #[test]
-fn a_changed_byte_in_a_record_that_later_ones_knew_to_be_synced_is_refused() {
+fn open_refuses_a_corrupt_synced_record() {
     let dir = tempfile::tempdir().unwrap();
     let synced_bytes = three_and_three(dir.path()) as usize;
     let file = segment_files(dir.path()).remove(0);
@@ -78,12 +78,12 @@ fn a_changed_byte_in_a_record_that_later_ones_knew_to_be_synced_is_refused() {
         assert_eq!(*named, file);
         assert_eq!(*offset as usize, 32 + (at - 32) / 50 * 50);
         assert!(error.to_string().contains("spanmq repair"), "{error}");
-        assert_eq!(fs::read(&file).unwrap(), bad, "a refused file stays as it is");
+        assert_eq!(fs::read(&file).unwrap(), bad, "the damaged file must not be modified");
     }
 }
 
 #[test]
-fn a_changed_byte_anywhere_in_an_older_segment_is_refused() {
+fn open_refuses_a_corrupt_sealed_segment() {
     let dir = tempfile::tempdir().unwrap();
     drop(ten_synced(dir.path()));
     let file = segment_files(dir.path()).remove(0);
@@ -98,7 +98,7 @@ fn a_changed_byte_anywhere_in_an_older_segment_is_refused() {
 }
 
 #[test]
-fn a_lost_segment_is_refused() {
+fn open_refuses_a_log_with_a_missing_segment() {
     let dir = tempfile::tempdir().unwrap();
     ten_synced(dir.path()).append_batch(&[[9; 20]; 5]).unwrap();
     fs::remove_file(&segment_files(dir.path())[1]).unwrap();
@@ -107,7 +107,7 @@ fn a_lost_segment_is_refused() {
 }
 
 #[test]
-fn a_shortened_older_segment_is_refused_at_opening_or_when_it_is_read() {
+fn truncated_sealed_segment_is_an_error_at_open_or_first_read() {
     let dir = tempfile::tempdir().unwrap();
     drop(ten_synced(dir.path()));
     change(&segment_files(dir.path())[0], |bytes| bytes.truncate(bytes.len() - 40));
@@ -119,7 +119,7 @@ fn a_shortened_older_segment_is_refused_at_opening_or_when_it_is_read() {
 }
 
 #[test]
-fn a_file_of_a_later_version_is_refused() {
+fn segment_with_a_newer_format_version_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     drop(ten_synced(dir.path()));
     change(&segment_files(dir.path())[0], |bytes| {
@@ -141,7 +141,7 @@ fn a_renamed_segment_is_refused() {
 }
 
 #[test]
-fn a_record_that_changes_under_a_running_log_is_noticed() {
+fn record_corrupted_after_open_is_detected_on_read() {
     let dir = tempfile::tempdir().unwrap();
     let log = ten_synced(dir.path());
     change(&segment_files(dir.path())[0], |bytes| bytes[60] ^= 1);
@@ -150,7 +150,7 @@ fn a_record_that_changes_under_a_running_log_is_noticed() {
 }
 
 #[test]
-fn zeros_ahead_of_the_records_are_not_a_torn_tail() {
+fn preallocated_zeros_are_not_a_torn_tail() {
     let dir = tempfile::tempdir().unwrap();
     let options = SegmentOptions { preallocate_bytes: 4096, ..one_segment() };
     let mut log = open(dir.path(), &options);
@@ -162,7 +162,7 @@ fn zeros_ahead_of_the_records_are_not_a_torn_tail() {
 }
 
 #[test]
-fn salvage_keeps_every_sound_record_at_its_number_and_the_old_files_aside() {
+fn salvage_keeps_intact_records_their_numbers_and_the_old_files() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let before = all(&ten_synced(&log));
@@ -188,7 +188,7 @@ fn salvage_keeps_every_sound_record_at_its_number_and_the_old_files_aside() {
 }
 
 #[test]
-fn salvage_counts_the_records_of_a_file_that_is_gone() {
+fn salvage_counts_records_of_a_missing_file_as_lost() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let mut writer = ten_synced(&log);
@@ -203,7 +203,7 @@ fn salvage_counts_the_records_of_a_file_that_is_gone() {
     assert_eq!(open(&log, &small()).next(), 20);
 }
 
-/// Four records that nobody has synced, in a log that was closed.
+/// Writes four records without an explicit sync, then closes the log.
 fn closed_log(dir: &Path) {
     let mut log = open(dir, &one_segment());
     log.append_batch(&[[3u8; 30]; 4]).unwrap();
@@ -217,7 +217,7 @@ fn segment_file(dir: &Path) -> std::path::PathBuf {
 }
 
 #[test]
-fn whatever_is_changed_or_missing_behind_a_clean_end_is_damage_and_stays_as_it_is() {
+fn any_change_after_clean_close_is_damage_and_left_untouched() {
     let dir = tempfile::tempdir().unwrap();
     closed_log(dir.path());
     let file = segment_file(dir.path());
@@ -234,7 +234,7 @@ fn whatever_is_changed_or_missing_behind_a_clean_end_is_damage_and_stays_as_it_i
         let SegmentError::Damaged { file: named, offset, .. } = &error else { panic!("{error}") };
         assert_eq!((named, *offset as usize), (&file, 32 + (at - 32) / 50 * 50));
         assert!(error.to_string().contains("spanmq repair"), "{error}");
-        assert_eq!(fs::read(&file).unwrap(), bad, "a refused file stays as it is");
+        assert_eq!(fs::read(&file).unwrap(), bad, "the damaged file must not be modified");
         let seen = inspect(dir.path()).unwrap();
         let lost: u64 = seen.damage.iter().map(|damage| damage.lost).sum();
         assert_eq!((seen.records + lost, seen.torn_bytes), (4, 0), "{seen:?}");
@@ -244,7 +244,7 @@ fn whatever_is_changed_or_missing_behind_a_clean_end_is_damage_and_stays_as_it_i
 }
 
 #[test]
-fn files_that_are_gone_behind_a_clean_end_are_damage() {
+fn files_missing_after_clean_close_are_damage() {
     let dir = tempfile::tempdir().unwrap();
     ten_synced(dir.path()).close().unwrap();
     let mut files = segment_files(dir.path());
@@ -261,7 +261,7 @@ fn files_that_are_gone_behind_a_clean_end_are_damage() {
 }
 
 #[test]
-fn a_closed_log_that_went_on_may_be_torn_by_a_crash() {
+fn append_after_close_allows_a_torn_tail_again() {
     let dir = tempfile::tempdir().unwrap();
     closed_log(dir.path());
     let mut log = open(dir.path(), &one_segment());
@@ -286,7 +286,7 @@ fn a_damaged_log_that_was_closed_can_be_salvaged_and_opened() {
 }
 
 #[test]
-fn a_torn_tail_is_no_damage() {
+fn inspect_does_not_report_a_torn_tail_as_damage() {
     let dir = tempfile::tempdir().unwrap();
     three_and_three(dir.path());
     let file = segment_files(dir.path()).remove(0);

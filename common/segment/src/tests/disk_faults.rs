@@ -1,4 +1,4 @@
-//! A disk that refuses writes and syncs leaves a consistent log (P11, N11).
+//! Tests that failed writes and syncs leave the log consistent (P11, N11).
 
 use std::{
     io,
@@ -11,13 +11,14 @@ use proptest::prelude::*;
 use super::{all, open, small};
 use crate::{Faults, SegmentError, SegmentLog, SegmentOptions, WriteFault};
 
-/// Fails the operations whose turn is marked.
+/// Fault injector that fails the operations listed in its `Plan`.
 #[derive(Default)]
 struct Script(Mutex<Plan>);
 
 #[derive(Default)]
 struct Plan {
-    /// The next writes: `None` passes, `Some(n)` writes n bytes and then says ENOSPC.
+    /// Outcomes of the next writes: `None` succeeds, `Some(n)` writes n bytes and fails with
+    /// ENOSPC.
     writes: Vec<Option<usize>>,
     fail_sync: bool,
     fail_truncate: bool,
@@ -61,7 +62,7 @@ fn faulty(dir: &Path, options: SegmentOptions) -> (SegmentLog, Arc<Script>) {
 }
 
 #[test]
-fn a_full_disk_refuses_the_batch_and_keeps_the_rest() {
+fn full_disk_fails_the_batch_and_keeps_earlier_records() {
     for written in 0..120 {
         let dir = tempfile::tempdir().unwrap();
         let (mut log, script) = faulty(dir.path(), SegmentOptions::default());
@@ -70,7 +71,7 @@ fn a_full_disk_refuses_the_batch_and_keeps_the_rest() {
         let error = log.append_batch(&[[7u8; 40]; 2]).unwrap_err();
         assert!(error.is_no_space(), "{error}");
         assert_eq!(all(&log), [(0, b"before".to_vec())]);
-        assert_eq!(log.append(b"after").unwrap(), 1, "space came back");
+        assert_eq!(log.append(b"after").unwrap(), 1, "the disk has space again");
         drop(log);
         let (log, report) = SegmentLog::open(dir.path(), SegmentOptions::default()).unwrap();
         assert_eq!(report.torn, None);
@@ -79,7 +80,7 @@ fn a_full_disk_refuses_the_batch_and_keeps_the_rest() {
 }
 
 #[test]
-fn a_disk_with_room_for_the_record_but_not_for_the_zeros_behind_it_takes_the_record() {
+fn append_succeeds_when_only_preallocation_does_not_fit() {
     let dir = tempfile::tempdir().unwrap();
     let options = SegmentOptions { preallocate_bytes: 4096, ..SegmentOptions::default() };
     let (mut log, script) = faulty(dir.path(), options.clone());
@@ -90,7 +91,7 @@ fn a_disk_with_room_for_the_record_but_not_for_the_zeros_behind_it_takes_the_rec
 }
 
 #[test]
-fn a_full_disk_at_the_turn_of_a_segment_leaves_the_old_one_in_use() {
+fn full_disk_during_segment_roll_keeps_the_old_segment_in_use() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, script) = faulty(dir.path(), small());
     log.append(&[1; 200]).unwrap();
@@ -103,7 +104,7 @@ fn a_full_disk_at_the_turn_of_a_segment_leaves_the_old_one_in_use() {
 }
 
 #[test]
-fn after_a_failed_sync_the_log_takes_no_writes_but_is_readable() {
+fn failed_sync_makes_the_log_read_only() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, script) = faulty(dir.path(), small());
     log.append(b"kept?").unwrap();
@@ -112,13 +113,13 @@ fn after_a_failed_sync_the_log_takes_no_writes_but_is_readable() {
     script.0.lock().unwrap().fail_sync = false;
     let error = log.append(b"no").unwrap_err();
     assert!(matches!(error, SegmentError::Stopped { .. }), "{error}");
-    assert!(log.sync().is_err(), "a second sync would pretend");
+    assert!(log.sync().is_err(), "a retried sync must not report success");
     assert_eq!(log.read(0).unwrap(), Some(b"kept?".to_vec()));
     assert_eq!(log.synced(), 0);
 }
 
 #[test]
-fn a_write_that_cannot_be_undone_stops_the_log_and_the_reopened_log_is_whole() {
+fn failed_write_rollback_stops_the_log_and_reopen_recovers() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, script) = faulty(dir.path(), small());
     log.append(b"before").unwrap();
@@ -135,7 +136,7 @@ fn a_write_that_cannot_be_undone_stops_the_log_and_the_reopened_log_is_whole() {
 }
 
 #[test]
-fn nothing_is_taken_into_a_file_that_was_deleted() {
+fn append_to_a_deleted_file_fails() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("log");
     let mut log = open(&dir, &small());
@@ -146,7 +147,7 @@ fn nothing_is_taken_into_a_file_that_was_deleted() {
 }
 
 #[test]
-fn a_read_error_is_told_and_does_not_stop_the_log() {
+fn read_error_is_returned_and_does_not_stop_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (mut log, script) = faulty(dir.path(), small());
     log.append(b"a").unwrap();
@@ -160,7 +161,7 @@ fn a_read_error_is_told_and_does_not_stop_the_log() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn whatever_writes_fail_the_log_holds_exactly_the_accepted_batches(
+    fn log_holds_exactly_the_accepted_batches_despite_write_faults(
         writes in proptest::collection::vec(
             prop_oneof![2 => Just(None), 1 => (0usize..200).prop_map(Some)], 0..30),
         batches in proptest::collection::vec(

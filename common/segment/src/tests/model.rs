@@ -1,4 +1,4 @@
-//! Random operations, compared with a plain vector.
+//! Applies random operations to a log and to a plain vector, and compares the results.
 
 use proptest::prelude::*;
 
@@ -32,7 +32,7 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn the_log_holds_what_a_vector_would(
+    fn log_matches_a_vector_model_under_random_operations(
         ops in proptest::collection::vec(op(), 1..30),
         preallocate_bytes in prop_oneof![Just(0u64), Just(64)],
         lazy in any::<bool>(),
@@ -52,7 +52,7 @@ proptest! {
                 Op::Sync => log.sync().unwrap(),
                 Op::Close => log.close().unwrap(),
                 Op::Truncate(sequence) => {
-                    // Below the first record only what is purged goes away, which no caller does.
+                    // Clamp to the first record: no caller truncates into the purged range.
                     let sequence = sequence.max(first);
                     log.truncate_from(sequence).unwrap();
                     model.truncate((sequence - first) as usize);
@@ -71,7 +71,7 @@ proptest! {
                 Op::Reopen => {
                     drop(log);
                     log = open(dir.path(), &options);
-                    // Where exactly a purge ended is for the caller to remember.
+                    // The log does not persist the exact purge position, so the caller restores it.
                     log.purge_before(first).unwrap();
                 }
             }

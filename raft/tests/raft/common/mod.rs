@@ -18,10 +18,10 @@ use tracing_subscriber::{
     filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _,
 };
 
-/// Longest wait for anything; generous, because the machine is shared.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+/// Timeout for every wait in these tests; generous, because the machine is shared.
+pub const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// One node's directory and flags; the node itself comes and goes.
+/// The data directory and options of one test node, which outlive its restarts.
 pub struct Site {
     pub dir: TempDir,
     pub name: String,
@@ -29,12 +29,12 @@ pub struct Site {
     pub port: u16,
 }
 
-/// `RUST_LOG` shows what the nodes do.
+/// Enables log output if `RUST_LOG` is set.
 fn log_if_asked() {
     let Ok(levels) = std::env::var("RUST_LOG") else { return };
     let lines = tracing_subscriber::fmt::layer().with_test_writer();
     let levels: Targets = levels.parse().expect("RUST_LOG is a list of target=level");
-    // The second test to ask finds it done.
+    // This fails harmlessly if another test has already installed the subscriber.
     let _ = tracing_subscriber::registry().with(levels).with(lines).try_init();
 }
 
@@ -70,10 +70,11 @@ impl Site {
         let mut options = RaftOptions::new(self.data_dir(), &self.name, "east", listen);
         options.security = PortSecurity::Dev;
         options.start_mode = start_mode;
-        // The machine is slow and shared: a leader is not to be lost because a test compiles.
+        // Use long timeouts, so that load on a slow, shared machine does not trigger elections.
         options.heartbeat = Duration::from_millis(200);
         options.election = Duration::from_millis(2_000);
-        // A test that is over takes its folder along, and a node of it may still be writing.
+        // A finished test deletes its directory while a node may still be writing, so ignore that
+        // error.
         options.on_fatal = FatalHook::new(|cause| {
             if !cause.to_string().ends_with("the file was deleted") {
                 std::process::exit(70);
@@ -96,7 +97,7 @@ impl Site {
         self.start(join(seeds))
     }
 
-    /// Starts again once the last run's lock is gone.
+    /// Starts the node again, once its previous run has released the directory lock.
     pub async fn restart(&self, start_mode: StartMode) -> RaftNode {
         let options = self.options(start_mode);
         eventually("the directory is free", async || match RaftNode::start(options.clone()) {
@@ -112,7 +113,7 @@ impl Site {
 
 pub fn join(seeds: &[&RaftNode]) -> StartMode {
     let seeds = seeds.iter().map(|node| node.cluster_addr()).collect();
-    StartMode::Join { seeds, token: None, timeout: Some(PATIENCE) }
+    StartMode::Join { seeds, token: None, timeout: Some(TIMEOUT) }
 }
 
 pub fn setting(key: &str, value: &str) -> Command {
@@ -124,7 +125,7 @@ pub fn value(node: &RaftNode, key: &str) -> Option<String> {
     node.state().cluster().setting(key).map(|setting| setting.value.to_string())
 }
 
-/// Announces the node's routes and adds one.
+/// Commands that register the node's route set and add a route for `filter`.
 pub fn route(node: &RaftNode, filter: &str) -> Vec<Command> {
     let (id, incarnation) = (node.id(), node.incarnation());
     vec![
@@ -143,7 +144,7 @@ pub fn route(node: &RaftNode, filter: &str) -> Vec<Command> {
     ]
 }
 
-/// Proposes until it succeeds; settings may be put twice.
+/// Proposes a setting until the proposal succeeds. Writing a setting twice is harmless.
 pub async fn put(node: &RaftNode, key: &str, what: &str) -> Vec<Reply> {
     eventually("a proposal succeeds", async || node.propose(vec![setting(key, what)]).await.ok())
         .await
@@ -157,25 +158,26 @@ pub async fn holds(what: &str, mut check: impl FnMut() -> bool) {
     eventually(what, async || check().then_some(())).await;
 }
 
-/// Waits, not longer than [`PATIENCE`], until `check` gives something.
+/// Polls `check` until it returns a value, and panics after [`TIMEOUT`].
 pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = check().await {
             return found;
         }
-        assert!(Instant::now() < until, "not in {PATIENCE:?}: {what}");
+        assert!(Instant::now() < until, "not in {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 pub async fn ready(nodes: &[&RaftNode]) {
     for node in nodes {
-        tokio::time::timeout(PATIENCE, node.ready()).await.expect("in time").unwrap();
+        tokio::time::timeout(TIMEOUT, node.ready()).await.expect("in time").unwrap();
     }
 }
 
-/// All nodes have applied the same, and agree on what that led to (P9).
+/// Waits until all nodes have the same applied index, and asserts that their state digests match
+/// (P9).
 pub async fn agree(nodes: &[&RaftNode]) {
     eventually("the nodes agree", async || {
         let seen: Vec<_> = nodes.iter().map(|node| node.status()).collect();
@@ -183,7 +185,7 @@ pub async fn agree(nodes: &[&RaftNode]) {
         let same = |other: &spanmq_raft::Status| {
             other.applied != first.applied || other.digest == first.digest
         };
-        assert!(seen.iter().all(same), "equal index, other state");
+        assert!(seen.iter().all(same), "same index but different state");
         seen.iter().all(|other| other.applied == first.applied).then_some(())
     })
     .await;
@@ -198,7 +200,7 @@ pub async fn voters(node: &RaftNode, count: usize) {
     .await;
 }
 
-/// Three nodes that vote.
+/// Starts a cluster of three voters.
 pub async fn three(sites: &[Site; 3]) -> [RaftNode; 3] {
     let first = sites[0].init();
     ready(&[&first]).await;
