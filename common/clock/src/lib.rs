@@ -1,10 +1,11 @@
-//! The clock by which a node measures time. [`std::time::Instant`] stands still while a machine sleeps
-//! (`CLOCK_MONOTONIC`): a laptop that was closed for two hours, or a virtual machine that was paused,
-//! would let everything live two hours longer than the rest of the world does. [`Instant`] goes on
-//! (`CLOCK_BOOTTIME`), and no more than the other one can anybody set it.
+//! The node's monotonic clock, which keeps counting while the machine is suspended.
 //!
-//! Timers of a runtime stand still all the same. Whoever waits for an [`Instant`] looks at the clock
-//! now and then.
+//! [`std::time::Instant`] (`CLOCK_MONOTONIC`) stops during a suspend: after a laptop was closed or
+//! a virtual machine paused for two hours, everything would expire two hours late. [`Instant`] uses
+//! `CLOCK_BOOTTIME`, which includes that time and cannot be set either.
+//!
+//! Runtime timers still stop during a suspend, so code that waits for an [`Instant`] must check the
+//! clock periodically.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::ops::{Add, AddAssign, Sub};
@@ -15,19 +16,19 @@ use rustix::time::{ClockId, clock_gettime};
 /// A point in time, comparable with others of the same boot of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant {
-    /// Since boot; what happened before that is below zero.
+    /// Nanoseconds since boot; negative for earlier times.
     nanos: i64,
 }
 
 impl Instant {
-    /// When the machine was started.
+    /// The time at which the machine booted.
     pub const BOOT: Self = Self { nanos: 0 };
 
-    /// Now.
+    /// The current time.
     #[must_use]
     pub fn now() -> Self {
         let time = clock_gettime(ClockId::Boottime);
-        // A machine runs for less than 292 years.
+        // Cannot overflow: `i64` nanoseconds cover 292 years of uptime.
         Self { nanos: time.tv_sec * 1_000_000_000 + time.tv_nsec + slept_nanos() }
     }
 
@@ -37,27 +38,27 @@ impl Instant {
         u64::try_from(self.nanos / 1_000_000).unwrap_or(0)
     }
 
-    /// Time from this to now.
+    /// Time elapsed since this instant.
     #[must_use]
     pub fn elapsed(self) -> Duration {
         Self::now().saturating_duration_since(self)
     }
 
-    /// Time from `earlier` to this; zero if that is later.
+    /// Time from `earlier` to this instant; zero if `earlier` is in fact later.
     #[must_use]
     pub fn saturating_duration_since(self, earlier: Self) -> Duration {
         let nanos = self.nanos.saturating_sub(earlier.nanos);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
     }
 
-    /// None where that is beyond the years that can be told.
+    /// Returns `None` if the result is out of range.
     #[must_use]
     pub fn checked_add(self, duration: Duration) -> Option<Self> {
         let nanos = i64::try_from(duration.as_nanos()).ok()?;
         Some(Self { nanos: self.nanos.checked_add(nanos)? })
     }
 
-    /// None where that is beyond the years that can be told.
+    /// Returns `None` if the result is out of range.
     #[must_use]
     pub fn checked_sub(self, duration: Duration) -> Option<Self> {
         let nanos = i64::try_from(duration.as_nanos()).ok()?;
@@ -65,7 +66,7 @@ impl Instant {
     }
 }
 
-/// What is too far away to be told is as far as can be told.
+/// Saturates at the latest representable instant.
 impl Add<Duration> for Instant {
     type Output = Self;
 
@@ -96,7 +97,7 @@ impl Sub for Instant {
     }
 }
 
-/// Milliseconds since 1970 by the wall clock, as it is set.
+/// Wall-clock time in Unix milliseconds. It jumps if the system clock is set.
 #[must_use]
 pub fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -121,8 +122,8 @@ mod testing {
 
     static SLEPT: AtomicI64 = AtomicI64::new(0);
 
-    /// For this process the machine has just slept for so long: this clock and the wall clock have gone
-    /// on, and the timers and clocks of everybody else have not.
+    /// Simulates a machine suspend in this process: this crate's monotonic and wall clocks advance
+    /// by `duration`, while all other clocks and timers do not.
     pub fn sleep(duration: Duration) {
         let nanos = i64::try_from(duration.as_nanos()).unwrap_or(0);
         SLEPT.fetch_add(nanos, Ordering::SeqCst);
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happened_before_the_machine_was_started_can_be_told() {
+    fn instants_before_boot_are_representable() {
         let now = Instant::now();
         let long_ago = now.checked_sub(Duration::from_secs(100 * 365 * 86_400)).unwrap();
         assert_eq!((now - long_ago).as_secs(), 100 * 365 * 86_400);
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_comes_does_not_wrap() {
+    fn arithmetic_saturates_instead_of_wrapping() {
         let now = Instant::now();
         assert_eq!(now.checked_add(Duration::MAX), None);
         assert!(now + Duration::MAX > now && now - Duration::MAX < now);
@@ -155,7 +156,7 @@ mod tests {
 
     #[cfg(feature = "testing")]
     #[test]
-    fn a_machine_that_sleeps_loses_no_time() {
+    fn both_clocks_advance_during_a_suspend() {
         let (before, wall) = (Instant::now(), wall_ms());
         sleep(Duration::from_secs(7_200));
         assert!(before.elapsed() >= Duration::from_secs(7_200));

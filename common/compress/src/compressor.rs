@@ -1,4 +1,5 @@
-//! The sending side: what is worth compressing, and its carriers.
+//! The sending side: decides whether a write is worth compressing, and packs it into carriers
+//! (PUBLISH packets with compressed data).
 
 use std::time::Instant;
 
@@ -6,48 +7,50 @@ use flate2::{Compress, Compression, FlushCompress};
 
 use crate::{CHUNK_BYTES, Effort, FIRST, FLUSH_END, HEAD};
 
-/// Less than this, such as a few acknowledgements, would grow.
+/// Smaller writes, such as a few acknowledgements, would grow if compressed.
 const BYTES_MIN: usize = 32;
-/// What a carrier may add to a chunk that does not shrink.
+/// Maximum overhead that a carrier packet adds to an incompressible chunk.
 const GROWTH_MAX: usize = 128;
-/// With [`Effort::Limited`]: input per second, and after a pause.
+/// Rate limit of [`Effort::Limited`], in input bytes: the sustained rate and the burst size.
 const BYTES_PER_S: f64 = 256.0 * 1024.0;
 const BURST_BYTES: f64 = 2048.0 * 1024.0;
-/// Writes from this size on are skipped after one of them has not shrunk by 3 %. In smaller ones the topics
-/// shrink, whatever the payload is.
+/// After a write of at least this size has shrunk by less than 3 %, such writes are sent
+/// uncompressed for a while. Smaller writes still gain from their topics, whatever the payload.
 const LARGE_BYTES: usize = 2 * 1024;
-/// So many times the bytes of that write are skipped, up to a limit.
+/// After an incompressible write, this multiple of its size is sent uncompressed, up to a limit.
 const SKIP_FACTOR: usize = 16;
 const SKIP_BYTES_MAX: usize = 1 << 20;
 
-/// One direction of one connection. It takes about 400 kB from its first carrier on.
+/// Compresses the outgoing packets of one connection. Allocates about 400 kB on first use.
 #[derive(Debug)]
 pub struct Compressor {
     stream: Option<Compress>,
     effort: Effort,
     chunk_bytes: usize,
-    /// Input that the effort allows. One write may overdraw it.
+    /// Token bucket: input bytes that may still be compressed. One write may overdraw it.
     credit: f64,
     credited_at: Instant,
     to_skip: usize,
 }
 
 impl Compressor {
-    /// `None` if the peer's packets of at most `packet_bytes_max` are too small for carriers.
+    /// Returns `None` if `packet_bytes_max`, the receiver's packet limit, is too small for
+    /// carriers.
     #[must_use]
     pub fn new(effort: Effort, packet_bytes_max: usize, now: Instant) -> Option<Self> {
-        let room = packet_bytes_max.checked_sub(GROWTH_MAX).filter(|room| *room >= GROWTH_MAX)?;
+        let space = packet_bytes_max.checked_sub(GROWTH_MAX).filter(|space| *space >= GROWTH_MAX)?;
         Some(Self {
             stream: None,
             effort,
-            chunk_bytes: room.min(CHUNK_BYTES),
+            chunk_bytes: space.min(CHUNK_BYTES),
             credit: BURST_BYTES,
             credited_at: now,
             to_skip: 0,
         })
     }
 
-    /// The carriers of whole packets, given in pieces. `None`: they are to be sent as they are.
+    /// Compresses `pieces`, which together must form whole packets, into carrier packets. Returns
+    /// `None` if they should be sent uncompressed.
     pub fn compress(&mut self, now: Instant, pieces: &[&[u8]]) -> Option<Vec<u8>> {
         let bytes = pieces.iter().map(|piece| piece.len()).sum();
         if !self.is_worthwhile(now, bytes) {
@@ -59,9 +62,9 @@ impl Compressor {
         let is_whole = pieces
             .concat()
             .chunks(self.chunk_bytes)
-            .all(|chunk| carry(stream, chunk, &mut carriers).is_some());
+            .all(|chunk| append_carrier(stream, chunk, &mut carriers).is_some());
         if !is_whole {
-            // A new stream refers to nothing before it, so the peer can go on reading.
+            // A new deflate stream has no back-references, so the receiver can keep reading.
             self.stream = None;
         } else if bytes >= LARGE_BYTES && carriers.len() > bytes - bytes / 32 {
             self.to_skip = SKIP_BYTES_MAX.min(bytes.saturating_mul(SKIP_FACTOR));
@@ -85,11 +88,11 @@ impl Compressor {
     }
 }
 
-/// Appends the carrier of one chunk.
-fn carry(stream: &mut Compress, chunk: &[u8], out: &mut Vec<u8>) -> Option<()> {
+/// Compresses one chunk and appends it to `out` as a carrier packet.
+fn append_carrier(stream: &mut Compress, chunk: &[u8], out: &mut Vec<u8>) -> Option<()> {
     let mut deflated = Vec::with_capacity(chunk.len() + GROWTH_MAX);
     stream.compress_vec(chunk, &mut deflated, FlushCompress::Sync).ok()?;
-    // A full buffer means that the flush has not ended.
+    // A full buffer means that the flush is incomplete.
     let payload =
         deflated.strip_suffix(&FLUSH_END).filter(|_| deflated.len() < deflated.capacity())?;
     out.push(FIRST);

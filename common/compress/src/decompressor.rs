@@ -1,4 +1,4 @@
-//! The receiving side: turns a mix of packets and carriers into packets.
+//! The receiving side: turns a mix of plain packets and compressed carriers into plain packets.
 
 use flate2::{Decompress, FlushDecompress, Status};
 
@@ -6,25 +6,26 @@ use crate::{CHUNK_BYTES, FIRST, FLUSH_END, HEAD};
 
 const CARRIER_BYTES_MAX: usize = 2 * CHUNK_BYTES;
 
-/// The stream cannot be read any further.
+/// The compressed stream is invalid and cannot be read any further.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a compressed packet is damaged or too large")]
 pub struct Damaged;
 
-/// One direction of one connection. It takes about 50 kB from its first carrier on.
+/// Decompresses the incoming packets of one connection. Allocates about 50 kB on first use.
 #[derive(Debug, Default)]
 pub struct Decompressor {
     stream: Option<Decompress>,
-    /// Bytes of an ordinary packet that have yet to pass.
+    /// Remaining bytes of the current uncompressed packet, which are copied through unchanged.
     passing: usize,
 }
 
 impl Decompressor {
-    /// Takes bytes off `input` and appends what they stand for: less than twice [`CHUNK_BYTES`], which need not
-    /// end with a packet. Nothing is taken while the next carrier is incomplete.
+    /// Consumes bytes from `input` and appends their uncompressed form to `out`. One call appends
+    /// less than twice [`CHUNK_BYTES`] and may stop in the middle of a packet. An incomplete
+    /// carrier is left in `input`.
     ///
     /// # Errors
-    /// [`Damaged`], once all that came before it was yielded.
+    /// [`Damaged`], but only after all data before the damage has been returned.
     pub fn read(&mut self, input: &mut &[u8], out: &mut Vec<u8>) -> Result<(), Damaged> {
         let (start, end) = (out.len(), out.len() + CHUNK_BYTES);
         while out.len() < end && !input.is_empty() {
@@ -39,7 +40,8 @@ impl Decompressor {
                 Ok(Next::Packet(bytes)) => self.passing = bytes,
                 Ok(Next::Incomplete) => break,
                 _ if out.len() > start => break,
-                // One at a time, so that the caller can count them: a carrier may stand for nothing.
+                // One carrier per call, so that the caller can count them: one may inflate to
+                // nothing.
                 Ok(Next::Carrier { payload, rest }) => {
                     self.inflate(payload, out)?;
                     *input = rest;
@@ -54,22 +56,22 @@ impl Decompressor {
     fn inflate(&mut self, payload: &[u8], out: &mut Vec<u8>) -> Result<(), Damaged> {
         let stream = self.stream.get_or_insert_with(|| Decompress::new(false));
         let (read, written) = (stream.total_in(), stream.total_out());
-        let (input, mut room) = ([payload, &FLUSH_END].concat(), vec![0; CHUNK_BYTES + 1]);
+        let (input, mut inflated) = ([payload, &FLUSH_END].concat(), vec![0; CHUNK_BYTES + 1]);
         let status =
-            stream.decompress(&input, &mut room, FlushDecompress::Sync).map_err(|_| Damaged)?;
-        room.truncate((stream.total_out() - written) as usize);
-        let is_whole = stream.total_in() - read == input.len() as u64 && room.len() <= CHUNK_BYTES;
+            stream.decompress(&input, &mut inflated, FlushDecompress::Sync).map_err(|_| Damaged)?;
+        inflated.truncate((stream.total_out() - written) as usize);
+        let is_whole = stream.total_in() - read == input.len() as u64 && inflated.len() <= CHUNK_BYTES;
         if !is_whole || status == Status::StreamEnd {
             return Err(Damaged);
         }
-        out.extend_from_slice(&room);
+        out.extend_from_slice(&inflated);
         Ok(())
     }
 }
 
 enum Next<'a> {
     Incomplete,
-    /// An ordinary one, of so many bytes.
+    /// An uncompressed packet of this many bytes.
     Packet(usize),
     Carrier {
         payload: &'a [u8],

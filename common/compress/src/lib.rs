@@ -18,12 +18,12 @@ pub use decompressor::{Damaged, Decompressor};
 
 /// User property of a CONNACK.
 pub const OFFER: (&str, &str) = ("spanmq-compression", "deflate");
-/// The most that one carrier holds, once inflated.
+/// Maximum uncompressed size of the data in one carrier packet.
 pub const CHUNK_BYTES: usize = 32 * 1024;
 
-/// PUBLISH at QoS 0.
+/// First byte of a carrier packet: PUBLISH at QoS 0.
 const FIRST: u8 = 0x30;
-/// The topic, and an empty list of properties.
+/// Variable header of a carrier packet: the topic `$z` and an empty property list.
 const HEAD: [u8; 5] = [0, 2, b'$', b'z', 0];
 /// Ends every flush of a deflate stream, so it is not sent.
 const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
@@ -31,20 +31,20 @@ const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
 /// How much both sides compress. The client chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effort {
-    /// Up to a rate that takes little CPU.
+    /// Compress only up to a byte rate that takes little CPU.
     Limited = 1,
-    /// Everything that shrinks.
+    /// Compress all compressible data, without a rate limit.
     Unlimited = 2,
 }
 
-/// What the first packet after CONNACK says about the offer.
+/// The client's response to the compression offer, read from its first packet after CONNACK.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// Too few bytes have arrived to tell.
+    /// Too few bytes have arrived to decide.
     Incomplete,
-    /// It is an ordinary packet.
+    /// The client sent an ordinary packet, so the connection stays uncompressed.
     Declined,
-    /// It is this effort's [`Effort::acceptance`].
+    /// The client sent the [`Effort::acceptance`] packet of this effort.
     Accepted(Effort),
 }
 
@@ -58,7 +58,7 @@ impl Effort {
 }
 
 impl Answer {
-    /// Takes an acceptance off `input`, and nothing else.
+    /// Reads the response from `input`. Bytes are consumed only if they are an acceptance.
     pub fn take(input: &mut &[u8]) -> Self {
         for effort in [Effort::Limited, Effort::Unlimited] {
             if let Some(rest) = input.strip_prefix(&effort.acceptance()) {

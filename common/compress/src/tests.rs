@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A PUBLISH to `t`, with its length in four bytes.
+/// Builds a PUBLISH to topic `t`, with the remaining length padded to four bytes.
 fn packet(payload: &[u8]) -> Vec<u8> {
     let length = 4 + payload.len();
     let digit =
@@ -20,7 +20,7 @@ fn compressor(effort: Effort, now: Instant) -> Compressor {
     Compressor::new(effort, usize::MAX, now).unwrap()
 }
 
-/// Reads `wire` as it arrives in pieces of `step` bytes.
+/// Decompresses `wire`, feeding it in pieces of `step` bytes.
 fn read_all(wire: &[u8], step: usize) -> Result<Vec<u8>, Damaged> {
     let (mut reader, mut out, mut buffered) = (Decompressor::default(), Vec::new(), Vec::new());
     for piece in wire.chunks(step) {
@@ -42,7 +42,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn any_mix_of_packets_and_carriers_is_read_back_however_it_arrives(
+    fn mixed_plain_and_compressed_packets_round_trip(
         writes in prop::collection::vec((prop_oneof![0..64_usize, 0..80_000_usize], any::<bool>()), 1..8),
         step in prop_oneof![1..9_usize, 500..100_000_usize],
         packet_bytes_max in prop_oneof![256..300_usize, Just(usize::MAX)],
@@ -59,14 +59,14 @@ proptest! {
     }
 
     #[test]
-    fn a_carrier_of_random_bytes_yields_at_most_a_chunk(payload in prop::collection::vec(any::<u8>(), 0..120)) {
+    fn random_compressed_input_inflates_to_at_most_one_chunk(payload in prop::collection::vec(any::<u8>(), 0..120)) {
         let wire = [&[FIRST, 5 + payload.len() as u8][..], &HEAD, &payload].concat();
         prop_assert!(read_all(&wire, 7).unwrap_or_default().len() <= CHUNK_BYTES);
     }
 }
 
 #[test]
-fn a_carrier_that_inflates_beyond_a_chunk_or_announces_too_much_is_refused() {
+fn oversized_compressed_packet_is_rejected() {
     let mut deflated = Vec::with_capacity(1_000);
     let mut stream = flate2::Compress::new(flate2::Compression::best(), false);
     stream.compress_vec(&[0; CHUNK_BYTES + 1], &mut deflated, flate2::FlushCompress::Sync).unwrap();
@@ -79,7 +79,7 @@ fn a_carrier_that_inflates_beyond_a_chunk_or_announces_too_much_is_refused() {
 }
 
 #[test]
-fn a_repeated_message_takes_a_few_bytes_and_acknowledgements_stay_as_they_are() {
+fn repeated_message_shrinks_and_acks_stay_uncompressed() {
     let (now, message) = (Instant::now(), noise(200));
     let mut writer = compressor(Effort::Limited, now);
     assert_eq!(writer.compress(now, &[&[0x40, 2, 0, 1]]), None);
@@ -88,16 +88,16 @@ fn a_repeated_message_takes_a_few_bytes_and_acknowledgements_stay_as_they_are() 
 }
 
 #[test]
-fn large_writes_are_skipped_for_a_while_after_one_has_not_shrunk() {
+fn incompressible_write_suspends_compression_of_large_writes() {
     let now = Instant::now();
     let mut writer = compressor(Effort::Unlimited, now);
     assert_eq!((0..34).filter(|_| writer.compress(now, &[&noise(4_000)]).is_some()).count(), 2);
     writer.compress(now, &[&noise(4_000)]).unwrap();
-    assert!(writer.compress(now, &[&packet(&[b'x'; 100])]).is_some(), "small ones go on");
+    assert!(writer.compress(now, &[&packet(&[b'x'; 100])]).is_some(), "small writes are still compressed");
 }
 
 #[test]
-fn a_limited_effort_compresses_a_burst_and_then_a_quarter_of_a_megabyte_a_second() {
+fn limited_effort_compresses_a_burst_then_256_kib_per_second() {
     let (start, message) = (Instant::now(), packet(&[b'x'; 65_536 - 9]));
     for (effort, expected) in [(Effort::Limited, [32, 4]), (Effort::Unlimited, [50, 50])] {
         let mut writer = compressor(effort, start);
@@ -108,7 +108,7 @@ fn a_limited_effort_compresses_a_burst_and_then_a_quarter_of_a_megabyte_a_second
 }
 
 #[test]
-fn only_the_acceptance_is_taken_for_one() {
+fn only_the_acceptance_packet_accepts_the_compression_offer() {
     let accepted = [&Effort::Unlimited.acceptance()[..], &[0xc0, 0]].concat();
     let mut input = &accepted[..];
     assert_eq!(

@@ -1,5 +1,5 @@
-//! One HTTP/1.1 request and its response. `ureq-proto` speaks the protocol, and the caller moves the bytes.
-//! The library's error texts are dropped, because they can quote headers.
+//! One HTTP/1.1 request and its response. `ureq-proto` implements the protocol, and the caller does
+//! the I/O. The library's error texts are dropped, because they can quote headers.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::io::{self, ErrorKind};
@@ -10,19 +10,19 @@ use ureq_proto::client::{Call, RecvBodyResult, RecvResponseResult, SendRequestRe
 pub use ureq_proto::http::Uri;
 use ureq_proto::http::{self, HeaderMap};
 
-/// Of head and body together.
+/// Maximum size of a response, head and body together.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// Configured headers that would break the framing.
+/// Configured headers with these names are ignored, because they would break the framing.
 const FRAMING: [&str; 3] = ["content-length", "transfer-encoding", "expect"];
 
-/// What a server has answered.
+/// An HTTP response.
 pub struct Response {
-    /// Such as 200.
+    /// The status code, such as 200.
     pub status: u16,
     headers: HeaderMap,
-    /// Without its transfer encoding.
+    /// The body, with any transfer encoding removed.
     pub body: Vec<u8>,
-    /// The connection can take another request.
+    /// Whether the connection can be used for another request.
     pub is_reusable: bool,
 }
 
@@ -34,11 +34,11 @@ impl Response {
     }
 }
 
-/// A request that waits for its response.
+/// A request in progress, which parses its response as the bytes arrive.
 pub struct Exchange {
-    /// None after an error, and at the end.
+    /// Parser state; `None` after an error or once the response is complete.
     reading: Option<Reading>,
-    /// From the moment that its head is complete.
+    /// Set once the response head is complete.
     response: Option<Response>,
     unread: Vec<u8>,
     received: usize,
@@ -50,7 +50,8 @@ enum Reading {
 }
 
 impl Exchange {
-    /// Returns the bytes to write, too. None: the method, the URL or a header is invalid.
+    /// Starts a request and also returns the bytes to write. Returns `None` if the method, the URL
+    /// or a header is invalid.
     #[must_use]
     pub fn start(
         (method, url): (&str, &str),
@@ -86,11 +87,11 @@ impl Exchange {
         Some((Self { reading, response: None, unread: Vec::new(), received: 0 }, bytes))
     }
 
-    /// Takes what was read; no bytes mean that the connection has closed. Returns the response once it
-    /// is complete.
+    /// Processes bytes read from the connection; an empty slice means that it has closed. Returns
+    /// the response once it is complete.
     ///
     /// # Errors
-    /// The response is no HTTP, too large, or cut short.
+    /// The response is not valid HTTP, too large, or truncated.
     pub fn receive(&mut self, bytes: &[u8]) -> io::Result<Option<Response>> {
         self.received += bytes.len();
         if self.received > RESPONSE_BYTES_MAX {
@@ -121,12 +122,13 @@ impl Exchange {
             .map(|it| Response { is_reusable: it.is_reusable && is_clean, ..it }))
     }
 
-    /// The response as far as it has come, if its head is complete.
+    /// Takes the response with the part of its body received so far, if its head is complete.
     pub fn so_far(&mut self) -> Option<Response> {
         self.response.take().map(|it| Response { is_reusable: false, ..it })
     }
 
-    /// At the end of the response, returns whether the server keeps the connection open.
+    /// Parses the response head. Returns whether the server keeps the connection open, or `None`
+    /// while the response is incomplete.
     fn read_head(&mut self, mut call: Call<RecvResponse>) -> io::Result<Option<bool>> {
         let (head, ()) = loop {
             let (used, head) = call.try_response(&self.unread, false).map_err(|_| not_http())?;
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_may_come_byte_by_byte() {
+    fn response_is_parsed_when_fed_byte_by_byte() {
         for (bytes, is_reusable) in [
             ("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok", true),
             (
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_is_known_when_the_body_is_cut_short() {
+    fn status_is_available_when_the_body_is_truncated() {
         let mut exchange = exchange();
         assert!(
             exchange

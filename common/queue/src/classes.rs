@@ -1,33 +1,35 @@
-//! Several queues that share one limit, each with a priority: which one gives way when they are full.
+//! Eviction among traffic classes: queues with different priorities that share one size limit.
 
 use crate::overflow::Overflow;
 
-/// What one class holds of a tier.
+/// The usage and limit of one traffic class in one tier (memory or disk).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClassUsage {
-    /// A higher one is dropped later.
+    /// Classes with a higher priority are evicted later.
     pub priority: u8,
-    /// Bytes that it holds.
+    /// Bytes queued in this class.
     pub bytes: usize,
-    /// Bytes that it may hold.
+    /// Maximum bytes for this class.
     pub share: usize,
 }
 
-/// The answer of [`admit_to_class`].
+/// The result of [`admit_to_class`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClassAdmission {
-    /// There is room.
+    /// The message fits without eviction.
     Fits,
-    /// Remove the oldest message of the class at this position, and ask again.
+    /// Remove the oldest message of the class at this index, then check again.
     EvictFrom(usize),
     /// The message cannot be queued.
     Full,
 }
 
-/// Decides on `bytes` more for the class at position `own`, where all classes together may hold `limit`.
+/// Decides whether `bytes` more fit into the class at index `own`; `limit` bounds all classes
+/// together.
 ///
-/// The lowest priority gives way first, and among equals the class that holds most. `overflow` decides
-/// between the message and others of its priority. Nothing is evicted for a message that would not fit anyway.
+/// The lowest priority is evicted first, and among equal priorities the largest class. `overflow`
+/// decides whether the new message may evict others of its own priority. Nothing is evicted for a
+/// message that would not fit anyway.
 pub fn admit_to_class(
     classes: impl Iterator<Item = ClassUsage> + Clone,
     own: usize,
@@ -40,12 +42,12 @@ pub fn admit_to_class(
     if !is_over_share && classes.clone().map(|it| it.bytes).sum::<usize>() + bytes <= limit {
         return ClassAdmission::Fits;
     }
-    let gives_way = |other: &ClassUsage| {
+    let is_evictable = |other: &ClassUsage| {
         other.priority < class.priority
             || (other.priority == class.priority && overflow == Overflow::DropOldest)
     };
-    let kept: usize = classes.clone().filter(|it| !gives_way(it)).map(|it| it.bytes).sum();
-    if bytes > class.share || kept + bytes > limit || (is_over_share && !gives_way(&class)) {
+    let kept: usize = classes.clone().filter(|it| !is_evictable(it)).map(|it| it.bytes).sum();
+    if bytes > class.share || kept + bytes > limit || (is_over_share && !is_evictable(&class)) {
         return ClassAdmission::Full;
     }
     if is_over_share {
@@ -53,7 +55,7 @@ pub fn admit_to_class(
     }
     classes
         .enumerate()
-        .filter(|(_, it)| it.bytes > 0 && gives_way(it))
+        .filter(|(_, it)| it.bytes > 0 && is_evictable(it))
         .min_by_key(|(_, it)| (it.priority, std::cmp::Reverse(it.bytes)))
         .map_or(ClassAdmission::Full, |(position, _)| ClassAdmission::EvictFrom(position))
 }
@@ -64,7 +66,7 @@ mod tests {
     use super::Overflow::{DropOldest, Refuse};
     use super::*;
 
-    /// Classes as (priority, bytes, share), under a limit of 100.
+    /// Calls `admit_to_class` with classes given as (priority, bytes, share) and a limit of 100.
     fn admit(
         classes: &[(u8, usize, usize)],
         own: usize,
@@ -76,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_priority_gives_way_first_and_among_equals_the_largest() {
+    fn largest_class_of_the_lowest_priority_is_evicted_first() {
         let full = [(9, 10, 100), (5, 50, 100), (1, 10, 100), (1, 30, 100)];
         for overflow in [DropOldest, Refuse] {
             assert_eq!(admit(&full, 0, 5, overflow), EvictFrom(3));
@@ -86,13 +88,13 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_priority_never_gives_way() {
+    fn higher_priority_class_is_never_evicted() {
         assert_eq!(admit(&[(9, 100, 100), (1, 0, 100)], 1, 1, DropOldest), Full);
         assert_eq!(admit(&[(9, 90, 100), (1, 10, 100)], 1, 11, DropOldest), Full);
     }
 
     #[test]
-    fn a_class_at_its_share_pays_for_itself() {
+    fn class_at_its_limit_evicts_only_its_own_messages() {
         let classes = [(9, 20, 20), (1, 30, 100)];
         assert_eq!(admit(&classes, 0, 1, DropOldest), EvictFrom(0));
         assert_eq!(admit(&classes, 0, 1, Refuse), Full);

@@ -1,11 +1,11 @@
-//! The outbound queue: messages that wait for another node or for a linked cluster (decision 20).
+//! The outbound queue: messages queued for another node or for a linked cluster (decision 20).
 //!
-//! It decides what each connection sends next, what is sent again, and what happens when the queue is
-//! full. Its files are a `spanmq_segment::Spool`. Every destination answers with an [`Outcome`], and
-//! a [`Gather`] collects the answers to a batch.
+//! It decides what each connection sends next, what is resent, and what happens when the queue is
+//! full. Its files are a `spanmq_segment::Spool`. Every destination reports an [`Outcome`] per
+//! message, and a [`Gather`] collects the outcomes of a batch.
 //!
-//! *Invariants*: a lane has one connection, which gets its entries in order; an entry stays until it is
-//! removed, sent or not; memory is proportional to what is queued.
+//! *Invariants*: each lane maps to one connection, which gets its entries in order; an entry stays
+//! until it is removed, sent or not; memory is proportional to the queued data.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod classes;
@@ -26,7 +26,8 @@ pub use outcome::{
 pub use overflow::{Admission, Overflow};
 pub use queue::{Queue, Queued, Tier, Usage};
 
-/// The lane of a publisher (W-31). Lanes are stored with their messages, so this hash must never change.
+/// Hashes a publisher's client ID to its lane, within which order holds (W-31). Lanes are stored
+/// with their messages, so this hash must never change.
 #[must_use]
 pub fn lane_of(client_id: &str) -> u64 {
     let mut hasher = siphasher::sip::SipHasher13::new();

@@ -1,55 +1,56 @@
-//! What became of a message at its destinations, and what its publisher is told of that.
+//! The delivery result of a message at each destination, and the reason code for its publisher.
 
 use serde::{Deserialize, Serialize};
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-/// Refused, as the node is unreachable and has certainly not got the message (0x88, Server unavailable).
-/// Only for messages that another node could take; no publisher is told.
+/// The node is unreachable and has certainly not received the message (0x88, Server unavailable).
+/// Used only for messages that another node could take instead; never sent to a publisher.
 pub const UNREACHABLE: u8 = 0x88;
 
-/// Refused for now (0x89, Server busy): a disk is full, or a worker has too much to do. Other nodes and
-/// links keep the message and offer it again; a publisher is told [`Outcome::for_publisher`].
+/// Temporary refusal (0x89, Server busy): a disk is full, or a worker is overloaded. Other nodes
+/// and links keep the message and retry; a publisher gets the code from [`Outcome::for_publisher`].
 pub const BUSY: u8 = 0x89;
 
-/// Refused by a link that is set to refuse what it has no room for (0x96): unlike a full queue of a
-/// session, publishers always hear of it.
+/// Refused by a link whose buffer is full and configured to reject new messages (0x96). Unlike a
+/// full session queue, this is always reported to the publisher.
 pub const REJECTED: u8 = 0x96;
 
-/// Whoever is subscribed has it, but it could not be retained (0x9A, Retain not supported).
+/// The message was delivered to subscribers but could not be retained (0x9A, Retain not supported).
 pub const NOT_RETAINED: u8 = 0x9A;
 
 /// Larger than the destination accepts (0x95, Packet too large).
 pub const TOO_LARGE: u8 = 0x95;
 
-/// It expired in a link's queue. This is no MQTT code: it is never sent, and no remote can refuse with it.
+/// The message expired in a link's queue. This is not an MQTT reason code: it is never sent, and a
+/// remote cannot return it.
 pub const EXPIRED: u8 = 0x7F;
 
-/// What became of one message at one destination. The order of the variants is part of the wire
-/// format between nodes.
+/// The delivery result of one message at one destination. The order of the variants is part of the
+/// wire format between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The destination holds it at its durability mode.
+    /// The destination has accepted the message and stored it as its durability mode requires.
     Held,
-    /// Nobody there wants it.
+    /// The destination has no matching subscriber.
     NoSubscribers,
-    /// Refused with this reason code; the publisher is told. 0x97: the queue of somebody who wants it
-    /// is full. [`BUSY`], [`NOT_RETAINED`], ….
+    /// Refused with this reason code, which is reported to the publisher: 0x97 if a subscriber's
+    /// queue is full, [`BUSY`], [`NOT_RETAINED`] and others.
     Refused(u8),
 }
 
 impl Outcome {
-    /// Whether trying again later would end the same: it is held, unwanted, expired, too large (0x95),
-    /// beyond a quota (0x97), unreadable (0x99), [`REJECTED`] or [`NOT_RETAINED`]. The rest passes: no
-    /// lease, a node that stops or is [`BUSY`].
+    /// Whether a retry would give the same result: held, no subscribers, expired, too large (0x95),
+    /// over a quota (0x97), unreadable (0x99), [`REJECTED`] or [`NOT_RETAINED`]. Other refusals are
+    /// temporary, as from a node that has no lease, is stopping or is [`BUSY`].
     #[must_use]
     #[inline]
     pub fn is_final(self) -> bool {
-        let passes = |code| !matches!(code, 0x95..=0x97 | 0x99 | NOT_RETAINED | EXPIRED);
-        !matches!(self, Self::Refused(code) if passes(code))
+        let is_temporary = |code| !matches!(code, 0x95..=0x97 | 0x99 | NOT_RETAINED | EXPIRED);
+        !matches!(self, Self::Refused(code) if is_temporary(code))
     }
 
-    /// In codes that PUBACK has: [`BUSY`], [`REJECTED`] and [`NOT_RETAINED`] are Quota exceeded there.
+    /// Maps [`BUSY`], [`REJECTED`] and [`NOT_RETAINED`], which PUBACK lacks, to Quota exceeded.
     #[must_use]
     #[inline]
     pub fn for_publisher(self) -> Self {
@@ -60,12 +61,12 @@ impl Outcome {
     }
 }
 
-/// The answer to a batch of messages.
+/// The outcomes of a batch of messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcomes {
-    /// The same for all of them, the usual case.
+    /// All messages have the same outcome, which is the usual case.
     All(Outcome),
-    /// One each, in the order of the batch.
+    /// One outcome per message, in batch order.
     Each(Vec<Outcome>),
 }
 

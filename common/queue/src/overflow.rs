@@ -2,29 +2,29 @@
 
 use crate::queue::{Queue, Queued, Tier, Usage};
 
-/// What a full queue does with one more message.
+/// The policy for a new message when the queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overflow {
-    /// It drops its oldest messages until the new one fits.
+    /// Drop the oldest messages until the new one fits.
     DropOldest,
-    /// It keeps what it has. The caller refuses or drops the new message.
+    /// Keep the queued messages. The caller refuses or drops the new one.
     Refuse,
 }
 
-/// The answer of [`Queue::admit`].
+/// The result of [`Queue::admit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// There is room.
+    /// The message fits without eviction.
     Fits,
-    /// Remove this entry and ask again.
+    /// Remove the entry with this sequence number, then check again.
     Evict(u64),
     /// The message cannot be queued.
     Full,
 }
 
 impl<E: Queued> Queue<E> {
-    /// Decides on a message of `bytes` for a tier that may hold `limit`. Nothing is evicted for a message
-    /// that would not fit into an empty queue.
+    /// Decides whether a message of `bytes` fits into `tier`, whose capacity is `limit`. Nothing is
+    /// evicted for a message that would not fit into an empty queue.
     pub fn admit(
         &mut self,
         bytes: usize,

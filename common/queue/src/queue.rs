@@ -3,52 +3,54 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Empty slots that are not worth a compaction.
+/// Number of empty slots that are tolerated without compacting the queue.
 const SPARE: usize = 1_024;
 
 /// Which limit an entry counts against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tier {
-    /// Its payload has to stay in memory.
+    /// The entry's payload exists only in memory.
     Memory,
-    /// Its payload can be read from the spool.
+    /// The entry's payload can be read back from the spool on disk.
     Disk,
 }
 
-/// How much a tier holds, or may hold.
+/// The current size or the capacity of a tier.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// In all entries.
+    /// Total number of messages.
     pub messages: usize,
-    /// Their sizes together.
+    /// Total size of the entries.
     pub bytes: usize,
 }
 
-/// What the queue knows of an entry. None of it may change while the entry is queued.
+/// The properties of an entry that the queue needs. They must not change while it is queued.
 pub trait Queued {
-    /// In bytes.
+    /// The entry's size in bytes.
     fn size(&self) -> usize;
-    /// How many messages it stands for; it takes as many sequence numbers.
+    /// Number of messages in the entry; each takes one sequence number.
     fn messages(&self) -> usize {
         1
     }
     /// Entries of one lane stay in order.
     fn lane(&self) -> u64;
-    /// Which limit it counts against.
+    /// Whether the entry counts against the memory limit or the disk limit.
     fn tier(&self) -> Tier;
 }
 
-/// Entries arrive in order and mostly leave in order, so a sequence number is nearly always an index. A
-/// tree lookup would cost as much as sending the message.
+/// An outbound queue, addressed by sequence number. Entries arrive in order and mostly leave in
+/// order, so a sequence number nearly always maps directly to an index. A tree lookup would cost as
+/// much as sending the message.
 #[derive(Debug)]
 pub struct Queue<E> {
-    /// By sequence number; the first slot is never empty.
+    /// Entries sorted by sequence number; `None` once removed. The first slot is never empty.
     slots: VecDeque<(u64, Option<E>)>,
-    /// By connection, in order. The first of each is queued; later ones may have been removed.
+    /// Unsent sequence numbers per connection, in order. The first of each list is still queued;
+    /// later ones may have been removed.
     unsent: Vec<VecDeque<u64>>,
-    /// By tier.
+    /// Current usage, indexed by tier.
     usage: [Usage; 2],
-    /// By tier: no entry has a lower sequence number.
+    /// Per tier, a lower bound for the sequence numbers of its entries.
     oldest: [u64; 2],
 }
 
@@ -60,7 +62,8 @@ impl<E: Queued> Queue<E> {
         Self { slots: VecDeque::new(), unsent, usage: Default::default(), oldest: [0; 2] }
     }
 
-    /// Appends an entry and returns the connection that sends it. `sequence` is higher than all before.
+    /// Appends an entry and returns the connection that sends it. `sequence` must be higher than
+    /// all earlier ones.
     pub fn push(&mut self, sequence: u64, entry: E) -> usize {
         let usage = &mut self.usage[entry.tier() as usize];
         usage.messages += entry.messages();
@@ -71,7 +74,7 @@ impl<E: Queued> Queue<E> {
         connection
     }
 
-    /// Takes an entry out, whether it was sent or not.
+    /// Removes an entry, whether it was sent or not.
     pub fn remove(&mut self, sequence: u64) -> Option<E> {
         let index = self.index_of(sequence)?;
         let entry = self.slots[index].1.take()?;
@@ -88,7 +91,7 @@ impl<E: Queued> Queue<E> {
         Some(entry)
     }
 
-    /// Puts an entry of the same lane in the place of another, and returns that one.
+    /// Replaces the entry at `sequence` with one of the same lane, and returns the old entry.
     pub fn replace(&mut self, sequence: u64, entry: E) -> Option<E> {
         let (tier, messages, bytes) = (entry.tier() as usize, entry.messages(), entry.size());
         let old = std::mem::replace(self.get_mut(sequence)?, entry);
@@ -105,8 +108,8 @@ impl<E: Queued> Queue<E> {
         usage.bytes -= entry.size();
     }
 
-    /// Replaces each entry from `sequence` on by its `parts`, which have its lane and take its sequence
-    /// numbers one by one. They count as sent if it did.
+    /// Replaces each entry from `sequence` on with its `parts`, which must have the same lane and
+    /// get its sequence numbers one by one. The parts count as sent if the entry was sent.
     pub fn split_from<P>(&mut self, sequence: u64, mut parts: impl FnMut(E) -> P)
     where
         P: Iterator<Item = E>,
@@ -139,13 +142,13 @@ impl<E: Queued> Queue<E> {
         self.unsent = unsent;
     }
 
-    /// What `connection` sends next.
+    /// The sequence number of the next entry for `connection` to send.
     #[must_use]
     pub fn next_unsent(&self, connection: usize) -> Option<u64> {
         self.unsent.get(connection)?.front().copied()
     }
 
-    /// No fewer than the entries that `connection` has yet to send.
+    /// An upper bound for the number of entries that `connection` has yet to send.
     #[must_use]
     pub fn unsent(&self, connection: usize) -> usize {
         self.unsent.get(connection).map_or(0, VecDeque::len)
@@ -158,7 +161,7 @@ impl<E: Queued> Queue<E> {
         {}
     }
 
-    /// Undoes [`Queue::mark_sent`]. A connection gives back all that it has, newest first.
+    /// Undoes [`Queue::mark_sent`]. A connection must return all its sent entries, newest first.
     pub fn mark_unsent(&mut self, sequence: u64) {
         if let Some(entry) = self.get(sequence).filter(|_| self.is_sent(sequence)) {
             let connection = self.connection_of(entry);
@@ -183,13 +186,13 @@ impl<E: Queued> Queue<E> {
         }
     }
 
-    /// What one tier holds.
+    /// The current usage of one tier.
     #[must_use]
     pub fn usage(&self, tier: Tier) -> Usage {
         self.usage[tier as usize]
     }
 
-    /// What both tiers hold.
+    /// The current usage of both tiers together.
     #[must_use]
     pub fn total(&self) -> Usage {
         let [memory, disk] = self.usage;
@@ -202,7 +205,7 @@ impl<E: Queued> Queue<E> {
         self.slots[self.index_of(sequence)?].1.as_ref()
     }
 
-    /// As [`Queue::get`].
+    /// Mutable variant of [`Queue::get`].
     pub fn get_mut(&mut self, sequence: u64) -> Option<&mut E> {
         self.index_of(sequence).and_then(|index| self.slots[index].1.as_mut())
     }
@@ -235,14 +238,14 @@ impl<E: Queued> Queue<E> {
         self.slots.range(self.start_of(sequence)..).filter_map(|(_, entry)| entry.as_ref())
     }
 
-    /// The first entry that begins within `sequences`.
+    /// The first entry whose first sequence number is within `sequences`.
     #[must_use]
     pub fn first_in(&self, sequences: Range<u64>) -> Option<&E> {
         let slots = self.slots.range(self.start_of(sequences.start)..);
         slots.take_while(|(found, _)| *found < sequences.end).find_map(|(_, entry)| entry.as_ref())
     }
 
-    /// As [`Queue::iter_from`].
+    /// Mutable variant of [`Queue::iter_from`].
     pub fn iter_mut_from(&mut self, sequence: u64) -> impl Iterator<Item = &mut E> {
         self.slots.range_mut(self.start_of(sequence)..).filter_map(|(_, entry)| entry.as_mut())
     }
@@ -259,7 +262,8 @@ impl<E: Queued> Queue<E> {
     }
 
     fn index_of(&self, sequence: u64) -> Option<usize> {
-        // Right unless there is a gap between the two.
+        // The offset from the first slot is the index, unless sequence numbers in between are
+        // missing.
         let guess = usize::try_from(sequence.checked_sub(self.slots.front()?.0)?).ok()?;
         if self.slots.get(guess).is_some_and(|(found, _)| *found == sequence) {
             return Some(guess);

@@ -30,9 +30,9 @@ fn filled(count: u64) -> Queue<Message> {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// The model is a tree of (message, whether it was sent).
+    /// Compares the queue with a `BTreeMap` from sequence number to (message, whether it was sent).
     #[test]
-    fn all_that_is_held_is_found_in_order(
+    fn queue_matches_a_btree_model_under_random_operations(
         steps in prop::collection::vec((0_u8..7, 0_u64..5_000), 1..200),
         burst in 1_usize..100,
     ) {
@@ -78,16 +78,16 @@ proptest! {
 }
 
 #[test]
-fn what_left_takes_no_memory() {
+fn removed_entries_release_their_memory() {
     let mut queue = filled(100_000);
-    // The oldest stays, like that of a connection that waits for its remote.
+    // The oldest entry stays queued, as when its connection still awaits an acknowledgement.
     assert!((1..100_000).all(|sequence| queue.remove(sequence).is_some()));
     assert!(queue.capacity() < 20_000, "{}", queue.capacity());
     assert_eq!(queue.next_unsent(0), Some(0));
 }
 
 #[test]
-fn a_full_queue_that_nobody_reads_does_not_grow() {
+fn full_queue_without_a_reader_does_not_grow() {
     let (mut queue, limit) = (filled(10), Usage { messages: 10, bytes: usize::MAX });
     for sequence in 10..100_000 {
         let admission = queue.admit(10, Tier::Memory, limit, Overflow::DropOldest);
@@ -99,7 +99,7 @@ fn a_full_queue_that_nobody_reads_does_not_grow() {
 }
 
 #[test]
-fn a_message_larger_than_the_queue_evicts_nothing_and_each_tier_has_its_own_limit() {
+fn oversized_message_evicts_nothing_and_limits_are_per_tier() {
     let (mut queue, limit) = (filled(10), Usage { messages: usize::MAX, bytes: 100 });
     assert_eq!(queue.admit(101, Tier::Memory, limit, Overflow::DropOldest), Admission::Full);
     assert_eq!(queue.admit(100, Tier::Memory, limit, Overflow::DropOldest), Admission::Evict(0));
@@ -107,8 +107,8 @@ fn a_message_larger_than_the_queue_evicts_nothing_and_each_tier_has_its_own_limi
     assert_eq!(queue.admit(100, Tier::Disk, limit, Overflow::Refuse), Admission::Fits);
 }
 
-// W-31
+// Rule W-31: lanes are stored with their messages, so the hash must never change.
 #[test]
-fn a_client_has_the_lane_that_released_versions_have_stored() {
+fn lane_hash_matches_released_versions() {
     assert_eq!(lane_of("client-1"), 0x1a8e7764e5e898d7);
 }

@@ -1,9 +1,10 @@
 //! What happens when a long-running part of a node panics. There are two policies:
 //!
-//! - **Restart** ([`Supervisor`], [`restarting`]): the part rebuilds its state from what outlives it,
-//!   such as the replicated state or a spool. What it held only in memory was not acknowledged yet.
-//! - **End the node** ([`Critical`]): the part cannot be rebuilt, and others would wait for it forever.
-//!   The service manager starts the node again, and it reads back what was acknowledged.
+//! - **Restart** ([`Supervisor`], [`restarting`]): the part rebuilds its state from data that
+//!   survives the panic, such as the replicated state or a spool. Data that it held only in memory
+//!   had not been acknowledged yet.
+//! - **End the node** ([`Critical`]): the part cannot be rebuilt, and others would wait for it
+//!   forever. The service manager restarts the node, which recovers all acknowledged data.
 
 use std::io::Write as _;
 use std::panic::AssertUnwindSafe;
@@ -16,12 +17,12 @@ use tokio::runtime::Handle;
 
 /// Pause before a restart, so that a part that panics at once does not take a whole core.
 pub const RESTART_PAUSE: Duration = Duration::from_millis(500);
-/// Exit code of a node that must not go on.
+/// Exit code of a node that stops because of a fatal error.
 pub const FATAL_EXIT_CODE: i32 = 70;
 
 static RESTARTS: AtomicU64 = AtomicU64::new(0);
 
-/// How often a part of this process was restarted.
+/// The number of restarts after a panic in this process.
 pub fn restarts() -> u64 {
     RESTARTS.load(Ordering::Relaxed)
 }
@@ -29,10 +30,10 @@ pub fn restarts() -> u64 {
 /// Counts and logs a restart. Owners of actix actors call it: only they can replace an actor's address.
 pub fn record_restart(part: &str) {
     RESTARTS.fetch_add(1, Ordering::Relaxed);
-    tracing::error!(%part, "a part of the node panicked; it starts again");
+    tracing::error!(%part, "a part of the node panicked; restarting it");
 }
 
-/// Runs the task that `make` returns until it ends by itself, and makes a new one after each panic.
+/// Runs the task that `make` returns until it completes, and creates a new one after each panic.
 pub async fn restarting<T: Future<Output = ()>>(part: &str, mut make: impl FnMut() -> T) {
     while AssertUnwindSafe(async { make().await }).catch_unwind().await.is_err() {
         record_restart(part);
@@ -49,7 +50,7 @@ impl Supervisor {
         Self(runtime)
     }
 
-    /// Starts a part. It runs until it ends by itself or the runtime stops.
+    /// Spawns a task that restarts after a panic. It runs until it completes or the runtime stops.
     pub fn spawn<T>(&self, part: impl Into<String>, mut make: impl FnMut() -> T + Send + 'static)
     where
         T: Future<Output = ()> + Send + 'static,
@@ -63,22 +64,22 @@ impl Supervisor {
     }
 }
 
-/// Ends the process when the thread or task that holds it panics. The text names the part.
+/// A guard that ends the process if the thread or task holding it panics. The text names the part.
 #[derive(Debug)]
 pub struct Critical(pub &'static str);
 
 impl Critical {
-    /// Ends the process with `why` as its last line.
+    /// Logs `why` and exits the process.
     pub fn end(&self, why: &str) -> ! {
         let last =
-            format!("FATAL-INVARIANT {} {why}; the node ends and can be started again", self.0);
+            format!("FATAL-INVARIANT {} {why}; the node exits and can be started again", self.0);
         tracing::error!("{last}");
-        // The log may go elsewhere, and has no time to be written.
+        // Also write to stderr: the log may go elsewhere, and is not flushed before the exit.
         let _ = writeln!(std::io::stderr(), "{last}");
         std::process::exit(FATAL_EXIT_CODE)
     }
 
-    /// Runs a task that must not end by a panic.
+    /// Runs `task`, and ends the process if it panics.
     pub async fn of<T>(name: &'static str, task: impl Future<Output = T>) -> T {
         let _critical = Self(name);
         task.await
@@ -98,19 +99,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_part_that_panics_is_made_again_and_one_that_ends_is_not() {
+    async fn task_restarts_after_a_panic_but_not_after_completing() {
         let (sender, mut started) = tokio::sync::mpsc::unbounded_channel();
         let mut runs = 0;
         Supervisor::new(Handle::current()).spawn("test", move || {
             runs += 1;
-            sender.send(runs).expect("the test listens");
-            assert!(runs > 1, "a panic while the task is made");
+            sender.send(runs).expect("the receiver is open");
+            assert!(runs > 1, "a panic while the task is created");
             async move { assert!(runs > 2, "a panic in the task") }
         });
         for run in 1..=3 {
             assert_eq!(started.recv().await, Some(run));
         }
-        assert_eq!(started.recv().await, None, "it has ended, and its maker with it");
+        assert_eq!(started.recv().await, None, "the task has completed");
         assert_eq!(restarts(), 2);
     }
 }

@@ -1,20 +1,21 @@
-//! How far a TCP connection has come, as the kernel counts it.
+//! Reads the kernel's byte counters of a TCP connection.
 //!
-//! A successful write only means that the kernel has the bytes, and it may hold minutes of them on a
-//! slow line. Whether the line moves shows in what the peer has acknowledged (decision 28).
+//! A successful write only means that the kernel has buffered the bytes, which can take minutes to
+//! leave on a slow line. Only acknowledged bytes show real progress (decision 28).
 
 use std::os::fd::AsFd;
 
-/// Bytes of one connection since it was opened.
+/// Byte counts of one connection since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counters {
-    /// Sent, and acknowledged by the peer's TCP. Linux counts the SYN of a connection that it opened.
+    /// Bytes sent and acknowledged by TCP. For outgoing connections, Linux counts the SYN as one.
     pub acknowledged: u64,
-    /// Received, whether or not they have been read.
+    /// Bytes received, whether or not the application has read them.
     pub received: u64,
 }
 
-/// None on systems other than Linux. Some sandboxes imitate Linux and always report zeros.
+/// Reads the socket's counters; `None` on systems other than Linux. Some sandboxes that emulate
+/// Linux always report zeros.
 #[must_use]
 pub fn counters(socket: &impl AsFd) -> Option<Counters> {
     #[cfg(target_os = "linux")]

@@ -1,25 +1,25 @@
-//! Text files as people and Windows save them.
+//! Decodes text files in the encodings that common editors and Windows tools produce.
 //!
-//! Whatever reads a file that a person wrote decodes it here, so that a byte-order mark, UTF-16 or
-//! the line ends of another system never change what it says.
+//! All user-written files are decoded here, so that a byte-order mark, UTF-16 or foreign line
+//! endings never change their meaning.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Why the content of a file is not read as text. Says what it is and how to save it.
+/// Why a file cannot be decoded as text. The message names the format found and how to fix it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
     #[error("this is {kind}; save it as plain text in UTF-8")]
     Document { kind: &'static str },
     #[error("this is binary data, not text")]
     Binary,
-    #[error("it holds nothing but zero bytes, as after a power loss; take it from a copy")]
+    #[error("the file contains only zero bytes, which can happen after a power loss; restore it from a backup")]
     Emptied,
     #[error(
-        "line {line} holds zero bytes: it is damaged, or was added in UTF-16, as `>>` of Windows \
-         PowerShell does; write that part again and save the file as UTF-8"
+        "line {line} contains zero bytes: it is damaged, or was appended in UTF-16, as `>>` in Windows \
+         PowerShell does; retype that part and save the file as UTF-8"
     )]
     ZeroBytes { line: usize },
     #[error(
@@ -27,7 +27,7 @@ pub enum NotText {
          the file as UTF-8"
     )]
     OtherEncoding { line: usize },
-    #[error("its UTF-16 is broken in line {line}; save the file as UTF-8")]
+    #[error("line {line} is not valid UTF-16; save the file as UTF-8")]
     BrokenUtf16 { line: usize },
 }
 
@@ -37,7 +37,7 @@ impl From<NotText> for io::Error {
     }
 }
 
-/// How files begin that people take for text.
+/// Magic bytes of file formats that users mistake for plain text.
 const DOCUMENTS: &[(&[u8], &str)] = &[
     (b"{\\rtf", "rich text (RTF)"),
     (b"%PDF", "a PDF"),
@@ -48,15 +48,15 @@ const DOCUMENTS: &[(&[u8], &str)] = &[
     (b"\0\0\xFE\xFF", "text in UTF-32"),
 ];
 
-/// The text of the file at `path`, however it was saved.
+/// Reads the file at `path` and decodes it from UTF-8 or UTF-16.
 ///
 /// # Errors
-/// It cannot be read, or is not text; the latter says how to save it.
+/// The file cannot be read, or is not text; in that case the error says how to save it.
 pub fn read(path: &Path) -> io::Result<String> {
     Ok(decode(&std::fs::read(path)?)?)
 }
 
-/// What `source` holds up to its end, or up to `bytes_max`.
+/// Reads at most `bytes_max` bytes from `source` and decodes them as text.
 ///
 /// # Errors
 /// As [`read`].
@@ -66,11 +66,11 @@ pub fn read_from(source: impl Read, bytes_max: u64) -> io::Result<String> {
     Ok(decode(&bytes)?)
 }
 
-/// The text of a file: UTF-8 or UTF-16, with or without a byte-order mark. Every line ends with
-/// `\n`, also where the file has `\r\n` or `\r`.
+/// Decodes UTF-8 or UTF-16, with or without a byte-order mark, and converts the line endings `\r\n`
+/// and `\r` to `\n`.
 ///
 /// # Errors
-/// What the file is instead, and how to save it.
+/// The bytes are not text in these encodings; the error names their format and the fix.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     if let Some((_, kind)) = DOCUMENTS.iter().find(|(start, _)| bytes.starts_with(start)) {
         return Err(NotText::Document { kind });
@@ -82,7 +82,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
         [0xEF, 0xBB, 0xBF, rest @ ..] => utf8(rest)?,
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // Without a mark, the first character tells: it is ASCII in all files that are read here.
+        // Without a byte-order mark, detect UTF-16 by the first character, which is ASCII in all
+        // files that are read here.
         [1..=127, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
         [0, 1..=127, ..] => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8(bytes)?,
@@ -117,7 +118,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
     }
 }
 
-/// The number of the line that comes after these characters.
+/// The 1-based line number of the position that follows the characters in `before`.
 fn line(before: impl Iterator<Item = char>) -> usize {
     let mut line = 1;
     let mut last = ' ';
@@ -130,7 +131,7 @@ fn line(before: impl Iterator<Item = char>) -> usize {
     line
 }
 
-/// An error with what led to it.
+/// Formats an error followed by its chain of causes, separated by colons.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| (*cause).source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_way_to_save_a_text_gives_the_same_text() {
+    fn all_encodings_and_line_endings_decode_to_the_same_text() {
         let windows = TEXT.replace('\n', "\r\n");
         let marked = format!("\u{FEFF}{windows}");
         for (way, bytes) in [
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named_with_its_line() {
+    fn decode_error_names_the_format_or_the_line() {
         let broken = [&utf16("\u{FEFF}a\r\nb", u16::to_le_bytes)[..], b"c"].concat();
         let appended = [b"a = 1\n", &utf16("b = 2\r\n", u16::to_le_bytes)[..]].concat();
         for (bytes, expected) in [

@@ -1,4 +1,4 @@
-//! What a client must trust in order to accept a server of ours.
+//! Finds the root certificate that a client must trust to accept one of our TLS listeners.
 
 use std::sync::Arc;
 
@@ -8,11 +8,12 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::{Certificate, ServerTrust};
 
-/// The self-signed certificate, in `chain` or among `authorities`, by which a client that dials one of
-/// `hosts` accepts `chain`. Intermediates are passed over, because a renewal may change them.
+/// Returns the self-signed certificate, from `chain` or `authorities`, with which a client that
+/// dials one of `hosts` can verify `chain`. Intermediates are skipped, because a renewal may change
+/// them.
 ///
 /// # Errors
-/// What that client would say; `UnknownIssuer` if the root is not there.
+/// The verification error that such a client would get; `UnknownIssuer` if the root is missing.
 pub fn trust_anchor(
     chain: &[CertificateDer<'static>],
     authorities: &[CertificateDer<'static>],

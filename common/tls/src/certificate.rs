@@ -1,37 +1,37 @@
-//! What a certificate says of itself, as far as it decides whether it can be used.
+//! Parses the certificate fields that decide whether a certificate is usable.
 
 use rustls::{CertificateError, Error};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate, X509Version};
 
-/// What makes a certificate useless for others although nothing in it is wrong.
+/// Why a well-formed certificate still cannot be verified by the other side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
-    /// `openssl x509 -req` makes these when it is given no extensions.
+    /// An X.509 version 1 certificate, which `openssl x509 -req` creates without extensions.
     #[error(
-        "its certificate is of X.509 version 1, which cannot be verified; make it again with extensions: `openssl x509 -req … -extfile FILE`, where FILE says `subjectAltName=DNS:name.of.host`"
+        "its certificate uses X.509 version 1, which cannot be verified; reissue it with extensions: `openssl x509 -req … -extfile FILE`, where FILE contains `subjectAltName=DNS:name.of.host`"
     )]
     Version1,
-    /// The common name alone counts no more.
+    /// The certificate has no subjectAltName; the common name alone is not accepted.
     #[error(
-        "its certificate has no subjectAltName, so it is good for no host; make it again with `-addext subjectAltName=DNS:name.of.host`"
+        "its certificate has no subjectAltName, so it is not valid for any host; reissue it with `-addext subjectAltName=DNS:name.of.host`"
     )]
     NoNames,
 }
 
-/// The text of an error of the library, with the flaw of a certificate in words.
+/// Formats a rustls error, with a plain explanation for common certificate problems.
 #[must_use]
 pub fn explain(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(CertificateError::Other(flaw)) => flaw.to_string(),
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "no authority that is trusted here has signed the certificate".to_owned()
+            "the certificate is not signed by a trusted authority".to_owned()
         }
         other => other.to_string(),
     }
 }
 
-/// The flaw of a certificate, if it has one. Clients need no name of a host.
+/// The flaw of a certificate, if it has one. Only server certificates need a host name.
 #[must_use]
 pub fn flaw(certificate: &CertificateDer<'_>, of_a_server: bool) -> Option<Flaw> {
     let parsed = Certificate::read(certificate)?;
@@ -44,23 +44,23 @@ pub fn flaw(certificate: &CertificateDer<'_>, of_a_server: bool) -> Option<Flaw>
     }
 }
 
-/// A certificate that could be read.
+/// A parsed X.509 certificate.
 #[derive(Debug)]
 pub struct Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> Certificate<'a> {
-    /// `None` when it is none.
+    /// Returns `None` if `der` is not a valid certificate.
     #[must_use]
     pub fn read(der: &'a CertificateDer<'_>) -> Option<Self> {
         X509Certificate::from_der(der).ok().map(|(_, parsed)| Self(parsed))
     }
 
-    /// Bytes of the certificate at the beginning of `der`; 0 when there is none.
+    /// Length in bytes of the certificate at the start of `der`; 0 if there is none.
     pub(crate) fn length(der: &CertificateDer<'_>) -> usize {
         X509Certificate::from_der(der).map_or(0, |(rest, _)| der.len() - rest.len())
     }
 
-    /// Whether it counts at this time.
+    /// Whether `now` is within the certificate's validity period.
     #[must_use]
     pub fn is_valid_at(&self, now: UnixTime) -> bool {
         let validity = self.0.validity();
@@ -80,17 +80,17 @@ impl<'a> Certificate<'a> {
         self.0.version() == X509Version::V1
     }
 
-    /// `SubjectPublicKeyInfo`.
+    /// The DER-encoded `SubjectPublicKeyInfo`.
     pub(crate) fn public_key(&self) -> &[u8] {
         self.0.public_key().raw
     }
 
-    /// The key in it alone.
+    /// The raw public key, without its algorithm identifier.
     pub(crate) fn public_key_bits(&self) -> &[u8] {
         &self.0.public_key().subject_public_key.data
     }
 
-    /// By names and, where both tell one, by the identifier of the key.
+    /// Compares the issuer name with the subject of `other`, and the key IDs if both have one.
     pub(crate) fn is_issued_by(&self, other: &Self) -> bool {
         let ids_fit = match (self.issuer_key_id(), other.key_id()) {
             (Some(wanted), Some(id)) => wanted == id,

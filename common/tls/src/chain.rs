@@ -1,12 +1,12 @@
-//! The certificates that are shown: the own one first, each followed by who issued it.
+//! Builds the certificate chain to present: the leaf first, each followed by its issuer.
 
 use rustls_pki_types::CertificateDer;
 
 use crate::certificate::Certificate;
 
-/// Puts `given` in order, of which number `own` is the certificate of the key, and adds from
-/// `authorities` what leads to a root. The root itself is not needed: whoever does not have it would
-/// not trust it either. What is given and leads nowhere stays, at the end.
+/// Orders `given` into a chain that starts at the leaf, whose index is `own`, and adds missing
+/// intermediates from `authorities`. The root is not added: a client that lacks it would not trust
+/// it anyway. Unrelated certificates in `given` are kept at the end.
 pub(crate) fn complete(
     own: usize,
     mut given: Vec<CertificateDer<'static>>,
@@ -24,8 +24,8 @@ pub(crate) fn complete(
     chain
 }
 
-/// Who issued the last certificate of the chain. Of an authority that was renewed with the same key
-/// there may be two: the one that ends later is taken.
+/// Finds the issuer of the chain's last certificate. If a CA was renewed with the same key, there
+/// may be two candidates; the one that expires later is chosen.
 fn issuer(
     chain: &[CertificateDer<'static>],
     given: &[CertificateDer<'static>],
@@ -37,8 +37,8 @@ fn issuer(
             let issuer = Certificate::read(der).filter(|issuer| last.is_issued_by(issuer))?;
             Some((issuer.is_its_own_issuer(), issuer.not_after(), der.clone()))
         });
-        // A root ends the chain. The same authority may also be there as signed by an older one, for
-        // clients of long ago, which others refuse once that has expired.
+        // Prefer a root, which ends the chain. The same CA may also exist cross-signed by an older
+        // root for legacy clients, and other clients reject that chain once it has expired.
         issuers.max_by_key(|(is_root, not_after, _)| (*is_root, *not_after))
     };
     let of_ours = || among(authorities).filter(|(is_root, ..)| !is_root);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lonely_certificate_is_completed_but_for_the_root() {
+    fn leaf_is_completed_with_intermediates_but_not_the_root() {
         let root = root();
         let first = root.below("first");
         let second = first.below("second");
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn any_order_becomes_the_right_one_and_nothing_given_is_lost() {
+    fn unordered_chain_is_sorted_and_keeps_all_certificates() {
         let root = root();
         let first = root.below("first");
         let own = first.below("own");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_of_the_same_name_with_another_key_is_passed_over() {
+    fn ca_with_the_same_name_but_another_key_is_skipped() {
         let root = root();
         let (former, now) = (root.below("works"), root.below("works"));
         let own = now.below("own");
@@ -115,19 +115,19 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_is_a_root_is_not_sent_as_signed_by_an_older_one() {
+    fn cross_signed_ca_is_omitted_if_its_root_is_known() {
         let (root, older) = (root(), root_named("older"));
         let own = root.below("own");
         let key = KeyPair::from_pem(&root.1.key().serialize_pem()).unwrap();
         let crossed = params("root", true).signed_by(&key, &older.1).unwrap().der().clone();
         let authorities = [crossed.clone(), root.0.clone(), older.0];
         assert_eq!(complete(0, vec![own.0.clone()], &authorities), std::slice::from_ref(&own.0));
-        // Without the root it leads on.
+        // Without the root, the chain continues with the cross-signed certificate.
         assert_eq!(complete(0, vec![own.0.clone()], &authorities[..1]), [own.0, crossed]);
     }
 
     #[test]
-    fn two_that_issued_each_other_end_the_search() {
+    fn chain_building_stops_at_an_issuer_cycle() {
         let (one, other) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let issuer = |name: &str, key: &KeyPair| {
             let key = KeyPair::from_pem(&key.serialize_pem()).unwrap();

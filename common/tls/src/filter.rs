@@ -1,5 +1,5 @@
-//! TLS as a filter of ntex-io. A handshake that fails tells the other side why, by an alert, and the
-//! caller, by its error.
+//! TLS as a filter of ntex-io. The cause of a failed handshake is sent to the other side as an
+//! alert, and returned to the caller as an error.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -22,14 +22,14 @@ pub struct TlsFilter<C> {
 #[derive(Debug)]
 struct State<C> {
     connection: C,
-    /// Why the handshake ended; the alert for it is on its way.
+    /// Why the handshake failed; the matching alert is queued for sending.
     failure: Option<Error>,
 }
 
 /// Waits for a client's handshake.
 ///
 /// # Errors
-/// What the client did wrong, as a [`rustls::Error`] inside, or that it is gone.
+/// The handshake failed, with the [`rustls::Error`] inside, or the client disconnected.
 pub async fn accept<F: Filter>(
     io: Io<F>,
     config: Arc<ServerConfig>,
@@ -46,16 +46,16 @@ where
 {
     let io = io.add_filter(TlsFilter { state: RefCell::new(State { connection, failure: None }) });
     let ended = exchange(&io).await;
-    // The alert of the other side may come together with its end of the connection.
+    // Check for a TLS failure first: the other side's alert may arrive together with its close.
     let failure = io.filter().state.borrow_mut().failure.take();
     let Some(error) = failure else { return ended.map(|()| io) };
-    // Who is gone by now will not miss our alert.
+    // Errors are ignored: a client that has disconnected does not need our alert.
     let _ = io.flush(true).await;
     let _ = io.shutdown().await;
     Err(io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Until the handshake is done or has failed.
+/// Drives the handshake until it completes or fails.
 async fn exchange<F, C, D>(io: &Io<Layer<TlsFilter<C>, F>>) -> io::Result<()>
 where
     F: Filter,
@@ -64,11 +64,11 @@ where
 {
     loop {
         io.flush(false).await?;
-        let goes_on = {
+        let is_in_progress = {
             let state = io.filter().state.borrow();
             state.failure.is_none() && state.connection.is_handshaking()
         };
-        if !goes_on {
+        if !is_in_progress {
             return Ok(());
         }
         if io.read_notify().await?.is_none() {
@@ -83,7 +83,7 @@ where
     C: DerefMut<Target = ConnectionCommon<D>>,
     D: 'static,
 {
-    /// The certificates that the other side has shown and that were accepted, its own first.
+    /// The verified certificate chain that the other side presented, leaf first.
     #[must_use]
     pub fn peer_certificates(&self) -> Vec<CertificateDer<'static>> {
         self.state.borrow().connection.peer_certificates().unwrap_or_default().to_vec()
@@ -107,7 +107,7 @@ where
             None => Ok(false),
         });
         if !connection.is_handshaking() {
-            // An answer to a change of keys waits for the next thing that is written.
+            // rustls holds back its reply to a key update until the next write, so trigger one.
             connection.writer().write_all(&[])?;
         }
         if connection.wants_write() {
@@ -152,7 +152,7 @@ where
     }
 }
 
-/// Decrypts what has come. Whether the other side has said that nothing more will.
+/// Decrypts the received bytes. Returns whether the other side has sent `close_notify`.
 fn read<D>(
     connection: &mut ConnectionCommon<D>,
     from: &mut BytesMut,
@@ -175,7 +175,7 @@ fn read<D>(
     Ok(false)
 }
 
-/// Hands over the records that are ready.
+/// Moves pending TLS records to the write buffer.
 fn drain<D>(connection: &mut ConnectionCommon<D>, to: &mut BytePages) -> io::Result<()> {
     while connection.wants_write() {
         connection.write_tls(&mut Pages(to))?;

@@ -1,4 +1,4 @@
-//! The certificate that one side shows, with its key.
+//! Loads the certificate chain and private key that one side of a TLS connection presents.
 
 use std::sync::Arc;
 
@@ -13,25 +13,25 @@ use crate::key::private_key;
 use crate::pem::certificates;
 use crate::source::{BadFile, Problem, Source};
 
-/// Where a certificate and what belongs to it are.
+/// The sources of a certificate, its private key and its issuers.
 #[derive(Debug, Clone, Copy)]
 pub struct Identity<'a> {
-    /// The certificate, with those of its issuers or without, in any order.
+    /// The certificate, optionally with the certificates of its issuers, in any order.
     pub certificate: Source<'a>,
-    /// Its key.
+    /// The certificate's private key.
     pub key: Source<'a>,
-    /// Of the key, if it is encrypted.
+    /// The password of the key, if it is encrypted.
     pub password: Option<&'a str>,
-    /// Who is trusted. Issuers that `certificate` lacks are taken from here; a source of no use adds
-    /// none.
+    /// Trusted CA certificates, from which issuers missing in `certificate` are taken. Ignored if
+    /// the source is unusable.
     pub authorities: Option<Source<'a>>,
 }
 
 impl Identity<'_> {
-    /// Reads it all.
+    /// Reads the certificate and key, checks that they match, and completes the chain.
     ///
     /// # Errors
-    /// The file that cannot be used, why, and the way out.
+    /// Names the unusable file, the problem, and how to fix it.
     pub fn load(&self, provider: &CryptoProvider) -> Result<CertifiedKey, BadFile> {
         let given = certificates(self.certificate)?;
         let key = private_key(self.key, self.password)?;
@@ -55,7 +55,7 @@ impl Identity<'_> {
     }
 }
 
-/// Which certificate is that of the key.
+/// The index of the certificate in `given` that matches `key`.
 fn own(given: &[CertificateDer<'static>], key: &Arc<dyn SigningKey>) -> Result<usize, Error> {
     let is_of_the_key = |der: &CertificateDer<'_>| {
         let (certificate, public) = (Certificate::read(der), key.public_key());
@@ -64,7 +64,7 @@ fn own(given: &[CertificateDer<'static>], key: &Arc<dyn SigningKey>) -> Result<u
     if let Some(own) = given.iter().position(is_of_the_key) {
         return Ok(own);
     }
-    // The library may read what we cannot.
+    // Fall back to rustls, which may parse a certificate that our parser cannot.
     match CertifiedKey::new(given.to_vec(), Arc::clone(key)).keys_match() {
         Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(0),
         Err(error) => Err(error),

@@ -1,4 +1,4 @@
-//! Private keys: PKCS #1, SEC 1 and PKCS #8, the last also encrypted.
+//! Reads private keys in PKCS #1, SEC 1 and PKCS #8 format, including encrypted PKCS #8.
 
 use pkcs8::{EncryptedPrivateKeyInfoOwned, SecretDocument};
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -9,7 +9,7 @@ use crate::source::{BadFile, Problem, Source};
 /// The first private key of a source.
 ///
 /// # Errors
-/// There is none, or it cannot be decrypted.
+/// The source has no private key, or the key cannot be decrypted.
 pub fn private_key(
     source: Source<'_>,
     password: Option<&str>,
@@ -22,7 +22,7 @@ fn key_in(bytes: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'static>
     let mut others = Vec::new();
     let sections = match sections(bytes) {
         Ok(sections) => sections,
-        // A key in DER says by its structure which one it is.
+        // Not PEM, so try DER, where the structure identifies the key format.
         Err(problem) => return PrivateKeyDer::try_from(bytes.to_vec()).map_err(|_| problem),
     };
     for section in sections {
@@ -39,7 +39,7 @@ fn key_in(bytes: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'static>
             }
             "OPENSSH PRIVATE KEY" => {
                 return Err(Problem::Convert {
-                    what: "a key of OpenSSH",
+                    what: "an OpenSSH key",
                     command: "ssh-keygen -p -N '' -m PKCS8 -f COPY-OF-IT",
                 });
             }
@@ -51,7 +51,7 @@ fn key_in(bytes: &[u8], password: Option<&str>) -> Result<PrivateKeyDer<'static>
 
 fn decrypt(section: &Section, password: Option<&str>) -> Result<PrivateKeyDer<'static>, Problem> {
     let password = password.ok_or(Problem::Encrypted)?;
-    // The same bytes as of a key that is not encrypted, as far as PEM goes.
+    // The label only selects the result type; PEM decoding is the same for an encrypted key.
     let encrypted: PrivatePkcs8KeyDer<'_> = section.decode("PRIVATE KEY")?;
     let open = || -> pkcs8::Result<SecretDocument> {
         EncryptedPrivateKeyInfoOwned::try_from(encrypted.secret_pkcs8_der())?.decrypt(password)

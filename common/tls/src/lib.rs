@@ -1,7 +1,7 @@
-//! TLS as all parts of a node need it: certificates and keys in the forms in which people have them,
-//! whom to trust, and a filter for ntex-io that tells why a handshake failed.
+//! TLS support shared by all parts of a node: loading certificates and keys in common formats,
+//! certificate verification, and a filter for ntex-io that reports why a handshake failed.
 //!
-//! It reads files and leaves the rest to others: when they are read again, and what is logged.
+//! This crate reads files; its callers decide when to reload them and what to log.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod anchor;

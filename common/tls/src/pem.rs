@@ -1,5 +1,5 @@
-//! PEM as it arrives: with a byte-order mark, in UTF-16, indented, with any line ends or none at all,
-//! with `\n` written out, among other text.
+//! A lenient PEM parser. It accepts a byte-order mark, UTF-16, indentation, any line endings or
+//! none, escaped `\n`, and surrounding text.
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -7,15 +7,15 @@ use rustls_pki_types::pem::PemObject;
 use crate::certificate::Certificate;
 use crate::source::{BadFile, Problem, Source};
 
-/// One `-----BEGIN …-----` with what follows it.
+/// One PEM block, from `-----BEGIN …-----` to its end marker.
 pub(crate) struct Section {
     pub(crate) label: String,
-    /// Everything up to the end mark, as it stands there.
+    /// The raw text between the begin and end markers.
     pub(crate) body: String,
 }
 
 impl Section {
-    /// The bytes in it, read as something with the given label.
+    /// Decodes the body as a PEM object with the given label.
     pub(crate) fn decode<T: PemObject>(&self, label: &str) -> Result<T, Problem> {
         let body: String = unescaped(&self.body).split_whitespace().collect();
         let pem = format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
@@ -24,12 +24,12 @@ impl Section {
     }
 }
 
-/// Line ends as JSON, YAML and environment variables spell them.
+/// Replaces escaped line endings, as found in JSON, YAML and environment variables, with spaces.
 fn unescaped(body: &str) -> String {
     body.replace("\\r", " ").replace("\\n", " ")
 }
 
-/// The sections of a text, one after the other.
+/// An iterator over the PEM blocks of a text.
 pub(crate) struct Sections(String);
 
 impl Iterator for Sections {
@@ -53,14 +53,16 @@ impl Iterator for Sections {
     }
 }
 
+/// Splits `bytes` into PEM blocks.
+///
 /// # Errors
-/// When it is no PEM at all.
+/// The bytes contain no PEM block.
 pub(crate) fn sections(bytes: &[u8]) -> Result<Sections, Problem> {
     let text = text(bytes);
     if text.contains("-----BEGIN ") { Ok(Sections(text)) } else { Err(other_format(bytes)) }
 }
 
-/// PEM is ASCII, so what else stands around it does not matter.
+/// Decodes UTF-16 or UTF-8 lossily: PEM is ASCII, so invalid text around it does not matter.
 fn text(bytes: &[u8]) -> String {
     let units = |order: fn([u8; 2]) -> u16| {
         bytes.chunks_exact(2).map(|pair| order([pair[0], pair[1]])).collect::<Vec<_>>()
@@ -72,9 +74,10 @@ fn text(bytes: &[u8]) -> String {
     }
 }
 
-/// What certificates come in besides PEM.
+/// Identifies a certificate format other than PEM, so that the error can say how to convert it.
 fn other_format(bytes: &[u8]) -> Problem {
-    // DER begins with a sequence; PKCS #12 has the number 3 in it first, PKCS #7 an identifier.
+    // DER starts with a SEQUENCE. Its first element is version 3 in PKCS #12, and an OID in PKCS
+    // #7.
     let content = match bytes {
         [0x30, length, rest @ ..] if *length < 0x80 => rest,
         [0x30, length, rest @ ..] => rest.get(usize::from(length & 0x7f)..).unwrap_or_default(),
@@ -99,10 +102,10 @@ fn other_format(bytes: &[u8]) -> Problem {
     }
 }
 
-/// All certificates of a source, at least one.
+/// Reads all certificates of a source; the result is never empty.
 ///
 /// # Errors
-/// What is wrong with it, and the way out.
+/// Says what is wrong with the source and how to fix it.
 pub fn certificates(source: Source<'_>) -> Result<Vec<CertificateDer<'static>>, BadFile> {
     let bytes = source.read()?;
     certificates_in(&bytes).map_err(|problem| source.bad(problem))
@@ -118,7 +121,7 @@ pub(crate) fn certificates_in(bytes: &[u8]) -> Result<Vec<CertificateDer<'static
         let section = section?;
         match section.label.as_str() {
             "CERTIFICATE" | "X509 CERTIFICATE" => found.push(section.decode("CERTIFICATE")?),
-            // The certificate, and behind it what OpenSSL trusts it for.
+            // The certificate is followed by OpenSSL's trust settings, which are cut off.
             "TRUSTED CERTIFICATE" => {
                 let both: CertificateDer<'_> = section.decode("CERTIFICATE")?;
                 let length = Certificate::length(&both);

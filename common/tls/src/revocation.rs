@@ -1,5 +1,5 @@
-//! Certificate revocation lists, and what they say about a client. Lists of version 1, as `openssl ca`
-//! writes them without a CRL number, count too.
+//! Checks client certificates against certificate revocation lists (CRLs). Version 1 lists, which
+//! `openssl ca` writes without a CRL number, are accepted too.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -12,22 +12,23 @@ use crate::pem::sections;
 use crate::source::{BadFile, Problem, Source};
 
 const LABEL: &str = "X509 CRL";
-/// Certificates of one chain that are looked at.
+/// Maximum number of certificates that are checked in one chain.
 const CHAIN_MAX: usize = 16;
 
-/// One list.
+/// A parsed certificate revocation list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevocationList {
     issuer: Vec<u8>,
     serials: HashSet<Vec<u8>>,
-    /// When it was issued, in seconds since 1970.
+    /// When the list was issued, in Unix seconds.
     pub issued_s: i64,
-    /// When its successor is due.
+    /// When the next list is due, in Unix seconds.
     pub next_update_s: Option<i64>,
 }
 
 impl RevocationList {
-    /// The lists of a file, PEM or DER. Like the file of the authorities, it is trusted as it is.
+    /// Reads all lists in a PEM or DER file. Like the CA file, it is trusted without a signature
+    /// check.
     ///
     /// # Errors
     /// The file cannot be read, or holds no list.
@@ -36,23 +37,23 @@ impl RevocationList {
         Self::parse(&source.read()?, None).map_err(|problem| source.bad(problem))
     }
 
-    /// A list that has come over the network.
+    /// Parses a downloaded list and verifies that `issuer` signed it.
     ///
     /// # Errors
-    /// It is no list, or `issuer` has not signed it.
+    /// The bytes are not a revocation list, or `issuer` has not signed it.
     pub fn signed_by(bytes: &[u8], issuer: &CertificateDer<'_>) -> Result<Self, Problem> {
         let issuer =
             parse(issuer).ok_or_else(|| Problem::Damaged("the issuer's certificate".into()))?;
         Self::parse(bytes, Some(&issuer)).map(|mut lists| lists.swap_remove(0))
     }
 
-    /// How many certificates it names.
+    /// The number of revoked certificates in the list.
     #[must_use]
     pub fn revoked(&self) -> usize {
         self.serials.len()
     }
 
-    /// At least one.
+    /// Parses one or more lists, and verifies their signatures if `signer` is given.
     fn parse(bytes: &[u8], signer: Option<&X509Certificate<'_>>) -> Result<Vec<Self>, Problem> {
         let Ok(sections) = sections(bytes) else { return Ok(vec![Self::of_der(bytes, signer)?]) };
         let (mut lists, mut others) = (Vec::new(), Vec::new());
@@ -72,7 +73,7 @@ impl RevocationList {
     }
 
     fn of_der(der: &[u8], signer: Option<&X509Certificate<'_>>) -> Result<Self, Problem> {
-        let damaged = |_| Problem::Damaged("this is no revocation list in PEM or DER".into());
+        let damaged = |_| Problem::Damaged("no revocation list found in PEM or DER format".into());
         let (_, list) = CertificateRevocationList::from_der(der).map_err(damaged)?;
         if signer.is_some_and(|signer| list.verify_signature(signer.public_key()).is_err()) {
             return Err(Problem::NotSigned);
@@ -90,18 +91,19 @@ fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
 }
 
-/// What is needed of a client's certificates to look them up.
+/// The parts of a client's certificate chain that a revocation check needs.
 #[derive(Debug, Default)]
 pub struct ClientChain {
     subject: String,
-    /// Issuer and serial number: the client's own certificate, then those above it.
+    /// Issuer and serial number of the client's certificate, then of its intermediate CAs.
     ids: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Where the list for the client's own certificate is, and who must have signed it.
+    /// The CRL URL in the client's certificate, and the CA that must have signed that list.
     source: Option<(String, CertificateDer<'static>)>,
 }
 
 impl ClientChain {
-    /// `shown` leads to one of `authorities`. `fetches`: the list that the certificate names counts.
+    /// `shown` is the client's chain, which leads to one of `authorities`. With `fetches`, the CRL
+    /// that the client's certificate points to is used too.
     #[must_use]
     pub fn new(
         shown: &[CertificateDer<'_>],
@@ -132,14 +134,14 @@ impl ClientChain {
         }
     }
 
-    /// Of the client's own certificate.
+    /// The subject of the client's certificate.
     #[must_use]
     pub fn subject(&self) -> &str {
         &self.subject
     }
 }
 
-/// The first distribution point with plain HTTP, as RFC 5280 intends: the list is signed.
+/// The first CRL distribution point with plain HTTP. RFC 5280 intends that, as the list is signed.
 fn list_url(certificate: &X509Certificate<'_>) -> Option<String> {
     let points = certificate.iter_extensions().find_map(|it| match it.parsed_extension() {
         ParsedExtension::CRLDistributionPoints(points) => Some(points),
@@ -155,40 +157,40 @@ fn list_url(certificate: &X509Certificate<'_>) -> Option<String> {
     })
 }
 
-/// What the lists say about a client.
+/// The revocation status of a client's certificate.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Its issuer's list does not name it.
+    /// The issuer's revocation list does not contain the certificate.
     Good,
-    /// Its certificate, or one above it, is revoked.
+    /// The client's certificate, or an intermediate CA in its chain, is revoked.
     Revoked,
-    /// There is no list of its issuer.
+    /// No revocation list is available for the certificate's issuer.
     NoList,
-    /// Its list has not been asked for yet.
+    /// The issuer's revocation list has to be downloaded first.
     Fetch {
-        /// Where it is.
+        /// The URL of the revocation list.
         url: String,
-        /// Who must have signed it.
+        /// The CA that must have signed the list.
         issuer: CertificateDer<'static>,
     },
 }
 
-/// The lists of one listener.
+/// The revocation lists of one listener.
 #[derive(Debug, Default)]
 pub struct Revocations {
-    /// From its file.
+    /// The lists from the listener's CRL file.
     pub from_file: Vec<RevocationList>,
-    /// By URL. `None`: every attempt has failed so far.
+    /// Downloaded lists by URL; `None` if every download has failed so far.
     pub fetched: HashMap<String, Option<RevocationList>>,
 }
 
 impl Revocations {
-    /// All that are at hand.
+    /// All available lists, from the file and downloaded.
     pub fn lists(&self) -> impl Iterator<Item = &RevocationList> {
         self.from_file.iter().chain(self.fetched.values().flatten())
     }
 
-    /// Whether a list names a certificate of the chain.
+    /// Whether any list revokes a certificate of the chain.
     #[must_use]
     pub fn is_revoked(&self, chain: &ClientChain) -> bool {
         let names = |list: &RevocationList| {
@@ -200,7 +202,7 @@ impl Revocations {
         self.lists().any(names)
     }
 
-    /// Whether the client may connect.
+    /// The revocation status of a client's chain, which decides whether it may connect.
     #[must_use]
     pub fn standing(&self, chain: &ClientChain) -> Standing {
         if self.is_revoked(chain) {

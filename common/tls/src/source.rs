@@ -1,21 +1,21 @@
-//! Where certificates and keys come from, and what can be wrong there.
+//! Sources of certificates and keys (a file or inline text), and the errors in reading them.
 
 use std::io;
 use std::path::Path;
 
-/// A file, or the text itself.
+/// Where a certificate or key comes from: a file, or inline PEM text.
 #[derive(Debug, Clone, Copy, derive_more::Display)]
 pub enum Source<'a> {
-    /// Read each time it is asked for.
+    /// A file, which is read again on every use.
     #[display("{}", _0.display())]
     File(&'a Path),
-    /// PEM text. No error shows it.
+    /// Inline PEM text, which never appears in error messages.
     #[display("(text)")]
     Text(&'a str),
 }
 
 impl<'a> Source<'a> {
-    /// What a setting means that takes a path or PEM text.
+    /// Interprets a setting that accepts either a file path or PEM text.
     #[must_use]
     pub fn of(setting: &'a str) -> Self {
         if setting.contains("-----BEGIN") {
@@ -43,13 +43,14 @@ impl<'a> Source<'a> {
 #[derive(Debug, thiserror::Error)]
 #[error("{place}: {problem}")]
 pub struct BadFile {
-    /// Its path.
+    /// The file's path, or `(text)` for inline PEM.
     pub place: String,
-    /// What is wrong, and the way out.
+    /// What is wrong, and how to fix it.
     pub problem: Problem,
 }
 
-/// Keys are often for root only, and nodes run as somebody else.
+/// Advice for permission errors: keys are often readable only by root, and nodes run as other
+/// users.
 fn hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
@@ -62,63 +63,63 @@ fn hint(error: &io::Error) -> &'static str {
 /// What is wrong with a file.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// The system does not give it.
+    /// The operating system failed to read the file.
     #[error("{0}{hint}", hint = hint(.0))]
     Unreadable(io::Error),
-    /// Nothing in it that is PEM.
-    #[error("holds no PEM text (a line -----BEGIN …----- with its end)")]
+    /// The file contains no PEM block.
+    #[error("holds no PEM text (a block from -----BEGIN …----- to -----END …-----)")]
     NotPem,
-    /// Something that holds certificates, but in another format.
-    #[error("is {what}; `{command}` makes a file that can be used")]
+    /// A certificate or key in a format that has to be converted first.
+    #[error("is {what}; convert it with `{command}`")]
     Convert {
-        /// The format.
+        /// The name of the format.
         what: &'static str,
-        /// What turns it into PEM.
+        /// The command that converts the file.
         command: &'static str,
     },
-    /// PEM, but of other things.
+    /// The file is PEM, but has no block of the expected type.
     #[error("holds no {wanted}, only: {found}")]
     Other {
-        /// What was looked for.
+        /// The expected type, such as "certificate".
         wanted: &'static str,
-        /// The labels in it.
+        /// The labels of the PEM blocks that the file does contain.
         found: String,
     },
     /// The file ends too early, or lines are missing.
-    #[error("is cut off or damaged: {0}")]
+    #[error("is truncated or damaged: {0}")]
     Damaged(String),
-    /// A revocation list that is not the authority's.
-    #[error("the authority of the certificate has not signed this revocation list")]
+    /// The revocation list is not signed by the certificate's issuer.
+    #[error("the certificate's issuer has not signed this revocation list")]
     NotSigned,
-    /// A key that needs a password that is not given.
+    /// The key is encrypted, and no password is configured.
     #[error(
-        "the key is encrypted; set `password` beside it, or decrypt it: `openssl pkey -in OLD -out NEW`"
+        "the key is encrypted; set `password` next to the key in the configuration, or decrypt it: `openssl pkey -in OLD -out NEW`"
     )]
     Encrypted,
-    /// The password does not fit, or the way of encryption is not known.
+    /// The password is wrong, or the encryption scheme is unsupported.
     #[error(
-        "the key cannot be decrypted with the `password` beside it ({0}); `openssl pkey -in OLD -out NEW` decrypts it"
+        "the key cannot be decrypted with the configured `password` ({0}); check the password, or decrypt the key: `openssl pkey -in OLD -out NEW`"
     )]
     Undecipherable(String),
-    /// Encrypted in the way of old versions of OpenSSL.
+    /// The key uses OpenSSL's legacy PEM encryption.
     #[error(
-        "the key is encrypted in an old way; `openssl pkey -in OLD -out NEW` decrypts it, `openssl pkcs8 -topk8 -in OLD -out NEW` encrypts it in one that can be read"
+        "the key uses OpenSSL's legacy encryption, which is not supported; decrypt it with `openssl pkey -in OLD -out NEW`, or re-encrypt it with `openssl pkcs8 -topk8 -in OLD -out NEW`"
     )]
     OldEncryption,
-    /// A kind of key that cannot be used here.
+    /// The key's algorithm or size is unsupported.
     #[error(
-        "the key cannot be used ({0}); use RSA from 2048 bits, ECDSA with P-256 or P-384, or Ed25519"
+        "the key cannot be used ({0}); use RSA with at least 2048 bits, ECDSA with P-256 or P-384, or Ed25519"
     )]
     UnusableKey(String),
     /// The key belongs to another certificate.
     #[error(
-        "the key does not belong to the certificate in {certificate}; `openssl pkey -in KEY -pubout` and `openssl x509 -in CERTIFICATE -noout -pubkey` print the same for two that fit"
+        "the key does not belong to the certificate in {certificate}; `openssl pkey -in KEY -pubout` and `openssl x509 -in CERTIFICATE -noout -pubkey` print the same public key for a matching pair"
     )]
     OtherKey {
-        /// Where the certificate is.
+        /// The source of the certificate.
         certificate: String,
     },
-    /// The library cannot use the certificate.
+    /// rustls rejects the certificate.
     #[error("the certificate cannot be used: {0}")]
     UnusableCertificate(rustls::Error),
 }

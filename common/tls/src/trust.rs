@@ -1,5 +1,5 @@
-//! Who is trusted: whoever an authority vouches for, and exactly the certificates that are given as
-//! trusted themselves, as other brokers and clients do with self-signed ones.
+//! Certificate verification. A certificate is trusted if it chains to a trusted CA, or is itself in
+//! the trusted list, which is how other brokers and clients treat self-signed ones.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use rustls_pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, Unix
 
 use crate::certificate::{Certificate, Flaw, flaw};
 
-/// What a client asks of a server.
+/// Verifies a server's certificate, on the client side.
 #[derive(Debug)]
 pub struct ServerTrust {
-    /// None: any certificate will do.
+    /// The chain verifier; `None` accepts any certificate.
     chain: Option<Arc<WebPkiServerVerifier>>,
     trusted: Vec<CertificateDer<'static>>,
     depth: usize,
@@ -33,10 +33,10 @@ pub struct ServerTrust {
 }
 
 impl ServerTrust {
-    /// Trusts `authorities`, and a server that shows one of them itself.
+    /// Trusts certificates that chain to one of `authorities`, or are themselves one of them.
     ///
     /// # Errors
-    /// When there is no authority among them.
+    /// `authorities` contains no usable CA certificate.
     pub fn new(
         authorities: Vec<CertificateDer<'static>>,
         provider: &Arc<CryptoProvider>,
@@ -47,20 +47,20 @@ impl ServerTrust {
         Ok(Self { chain: Some(chain), trusted: authorities, ..Self::anybody(provider) })
     }
 
-    /// Takes any certificate; whoever shows it must still have its key.
+    /// Accepts any certificate; the server must still prove that it has the private key.
     #[must_use]
     pub fn anybody(provider: &CryptoProvider) -> Self {
         let algorithms = provider.signature_verification_algorithms;
         Self { chain: None, trusted: vec![], depth: usize::MAX, any_name: false, algorithms }
     }
 
-    /// Takes at most so many certificates between the server's and the authority.
+    /// Limits the number of intermediate certificates between the server's and the root.
     #[must_use]
     pub fn depth(self, depth: usize) -> Self {
         Self { depth, ..self }
     }
 
-    /// Does not compare the name of the server with those in its certificate.
+    /// If `any_name` is true, skips the check of the server's host name against its certificate.
     #[must_use]
     pub fn any_name(self, any_name: bool) -> Self {
         Self { any_name, ..self }
@@ -120,7 +120,7 @@ impl ServerCertVerifier for ServerTrust {
 
 type IsRevoked = dyn Fn(&[CertificateDer<'_>]) -> bool + Send + Sync;
 
-/// What a server asks of its clients.
+/// Verifies client certificates, on the server side.
 #[derive(derive_more::Debug)]
 pub struct ClientTrust {
     #[debug(skip)]
@@ -131,11 +131,11 @@ pub struct ClientTrust {
 }
 
 impl ClientTrust {
-    /// Trusts `authorities`, and a client that shows one of them itself; `required`: a client without a
-    /// certificate is refused.
+    /// Trusts certificates that chain to one of `authorities`, or are themselves one of them. With
+    /// `required`, a client without a certificate is refused.
     ///
     /// # Errors
-    /// When there is no authority among them.
+    /// `authorities` contains no usable CA certificate.
     pub fn new(
         authorities: Vec<CertificateDer<'static>>,
         required: bool,
@@ -148,7 +148,7 @@ impl ClientTrust {
         Ok(Self { is_revoked: None, chain: chain.build()?, trusted: authorities, algorithms })
     }
 
-    /// Also refuses the trusted chains that are revoked.
+    /// Also refuses otherwise trusted chains for which `is_revoked` returns true.
     #[must_use]
     pub fn refusing(
         self,
@@ -215,8 +215,8 @@ fn roots(authorities: &[CertificateDer<'static>]) -> RootCertStore {
     roots
 }
 
-/// Whether a certificate that leads to no authority, or cannot be at the end of a chain, is one of the
-/// trusted ones byte for byte, and counts now.
+/// Whether a certificate that failed chain verification (unknown issuer, or unfit as a leaf) is
+/// byte for byte one of the trusted certificates, and within its validity period.
 fn is_itself_trusted(
     trusted: &[CertificateDer<'static>],
     shown: &CertificateDer<'_>,
@@ -229,14 +229,14 @@ fn is_itself_trusted(
         && Certificate::read(shown).is_some_and(|certificate| certificate.is_valid_at(now))
 }
 
-/// Names what the library only calls unusable. Other errors keep their kind, which decides what the
-/// other side is told.
+/// Replaces a vague rustls error with the certificate's specific flaw, if it has one. Other errors
+/// keep their kind, which selects the TLS alert for the other side.
 fn explained(error: Error, certificate: &CertificateDer<'_>, of_a_server: bool) -> Error {
     use CertificateError::{BadEncoding, NotValidForName, NotValidForNameContext, Other};
     let is_its_own = || Certificate::read(certificate).is_some_and(|own| own.is_its_own_issuer());
     let found = match &error {
         Error::InvalidCertificate(BadEncoding | Other(_)) => match flaw(certificate, false) {
-            // An authority that shows itself, and is none of ours.
+            // A self-signed CA certificate that is presented as the leaf and is not trusted.
             None if is_its_own() => return CertificateError::UnknownIssuer.into(),
             found => found,
         },
@@ -284,7 +284,7 @@ fn verify_tls13(
     verify_tls13_signature_with_raw_key(message, &key, signature, algorithms)
 }
 
-/// A certificate that the library does not read, not even for its key.
+/// Parses the certificate if it is X.509 version 1, from which rustls cannot even read the key.
 fn of_version_1<'a>(certificate: &'a CertificateDer<'_>) -> Option<Certificate<'a>> {
     Certificate::read(certificate).filter(Certificate::is_of_version_1)
 }

@@ -1,6 +1,8 @@
-//! Prints insert and match rates and bytes per filter of the table, and the cost of hostile filters.
+//! Prints the filter table's insert and match rates, its bytes per filter, and the cost of
+//! adversarial filters. Run in release mode.
 //!
-//! Rates are per second of CPU, so that a busy machine does not spoil them much; times are the best of ten. Bytes are the growth of the resident set (Linux), texts included. Run in release.
+//! Rates are per CPU second, so other load has little effect; times are the best of ten runs. Bytes
+//! are the growth of the resident set (Linux), including the filter texts.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::hint::black_box;
@@ -70,7 +72,8 @@ fn hostile(what: &str, depth: usize, filter: impl Fn(u32) -> String) {
     let mut found = 0;
     for _ in 0..10 {
         found = 0;
-        // The kernel counts CPU by the tick, which may be 4 ms.
+        // Use elapsed time: the kernel accounts CPU time in ticks of up to 4 ms, which is too
+        // coarse.
         let start = Instant::now();
         table.for_each_match(&name, |_| found += 1);
         best = best.min(start.elapsed().as_secs_f64());
@@ -78,7 +81,7 @@ fn hostile(what: &str, depth: usize, filter: impl Fn(u32) -> String) {
     println!("hostile {what:40} {} filters, {found} hits: {:.2} ms", table.len(), best * 1e3);
 }
 
-/// `+` or `a` per level, by the bits of a mixed number.
+/// Builds a filter of `depth` levels, each `+` or `a` by a hash of `i`, followed by `last`.
 fn mixed(i: u32, depth: usize, last: &str) -> String {
     let mut bits = u64::from(i).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut words = Vec::new();
@@ -110,7 +113,7 @@ fn names() {
     );
 }
 
-/// Runs one part in a process of its own, so that its bytes are not hidden by memory freed before.
+/// Runs each benchmark in its own process, so that reuse of freed memory does not hide its usage.
 fn main() {
     match std::env::args().nth(1).as_deref() {
         Some(part) => run(part),

@@ -1,29 +1,29 @@
 //! Matching and intersection of topic filters (T-2, T-3), on plain text.
 //!
-//! Nothing here checks validity; on invalid text the answers are defined but meaningless.
+//! Nothing here checks validity; on invalid text the results are defined but meaningless.
 
 use std::ops::ControlFlow;
 
 /// T-2: whether `filter` matches the topic `name`. One pass over both, without allocation.
 pub fn matches(name: &str, filter: &str) -> bool {
-    // The first words of T-2: a leading `$` is invisible to a leading wildcard.
+    // A leading wildcard does not match a topic that starts with `$` (T-2).
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
     rest_matches(name, filter)
 }
 
-/// T-2 from the start of some word on, without the rule about `$`.
+/// Matches the remaining levels of a name and a filter (T-2), without the rule for a leading `$`.
 ///
-/// Runs over the bytes that both sides share, and looks at words only where they part: a tail of
-/// many levels costs little more than a comparison of texts.
+/// Compares bytes, and looks at levels only where the two differ, so a tail of many levels costs
+/// little more than a string comparison.
 pub(crate) fn rest_matches(name: &str, filter: &str) -> bool {
     let (mut name, mut filter, mut word_start) = (name.as_bytes(), filter.as_bytes(), true);
     loop {
         match (name, filter) {
             (_, [b'#']) if word_start => return true,
             ([], []) => return true,
-            // The parent level.
+            // `a/#` also matches its parent level, `a`.
             ([], [b'/', b'#']) => return true,
             (_, [b'+', filter_rest @ ..]) if word_start => {
                 let end = name.iter().position(|byte| *byte == b'/').unwrap_or(name.len());
@@ -37,9 +37,9 @@ pub(crate) fn rest_matches(name: &str, filter: &str) -> bool {
     }
 }
 
-/// The first word and what follows its slash.
+/// Splits a topic into its first level and the text after the slash, if there is one.
 pub(crate) fn split_word(text: &str) -> (&str, Option<&str>) {
-    // A loop over bytes beats the general searcher: words are short.
+    // A plain byte loop is faster than `str::find`, because levels are short.
     match text.bytes().position(|byte| byte == b'/') {
         Some(slash) => {
             text.split_at_checked(slash).map_or((text, None), |(word, rest)| (word, rest.get(1..)))
@@ -50,8 +50,8 @@ pub(crate) fn split_word(text: &str) -> (&str, Option<&str>) {
 
 /// T-3: the filter that matches exactly the names matched by both `a` and `b`.
 ///
-/// `/#` and `+` meet in the empty text, as in the peer, though no name is empty. It is no
-/// filter: [`intersections`](crate::intersections) leaves it out.
+/// `/#` and `+` intersect in the empty string, as in EMQX, although no topic name is empty. That is
+/// not a valid filter, so [`intersections`](crate::intersections) leaves it out.
 pub fn intersect(a: &str, b: &str) -> Option<String> {
     let mut result = String::with_capacity(a.len().max(b.len()));
     let mut first = true;
@@ -84,8 +84,8 @@ pub fn is_subset(a: &str, b: &str) -> bool {
     met && expected.is_none()
 }
 
-/// Gives the intersection piece by piece; a piece is a word, or several with their slashes.
-/// False when there is none, or when `emit` breaks.
+/// Passes the intersection to `emit` in pieces of one or more levels. Returns false if the filters
+/// do not intersect, or if `emit` breaks.
 fn walk_intersection<'a>(
     a: &'a str,
     b: &'a str,
@@ -99,7 +99,7 @@ fn walk_intersection<'a>(
     loop {
         let piece = match (a, b) {
             (None, None) => return true,
-            // `#` gives the rest of the other side, which may be empty: the parent level.
+            // With `#`, the result is the rest of the other filter; no rest means the parent level.
             (Some("#"), rest) | (rest, Some("#")) => {
                 return rest.is_none_or(|rest| emit(rest).is_continue());
             }

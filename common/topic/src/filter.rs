@@ -4,7 +4,7 @@ use crate::algebra::matches;
 use crate::limits::TEXT_BYTES_MAX;
 use crate::text::shared_text;
 
-/// Why a text is no topic filter, or no shared subscription.
+/// Why a text is not a valid topic filter or shared subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadFilter {
     #[error("a topic filter must not be empty; give at least one character")]
@@ -34,7 +34,7 @@ pub enum BadFilter {
 }
 
 impl BadFilter {
-    /// The machine word of C-6, C-8 and T-1.
+    /// The machine-readable error code (C-6, C-8, T-1).
     pub fn cause(&self) -> &'static str {
         match self {
             Self::Empty => "empty_topic",
@@ -50,11 +50,11 @@ impl BadFilter {
     }
 }
 
-/// Checks a plain filter without keeping it: the rules of T-1, left to right, first fault wins.
+/// Validates a non-shared filter without allocating (T-1). Reports the first error from the left.
 ///
 /// # Errors
-/// [`BadFilter`]; `$share/…` and `$queue/…` are refused with [`BadFilter::ShareNotAllowed`], because
-/// as plain filters they could never match and would only look right. Use
+/// [`BadFilter`]; `$share/…` and `$queue/…` are refused with [`BadFilter::ShareNotAllowed`],
+/// because as plain filters they would look valid but never match. Use
 /// [`Subscription::parse`](crate::Subscription::parse) where they are allowed.
 pub fn check_filter(text: &str) -> Result<(), BadFilter> {
     if text.is_empty() {
@@ -84,7 +84,7 @@ pub fn check_filter(text: &str) -> Result<(), BadFilter> {
 }
 
 shared_text! {
-    /// A checked plain topic filter; a clone is a reference count.
+    /// A validated, non-shared topic filter. Cloning only increments a reference count.
     TopicFilter, BadFilter, check_filter
 }
 
@@ -94,14 +94,14 @@ impl TopicFilter {
         has_wildcard(self)
     }
 
-    /// T-2.
+    /// Whether this filter matches the topic `name` (T-2).
     pub fn matches(&self, name: &str) -> bool {
         matches(name, self)
     }
 }
 
-/// Whether a valid filter holds a wildcard. In a valid filter `+` and `#` occur as whole words only,
-/// so looking for the byte is enough.
+/// Whether a valid filter contains a wildcard. In a valid filter `+` and `#` occur only as whole
+/// levels, so searching for the byte is enough.
 pub(crate) fn has_wildcard(filter: &str) -> bool {
     filter.bytes().any(|byte| matches!(byte, b'+' | b'#'))
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_fault_of_t1_has_its_machine_word() {
+    fn each_invalid_filter_has_its_error_code_t1() {
         let table = [
             ("", "empty_topic"),
             ("#/a", "topic_invalid_#"),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_levels_and_lone_dollars_are_ordinary_t1() {
+    fn empty_levels_and_dollar_levels_are_valid_t1() {
         for text in ["/", "//", "+/+", "#", "a//b", "$share", "$queue", "$SYS/#", "a/$share/b"] {
             assert!(TopicFilter::new(text).is_ok(), "{text:?}");
         }

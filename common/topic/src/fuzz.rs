@@ -1,23 +1,23 @@
-//! Body of the fuzz target `topic_filter`: every way in which this crate matches must agree with
-//! the plainest one.
+//! Body of the fuzz target `topic_filter`: every matching implementation in this crate must agree
+//! with a naive reference.
 
 use crate::{
     FilterTable, NameTable, Subscription, TopicFilter, TopicName, intersect, is_subset, union,
 };
 
-/// Filters that one input may name.
+/// Maximum number of filters that are read from one input.
 const FILTERS_MAX: usize = 8;
 
-/// Reads a name and filters from lines of text and matches them in all ways.
+/// Reads a topic name and filters, one per line, and matches them with every implementation.
 ///
 /// # Panics
-/// When two ways disagree.
+/// If two implementations disagree.
 pub fn topic_filter(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let mut lines = text.split('\n');
     let name = lines.next().unwrap_or_default();
     let texts: Vec<&str> = lines.take(FILTERS_MAX).collect();
-    texts.iter().for_each(|text| written_and_read(text));
+    texts.iter().for_each(|text| check_round_trip(text));
     let filters: Vec<TopicFilter> =
         texts.iter().filter_map(|text| TopicFilter::new(*text).ok()).collect();
     algebra(&filters);
@@ -26,7 +26,7 @@ pub fn topic_filter(data: &[u8]) {
     }
 }
 
-/// T-2 in its plainest form: word by word.
+/// Naive reference for topic matching (T-2), level by level.
 fn reference(name: &str, filter: &str) -> bool {
     if name.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
@@ -43,7 +43,7 @@ fn reference(name: &str, filter: &str) -> bool {
     words.next().is_none()
 }
 
-fn written_and_read(text: &str) {
+fn check_round_trip(text: &str) {
     if let Ok(subscription) = Subscription::parse(text) {
         assert_eq!(Subscription::parse(&subscription.to_string()), Ok(subscription));
     }
@@ -102,18 +102,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_ways_of_matching_agree(lines in vec(line(), 1..9)) {
+        fn all_matching_implementations_agree(lines in vec(line(), 1..9)) {
             super::topic_filter(lines.join("\n").as_bytes());
         }
 
         #[test]
-        fn any_bytes_are_survived(data in vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(data in vec(any::<u8>(), 0..200)) {
             super::topic_filter(&data);
         }
     }
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn fuzz_corpus_passes() {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/topic_filter");
         for entry in std::fs::read_dir(corpus).unwrap() {
             super::topic_filter(&std::fs::read(entry.unwrap().path()).unwrap());

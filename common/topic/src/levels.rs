@@ -1,4 +1,4 @@
-//! Interned levels: each distinct word of a trie is kept once, counted, and named by a number.
+//! Interned topic levels: a trie stores each distinct word once, with a reference count and an ID.
 
 use std::hash::BuildHasher;
 
@@ -7,10 +7,10 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 use crate::steady::Parts;
 use crate::word::{Word, fold, spread};
 
-/// The number of an interned word. Numbers are used again after a release.
+/// The ID of an interned word (topic level). IDs are reused after a release.
 pub(crate) type LevelId = u32;
 
-/// Words of a trie. Short ones lie in their slot, so a device id costs no allocation.
+/// The interned words of a trie. Short ones are stored inline, so a device ID needs no allocation.
 #[derive(Clone, Default)]
 pub(crate) struct Levels {
     slots: Vec<Slot>,
@@ -22,7 +22,7 @@ pub(crate) struct Levels {
 #[derive(Clone)]
 struct Slot {
     word: Word,
-    /// How many edges carry the word; 0 = the slot is free.
+    /// Number of trie edges labelled with this word; 0 means that the slot is free.
     refs: u32,
     hash: u32,
 }
@@ -40,7 +40,7 @@ impl Levels {
         self.index.find(spread(hash), is_it).copied()
     }
 
-    /// The number of a word that some edge carries.
+    /// The ID of `word`, if it is interned.
     pub(crate) fn find(&self, word: &str) -> Option<LevelId> {
         if self.index.is_empty() {
             return None;
@@ -48,7 +48,7 @@ impl Levels {
         self.find_hashed(self.hash(word), word)
     }
 
-    /// The number of a word, for one more edge.
+    /// Interns `word`, or increments its reference count, and returns its ID.
     pub(crate) fn acquire(&mut self, word: &str) -> LevelId {
         let hash = self.hash(word);
         if let Some(id) = self.find_hashed(hash, word) {
@@ -63,7 +63,7 @@ impl Levels {
             }
             None => {
                 self.slots.push(slot);
-                LevelId::try_from(self.slots.len() - 1).expect("memory ends before 2^32 words")
+                LevelId::try_from(self.slots.len() - 1).expect("memory runs out before 2^32 words")
             }
         };
         let slots = &self.slots;
@@ -71,7 +71,7 @@ impl Levels {
         id
     }
 
-    /// One edge less; the last one frees the word.
+    /// Decrements a word's reference count, and frees the word at zero.
     pub(crate) fn release(&mut self, id: LevelId) {
         let slot = &mut self.slots[id as usize];
         slot.refs -= 1;
@@ -93,7 +93,7 @@ impl Levels {
     }
 }
 
-/// Where a literal word leads from a node: (parent, word) → child, for all nodes in one flat table.
+/// The literal edges of all trie nodes in one flat hash table: (parent, word) → child.
 #[derive(Clone, Default)]
 pub(crate) struct Edges {
     table: Parts<Edge>,
@@ -120,7 +120,7 @@ impl Edges {
             .map(|edge| edge.child)
     }
 
-    /// Sets the child of an edge; true when the edge is new.
+    /// Sets the child of an edge. Returns true if the edge is new.
     pub(crate) fn set(&mut self, parent: u32, level: LevelId, child: u32) -> bool {
         let hash = Self::hash(&self.hasher, parent, level);
         let is_it = |edge: &Edge| edge.parent == parent && edge.level == level;
@@ -135,7 +135,7 @@ impl Edges {
         true
     }
 
-    /// True when there was such an edge.
+    /// Removes an edge. Returns true if it existed.
     pub(crate) fn remove(&mut self, parent: u32, level: LevelId) -> bool {
         let hash = Self::hash(&self.hasher, parent, level);
         let is_it = |edge: &Edge| edge.parent == parent && edge.level == level;
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_lives_as_long_as_its_edges() {
+    fn interned_level_is_freed_with_its_last_reference() {
         let mut levels = Levels::default();
         let long = "x".repeat(100);
         let (a, b) = (levels.acquire("a"), levels.acquire(&long));

@@ -1,8 +1,8 @@
-//! Topic names, topic filters and their algebra: matching, intersection, union, and the table that answers who wants a topic. Pure.
+//! Topic names and filters: validation, matching, intersection, union, and lookup tables. No I/O.
 //!
-//! Rule numbers (`T-…`, `C-…`) are those of the cluster linking contract, `L6` of the security
-//! requirements. This crate decides what matches; who may ask is for `access`, what happens to a
-//! match for the callers.
+//! Rule numbers `T-…` and `C-…` refer to the cluster linking contract, and `L6` to the security
+//! requirements. This crate only decides what matches. Authorization belongs to `access`, and
+//! acting on a match to the callers.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod algebra;

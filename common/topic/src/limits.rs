@@ -1,9 +1,9 @@
 //! Limits on topics that an operator may tighten (L6).
 
-/// What MQTT itself allows (a two-byte length).
+/// The longest topic that MQTT allows, as its length field has two bytes.
 pub const TEXT_BYTES_MAX: usize = 65_535;
 
-/// How long and how deep a name or filter may be.
+/// The maximum length and number of levels of a topic name or filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopicLimits {
     /// Default: 65,535 bytes.
@@ -18,10 +18,10 @@ impl Default for TopicLimits {
     }
 }
 
-/// A valid topic that this broker does not accept. A SUBSCRIBE is answered with 0x97.
+/// A valid topic that exceeds the configured limits. A SUBSCRIBE for it is answered with 0x97.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OverLimit {
-    #[error("the topic has {bytes} bytes, allowed are {bytes_max}; shorten it or raise the limit")]
+    #[error("the topic has {bytes} bytes, the limit is {bytes_max}; shorten it or raise the limit")]
     Bytes { bytes: usize, bytes_max: usize },
     #[error("the topic has more than {levels_max} levels; use fewer or raise the limit")]
     Levels { levels_max: usize },
@@ -30,7 +30,7 @@ pub enum OverLimit {
 /// Checks a name or filter against the limits; validity is checked elsewhere.
 ///
 /// # Errors
-/// [`OverLimit`] for the first limit passed.
+/// [`OverLimit`] for the first limit exceeded.
 pub fn check_limits(text: &str, limits: &TopicLimits) -> Result<(), OverLimit> {
     if text.len() > limits.bytes_max {
         return Err(OverLimit::Bytes { bytes: text.len(), bytes_max: limits.bytes_max });
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limits_of_l6_hold_by_default() {
+    fn default_limits_are_128_levels_and_65535_bytes_l6() {
         let limits = TopicLimits::default();
         assert_eq!(check_limits(&"/".repeat(127), &limits), Ok(()));
         let levels_max = 128;

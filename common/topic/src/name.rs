@@ -1,9 +1,9 @@
-//! Topic names: what stands in a PUBLISH. A name never holds a wildcard.
+//! Topic names, as used in PUBLISH. A name never contains a wildcard.
 
 use crate::limits::TEXT_BYTES_MAX;
 use crate::text::shared_text;
 
-/// Why a text is no topic name.
+/// Why a text is not a valid topic name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadTopic {
     #[error("a topic name must not be empty; give at least one character")]
@@ -14,7 +14,7 @@ pub enum BadTopic {
     InvalidChar,
 }
 
-/// Checks a topic name without keeping it.
+/// Validates a topic name without allocating.
 ///
 /// # Errors
 /// [`BadTopic`] when the text is empty, above 65,535 bytes, or holds `+`, `#` or U+0000.
@@ -32,7 +32,7 @@ pub fn check_name(text: &str) -> Result<(), BadTopic> {
 }
 
 shared_text! {
-    /// A checked topic name; a clone is a reference count.
+    /// A validated topic name. Cloning only increments a reference count.
     TopicName, BadTopic, check_name
 }
 
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_holds_no_wildcard_and_no_nul() {
+    fn topic_name_with_wildcard_or_nul_is_rejected() {
         assert_eq!(TopicName::new("").unwrap_err(), BadTopic::Empty);
         assert_eq!(TopicName::new("a/+").unwrap_err(), BadTopic::InvalidChar);
         assert_eq!(TopicName::new("a#").unwrap_err(), BadTopic::InvalidChar);
@@ -50,13 +50,13 @@ mod tests {
     }
 
     #[test]
-    fn a_name_ends_at_65535_bytes() {
+    fn topic_name_is_limited_to_65535_bytes() {
         assert!(TopicName::new("x".repeat(65_535)).is_ok());
         assert_eq!(TopicName::new("x".repeat(65_536)).unwrap_err(), BadTopic::TooLong);
     }
 
     #[test]
-    fn a_name_travels_as_a_checked_string() {
+    fn topic_name_serializes_as_a_validated_string() {
         let name: TopicName = serde_json::from_str("\"a/b\"").unwrap();
         assert_eq!(serde_json::to_string(&name).unwrap(), "\"a/b\"");
         assert!(serde_json::from_str::<TopicName>("\"a/#\"").is_err());

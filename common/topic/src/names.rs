@@ -1,7 +1,7 @@
-//! The reverse table: topic names → values, asked with a filter. Retained messages need it.
+//! A table from topic names to values that is searched with a filter, for retained messages.
 //!
-//! A write is mostly cache misses, so a step down the trie touches few places: a node holds its word
-//! itself, and a first child, often the only one, is found without the index.
+//! The cost of a write is mostly cache misses, so each step down the trie touches little memory: a
+//! node stores its word inline, and its first child, often the only one, needs no index lookup.
 
 use std::hash::BuildHasher;
 use std::ops::ControlFlow;
@@ -15,12 +15,12 @@ use crate::word::{Word, fold, spread};
 const ROOT: u32 = 0;
 const NONE: u32 = u32::MAX;
 
-/// One level of one or more names. Siblings are linked both ways, so that a removal is cheap.
+/// A trie node for one topic level. Siblings form a doubly linked list, so that removal is cheap.
 #[derive(Clone)]
 struct Node {
     parent: u32,
     word: Word,
-    /// Of parent and word.
+    /// Hash of `parent` and `word`.
     hash: u32,
     first_child: u32,
     next: u32,
@@ -37,7 +37,7 @@ pub struct NameTable<V> {
     free_nodes: Vec<u32>,
     entries: Vec<Option<(TopicName, V)>>,
     free_entries: Vec<u32>,
-    /// All children but the first of each node.
+    /// Hash index of nodes by parent and word. The first child of each node is not in it.
     index: HashTable<u32>,
     hasher: DefaultHashBuilder,
 }
@@ -80,7 +80,7 @@ impl<V> NameTable<V> {
         (entry != NONE).then(|| &self.entry(entry).1)
     }
 
-    /// Sets the value of a name and returns the former one.
+    /// Sets the value of a name and returns the previous value.
     pub fn insert(&mut self, name: TopicName, value: V) -> Option<V> {
         let mut at = ROOT;
         for word in words(&name) {
@@ -89,7 +89,7 @@ impl<V> NameTable<V> {
         let entry = self.node(at).entry;
         if entry != NONE {
             let slot =
-                self.entries[entry as usize].as_mut().expect("nodes name only entries in use");
+                self.entries[entry as usize].as_mut().expect("nodes refer to live entries");
             return Some(std::mem::replace(&mut slot.1, value));
         }
         let entry = match self.free_entries.pop() {
@@ -117,12 +117,12 @@ impl<V> NameTable<V> {
         Some(value)
     }
 
-    /// All names, in no order.
+    /// All names with their values, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&TopicName, &V)> {
         self.entries.iter().flatten().map(|(name, value)| (name, value))
     }
 
-    /// Calls `found` with each name that `filter` matches (T-2), in no order.
+    /// Calls `found` with each name that `filter` matches (T-2), in arbitrary order.
     pub fn for_each_matching(&self, filter: &str, mut found: impl FnMut(&TopicName, &V)) {
         let _ = self.try_for_each_matching(filter, |name, value| {
             found(name, value);
@@ -138,7 +138,8 @@ impl<V> NameTable<V> {
         filter: &str,
         mut found: impl FnMut(&TopicName, &V) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        // What is left to do: a node, and the words of the filter that its children must match.
+        // Work stack: each item is a node and the rest of the filter, which its children must
+        // match.
         let mut open: Vec<(u32, Option<&str>)> = vec![(ROOT, Some(filter))];
         while let Some((at, rest)) = open.pop() {
             let node = self.node(at);
@@ -148,7 +149,7 @@ impl<V> NameTable<V> {
             };
             match split_word(rest) {
                 ("#", _) => {
-                    // The parent level too; the root is no level.
+                    // `#` also matches the parent level, which is this node; the root has no entry.
                     self.visit(node, &mut found)?;
                     self.for_each_child(at, |child| open.push((child, Some("#"))));
                 }
@@ -171,7 +172,7 @@ impl<V> NameTable<V> {
         found(name, value)
     }
 
-    /// The children that a wildcard sees: at the root not those with a `$` in front (T-2).
+    /// Visits the children that a wildcard matches: at the root, not those starting with `$` (T-2).
     fn for_each_child(&self, at: u32, mut each: impl FnMut(u32)) {
         let mut child = self.node(at).first_child;
         while child != NONE {
@@ -192,7 +193,7 @@ impl<V> NameTable<V> {
     }
 
     fn entry(&self, entry: u32) -> &(TopicName, V) {
-        self.entries[entry as usize].as_ref().expect("nodes name only entries in use")
+        self.entries[entry as usize].as_ref().expect("nodes refer to live entries")
     }
 
     fn find(&self, name: &str) -> Option<u32> {
@@ -217,7 +218,7 @@ impl<V> NameTable<V> {
         }
     }
 
-    /// Adds it as the first child.
+    /// Adds a node for `word` as the first child of `parent`.
     fn add_child(&mut self, parent: u32, word: &str) -> u32 {
         let next = self.node(parent).first_child;
         let node = Node { next, ..Node::new(parent, word, self.hash(parent, word)) };
@@ -269,7 +270,7 @@ fn words(name: &str) -> impl Iterator<Item = &str> {
 }
 
 fn number(count: usize) -> u32 {
-    u32::try_from(count).ok().filter(|n| *n != NONE).expect("memory ends before 2^32 names")
+    u32::try_from(count).ok().filter(|n| *n != NONE).expect("memory runs out before 2^32 names")
 }
 
 #[cfg(test)]
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_find_names_as_t2_says() {
+    fn wildcard_filters_find_matching_names_t2() {
         let table = table(&["a", "a/b", "a/b/c", "a/", "/", "$SYS/a", "b/b", "$"]);
         assert_eq!(found(&table, "#"), ["/", "a", "a/", "a/b", "a/b/c", "b/b"]);
         assert_eq!(found(&table, "a/#"), ["a", "a/", "a/b", "a/b/c"]);
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_may_stop_early() {
+    fn matching_stops_when_the_callback_breaks() {
         let table = table(&["a/1", "a/2", "a/3"]);
         let mut seen = 0;
         let flow = table.try_for_each_matching("a/+", |_, _| {

@@ -1,19 +1,19 @@
-//! A hash map by text that grows in parts.
+//! A hash map with string keys that grows incrementally.
 //!
-//! A hash map doubles when it is full. One for a million filters would move all of them at once, on
-//! the thread that applies a subscription, and be half empty afterwards. Here the parts are of
-//! different sizes, so that they double one after the other.
+//! An ordinary hash map doubles when it is full. With a million filters it would rehash all of them
+//! at once, on the thread that applies a subscription, and be half empty afterwards. This map
+//! consists of tables of different sizes, which double at different times.
 
 use std::borrow::Borrow;
 use std::hash::BuildHasher;
 
 use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry};
 
-/// How many of 256 keys go to each part: each has the eighth root of two times as many as the one
-/// before it, so that the last is about to double when the first has just done so.
+/// How many of every 256 keys go to each sub-table. Each share is 2^(1/8) times the previous one,
+/// which spreads the doublings of the eight tables evenly.
 const SHARES: [u8; 8] = [23, 25, 28, 30, 33, 36, 39, 42];
 
-/// The part of a key, by 8 bits of its hash.
+/// Maps 8 bits of a key's hash to the index of its sub-table.
 const PART_OF: [u8; 256] = {
     let (mut parts, mut at, mut part) = ([0; 256], 0, 0);
     while part < SHARES.len() {
@@ -27,12 +27,13 @@ const PART_OF: [u8; 256] = {
     parts
 };
 
-/// A table takes the place of an entry from the low bits of its hash, and a tag from the topmost seven.
+/// Selects the sub-table by bits 48–55: hashbrown uses the low bits for the bucket, and the top
+/// seven as a tag.
 fn part_of(hash: u64) -> usize {
     usize::from(PART_OF[usize::from((hash >> 48) as u8)])
 }
 
-/// The parts of a hash table.
+/// A hash table split into sub-tables that grow at different times.
 #[derive(Clone)]
 pub(crate) struct Parts<T>([HashTable<T>; SHARES.len()]);
 
@@ -43,7 +44,7 @@ impl<T> Default for Parts<T> {
 }
 
 impl<T> Parts<T> {
-    /// Where an entry with this hash is.
+    /// The sub-table for entries with this hash.
     pub(crate) fn of(&self, hash: u64) -> &HashTable<T> {
         &self.0[part_of(hash)]
     }
@@ -57,7 +58,7 @@ fn text<K: Borrow<str>>(key: &K) -> &str {
     key.borrow()
 }
 
-/// A hash map with texts as keys, whose memory and pauses grow steadily with it.
+/// A hash map with string keys that grows in small steps, without long rehashing pauses.
 #[derive(Clone)]
 pub struct SteadyMap<K, V> {
     parts: Parts<(K, V)>,
@@ -83,7 +84,7 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
         self.get_key_value(key).map(|(_, value)| value)
     }
 
-    /// Also the key as the map holds it.
+    /// Returns the stored key together with its value.
     pub fn get_key_value(&self, key: &str) -> Option<(&K, &V)> {
         let hash = self.hasher.hash_one(key);
         let found = self.parts.of(hash).find(hash, |(known, _)| text(known) == key);
@@ -96,7 +97,7 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
         found.map(|(_, value)| value)
     }
 
-    /// Sets the value of a key and returns the former one.
+    /// Sets the value of a key and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.entry(text(&key)) {
             Entry::Occupied(entry) => Some(std::mem::replace(&mut entry.into_mut().1, value)),
@@ -107,7 +108,7 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
         }
     }
 
-    /// The value of a key, made by `value` when the key is new.
+    /// Returns the value of a key, inserting the result of `value` if the key is new.
     pub fn get_or_insert_with(&mut self, key: &K, value: impl FnOnce() -> V) -> &mut V
     where
         K: Clone,
@@ -132,7 +133,7 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
         found.ok().map(|entry| entry.remove().0.1)
     }
 
-    /// All of them, in no order.
+    /// All entries, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.parts.0.iter().flatten().map(|(key, value)| (key, value))
     }
@@ -145,7 +146,7 @@ impl<K: Borrow<str>, V> SteadyMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Removes those for which `keep` says no.
+    /// Removes the entries for which `keep` returns false.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         self.parts.0.iter_mut().for_each(|part| part.retain(|(key, value)| keep(key, value)));
     }
@@ -174,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_any_map_would(steps in prop::collection::vec((0_u8..4, 0_u16..300), 0..2_000)) {
+        fn steady_map_behaves_like_a_hash_map(steps in prop::collection::vec((0_u8..4, 0_u16..300), 0..2_000)) {
             let (mut steady, mut plain) = (SteadyMap::<String, u16>::default(), HashMap::new());
             for (step, number) in steps {
                 let key = number.to_string();
@@ -195,17 +196,17 @@ mod tests {
     }
 
     #[test]
-    fn its_room_is_never_much_more_than_what_it_holds() {
+    fn map_capacity_stays_close_to_its_length() {
         let mut map = SteadyMap::<String, ()>::default();
-        let room = |map: &SteadyMap<String, ()>| {
+        let slots = |map: &SteadyMap<String, ()>| {
             map.parts.0.iter().map(HashTable::capacity).sum::<usize>()
         };
         for number in 0..300_000 {
             map.insert(number.to_string(), ());
             assert!(
-                number < 10_000 || room(&map) * 10 < map.len() * 17,
+                number < 10_000 || slots(&map) * 10 < map.len() * 17,
                 "{number}: {}",
-                room(&map)
+                slots(&map)
             );
         }
     }

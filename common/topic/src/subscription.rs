@@ -1,4 +1,4 @@
-//! What a client may write in SUBSCRIBE: a plain filter, or one shared by a group.
+//! The filter of a SUBSCRIBE: either a plain topic filter or a shared subscription.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::filter::{BadFilter, TopicFilter};
 use crate::limits::TEXT_BYTES_MAX;
 
-/// The group that `$queue/F` stands for (docs/dev/link-protocol.md#routes). No `$share/G/F` can be told
-/// apart from it when G is literally `$queue`; both are the same group, as in the peer.
+/// The group name for `$queue/F` (docs/dev/link-protocol.md#routes). `$share/$queue/F` denotes the
+/// same group, as in EMQX.
 pub const QUEUE_GROUP: &str = "$queue";
 
 /// A filter whose messages go to one member of a group.
@@ -41,7 +41,7 @@ impl Subscription {
     /// Parses `F`, `$share/G/F`, `$queue/F` and `$exclusive/F` (a plain subscription to F).
     ///
     /// # Errors
-    /// [`BadFilter`] with the causes of T-1.
+    /// [`BadFilter`] if the text violates the filter syntax (T-1).
     pub fn parse(text: &str) -> Result<Self, BadFilter> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(BadFilter::TooLong);
@@ -57,10 +57,10 @@ impl Subscription {
         TopicFilter::new(plain).map(Self::Plain)
     }
 
-    /// The same with a prefix before its filter.
+    /// Returns this subscription with `prefix` prepended to its topic filter.
     ///
     /// # Errors
-    /// [`BadFilter`] when the two are no filter together.
+    /// [`BadFilter`] if the prefixed filter is invalid.
     pub fn prefixed(self, prefix: &str) -> Result<Self, BadFilter> {
         if prefix.is_empty() {
             return Ok(self);
@@ -92,7 +92,7 @@ impl Subscription {
         Ok(Self::Shared(SharedFilter { group: group.into(), filter }))
     }
 
-    /// The filter that messages are matched against, and that access rules are asked about.
+    /// The topic filter without any share prefix, used for matching and for authorization.
     pub fn filter(&self) -> &TopicFilter {
         match self {
             Self::Plain(filter) => filter,
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_three_prefixes_are_understood() {
+    fn share_queue_and_exclusive_prefixes_are_parsed() {
         assert_eq!(Subscription::parse("$share/g/a/+").unwrap(), shared("g", "a/+"));
         assert_eq!(Subscription::parse("$share/g//").unwrap(), shared("g", "/"));
         assert_eq!(Subscription::parse("$queue/a").unwrap(), shared("$queue", "a"));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn each_share_fault_of_t1_has_its_machine_word() {
+    fn each_invalid_shared_filter_has_its_error_code_t1() {
         let table = [
             ("$share/", "share_subscription_group_name_cannot_be_empty"),
             ("$share//t", "share_subscription_group_name_cannot_be_empty"),
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_form_parses_back() {
+    fn subscription_round_trips_through_text_and_json() {
         for text in ["a/#", "$share/g/a/#", "$queue/a"] {
             let subscription = Subscription::parse(text).unwrap();
             assert_eq!(subscription.to_string(), text);

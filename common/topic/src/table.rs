@@ -1,7 +1,7 @@
-//! The table behind "who wants this topic": filters → values, asked with a topic name.
+//! A table from topic filters to values that is searched with a topic name, to find subscribers.
 //!
-//! Filters without a wildcard sit in a hash map: one probe however many there are ([`SteadyMap`]). The
-//! others sit in a trie ([`trie`]).
+//! Filters without a wildcard are in a hash map ([`SteadyMap`]), which takes one probe regardless
+//! of their number. Wildcard filters are in a trie ([`trie`]).
 
 mod trie;
 
@@ -11,7 +11,7 @@ use trie::WildTrie;
 
 /// Topic filters with one value each.
 ///
-/// Clones share the texts. Memory freed by a removal is used again by the next insertion.
+/// Clones share the filter strings. Memory freed by a removal is reused by the next insertion.
 #[derive(Clone)]
 pub struct FilterTable<V> {
     exact: SteadyMap<TopicFilter, V>,
@@ -53,7 +53,7 @@ impl<V> FilterTable<V> {
         self.get(filter).is_some()
     }
 
-    /// Sets the value of a filter and returns the former one.
+    /// Sets the value of a filter and returns the previous value.
     pub fn insert(&mut self, filter: TopicFilter, value: V) -> Option<V> {
         if filter.has_wildcard() {
             self.wild.insert(filter, value)
@@ -62,7 +62,7 @@ impl<V> FilterTable<V> {
         }
     }
 
-    /// The value of a filter, made by `value` when the filter is new.
+    /// Returns the value of a filter, inserting the result of `value` if the filter is new.
     pub fn get_or_insert_with(
         &mut self,
         filter: &TopicFilter,
@@ -83,7 +83,7 @@ impl<V> FilterTable<V> {
         *self = Self::default();
     }
 
-    /// All filters, in no order.
+    /// All filters with their values, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&TopicFilter, &V)> {
         self.exact.iter().chain(self.wild.iter())
     }
@@ -92,7 +92,7 @@ impl<V> FilterTable<V> {
         self.exact.iter_mut().chain(self.wild.iter_mut())
     }
 
-    /// Removes the filters for which `keep` says no.
+    /// Removes the filters for which `keep` returns false.
     pub fn retain(&mut self, mut keep: impl FnMut(&TopicFilter, &mut V) -> bool) {
         self.exact.retain(&mut keep);
         let mut gone = Vec::new();
@@ -106,7 +106,7 @@ impl<V> FilterTable<V> {
         }
     }
 
-    /// Calls `found` with the value of each filter that matches the topic `name` (T-2), in no order.
+    /// Calls `found` with the value of each filter that matches `name` (T-2), in arbitrary order.
     ///
     /// Cost: one hash probe for the exact filters, and for the others two steps per trie node on a
     /// matching path. No recursion, and no allocation below 64 such paths.

@@ -1,6 +1,6 @@
-//! One macro for the two checked texts, so that names and filters cannot drift apart.
+//! One macro defines both validated string types, topic name and filter, to keep them consistent.
 
-/// Defines a newtype over `Arc<str>` that exists only in checked form, also when deserialized.
+/// Defines a newtype over `Arc<str>` that is validated on construction and on deserialization.
 macro_rules! shared_text {
     ($(#[$doc:meta])* $name:ident, $error:ty, $check:path) => {
         $(#[$doc])*
@@ -8,7 +8,7 @@ macro_rules! shared_text {
         pub struct $name(std::sync::Arc<str>);
 
         impl $name {
-            /// Checks `text` and keeps it.
+            /// Validates `text` and wraps it.
             ///
             /// # Errors
             /// See the error type: it names the broken rule and the remedy.
@@ -41,7 +41,7 @@ macro_rules! shared_text {
             }
         }
 
-        // Sound for maps: the derived Hash, Eq and Ord are those of the text.
+        // Safe for map lookups: the derived `Hash`, `Eq` and `Ord` agree with those of `str`.
         impl std::borrow::Borrow<str> for $name {
             fn borrow(&self) -> &str {
                 &self.0

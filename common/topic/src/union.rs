@@ -7,15 +7,15 @@ use crate::table::FilterTable;
 /// A list of filters without its redundant members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Union {
-    /// What remains, in the given order.
+    /// The filters that remain, in input order.
     pub effective: Vec<TopicFilter>,
-    /// Covered by another member, or listed again (C-8), in the given order.
+    /// The filters that another one covers or duplicates (C-8), in input order.
     pub redundant: Vec<TopicFilter>,
 }
 
 /// T-5: removes members covered by another one; a duplicate keeps its first copy.
 ///
-/// Cost: one look into a table for each member.
+/// Cost: one table lookup per filter.
 pub fn union(filters: &[TopicFilter]) -> Union {
     let mut first: FilterTable<usize> = FilterTable::new();
     for (index, filter) in filters.iter().enumerate() {
@@ -23,7 +23,7 @@ pub fn union(filters: &[TopicFilter]) -> Union {
     }
     let is_redundant = |index: usize, filter: &TopicFilter| {
         let mut found = false;
-        // Whoever covers a filter matches its text, taken for a name.
+        // Any filter that covers this one also matches its text, read as a topic name.
         first.for_each_match_with_filter(filter, |other, first| {
             found |= if other == filter { *first < index } else { is_subset(filter, other) };
         });
@@ -38,11 +38,11 @@ pub fn union(filters: &[TopicFilter]) -> Union {
     union
 }
 
-/// T-4: what of `subscription` a link with `link_filters` carries: pairwise not-covering filters,
-/// possibly partly overlapping. Order has no meaning.
+/// Intersects `subscription` with each of a link's filters (T-4). No result covers another, but
+/// results may partly overlap. Their order has no meaning.
 pub fn intersections(subscription: &str, link_filters: &[TopicFilter]) -> Vec<TopicFilter> {
     let met = link_filters.iter().filter_map(|filter| {
-        // `/#` and `+` meet in the empty text, which is no filter.
+        // `/#` and `+` intersect in the empty string, which is not a valid filter.
         TopicFilter::new(intersect(subscription, filter)?).ok()
     });
     let met: Vec<TopicFilter> = met.collect();

@@ -1,8 +1,8 @@
-//! One level of a topic, as the tries keep it.
+//! One level of a topic, as stored in the tries.
 
 const SHORT_BYTES_MAX: usize = 22;
 
-/// A short word takes no allocation.
+/// One topic level. Short ones are stored inline, without an allocation.
 #[derive(Clone)]
 pub(crate) enum Word {
     Short { len: u8, bytes: [u8; SHORT_BYTES_MAX] },
@@ -35,13 +35,13 @@ impl Word {
     }
 }
 
-/// The 32 bits of a hash that are stored beside a word.
+/// Folds a 64-bit hash into the 32 bits that are stored with a word.
 #[inline]
 pub(crate) fn fold(hash: u64) -> u32 {
     (hash ^ (hash >> 32)) as u32
 }
 
-/// A table wants 64 bits again, and takes its tag from the top ones.
+/// Expands a stored 32-bit hash to 64 bits, because hashbrown takes its tag from the top bits.
 #[inline]
 pub(crate) fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)

@@ -1,4 +1,4 @@
-//! Who may speak for a remote's name (A-7, K4).
+//! Decides which MQTT clients may act as a given remote cluster (A-7, K4).
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,8 @@ pub struct ClientIdentity {
     pub cert_cn: Option<String>,
 }
 
-/// What a name is bound to when no rule binds it: the certificate if there is one, else the user.
+/// The identity that a remote's name is bound to if the link has no `inbound` rule: the client's
+/// certificate if it has one, otherwise its username.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Principal {
@@ -19,7 +20,7 @@ pub enum Principal {
     Certificate(String),
     #[display("user {}", crate::reason::bounded(_0))]
     User(String),
-    /// Anonymous clients are allowed here, and this is one; they cannot be told apart.
+    /// A client without certificate or username. All such clients count as the same principal.
     #[display("an anonymous client")]
     Anonymous,
 }
@@ -35,7 +36,7 @@ impl Principal {
 }
 
 impl Principal {
-    /// As the replicated state keeps it: `cert:NAME`, `user:NAME` or `anonymous`.
+    /// The form stored in the replicated state: `cert:NAME`, `user:NAME` or `anonymous`.
     pub fn to_text(&self) -> String {
         match self {
             Principal::Certificate(name) => format!("cert:{name}"),
@@ -44,7 +45,7 @@ impl Principal {
         }
     }
 
-    /// Reads [`Self::to_text`].
+    /// Parses the output of [`Self::to_text`].
     pub fn from_text(text: &str) -> Option<Principal> {
         match text.split_once(':') {
             Some(("cert", name)) => Some(Principal::Certificate(name.to_owned())),
@@ -54,7 +55,8 @@ impl Principal {
     }
 }
 
-/// `inbound` of a link: everything that is set must hold.
+/// A link's `inbound` rule: a client may act as the remote only if it matches every field that is
+/// set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InboundRule {
     pub clientid_prefix: Option<String>,
@@ -63,7 +65,7 @@ pub struct InboundRule {
 }
 
 impl InboundRule {
-    /// A rule without conditions binds nothing.
+    /// Whether the rule has no conditions, in which case it does not apply.
     pub fn is_empty(&self) -> bool {
         *self == InboundRule::default()
     }
@@ -76,9 +78,9 @@ impl InboundRule {
     }
 }
 
-/// Whether `client` may speak for the remote that `rule` and `holder` belong to. `holder` is the
-/// principal whose actors of this remote live now.
-pub fn may_speak(client: &ClientIdentity, rule: &InboundRule, holder: Option<&Principal>) -> bool {
+/// Whether `client` may act as a link's remote. A non-empty `rule` decides alone. Otherwise the
+/// client must be `holder`, the principal of the remote's live actors, if there is one.
+pub fn may_act_as(client: &ClientIdentity, rule: &InboundRule, holder: Option<&Principal>) -> bool {
     if !rule.is_empty() {
         return rule.admits(client);
     }
@@ -98,18 +100,18 @@ mod tests {
     }
 
     #[test]
-    fn without_a_rule_the_first_principal_holds_the_name() {
+    fn without_a_rule_only_the_first_principal_is_admitted() {
         let rule = InboundRule::default();
         let first = client("a", Some("clink"), None);
-        assert!(may_speak(&first, &rule, None));
+        assert!(may_act_as(&first, &rule, None));
         let holder = Principal::of(&first);
-        assert!(may_speak(&client("b", Some("clink"), None), &rule, Some(&holder)));
-        assert!(!may_speak(&client("a", Some("other"), None), &rule, Some(&holder)));
-        assert!(!may_speak(&client("a", None, None), &rule, Some(&holder)));
+        assert!(may_act_as(&client("b", Some("clink"), None), &rule, Some(&holder)));
+        assert!(!may_act_as(&client("a", Some("other"), None), &rule, Some(&holder)));
+        assert!(!may_act_as(&client("a", None, None), &rule, Some(&holder)));
     }
 
     #[test]
-    fn a_principal_is_read_from_its_text() {
+    fn principal_round_trips_through_text() {
         let user = |name: &str| Principal::User(name.into());
         let all = [user("a:b"), user(""), Principal::Certificate("user:x".into())];
         for principal in all.into_iter().chain([Principal::Anonymous]) {
@@ -119,10 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_and_a_user_of_the_same_name_are_different_principals() {
+    fn certificate_and_user_of_one_name_are_different_principals() {
         let holder = Principal::of(&client("a", Some("x"), Some("clink")));
         assert_eq!(holder, Principal::Certificate("clink".into()));
-        assert!(!may_speak(
+        assert!(!may_act_as(
             &client("a", Some("clink"), None),
             &InboundRule::default(),
             Some(&holder)
@@ -130,15 +132,15 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_wins_over_the_holder_and_all_its_parts_must_hold() {
+    fn inbound_rule_overrides_the_first_principal_and_must_fully_match() {
         let rule = InboundRule {
             clientid_prefix: Some("clink-us-".into()),
             username: Some("clink".into()),
             cert_cn: None,
         };
         let stranger = Principal::User("squatter".into());
-        assert!(may_speak(&client("clink-us-1", Some("clink"), None), &rule, Some(&stranger)));
-        assert!(!may_speak(&client("clink-eu-1", Some("clink"), None), &rule, None));
-        assert!(!may_speak(&client("clink-us-1", Some("squatter"), None), &rule, Some(&stranger)));
+        assert!(may_act_as(&client("clink-us-1", Some("clink"), None), &rule, Some(&stranger)));
+        assert!(!may_act_as(&client("clink-eu-1", Some("clink"), None), &rule, None));
+        assert!(!may_act_as(&client("clink-us-1", Some("squatter"), None), &rule, Some(&stranger)));
     }
 }

@@ -1,87 +1,93 @@
-//! Whether a link that is up works.
+//! Health check for a connected link: detects that it has stopped working at the remote.
 //!
-//! A remote tells nobody that its half was deleted, disabled or renamed, or leads elsewhere. EMQX goes
-//! on acknowledging what comes over connections that are open, and gives it to nobody. Only the answer
-//! to a new handshake says why. Decides from signs when one is worth it, and what stands against the
-//! link although the remote accepts it. Leaves the signs and the handshake to the shell.
+//! A remote does not report that its side of the link was deleted, disabled, renamed or pointed at
+//! another cluster. EMQX keeps acknowledging messages on open connections and discards them; only
+//! the response to a new handshake gives the reason. This module decides when to repeat the
+//! handshake, and which fault to report for a link that the remote still accepts. The shell
+//! collects the signals and performs the handshake.
 //!
-//! *Invariant*: a message that nobody wanted is no fault by itself; its subscriber may just have left.
+//! *Invariant*: a message without subscribers is not a fault by itself; its subscriber may just
+//! have unsubscribed.
 
 #[cfg(test)]
 mod tests;
 
 use std::time::{Duration, Instant};
 
-/// An accepted remote has come here after this long, or something keeps it away: it tries every 5 s.
+/// How long the remote may take to connect back before that is a fault. It retries every 5 s.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Messages that nobody wants for longer than this are no race with a subscriber that leaves.
+/// If forwarded messages find no subscriber for this long, it is not just a race with an
+/// unsubscribe, and the handshake is repeated.
 const UNWANTED_MAX: Duration = Duration::from_secs(5);
-/// A refused message is told only now: the answer to the handshake may say more.
+/// Delay before a "not authorized" PUBACK is reported as a fault, because the repeated handshake
+/// may give a more precise reason.
 const FORBIDDEN_MAX: Duration = Duration::from_secs(5);
-/// The last refusal is told for so long, unless the remote takes a message before.
+/// How long the fault stays after the last refusal, unless the remote accepts a message earlier.
 const FORBIDDEN_SHOWN: Duration = Duration::from_secs(60);
-/// Between two handshakes. It doubles while they find nothing, as each may cost a bootstrap.
+/// Minimum interval between repeated handshakes. It doubles while they find no problem, because
+/// each may cause a full route bootstrap.
 const PAUSE_MIN: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// How many forwarded messages the remote has answered in which way. It may begin anew.
+/// Forwarded messages, counted by the remote's acknowledgement code. The counters may be reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Answers {
-    /// Somebody there got it.
+    /// Messages that the remote delivered to a subscriber.
     pub taken: u64,
-    /// Nobody there wanted it, although a route had asked for it.
+    /// Messages without a subscriber at the remote, although one of its routes matched.
     pub unwanted: u64,
-    /// We may not forward.
+    /// Messages that the remote refused as not authorized.
     pub forbidden: u64,
 }
 
-/// What is known of a link at one moment.
+/// The inputs of one health check of a link.
 #[derive(Debug, Clone, Copy)]
 pub struct Signs {
-    /// The remote has accepted our actor, which is connected.
+    /// Our replication actor is connected, and the remote has accepted its handshake.
     pub online: bool,
-    /// An actor of the remote lives in this cluster.
+    /// At least one actor of the remote is alive in this cluster, so the reverse direction works.
     pub heard: bool,
     pub answers: Answers,
 }
 
-/// What is wrong with a link that the remote accepts.
+/// A fault of a link whose handshake the remote accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// None of the remote's nodes comes here.
+    /// None of the remote's nodes connects to this cluster.
     Silent,
-    /// It refuses what we forward.
+    /// The remote refuses our forwarded messages as not authorized.
     Forbidden,
 }
 
-/// What follows from a look.
+/// The result of one health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Finding {
-    /// Introduce this cluster to the remote anew.
+    /// Whether to repeat the handshake with the remote.
     pub ask: bool,
     pub fault: Option<Fault>,
 }
 
-/// The checkup of one link on one node.
+/// The health check state of one link on one node.
 #[derive(Debug, Default)]
 pub struct Checkup {
     before: Answers,
     silent_since: Option<Instant>,
-    /// Since when nobody has wanted anything; none after a handshake that was accepted.
+    /// Since when forwarded messages have found no subscriber. Reset by a delivery or a new
+    /// handshake.
     unwanted_since: Option<Instant>,
-    /// First and last refusal since a message was taken.
+    /// Times of the first and the last refusal since the remote last accepted a message.
     forbidden: Option<(Instant, Instant)>,
     asked_at: Option<Instant>,
     pause: Duration,
 }
 
 impl Checkup {
-    /// To be called about once a second.
+    /// Runs one health check. Call it about once a second.
     pub fn look(&mut self, now: Instant, signs: Signs) -> Finding {
         let Signs { online, heard, answers } = signs;
         let before = std::mem::replace(&mut self.before, answers);
         if !online {
-            // The attempts to connect tell more than we could.
+            // While the link is offline, its connection attempts report a more precise reason.
             *self = Checkup { before: answers, asked_at: Some(now), ..Checkup::default() };
             return Finding::default();
         }
@@ -92,7 +98,7 @@ impl Checkup {
         if begins || (heard && answers.taken > before.taken) {
             self.pause = PAUSE_MIN;
         }
-        Finding { ask: self.asks(now), fault: self.fault(now) }
+        Finding { ask: self.wants_handshake(now), fault: self.fault(now) }
     }
 
     fn note(&mut self, now: Instant, before: Answers, answers: Answers) {
@@ -109,11 +115,11 @@ impl Checkup {
         self.forbidden = self.forbidden.filter(|(_, last)| now - *last < FORBIDDEN_SHOWN);
     }
 
-    fn asks(&mut self, now: Instant) -> bool {
+    fn wants_handshake(&mut self, now: Instant) -> bool {
         let unwanted = self.unwanted_since.is_some_and(|since| now - since >= UNWANTED_MAX);
-        let doubts = unwanted || self.silent_since.is_some() || self.forbidden.is_some();
-        let rested = self.asked_at.is_none_or(|at| now - at >= self.pause.max(PAUSE_MIN));
-        if !doubts || !rested {
+        let is_suspect = unwanted || self.silent_since.is_some() || self.forbidden.is_some();
+        let is_pause_over = self.asked_at.is_none_or(|at| now - at >= self.pause.max(PAUSE_MIN));
+        if !is_suspect || !is_pause_over {
             return false;
         }
         (self.asked_at, self.unwanted_since) = (Some(now), None);

@@ -1,15 +1,15 @@
-//! The window of message ids that were delivered lately (W-44).
+//! Duplicate detection: a window of the most recently delivered message IDs (W-44).
 //!
-//! An id is recorded after its delivery is durable, so a message whose delivery
-//! failed may come again.
+//! An ID is recorded only after its delivery is durable, so a message whose delivery failed can be
+//! delivered on a retry.
 
 use hashbrown::HashSet;
 use std::collections::VecDeque;
 
-/// Ids remembered per link and node: all that one node of a remote of ours has under way.
+/// Message IDs remembered per link and node: as many as one SpanMQ node can have in flight.
 pub const WINDOW_IDS: usize = 32_768;
 
-/// The last [`WINDOW_IDS`] ids, oldest forgotten first.
+/// The last [`WINDOW_IDS`] message IDs; the oldest is evicted first.
 #[derive(Debug, Default)]
 pub struct DedupWindow {
     order: VecDeque<[u8; 16]>,
@@ -21,7 +21,7 @@ impl DedupWindow {
         self.known.contains(id)
     }
 
-    /// Remembers an id; a repeat keeps its old place.
+    /// Records an ID. A duplicate keeps its original position in the eviction order.
     pub fn record(&mut self, id: [u8; 16]) {
         if !self.known.insert(id) {
             return;
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_found_only_after_it_was_recorded() {
+    fn id_is_a_duplicate_only_after_it_was_recorded() {
         let mut window = DedupWindow::default();
         assert!(!window.contains(&id(1)));
         window.record(id(1));
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_id_leaves_when_the_window_is_full_and_repeats_take_no_room() {
+    fn full_window_evicts_the_oldest_id_and_duplicates_take_no_space() {
         let mut window = DedupWindow::default();
         for number in 0..WINDOW_IDS {
             window.record(id(number));

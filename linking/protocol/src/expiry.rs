@@ -1,8 +1,9 @@
-//! When a remote's actor is gone (W-14).
+//! Expiry of a remote's replication actors and their routes (W-14).
 //!
-//! Runs on the leader, by the monotonic time of receipt. Decides which actors expire, which old
-//! routes of a restarted actor are swept, and when a remote's routes are only held. The state
-//! machine performs it.
+//! Runs on the leader, using the monotonic time at which packets were received. Decides which
+//! actors expire, when the old routes of a restarted actor are removed ("swept"), and when the
+//! routes of a completely silent remote are kept as stale ("held"). The replicated state machine
+//! applies these decisions.
 
 mod machine;
 #[cfg(test)]
@@ -13,25 +14,26 @@ pub use machine::Expiry;
 use crate::upstream::ActorKey;
 use std::time::Duration;
 
-/// Silence after which an actor may expire.
+/// An actor may expire after this long without a heartbeat or route batch.
 pub const ACTOR_TTL: Duration = Duration::from_secs(30);
-/// Default of `links.route_hold`.
+/// Default of `links.route_hold`: how long the routes of a completely silent remote are kept.
 pub const ROUTE_HOLD: Duration = Duration::from_secs(24 * 3600);
-/// Default of `links.gc_interval`.
+/// Default of `links.gc_interval`: the interval between two expiry checks.
 pub const GC_INTERVAL: Duration = Duration::from_secs(1);
-/// A bootstrap is over when no batch came for this long.
+/// A live actor's route bootstrap counts as finished after this long without a batch.
 pub const BOOTSTRAP_QUIET: Duration = Duration::from_secs(10);
-/// A batch that was received and is not applied after this long never will be.
+/// A received route batch that has not been applied after this long is assumed lost.
 pub(crate) const SWEEP_WAIT_MAX: Duration = Duration::from_secs(30);
-/// A heartbeat this long after the last batch ends a bootstrap early.
+/// A heartbeat at least this long after the last route batch ends a bootstrap early.
 pub const BATCH_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpirySettings {
     pub ttl: Duration,
-    /// Zero: expire by the TTL alone, as EMQX does.
+    /// How long to keep the routes of a completely silent remote. Zero: expire each actor by its
+    /// TTL alone, as EMQX does.
     pub route_hold: Duration,
-    /// Pause between two collections; ticks in between decide nothing.
+    /// Minimum interval between two expiry checks; ticks in between do nothing.
     pub gc_interval: Duration,
 }
 
@@ -43,22 +45,23 @@ impl Default for ExpirySettings {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// This node leads now; these actors are stored. Each gets a fresh TTL. `sweeping`: it has
-    /// routes of an older incarnation.
+    /// This node has become the leader. `actors` are the stored actors, each of which gets a fresh
+    /// TTL. Those marked `sweeping` still have routes of an older incarnation.
     Lead {
         actors: Vec<StoredActor>,
-        /// Remotes whose routes are held as stale.
+        /// The silent remotes whose routes are currently kept as stale.
         held: Vec<String>,
     },
-    /// Another node leads; nothing expires here.
+    /// Another node is the leader, so this node expires nothing.
     Follow,
-    /// A handshake was applied. `replaced`: old routes were marked and wait for the sweep.
+    /// A handshake was applied. `replaced`: routes of the actor's previous incarnation were marked
+    /// for removal after its bootstrap.
     Init {
         actor: ActorKey,
         incarnation: u64,
         replaced: bool,
     },
-    /// A batch of this actor was received, or applied; both calls are needed (see [`Expiry`]).
+    /// A route batch of this actor was received. Report `BatchApplied` too (see [`Expiry`]).
     BatchReceived {
         actor: ActorKey,
         incarnation: u64,
@@ -72,7 +75,7 @@ pub enum Event {
         actor: ActorKey,
         incarnation: u64,
     },
-    /// The actor was removed by someone else.
+    /// The actor was removed from the replicated state by something other than this expiry.
     ActorRemoved(ActorKey),
 
     Tick,
@@ -83,20 +86,20 @@ pub struct StoredActor {
     pub actor: ActorKey,
     pub incarnation: u64,
     pub sweeping: bool,
-    /// Changes with each handshake, also of the same incarnation.
+    /// Timestamp that changes with every handshake, even of the same incarnation.
     pub seen_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Remove the actor and exactly its contributions, if this incarnation is still stored.
+    /// Remove the actor and only its routes, if this incarnation is still the stored one.
     Expire { actor: ActorKey, incarnation: u64 },
-    /// Remove what older incarnations of this actor added and this one did not.
+    /// Remove the routes that older incarnations of this actor added and this one did not.
     Sweep { actor: ActorKey, incarnation: u64 },
-    /// All actors of the remote are silent: its routes are held as stale.
+    /// All actors of the remote are silent: keep its routes, but mark them as stale.
     Hold { cluster: String },
-    /// An actor of a held remote speaks again.
+    /// An actor of a silent remote is alive again: the remote's routes are no longer stale.
     Release { actor: ActorKey, incarnation: u64 },
-    /// The hold has lasted long enough: forget all actors and routes of the remote.
+    /// The remote has been silent for `route_hold`: remove all its actors and routes.
     Forget { cluster: String },
 }

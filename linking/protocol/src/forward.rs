@@ -1,11 +1,13 @@
-//! One forwarding connection: what is sent when, what an answer means (docs/dev/link-protocol.md#forwarding).
+//! One forwarding connection of a link: when to send messages, and how to handle acknowledgements
+//! (docs/dev/link-protocol.md#forwarding).
 //!
-//! Decides the in-flight window, the order of first sends and of re-sends, the meaning of reason
-//! codes (W-33), the watchdog (C-13) and reconnects. The buffer is the source of truth; the shell
-//! reads it when asked and trims it when told.
+//! Decides the in-flight window, the order of sends and resends, the meaning of reason codes
+//! (W-33), the acknowledgement watchdog (C-13) and reconnects. The buffer is the source of truth;
+//! the shell reads and trims it as the commands direct.
 //!
-//! *Invariants*: items leave in the order of their fetch; a re-send starts at the oldest unacknowledged item;
-//! an item is settled exactly once; the window is never larger than the remote allows.
+//! *Invariants*: items are sent in fetch order; a resend starts at the oldest unacknowledged item;
+//! an item is settled (gets its final outcome) exactly once; the window is never larger than the
+//! remote allows.
 
 mod machine;
 mod pace;
@@ -26,32 +28,36 @@ use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use strum::IntoStaticStr;
 
-/// Pause between two attempts before jitter: with +10 % still below 1 s.
+/// Interval between connection attempts, before jitter; with +10 % it is still below 1 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(900);
-/// Shortest patience of the watchdog (C-13).
+/// Minimum time that the watchdog waits for an acknowledgement before it reconnects (C-13).
 pub const WATCHDOG_MIN: Duration = Duration::from_secs(30);
-/// A message is given up when it was unanswered on so many connections, and a later one was answered.
+/// A message is dropped after it has stayed unacknowledged on this many connections although a
+/// later message was acknowledged.
 pub const SILENCES_MAX: u32 = 2;
-/// The code of such a message in [`Outcome::Refused`]. MQTT does not use it.
+/// The code in [`Outcome::Refused`] for a message that the remote never acknowledged. It is not an
+/// MQTT reason code.
 pub const UNACKNOWLEDGED: u8 = 0xFD;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardSettings {
-    /// `max_inflight` of the link, where 0 works as 1. None: as many as the path holds.
+    /// The link's `max_inflight`, where 0 counts as 1. `None`: the window adapts to the network
+    /// path.
     pub max_inflight: Option<u16>,
-    /// `retry_interval` of the link, for the watchdog.
+    /// The link's `retry_interval`, which is the acknowledgement timeout if above the minimum.
     pub retry_interval: Duration,
-    /// Topic of the carrier, for the packet size.
+    /// Topic of the PUBLISH packets that wrap forwarded messages; needed to compute their size.
     pub topic: String,
-    /// The buffer may find more urgent messages at any time. So the machine fetches only what it can
-    /// send at once, and gives back what it holds when the connection breaks.
+    /// The link has traffic classes, so more urgent messages may be queued at any time. The
+    /// forwarder then fetches only what it can send at once, and returns unsettled items to the
+    /// buffer when the connection breaks.
     pub has_classes: bool,
 }
 
 /// The traffic class of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassTag {
-    /// Its position in `classes`. None: the default class.
+    /// The index in the link's `classes`; `None` for the default class.
     pub position: Option<u8>,
     pub priority: u8,
 }
@@ -65,24 +71,24 @@ impl Default for ClassTag {
 /// One buffered message, encoded. `Debug` shows the size of the payload only.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct Item {
-    /// Unique in its buffer. Without classes, it grows with the order of publishing.
+    /// Sequence number, unique within the buffer. Without classes, it increases in publish order.
     pub seq: u64,
-    /// QoS of the message; the carrier's is at most 1 (W-32).
+    /// QoS of the message. The PUBLISH that wraps it on the link has at most QoS 1 (W-32).
     pub qos: Qos,
     #[debug("{} bytes", payload.len())]
     pub payload: Bytes,
-    /// When it is too old to be sent; `None` = never.
+    /// Expiry time, after which the message is not sent; `None` if it never expires.
     #[debug(skip)]
     pub expires_at: Option<Instant>,
     #[debug(skip)]
     pub class: ClassTag,
-    /// A later message of its topic may have been sent before it.
+    /// A newer message with the same topic may already have been sent.
     #[debug(skip)]
     pub may_be_overtaken: bool,
 }
 
 impl Item {
-    /// Of the default class, and without expiry.
+    /// Creates an item of the default class that never expires.
     pub fn new(seq: u64, qos: Qos, payload: Bytes) -> Self {
         let class = ClassTag::default();
         Self { seq, qos, payload, expires_at: None, class, may_be_overtaken: false }
@@ -92,23 +98,23 @@ impl Item {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     Tick,
-    /// CONNACK 0.
+    /// The remote accepted the connection (CONNACK 0).
     Connected {
         receive_maximum: Option<u16>,
         maximum_packet_size: Option<u32>,
     },
-    /// The attempt failed, or the connection is gone.
+    /// The connection attempt failed, or the connection was lost.
     Lost(Reason),
     /// The buffer has items that were not fetched.
     Available,
-    /// Answer to [`Command::Fetch`], in order; empty when there is nothing.
+    /// The items read for [`Command::Fetch`], in order; empty if the buffer has no more.
     Fetched(Vec<Item>),
-    /// PUBACKs, or PUBRECs, that came together: sequence number and reason code.
+    /// PUBACKs or PUBRECs that arrived together, as (sequence number, reason code).
     Acks(Vec<(u64, u8)>),
     Progress(Progress),
-    /// TCP has acknowledged so many more messages of QoS 0.
+    /// TCP has acknowledged the bytes of this many more QoS 0 messages.
     Departed(usize),
-    /// Buffer, do not send.
+    /// Stop sending; messages accumulate in the buffer.
     Pause,
     Resume,
     Stop,
@@ -129,24 +135,24 @@ pub enum Command {
         carrier_qos: Qos,
         resend: bool,
     },
-    /// The remote takes no such packet: whoever published it should know. The item is settled next.
+    /// The item exceeds the remote's packet size limit: report that. It is settled next.
     TooLarge {
         item: Item,
-        /// Bytes of the largest payload that it takes.
+        /// The largest payload that the remote accepts, in bytes.
         payload_max: usize,
     },
-    /// The remote has read this item and does not answer. It is sent again, or settled next.
+    /// The remote has read this item but does not acknowledge it. It is resent, or settled next.
     Unacknowledged {
         item: Item,
     },
-    /// This item can leave the buffer.
+    /// The item has its final outcome and can be removed from the buffer.
     Settle {
         seq: u64,
         outcome: Outcome,
     },
-    /// These items, in the order of their fetch, are to be fetched again.
+    /// Return these items, listed in fetch order, to the buffer so that they are fetched again.
     GiveBack(Vec<u64>),
-    /// Every item below this sequence number is done and can leave the buffer.
+    /// All items below this sequence number are settled and can be removed from the buffer.
     Trim {
         below: u64,
     },

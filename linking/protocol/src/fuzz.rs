@@ -1,12 +1,12 @@
-//! Bodies of the fuzz targets `etf_decode`, `link_message` and `rest_link_json`. They run as
-//! property tests too; anything they find is a panic.
+//! Bodies of the fuzz targets `etf_decode`, `link_message` and `rest_link_json`. They also run as
+//! property tests, and panic on any failure.
 
 use crate::config::{ParseContext, REDACTED, Reveal, parse_create, parse_stored};
 use crate::message::{ControlOp, MessageRecord};
 use crate::term::{DecodeLimits, decode, unwrap_payload};
 use bytes::Bytes;
 
-/// Any bytes as a term: an error or a term, within the limits.
+/// Decodes arbitrary bytes as an Erlang term: the result must be an error or within the limits.
 pub fn etf_decode(data: &[u8]) {
     let limits = DecodeLimits::default();
     if let Ok(plain) = unwrap_payload(Bytes::copy_from_slice(data), limits) {
@@ -17,7 +17,8 @@ pub fn etf_decode(data: &[u8]) {
     }
 }
 
-/// Any bytes as a control operation or a record: what is accepted reads back after encoding.
+/// Decodes arbitrary bytes as a control operation and as a message record. Accepted input must
+/// round-trip through the encoder.
 pub fn link_message(data: &[u8]) {
     let limits = DecodeLimits::default();
     let payload = Bytes::copy_from_slice(data);
@@ -27,7 +28,8 @@ pub fn link_message(data: &[u8]) {
     }
     if let Ok(received) = MessageRecord::decode(payload, limits) {
         let once = MessageRecord::decode(received.message.encode(true), limits);
-        // A sender known by an atom becomes text; from then on nothing changes.
+        // The first round trip turns a sender given as an atom into text; later ones change
+        // nothing.
         if let Ok(once) = once {
             let twice = MessageRecord::decode(once.message.encode(true), limits);
             assert_eq!(twice, Ok(once));
@@ -35,7 +37,8 @@ pub fn link_message(data: &[u8]) {
     }
 }
 
-/// Any text as the body of a create: violations, or a link that is stored and read back.
+/// Parses arbitrary bytes as a request to create a link. An accepted link must round-trip through
+/// its stored form, and its password must be redacted.
 pub fn rest_link_json(data: &[u8]) {
     let context = ParseContext { local_cluster: "local" };
     let Ok(body) = serde_json::from_slice(data) else { return };
@@ -55,7 +58,7 @@ mod tests {
     type Target = fn(&[u8]);
 
     #[test]
-    fn the_corpus_of_the_fuzzer_passes() {
+    fn fuzz_corpus_passes() {
         let targets: [(&str, Target); 3] = [
             ("etf_decode", super::etf_decode),
             ("link_message", super::link_message),

@@ -1,7 +1,8 @@
-//! What a site and its hub tell each other besides messages (decision 35).
+//! The control data that a site and its hub exchange besides messages (decision 35).
 //!
-//! A site publishes a [`SiteReport`] when it connects and when its backlog changes. If it sends on
-//! demand, the hub answers with the filters that it wants, and again whenever those change.
+//! A site publishes a [`SiteReport`] when it connects and when its backlog changes. If the site
+//! sends on demand, the hub replies with its demand, the topic filters that its subscribers want,
+//! and sends an update whenever they change.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,15 +14,15 @@ use spanmq_topic::{FilterTable, TopicFilter, intersect, union};
 use crate::config::LinkConfig;
 use crate::topics::{site_demand, site_of};
 
-/// User property in the CONNACK for a site: the hub reads reports.
+/// CONNACK user property with which a hub announces to a site that it accepts backlog reports.
 pub const HUB_OFFER: (&str, &str) = ("spanmq-hub", "1");
-/// A hub that wants more of one site asks for all that the site may send.
+/// Limits on the demand sent to one site. Above them, the hub requests all of the site's topics.
 const DEMAND_FILTERS_MAX: usize = 1_000;
 const DEMAND_BYTES_MAX: usize = 32 << 10;
-/// The shortest time between two reports, since each costs bytes on the line.
+/// Minimum interval between two backlog reports, to save bandwidth.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
-/// What waits at a site, on all its nodes.
+/// The backlog of a site's link to its hub, summed over the site's nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteBacklog {
@@ -49,15 +50,15 @@ pub struct SiteReport {
     pub on_demand: bool,
 }
 
-/// When a site reports on one connection.
+/// Decides when a site sends a backlog report on one connection.
 #[derive(Debug, Default)]
 pub struct Reporting {
     last: Option<(Instant, SiteBacklog)>,
 }
 
 impl Reporting {
-    /// Whether to report this backlog now. An empty one is reported once, and one that changes by less
-    /// than a tenth only every five minutes.
+    /// Whether to report this backlog now. An empty backlog is reported once, and one that has
+    /// changed by less than a tenth only every five minutes.
     pub fn is_due(&mut self, now: Instant, backlog: SiteBacklog) -> bool {
         let is_due = self.last.is_none_or(|(at, last)| match backlog.messages {
             0 => last.messages > 0,
@@ -71,18 +72,19 @@ impl Reporting {
     }
 }
 
-/// The subscription of a site that sends on demand.
+/// The filter to which an on-demand site subscribes to receive the hub's demand.
 pub fn demand_filter(link: &LinkConfig) -> Option<TopicFilter> {
     let site = site_of(&link.clientid).filter(|_| link.sends_on_demand())?;
     TopicFilter::new(site_demand(site)).ok()
 }
 
-/// What a hub has asked a site for, in the hub's spelling. It travels and is stored as a JSON array.
+/// The filters that a hub has requested from a site, in the hub's topic namespace. They are sent
+/// and stored as a JSON array.
 #[derive(Debug)]
 pub struct SiteDemand(FilterTable<()>);
 
 impl SiteDemand {
-    /// The replicated setting in which a site keeps it.
+    /// The key of the replicated setting in which a site stores the hub's demand.
     pub fn key(link: &LinkConfig) -> String {
         format!("links.demand/{}/{}", link.name, link.clientid)
     }
@@ -93,22 +95,23 @@ impl SiteDemand {
         filters.collect::<Option<_>>().filter(|_| json.len() <= 8 * DEMAND_BYTES_MAX).map(Self)
     }
 
-    /// `topic` has the hub's spelling. The hub stores what is retained, so it always wants that.
+    /// Whether the hub wants `topic`, given in the hub's namespace. Retained messages are always
+    /// wanted, because the hub stores them.
     pub fn wants(&self, topic: &str, is_retained: bool) -> bool {
         is_retained || self.0.matches_any(topic)
     }
 }
 
-/// The filters that anybody at a hub wants, in order, so that those of one site are found without a
-/// pass over all.
+/// All filters subscribed at a hub, sorted so that those relevant to one site are found without a
+/// full scan.
 #[derive(Debug, Default)]
 pub struct HubDemand {
-    /// With the site that wants the filter, if nobody else does.
+    /// Maps each filter to the site that subscribes to it, if that site is the only subscriber.
     filters: BTreeMap<String, Option<String>>,
 }
 
 impl HubDemand {
-    /// `site`: the subscriber, if that is a site.
+    /// Adds a subscribed filter. `site` is the subscriber's name, if the subscriber is a site.
     pub fn add(&mut self, filter: &str, site: Option<&str>) {
         match self.filters.get_mut(filter) {
             Some(only) => drop(only.take_if(|only| Some(only.as_str()) != site)),
@@ -120,8 +123,8 @@ impl HubDemand {
         self.filters.contains_key(filter)
     }
 
-    /// The part of `sent` that is wanted of a site. Its own subscriptions do not count: they would only
-    /// bring its messages back.
+    /// The part of a site's `sent` filters that has subscribers at the hub. The site's own
+    /// subscriptions do not count, because they would only return its messages to it.
     pub fn of_site(&self, site: &str, sent: &[String]) -> Vec<String> {
         let mut wanted = Vec::new();
         for sent in sent {
@@ -138,7 +141,8 @@ impl HubDemand {
         wanted
     }
 
-    /// The filters that begin with the plain levels of `sent`, or have a wildcard within them.
+    /// The filters that may overlap `sent`: those that start with its literal prefix, or have a
+    /// wildcard within that prefix.
     fn candidates(&self, sent: &str) -> impl Iterator<Item = (&String, &Option<String>)> {
         let plain = sent.split(['+', '#']).next().unwrap_or_default();
         let levels = [0].into_iter().chain(plain.match_indices('/').map(|(at, _)| at + 1));
@@ -179,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sites_own_subscription_counts_only_if_somebody_else_has_it_too() {
+    fn filter_subscribed_only_by_the_site_is_not_requested_from_it() {
         let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
         demand.add("p/1", Some("a"));
         assert_eq!((demand.of_site("a", &sent).len(), demand.of_site("b", &sent).len()), (0, 1));
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_filters_give_way_to_all_that_the_site_may_send() {
+    fn too_many_filters_fall_back_to_all_topics_of_the_site() {
         let (mut demand, sent) = (HubDemand::default(), ["p/#".to_owned()]);
         (0..=DEMAND_FILTERS_MAX).for_each(|number| demand.add(&format!("p/{number}"), None));
         assert_eq!(demand.of_site("a", &sent), sent);

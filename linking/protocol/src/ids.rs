@@ -2,10 +2,10 @@
 
 use sha1::{Digest, Sha1};
 
-/// Begins the name of the actor with which a link is tested.
+/// Name prefix of the temporary actor that a link test uses.
 pub const PROBE_ACTOR: &str = "probe-";
 
-/// The first 8 hex digits of SHA-1 of a node name: what makes client ids differ per node.
+/// The first 8 hex digits of the SHA-1 of a node name, which make client IDs unique per node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct NodeHash(String);
 
@@ -20,7 +20,7 @@ impl NodeHash {
     }
 }
 
-/// Client id of the replication connection of a node actor.
+/// The client ID of a node's route replication connection.
 pub fn routesync(base: &str, node: &NodeHash) -> String {
     format!("{base}:routesync:{}", node.0)
 }
@@ -44,7 +44,7 @@ pub fn is_forwarder(client_id: &str) -> bool {
 pub struct RequestId(String);
 
 impl RequestId {
-    /// From 8 bytes of a CSPRNG.
+    /// Builds an ID from 8 bytes of a CSPRNG.
     pub fn from_random(bytes: [u8; 8]) -> RequestId {
         RequestId(hex(bytes.iter()))
     }
@@ -53,7 +53,7 @@ impl RequestId {
         &self.0
     }
 
-    /// Whether an answer carries this id.
+    /// Whether a response's correlation data equals this ID.
     pub fn answered_by(&self, correlation_data: &[u8]) -> bool {
         self.0.as_bytes() == correlation_data
     }
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_hashes_are_those_of_the_reference() {
+    fn node_hashes_match_those_of_emqx() {
         for (node, hash) in [
             ("emqx@127.0.0.1", "2bd61c44"),
             ("a1@127.0.0.1", "e6dfd187"),

@@ -1,19 +1,19 @@
-//! What happens to a forwarded message that arrives (W-40…W-44, K4, K5).
+//! Checks a forwarded message that arrives from a remote (W-40…W-44, K4, K5).
 //!
-//! Decides delivered or dropped, and with which reason code. Leaves the delivery, and recording
-//! the id once the delivery is durable, to the shell.
+//! Decides whether it is delivered or dropped, and with which reason code. The shell delivers it,
+//! and records its ID once the delivery is durable.
 
 #[cfg(test)]
 mod tests;
 
-use crate::binding::{ClientIdentity, InboundRule, Principal, may_speak};
+use crate::binding::{ClientIdentity, InboundRule, Principal, may_act_as};
 use crate::config::TopicList;
 use crate::dedup::DedupWindow;
 use crate::message::{MessageError, MessageRecord, Received};
 use crate::topics::may_cross;
 use crate::upstream::code;
 
-/// The link named in the topic of the carrier.
+/// The settings of the link that the incoming PUBLISH names in its topic.
 #[derive(Debug, Clone, Copy)]
 pub struct InboundLink<'a> {
     pub enabled: bool,
@@ -23,7 +23,7 @@ pub struct InboundLink<'a> {
     pub holder: Option<&'a Principal>,
 }
 
-/// A message that is not delivered: acknowledge with this code and count.
+/// A dropped message: the reason code to acknowledge it with, and the cause to count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dropped {
     pub code: u8,
@@ -35,16 +35,16 @@ pub struct Dropped {
 pub enum DropCause {
     /// No link has this name.
     UnknownLink,
-    /// Another client speaks for this name.
+    /// The client is not authorized to act as this link's remote.
     IdentityMismatch,
     LinkDisabled,
     BadPayload(MessageError),
-    /// The topic is no topic name, or one that never crosses a link.
+    /// The topic is invalid, or is a `$` topic that never crosses a link.
     BadTopic,
-    /// The link's topics do not want it.
+    /// The topic matches none of the link's `topics` filters.
     Filtered,
     Duplicate,
-    /// It has been in this cluster before, or would return to one that it has passed.
+    /// The message has been in this cluster before, or would return to one that it has passed.
     Looped,
 }
 
@@ -53,10 +53,10 @@ pub const fn delivered_code(found_subscriber: bool) -> u8 {
     if found_subscriber { code::SUCCESS } else { code::NO_MATCHING_SUBSCRIBERS }
 }
 
-/// Checks who speaks before anything of the payload is decoded: `Err` is the final answer.
+/// Authorizes the client before the payload is decoded. On `Err`, the message is dropped unread.
 ///
 /// # Errors
-/// The drop for an unknown or disabled link, or for a client that may not speak for the name.
+/// The link is unknown or disabled, or the client may not act as its remote.
 pub fn admit<'a>(
     link: Option<InboundLink<'a>>,
     client: &ClientIdentity,
@@ -65,7 +65,7 @@ pub fn admit<'a>(
     let Some(link) = link else {
         return refused(code::NOT_AUTHORIZED, DropCause::UnknownLink);
     };
-    if !may_speak(client, link.rule, link.holder) {
+    if !may_act_as(client, link.rule, link.holder) {
         return refused(code::NOT_AUTHORIZED, DropCause::IdentityMismatch);
     }
     if !link.enabled {
@@ -74,12 +74,13 @@ pub fn admit<'a>(
     Ok(link)
 }
 
-/// Decides about the decoded message of an admitted client. One to deliver goes to local subscribers
-/// only, marked with its origin (W-42), and is acknowledged with [`delivered_code`] when that is as
-/// durable as the delivery of any publish. `seen`: none for a message that cannot come twice.
+/// Decides whether to deliver the decoded message of an authorized client. An accepted message goes
+/// to local subscribers only, marked with its origin (W-42), and is acknowledged with
+/// [`delivered_code`] once it is as durable as any other publish. `seen` is `None` for a message
+/// that cannot be a duplicate.
 ///
 /// # Errors
-/// The drop for whatever else it is.
+/// The message is malformed, has an invalid or filtered topic, or is a duplicate.
 pub fn decide(
     link: InboundLink<'_>,
     decoded: Result<Received<MessageRecord>, MessageError>,

@@ -1,8 +1,9 @@
-//! From local subscriptions to the routes a remote must know (T-4, docs/dev/link-protocol.md#routes).
+//! Derives the routes to announce to a remote from the local subscriptions (T-4,
+//! docs/dev/link-protocol.md#routes).
 //!
-//! Decides which (filter, route id) pairs exist. Who feeds it tells what is wanted now, not how often:
-//! between two looks a subscription may have gone and come again. Leaves sending to
-//! [`crate::replication`].
+//! Decides which (filter, route ID) pairs exist. The caller reports whether a subscription exists
+//! now rather than counting changes, because it may have been removed and added again between two
+//! calls. [`crate::replication`] sends the routes.
 
 use crate::config::{Prefixes, TopicList};
 use crate::message::{RouteKey, RouteOp};
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
     Plain,
-    /// Also `$queue/F`, with the group `$queue`.
+    /// A shared subscription. This includes `$queue/F`, whose group is `$queue`.
     Shared {
         group: String,
     },
@@ -23,9 +24,9 @@ pub enum Source {
         group: String,
         session: String,
     },
-    /// `retained = sync`, which wants all of `topics`.
+    /// The implicit subscription of `retained = sync` to all of the link's `topics`.
     Retained,
-    /// Another remote, behind these clusters, joined by `+`.
+    /// A route of another remote, for transit. `path` lists the clusters on the way, joined by `+`.
     Transit {
         path: String,
     },
@@ -39,7 +40,7 @@ pub struct LocalSubscription {
 }
 
 impl LocalSubscription {
-    /// The id that goes with every intersection of this subscription.
+    /// The route ID that all routes derived from this subscription share.
     pub fn route_id(&self) -> String {
         let filter = &self.filter;
         match &self.source {
@@ -53,13 +54,13 @@ impl LocalSubscription {
     }
 }
 
-/// The routes of one link on one node: subscriptions × the link's topics.
+/// The routes of one link on one node: local subscriptions intersected with the link's topics.
 #[derive(Debug)]
 pub struct Interest {
     topics: TopicList,
     prefixes: Prefixes,
-    /// The filters of all subscriptions that meet the topics at all, by route id. Ordered, so that a
-    /// schedule replays exactly.
+    /// The filters of all subscriptions that overlap the link's topics, by route ID. Sorted, so
+    /// that simulations are deterministic.
     live: BTreeMap<Box<str>, Box<str>>,
 }
 
@@ -72,7 +73,7 @@ impl Interest {
         Interest { topics, prefixes, live: BTreeMap::new() }
     }
 
-    /// A subscription is wanted, or no longer. Saying it again changes nothing.
+    /// Adds or removes a subscription and returns the resulting route changes. Idempotent.
     pub fn set(&mut self, subscription: &LocalSubscription, wanted: bool) -> Vec<RouteOp> {
         let id = subscription.route_id();
         if self.live.contains_key(id.as_str()) == wanted {
@@ -89,7 +90,7 @@ impl Interest {
         filters.iter().map(|filter| RouteOp::add(filter, &id)).collect()
     }
 
-    /// The routes of a subscription; none if they are still to come.
+    /// The routes of a subscription; `None` if it has routes but has not been added yet.
     pub fn routes_of(&self, subscription: &LocalSubscription) -> Option<Vec<RouteKey>> {
         let id = subscription.route_id();
         let filters = self.prefixes.asked(&self.topics, &subscription.filter);
@@ -97,7 +98,7 @@ impl Interest {
         is_known.then(|| filters.iter().map(|filter| RouteKey::new(filter, &id)).collect())
     }
 
-    /// Starts over from a full list, and says what that changes. For a feed that was interrupted.
+    /// Replaces all subscriptions and returns the route changes. Used after updates were missed.
     pub fn replace_all(&mut self, subscriptions: &[LocalSubscription]) -> Vec<RouteOp> {
         let old = std::mem::take(&mut self.live);
         let mut ops = Vec::new();
@@ -114,7 +115,7 @@ impl Interest {
         ops
     }
 
-    /// All routes now, for a bootstrap.
+    /// All current routes, for a bootstrap.
     pub fn snapshot(&self) -> Vec<RouteKey> {
         let mut routes = Vec::with_capacity(self.live.len());
         for (id, filter) in &self.live {
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_spelled_as_the_reference_spells_them() {
+    fn route_ids_match_the_emqx_format() {
         let group = || "g1".to_owned();
         let session = || "client-7".to_owned();
         for (source, id) in [
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_twice_counts_once() {
+    fn adding_or_removing_a_subscription_is_idempotent() {
         let source = Source::Durable { session: "s".into() };
         for (wanted, id) in [
             (plain("t/1"), "t/1"),
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn two_sources_of_one_intersection_are_two_routes() {
+    fn subscriptions_with_the_same_intersection_get_separate_routes() {
         let mut interest = Interest::new(topics(&["t/1"]));
         assert_eq!(interest.set(&plain("t/+"), true), [RouteOp::add("t/1", "t/+")]);
         assert_eq!(interest.set(&plain("#"), true), [RouteOp::add("t/1", "#")]);
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_link_does_not_want_is_no_route() {
+    fn subscription_outside_the_link_topics_creates_no_route() {
         let mut interest = Interest::new(topics(&["a/#", "$SYS/#"]));
         assert_eq!(interest.set(&plain("b/c"), true), []);
         assert_eq!(interest.set(&plain("#"), true), [RouteOp::add("a/#", "#")]);
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn starting_over_says_only_what_differs() {
+    fn replace_all_returns_only_the_changed_routes() {
         let mut interest = Interest::new(topics(&["t/#"]));
         interest.set(&plain("t/1"), true);
         interest.set(&plain("t/2"), true);

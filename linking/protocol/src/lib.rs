@@ -1,21 +1,22 @@
-//! Cluster linking without I/O: term codec, messages, link config, link machines, reasons. Pure.
+//! Cluster linking without I/O: the term codec, messages, link configuration, state machines and
+//! status reasons.
 //!
 //! What the modules decide:
 //! - [`term`]: the Erlang term format, strict and bounded (docs/dev/link-protocol.md#encoding).
 //! - [`message`]: control operations and forwarded message records (docs/dev/link-protocol.md, W-54…W-56).
 //! - [`topics`], [`ids`]: control topics, client ids, request ids (W-1, W-4, W-20).
 //! - [`config`]: link configuration, its rules and texts (section 1, R-1, R-4, R-6).
-//! - [`replication`], [`interest`]: the downstream half, our routes told to the remote.
-//! - [`upstream`], [`expiry`], [`binding`]: the upstream half, routes learnt from the remote.
-//! - [`forward`], [`inbound`], [`dedup`]: forwarded messages out and in.
+//! - [`replication`], [`interest`]: the downstream half, which announces our routes to the remote.
+//! - [`upstream`], [`expiry`], [`binding`]: the upstream half, which learns the remote's routes.
+//! - [`forward`], [`inbound`], [`dedup`]: sending and receiving forwarded messages.
 //! - [`mqtt`]: a link as an ordinary client of any broker.
 //! - [`sink`], [`template`]: links to HTTP and Kafka.
-//! - [`crossing`], [`retained`]: prefixes, transit, loops, and retained messages in sync.
-//! - [`line`](mod@line): whether the line to a remote moves, and how much to put on it.
+//! - [`crossing`], [`retained`]: prefixes, transit, loop prevention, and retained message sync.
+//! - [`line`](mod@line): progress detection and send limits for the network path to a remote.
 //! - [`cap`]: the rate and the volume that a link may use.
-//! - [`hub`]: the reports of a site, and what its hub wants of it.
-//! - [`checkup`]: whether a link that is up works.
-//! - [`reason`], [`status`]: what people are told.
+//! - [`hub`]: a site's backlog reports, and the topics that its hub requests.
+//! - [`checkup`]: the health check of a connected link.
+//! - [`reason`], [`status`]: the status, reasons and advice shown to users.
 //!
 //! *Invariants*: nothing here reads a clock, a socket, a file or a random source. Time arrives as
 //! an argument of `handle`, randomness as an [`Entropy`] function given at construction.

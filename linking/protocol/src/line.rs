@@ -1,9 +1,11 @@
-//! The line to a remote: whether it moves, and how much to put on it (decision 28).
+//! The line, or network path, to a remote: progress detection and send limits (decision 28).
 //!
-//! [`Liveness`] watches one connection, [`Line`] is shared by all connections of a link on one node,
-//! and [`Backlog`] judges what waits for them. A link with classes also keeps a [`ShortQueue`].
+//! [`Liveness`] watches one connection, [`Line`] is shared by all connections of a link on one
+//! node, and [`Backlog`] monitors their queued messages. A link with classes also has a
+//! [`ShortQueue`].
 //!
-//! *Invariant*: no timeout of a link runs while bytes move that its answer may be waiting behind.
+//! *Invariant*: a request does not time out while the connection is transferring bytes that the
+//! request or its response may be queued behind.
 
 mod backlog;
 mod budget;

@@ -1,7 +1,7 @@
-//! Why a link does not work: one catalogue of machine words, sentences and advice.
+//! The reasons why a link does not work: one catalogue of codes, messages and advice.
 //!
-//! Decides the words; shells say which one applies. Texts that come from the remote are bounded
-//! and escaped before they are kept (K7).
+//! This module defines the reasons; the shells choose which one applies. Text from the remote is
+//! truncated and escaped before it is stored (K7).
 
 mod advice;
 mod catalogue;
@@ -11,20 +11,20 @@ pub use catalogue::ReasonWord;
 
 use std::fmt;
 
-/// The detail of a [`ReasonWord::ConnectionLost`] before the remote has said anything.
+/// The detail of a [`ReasonWord::ConnectionLost`] if the connection closed before CONNACK.
 pub const CLOSED_EARLY: &str = "closed before CONNACK";
 
-/// Longest text of a remote that we keep, in characters (K7).
+/// Maximum length of a detail text from the remote, in characters (K7).
 pub const REMOTE_TEXT_CHARS_MAX: usize = 256;
 
-/// Longest text of our own, in characters.
+/// Maximum length of a detail text written by this node, in characters.
 const OWN_TEXT_CHARS_MAX: usize = 1_024;
 
-/// A reason with what is special about this case.
+/// A reason code with optional details about this occurrence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reason {
     pub word: ReasonWord,
-    /// A cause in the words of the operating system, the TLS library or the remote; escaped.
+    /// The cause as reported by the operating system, the TLS library or the remote; escaped.
     pub detail: Option<String>,
 }
 
@@ -33,17 +33,18 @@ impl Reason {
         Reason { word, detail: None }
     }
 
-    /// With a detail from outside: bounded and escaped here.
+    /// Creates a reason with an untrusted detail text, which is truncated and escaped.
     pub fn with_detail(word: ReasonWord, detail: &str) -> Reason {
         Reason { word, detail: Some(bounded(detail)) }
     }
 
-    /// With a detail that this node has written itself: paths and commands stay whole.
+    /// Creates a reason with a detail written by this node. The higher length limit keeps paths and
+    /// commands intact.
     pub fn of_this_node(word: ReasonWord, detail: &str) -> Reason {
         Reason { word, detail: Some(escaped(detail, OWN_TEXT_CHARS_MAX)) }
     }
 
-    /// The refusal words of W-21, as an upstream spells them.
+    /// Maps the refusal code in a remote's handshake response (W-21) to a reason.
     pub fn from_refusal(text: &str) -> Reason {
         match text {
             "unknown_cluster" => Reason::new(ReasonWord::UnknownCluster),
@@ -60,7 +61,7 @@ impl From<ReasonWord> for Reason {
     }
 }
 
-/// The sentence, then the detail in brackets.
+/// Formats the reason's message, followed by the detail in parentheses.
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.word.sentence())?;
@@ -71,7 +72,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Bounds and escapes a text from outside for logs and answers (K7): control characters, and the
+/// Truncates and escapes untrusted text for logs and API responses (K7). Control characters, and
 /// invisible characters that reorder or hide text, become `\u{…}`.
 pub fn bounded(text: &str) -> String {
     escaped(text, REMOTE_TEXT_CHARS_MAX)

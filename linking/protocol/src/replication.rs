@@ -1,11 +1,11 @@
-//! The downstream half of route replication: one actor tells the remote which filters are wanted.
+//! The downstream half of route replication: an actor announces our routes to the remote.
 //!
-//! Decides when to connect, introduce itself, bootstrap, send changes and heartbeats (W-7,
-//! W-20…W-26). Leaves sockets, timers, the set of local routes ([`crate::interest`]) and the
-//! persistence of incarnations to the shell.
+//! Decides when to connect, handshake, bootstrap (send all routes), and send changes and heartbeats
+//! (W-7, W-20…W-26). The shell owns the sockets, the timers, the set of local routes
+//! ([`crate::interest`]) and the persistence of incarnations.
 //!
-//! *Invariants*: at most one route batch is unacknowledged; a delete is forgotten only when it was
-//! acknowledged or a new incarnation replaced it; outside of an accepted handshake no route leaves.
+//! *Invariants*: at most one route batch is unacknowledged; a delete stays pending until it is
+//! acknowledged or a new incarnation starts; no route is sent before the handshake is accepted.
 
 mod bootstrap;
 mod machine;
@@ -25,94 +25,98 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use strum::IntoStaticStr;
 
-/// Heartbeat period, also the age of the last acknowledged traffic that forces a bootstrap.
+/// Heartbeat interval. A reconnect also forces a bootstrap if the last acknowledgement is older.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// SUBACK, then the handshake answer and its PUBACK (W-20), on top of three round trips.
+/// Timeout for the SUBACK, and again for the handshake response and its PUBACK (W-20). Three round
+/// trips are added to it.
 pub const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// PUBACK of one route batch, without progress.
+/// Timeout for the PUBACK of a route batch; it restarts while the connection makes progress.
 pub const BATCH_ACK_LIMIT: Duration = Duration::from_secs(30);
-/// Pause between two attempts before jitter, from start to start: with +10 % still below 5 s.
+/// Interval between the starts of two connection attempts, before jitter; with +10 % it is still
+/// below 5 s.
 pub const RETRY_BASE: Duration = Duration::from_millis(4_500);
-/// Default of `links.resync_interval`.
+/// Default of `links.resync_interval`: how often all routes are sent again.
 pub const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
-/// Keys that may wait for the remote; past this the actor starts over (W-23).
+/// Maximum number of pending route changes; above it the actor starts a new incarnation (W-23).
 pub const PENDING_KEYS_MAX: usize = 1_000_000;
 
-/// What one actor of one link is.
+/// The settings of one link's replication actor on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicationSettings {
     /// Name of this cluster.
     pub local_cluster: String,
     /// Name of the remote cluster, the target of the handshake.
     pub remote_cluster: String,
-    /// Name of the node.
+    /// The actor's name, which is the name of this node.
     pub actor: String,
-    /// Period of a harmless re-bootstrap; `None` = off.
+    /// Interval at which all routes are sent again, as a precaution; `None` turns that off.
     pub resync_interval: Option<Duration>,
     /// Period of heartbeats: a third of the remote's TTL. Default: [`HEARTBEAT_INTERVAL`].
     pub heartbeat_interval: Duration,
-    /// Limit of the change map. Default: [`PENDING_KEYS_MAX`].
+    /// Maximum number of pending route changes. Default: [`PENDING_KEYS_MAX`].
     pub pending_keys_max: usize,
 }
 
-/// Names a packet that the machine waits for; the shell returns it with the acknowledgement.
+/// Identifies a sent packet; the shell returns it with the packet's acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PacketToken(pub u64);
 
-/// What happened. Events of an older connection must not be fed after `Connect` was commanded
-/// again; the shell drops them by the attempt number.
+/// An input of the replication state machine. After a new `Connect` command, the shell must drop
+/// the events of older connections, which it recognises by their attempt number.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
     /// A deadline passed, see [`Replication::next_deadline`].
     Tick,
     /// CONNACK 0 arrived, `round_trip` after CONNECT.
     Connected { maximum_packet_size: Option<u32>, round_trip: Duration },
-    /// Bytes have moved on the connection.
+    /// The connection has sent or received data, which may extend a pending timeout.
     Progress(Progress),
-    /// A SUBACK waits for the routes that have not left yet.
+    /// A client's SUBACK is waiting for pending route changes, so send them without delay.
     Awaited,
-    /// SUBACK with its reason code; 0x80 and more are refusals.
+    /// A SUBACK arrived; a code of 0x80 or higher is a refusal.
     SubAck { code: u8 },
-    /// PUBACK of a packet.
+    /// The PUBACK for the packet with this token arrived.
     PubAck { token: PacketToken, code: u8 },
-    /// A PUBLISH on our answer topic.
+    /// A PUBLISH arrived on our handshake response topic.
     Answer { correlation_data: Bytes, payload: Bytes },
-    /// The connection attempt failed, or the connection is gone.
+    /// The connection attempt failed, or the connection was lost.
     Lost(Reason),
     /// Local routes changed.
     Routes(Vec<RouteOp>),
-    /// The set asked for with [`Command::TakeSnapshot`].
+    /// All local routes, in response to [`Command::TakeSnapshot`].
     Snapshot(Vec<RouteKey>),
-    /// The incarnation asked for with [`Command::RenewIncarnation`].
+    /// The new incarnation, in response to [`Command::RenewIncarnation`].
     Incarnation(u64),
-    /// The remote has introduced itself to this cluster. If it refused us before, that is worth an
-    /// attempt ahead of time.
+    /// The remote has sent its own handshake to this cluster. If it refused ours earlier, retry
+    /// early.
     RemoteSpoke,
-    /// The remote may have changed its half without telling: only the answer to a handshake shows it.
+    /// The remote may have changed its side of the link unnoticed; repeat the handshake to find
+    /// out.
     Doubt,
-    /// The link is paused, disabled or deleted; nothing follows but `Close`.
+    /// The link is paused, disabled or deleted: close the connection and stop.
     Stop,
 }
 
-/// What to do, in order.
+/// An action for the shell, which performs them in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
-    /// Open a new connection; the attempt number grows with each.
+    /// Open a new connection. `attempt` increases with every connection.
     Connect {
         attempt: u64,
     },
-    /// SUBSCRIBE, QoS 1.
+    /// Subscribe to `topic` with QoS 1.
     Subscribe {
         topic: String,
     },
     Publish(Packet),
-    /// Answer with [`Event::Snapshot`] of the current local routes, before any later change.
+    /// Reply with an [`Event::Snapshot`] of the current local routes, before any later change.
     TakeSnapshot,
-    /// Answer with [`Event::Incarnation`]: max(now, last used + 1), persisted first (W-11).
+    /// Persist a new incarnation, max(now, last + 1), and reply with [`Event::Incarnation`] (W-11).
     RenewIncarnation,
     /// Close the connection.
     Close,
-    /// The phase or its reason changed. `loud` false: log at debug level, it repeats itself.
+    /// The phase or its reason changed. If `loud` is false, the report is routine or a repetition,
+    /// and is logged at debug level.
     Report {
         phase: Phase,
         reason: Option<Reason>,
@@ -123,16 +127,16 @@ pub enum Command {
 /// A PUBLISH to the route topic. `Debug` shows the size of the payload only.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct Packet {
-    /// `None` for QoS 0, which has no acknowledgement.
+    /// Identifies the packet's PUBACK; `None` for QoS 0, which has none.
     pub token: Option<PacketToken>,
     pub topic: String,
     #[debug("{} bytes", payload.len())]
     pub payload: Bytes,
-    /// Response-Topic and Correlation-Data.
+    /// The Response Topic and Correlation Data properties, which only a handshake has.
     pub answer: Option<(String, String)>,
 }
 
-/// Where the actor stands.
+/// The state of a replication actor, as shown in the link's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -141,7 +145,7 @@ pub enum Phase {
     Handshaking,
     Bootstrapping,
     Online,
-    /// The remote answered and said no.
+    /// The remote is reachable, but refused the connection, the handshake or a route batch.
     Rejected,
     Disconnected,
     Disabled,

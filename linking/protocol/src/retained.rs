@@ -1,7 +1,8 @@
-//! `retained = sync`: what to do when a retained message differs from the remote's, and when to look.
+//! `retained = sync`: when to compare retained messages with the remote's, and how to repair a
+//! difference.
 //!
-//! Live messages keep both sides equal most of the time. A comparison repairs the rest: values from
-//! before the link, messages lost in an outage, and writes that crossed each other on the way.
+//! Live messages keep both sides equal most of the time. A comparison repairs the rest: values that
+//! predate the link, messages lost in an outage, and concurrent writes on both sides.
 
 mod reading;
 mod recent;
@@ -16,23 +17,25 @@ use std::time::SystemTime;
 use crate::config::LinkConfig;
 use crate::crossing::{receives, sends_synced};
 
-/// Ends the client id of the connection that reads the remote's retained messages. A SpanMQ remote
-/// tells such a client when each was written, and which were deleted.
+/// Client ID suffix of the connection that reads the remote's retained messages. A SpanMQ remote
+/// also sends such a client each message's write time, and the deletions.
 pub const READER_SUFFIX: &str = ":retained";
-/// Topics that are compared one by one; beyond that, all of them are compared.
-const DOUBTS_MAX: usize = 100;
-/// Topics whose last direction is remembered; beyond that, all are compared and forgotten.
+/// Maximum number of topics that are compared individually; above it, all topics are compared.
+const SUSPECT_TOPICS_MAX: usize = 100;
+/// Maximum number of topics whose last direction is tracked; above it, the map is cleared and all
+/// topics are compared.
 const DIRECTIONS_MAX: usize = 100_000;
-/// Trials in a row that must end the link's connection: once, it may have been the line.
+/// Consecutive trial logins that must disconnect the link before the reader is blamed for it. A
+/// single disconnect may be a network failure.
 const DISPLACED_MAX: u32 = 2;
 
-/// `retained_sync` in the status of a link: the comparison that is under way, or else the last one.
+/// `retained_sync` in the status of a link: the running comparison, or else the last one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct SyncReport {
     pub state: SyncState,
-    /// Topics whose value the remote has sent.
+    /// Number of topics whose retained value the remote has sent.
     pub received: u64,
-    /// Values that were stored or deleted here, or sent to the remote.
+    /// Number of values that were stored or deleted here, or sent to the remote.
     pub repaired: u64,
 }
 
@@ -42,15 +45,15 @@ pub enum SyncState {
     #[default]
     Comparing,
     Complete,
-    /// It was interrupted, or the remote has left values out. A warning says which.
+    /// The comparison was interrupted, or the remote omitted values. A warning says which.
     Incomplete,
 }
 
-/// Whether the reader may log in beside the connection of an MQTT link.
+/// Determines whether the retained-message reader can log in while an MQTT link is connected.
 ///
-/// Some remotes derive the client id from the login. There the reader's clean session would wipe the
-/// link's, with all that waits in it. So each connection, known by when it came up, must first outlive
-/// a trial: a login of the reader that resumes what it finds.
+/// Some remotes derive the client ID from the login. There the reader's clean session would wipe
+/// the link's session and its queued messages. So each link connection, identified by its start
+/// time, must first survive a trial: a login of the reader that resumes any existing session.
 #[derive(Debug, Default)]
 pub struct Trials {
     verdict: Option<(SystemTime, Reading)>,
@@ -67,7 +70,8 @@ pub enum Reading {
 impl Trials {
     pub fn reading(&mut self, connection: SystemTime) -> Reading {
         if self.displaced >= DISPLACED_MAX {
-            // The connection that follows the trials is left alone. A later one may find the remote changed.
+            // Skip the reader for the first connection after the failed trials. Later connections
+            // try again, because the remote may have been reconfigured.
             self.verdict.get_or_insert((connection, Reading::Displaces));
         }
         self.verdict.filter(|(of, _)| *of == connection).map_or(Reading::Untried, |(_, it)| it)
@@ -79,11 +83,12 @@ impl Trials {
     }
 }
 
-/// One side's value of a topic. An empty payload is a deletion.
+/// The retained value of a topic on one side of the link. An empty payload is a deletion.
 #[derive(Debug, Clone, Copy)]
 pub struct Value<'a> {
     pub payload: &'a [u8],
-    /// Other brokers do not tell.
+    /// Write time in Unix milliseconds; `None` from brokers other than SpanMQ, which do not send
+    /// it.
     pub written_ms: Option<u64>,
 }
 
@@ -91,22 +96,22 @@ pub struct Value<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Provenance {
     ThisLink,
-    /// A local client, or a transit link.
+    /// The value was published by a local client, or arrived over a link with `transit`.
     Here,
-    /// A link whose messages go no further.
+    /// The value arrived over another link, whose messages are not forwarded further.
     OtherLink,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repair {
-    /// Adopt the remote's value, or its lack of one.
+    /// Store the remote's value, or delete ours if the remote has none.
     Take,
-    /// Send ours.
+    /// Send our value to the remote.
     Give,
 }
 
-/// Compares the two values of a local topic. Nothing is given to a remote that cannot retain it: each
-/// comparison would find it missing, and send it again.
+/// Decides how to reconcile our retained value of `topic` with the remote's. Nothing is sent to a
+/// remote that cannot retain it, because every comparison would find it missing and send it again.
 pub fn repair(
     link: &LinkConfig,
     remote_retains: bool,
@@ -129,7 +134,8 @@ pub fn repair(
         return Some(Repair::Take);
     };
     let is_mirror = link.mqtt.is_some() && !is_sent && provenance == Provenance::Here;
-    // A remote that has lost its data must not take what was written here with it.
+    // A value missing at the remote never deletes one written here: the remote may have lost its
+    // data.
     match theirs {
         Some(theirs) if is_mirror || theirs.written_ms.is_none() || rank(theirs) > rank(ours) => {
             Some(Repair::Take)
@@ -138,17 +144,17 @@ pub fn repair(
     }
 }
 
-/// What the next comparison covers.
+/// The topics that the next comparison covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scope {
     All,
-    /// Local topic names.
+    /// Only these topics, by their local names.
     Topics(BTreeSet<Arc<str>>),
 }
 
 impl Scope {
     pub fn of(topics: BTreeSet<Arc<str>>) -> Self {
-        if topics.len() > DOUBTS_MAX { Self::All } else { Self::Topics(topics) }
+        if topics.len() > SUSPECT_TOPICS_MAX { Self::All } else { Self::Topics(topics) }
     }
 }
 
@@ -158,7 +164,7 @@ pub enum Direction {
     Out,
 }
 
-/// Topics whose values may differ although every message has arrived.
+/// Collects the topics whose retained values may differ although no message was lost.
 #[derive(Debug, Default)]
 pub struct Doubts {
     directions: HashMap<Arc<str>, Direction>,
@@ -167,7 +173,8 @@ pub struct Doubts {
 }
 
 impl Doubts {
-    /// A retained message has crossed. After one in the other direction, the sides may have swapped values.
+    /// Records that a retained message crossed the link. If the topic's previous one went the other
+    /// way, the two sides may have swapped values, so the topic is compared.
     pub fn crossed(&mut self, topic: Arc<str>, direction: Direction) {
         if self.directions.len() >= DIRECTIONS_MAX {
             self.directions.clear();
@@ -193,12 +200,14 @@ impl Doubts {
         self.due = Some(Scope::All);
     }
 
-    /// The remote may have lost its values: it has no session for the link, or nothing is known of it.
+    /// Notes that the remote may have lost its values: it has no session for the link, or its state
+    /// is unknown.
     pub fn doubt_remote(&mut self) {
         self.is_remote_new = true;
     }
 
-    /// What is due, and for a full comparison whether the remote was doubted.
+    /// Takes the scope of the comparison that is due. The flag is set for a full comparison if the
+    /// remote may have lost its values.
     pub fn take(&mut self) -> Option<(Scope, bool)> {
         let scope = self.due.take()?;
         let is_remote_new = scope == Scope::All && std::mem::take(&mut self.is_remote_new);
@@ -216,7 +225,7 @@ mod tests {
     use crate::mqtt::tests::link;
 
     #[test]
-    fn a_value_is_given_only_where_it_would_be_retained() {
+    fn retained_value_is_sent_only_if_the_remote_would_retain_it() {
         for (retain, remote_retains, expected) in
             [(true, true, Some(Repair::Give)), (true, false, None), (false, true, None)]
         {
@@ -228,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_is_only_sent_is_never_taken() {
+    fn send_only_topic_never_adopts_the_remote_value() {
         let link = link(json!({ "retained": "sync", "send": ["up/#"] }));
         let value = |payload, written_ms| Value { payload, written_ms };
         let ours = Some((value(b"1", Some(5)), Provenance::Here));
@@ -243,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn trials_stop_after_two_lost_connections_and_resume_with_a_later_one() {
+    fn trial_logins_pause_after_two_disconnects_and_resume_later() {
         use Reading::{Displaces, Safe, Untried};
         let (mut trials, mut connection) = (Trials::default(), UNIX_EPOCH);
         let lines = [false, true, false, true];

@@ -1,16 +1,17 @@
-//! When the next attempt starts, and whether a failure is worth a loud log line (W-26).
-//! Shared by the replication actor and the forwarding connections.
+//! Schedules reconnect attempts, and limits how often repeated failures are logged above debug
+//! level (W-26). Shared by the replication actor and the forwarding connections.
 
 use crate::reason::{Reason, ReasonWord};
 use std::time::{Duration, Instant};
 
-/// Failures with one reason that are all loud; then only every [`LOUD_EVERY`]th is.
+/// The first this many failures with the same reason are logged above debug level; after that, only
+/// every [`LOUD_EVERY`]th is.
 const LOUD_FIRST: u32 = 10;
-/// At one attempt per 5 s: one loud line per 30 s.
+/// At one attempt per 5 s, this logs a repeated failure once per 30 s.
 const LOUD_EVERY: u32 = 6;
-/// Between the starts of two attempts lies at least this.
-const HASTE: Duration = Duration::from_millis(500);
-/// Two take-overs within this time are a conflict.
+/// Minimum interval between the starts of two attempts when a retry is brought forward.
+const EARLY_RETRY_MIN: Duration = Duration::from_millis(500);
+/// Two session takeovers within this time mean that another client uses our client ID.
 const CONFLICT_WINDOW: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    /// `base` is the pause from start to start, before jitter.
+    /// `base` is the interval between the starts of two attempts, before jitter.
     pub(crate) fn new(base: Duration) -> Retry {
         Retry {
             base,
@@ -42,7 +43,7 @@ impl Retry {
         self.started_at = Some(now);
     }
 
-    /// From start to start, with ±10 % jitter.
+    /// When the next attempt is due: `base` ± 10 % jitter after the start of the previous one.
     pub(crate) fn next_attempt(&self, now: Instant, random: u64) -> Instant {
         #[cfg(feature = "mutants")]
         if self.worked {
@@ -52,9 +53,9 @@ impl Retry {
         (started + jittered(self.base, random)).max(now)
     }
 
-    /// When an attempt may start for which there is a reason of its own.
+    /// The earliest time at which an early retry may start.
     pub(crate) fn soonest(&self, now: Instant) -> Instant {
-        self.started_at.map_or(now, |started| (started + HASTE).max(now))
+        self.started_at.map_or(now, |started| (started + EARLY_RETRY_MIN).max(now))
     }
 
     pub(crate) fn succeeded(&mut self) {
@@ -66,8 +67,8 @@ impl Retry {
         }
     }
 
-    /// A take-over by another client is a conflict only when it happens twice within a minute
-    /// (W-4): once, it may be our own older connection.
+    /// Reports a session takeover as a client ID conflict only if it happens twice within a minute
+    /// (W-4). A single one may be caused by our own older connection.
     pub(crate) fn judge_takeover(&mut self, now: Instant, reason: Reason) -> Reason {
         if reason.word != ReasonWord::ClientIdConflict {
             return reason;
@@ -79,7 +80,7 @@ impl Retry {
         }
     }
 
-    /// Whether this failure is to be logged loudly.
+    /// Records a failure, and returns whether to log it above debug level.
     pub(crate) fn failed(&mut self, word: ReasonWord) -> bool {
         self.repeats = if self.last == Some(word) { self.repeats.saturating_add(1) } else { 1 };
         self.last = Some(word);
@@ -87,7 +88,7 @@ impl Retry {
     }
 }
 
-/// `base` ± 10 %.
+/// Applies a random jitter of ± 10 % to `base`.
 pub(crate) fn jittered(base: Duration, random: u64) -> Duration {
     let base_ms = u64::try_from(base.as_millis()).unwrap_or(u64::MAX);
     let spread = base_ms / 5;
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_stays_within_ten_percent_and_below_five_seconds() {
+    fn retry_jitter_stays_within_ten_percent() {
         for random in [0, 1, 449, 899, 900, 901, u64::MAX] {
             let pause = jittered(Duration::from_millis(4_500), random);
             assert!(pause >= Duration::from_millis(4_050), "{pause:?}");
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pause_counts_from_the_start_of_the_attempt() {
+    fn retry_delay_counts_from_the_start_of_the_attempt() {
         let t0 = Instant::now();
         let mut retry = Retry::new(Duration::from_secs(1));
         retry.attempt_starts(t0);
@@ -120,16 +121,16 @@ mod tests {
     }
 
     #[test]
-    fn the_same_failure_is_loud_ten_times_and_then_every_sixth() {
+    fn repeated_failure_is_logged_ten_times_then_every_sixth_time() {
         let mut retry = Retry::new(Duration::from_secs(1));
         let loud: Vec<u32> =
             (1..=24).filter(|_| retry.failed(ReasonWord::UnknownCluster)).collect();
         assert_eq!(loud.len(), 10 + 3);
-        assert!(retry.failed(ReasonWord::AclDenied), "another reason is loud at once");
+        assert!(retry.failed(ReasonWord::AclDenied), "a new reason is logged at once");
     }
 
     #[test]
-    fn one_take_over_is_an_ended_session_and_two_in_a_minute_are_a_conflict() {
+    fn only_two_takeovers_within_a_minute_are_a_client_id_conflict() {
         let t0 = Instant::now();
         let mut retry = Retry::new(Duration::from_secs(1));
         let takeover = || Reason::new(ReasonWord::ClientIdConflict);

@@ -1,19 +1,19 @@
-//! How far the clock of a remote is from ours, as far as its messages show (O-6).
+//! Estimates the clock skew between a remote and this node from message timestamps (O-6).
 //!
-//! A message says when it was published, by the remote's clock. Its age at arrival is what it waited
-//! on the way plus the difference of the clocks. Most wait hardly at all, so the smallest age of a
-//! minute is taken for the difference. A remote that works off a long queue looks as if its clock were
-//! behind for so long as the queue is old.
+//! A message carries its publish time by the remote's clock, so its age on arrival is its transit
+//! delay plus the skew. Most messages have almost no delay, so the smallest age within a minute is
+//! taken as the skew. While a remote replays a backlog, its clock appears to be behind by the age
+//! of that backlog.
 
 use std::time::{Duration, Instant};
 
-/// Ages are gathered for so long.
+/// The window within which the smallest message age is taken.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Fewer messages say nothing about waiting.
+/// Minimum number of messages in a window; with fewer, all of them may have been delayed.
 const MESSAGES_MIN: u32 = 5;
-/// Differences up to this are usual between machines, and of no consequence.
+/// A clock skew up to this is normal and harmless, and is not reported.
 const SKEW_MIN_MS: u64 = 5_000;
-/// A difference is logged so often.
+/// Minimum interval between two log entries about clock skew.
 const LOG_PERIOD: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, Clone, Copy)]
@@ -23,18 +23,19 @@ struct Window {
     messages: u32,
 }
 
-/// The estimate for one link.
+/// The clock skew estimate for the remote of one link.
 #[derive(Debug, Default)]
 pub struct SkewEstimate {
     window: Option<Window>,
-    /// Of the last full window with enough messages, and when that ended.
+    /// The skew in milliseconds from the last window with enough messages, and when that window
+    /// ended.
     found: Option<(i64, Instant)>,
     logged: Option<Instant>,
 }
 
 impl SkewEstimate {
-    /// A message arrived that was published at `published_ms` by the remote's clock; `now_ms` is
-    /// ours, both in Unix milliseconds.
+    /// Records a message published at `published_ms` by the remote's clock and received at `now_ms`
+    /// by ours, both in Unix milliseconds.
     pub fn note(&mut self, now: Instant, now_ms: u64, published_ms: i64) {
         let age = i64::try_from(now_ms).unwrap_or(i64::MAX).saturating_sub(published_ms);
         let fresh = Window { began: now, smallest_ms: age, messages: 0 };
@@ -49,8 +50,8 @@ impl SkewEstimate {
         window.messages = window.messages.saturating_add(1);
     }
 
-    /// By how many milliseconds the remote's clock is behind ours (negative: ahead), when it is worth
-    /// a warning.
+    /// By how many milliseconds the remote's clock is behind ours (negative: ahead). `None` unless
+    /// the estimate is recent and large enough for a warning.
     #[must_use]
     pub fn skew_ms(&self, now: Instant) -> Option<i64> {
         let lasting = |(_, at): &(i64, Instant)| now.saturating_duration_since(*at) < 2 * WINDOW;
@@ -58,7 +59,7 @@ impl SkewEstimate {
         (skew.unsigned_abs() > SKEW_MIN_MS).then_some(skew)
     }
 
-    /// As [`Self::skew_ms`], when it is time to log it.
+    /// Like [`Self::skew_ms`], but returns the skew at most once an hour, for logging.
     pub fn to_log(&mut self, now: Instant) -> Option<i64> {
         let skew = self.skew_ms(now)?;
         let due = |at: &Instant| now.saturating_duration_since(*at) >= LOG_PERIOD;
@@ -76,7 +77,7 @@ mod tests {
 
     const NOW_MS: u64 = 1_800_000_000_000;
 
-    /// Messages of the given ages, ten seconds from one to the next, until the window has closed.
+    /// Feeds messages of the given ages ten seconds apart, and then one more to close the window.
     fn after(ages_ms: &[i64]) -> (SkewEstimate, Instant) {
         let mut estimate = SkewEstimate::default();
         let mut now = Instant::now();
@@ -88,28 +89,28 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_age_of_a_minute_is_the_difference_of_the_clocks() {
+    fn skew_is_the_smallest_message_age_within_a_minute() {
         let (ahead, now) = after(&[-7_000, -6_900, 60_000, -6_000, -7_100, -6_500]);
         assert_eq!(ahead.skew_ms(now), Some(-7_100));
         let (behind, now) = after(&[9_000, 8_000, 90_000, 7_000, 8_500, 9_000]);
         assert_eq!(behind.skew_ms(now), Some(7_000));
-        assert_eq!(behind.skew_ms(now + 2 * WINDOW), None, "nothing was heard for long");
+        assert_eq!(behind.skew_ms(now + 2 * WINDOW), None, "the estimate has expired");
     }
 
     #[test]
-    fn one_message_that_hardly_waited_shows_that_the_clocks_agree() {
+    fn one_fresh_message_in_a_backlog_rules_out_skew() {
         let (queue, now) = after(&[90_000, 80_000, 70_000, 60_000, 50_000, 4_000]);
         assert_eq!(queue.skew_ms(now), None);
     }
 
     #[test]
-    fn few_messages_say_nothing() {
+    fn too_few_messages_give_no_skew_estimate() {
         let (few, now) = after(&[-60_000, -60_000, -60_000]);
         assert_eq!(few.skew_ms(now + WINDOW), None);
     }
 
     #[test]
-    fn it_is_logged_once_an_hour() {
+    fn skew_is_logged_at_most_once_an_hour() {
         let (mut estimate, now) = after(&[-7_000; 6]);
         assert_eq!(estimate.to_log(now), Some(-7_000));
         assert_eq!(estimate.to_log(now), None);

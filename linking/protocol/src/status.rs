@@ -1,5 +1,5 @@
-//! What is reported about a link: states of nodes rolled up to the cluster, and metrics
-//!
+//! The status and metrics of a link, per node and aggregated for the cluster (R-5, R-7, R-8, R-10,
+//!
 
 mod metrics;
 mod rollup;

@@ -29,14 +29,14 @@ pub enum Field {
     Event,
     Node,
     Payload,
-    /// The JSON object with all fields.
+    /// `${.}`: a JSON object with all fields of the message.
     All,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
     Text(String),
-    /// `is_quoted`: read as JSON, it stands inside a string.
+    /// A placeholder. `is_quoted`: in a JSON template, it is inside a string literal.
     Field {
         field: Field,
         is_quoted: bool,
@@ -50,7 +50,7 @@ pub struct Template {
 }
 
 impl Field {
-    /// EMQX also writes `${.clientid}`.
+    /// Looks up a placeholder by name. A leading dot, as in EMQX's `${.clientid}`, is accepted.
     fn named(name: &str) -> Option<Self> {
         let name = name.strip_prefix('.').filter(|rest| !rest.is_empty()).unwrap_or(name);
         match name.strip_prefix("topic.") {
@@ -61,10 +61,10 @@ impl Field {
 }
 
 impl Template {
-    /// For a URL, a header, a topic or a key.
+    /// Parses a template for a URL, header, topic or key, where the payload is not allowed.
     ///
     /// # Errors
-    /// What to write instead.
+    /// A message that tells the user how to correct the template.
     pub fn line(text: &str) -> Result<Self, String> {
         let template = Self::parse(text)?;
         if template.fields().any(|field| matches!(field, Field::Payload | Field::All)) {
@@ -75,10 +75,10 @@ impl Template {
         Ok(template)
     }
 
-    /// JSON with placeholders, or one placeholder alone.
+    /// Parses a body template: JSON with placeholders, or a single placeholder.
     ///
     /// # Errors
-    /// What to write instead.
+    /// A message that tells the user how to correct the template.
     pub fn body(text: &str) -> Result<Self, String> {
         let template = Self::parse(text.trim())?;
         let sample = template.filled(|is_quoted| if is_quoted { "x" } else { "null" });
@@ -95,7 +95,7 @@ impl Template {
             let field = Field::named(name).ok_or_else(|| {
                 let names = NAMES.map(|(name, _)| format!("${{{name}}}")).join(", ");
                 let name = crate::reason::bounded(name);
-                format!("There is no ${{{name}}}. Use {names}, or ${{topic.N}} for one level.")
+                format!("There is no placeholder ${{{name}}}. Use {names}, or ${{topic.N}} for one topic level.")
             })?;
             is_quoted ^=
                 before.replace(r"\\", "").replace(r#"\""#, "").matches('"').count() % 2 == 1;
@@ -107,7 +107,7 @@ impl Template {
         Ok(Self { text: text.to_owned(), parts })
     }
 
-    /// As configured.
+    /// The template's text as configured.
     pub fn as_text(&self) -> &str {
         &self.text
     }
@@ -116,17 +116,18 @@ impl Template {
         &self.parts
     }
 
-    /// Whether it is the same for all messages.
+    /// Whether the template has no placeholders, and so is the same for all messages.
     pub fn is_fixed(&self) -> bool {
         self.fields().next().is_none()
     }
 
-    /// Whether it is the payload and nothing else.
+    /// Whether the template is exactly `${payload}`.
     pub fn is_raw(&self) -> bool {
         matches!(self.parts[..], [Part::Field { field: Field::Payload, .. }])
     }
 
-    /// With a stand-in for each placeholder, which may depend on whether that is quoted.
+    /// Renders the template with a dummy value for each placeholder. `stand_in` receives whether
+    /// the placeholder is inside a JSON string.
     pub fn filled(&self, stand_in: impl Fn(bool) -> &'static str) -> String {
         let texts = self.parts.iter().map(|part| match part {
             Part::Text(text) => text,

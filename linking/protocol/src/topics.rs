@@ -1,29 +1,29 @@
-//! The control topics of a link (W-1), as they are written. The broker reads them.
+//! Builds the control topics of a link (W-1). The broker parses them.
 
-/// Everything below this prefix belongs to links; no local subscriber ever sees route or msg.
+/// The prefix of all link control topics. Local subscribers never receive `route` or `msg` traffic.
 pub const PREFIX: &str = "$LINK/cluster/";
 
-/// Where the cluster `local` publishes its route operations.
+/// The topic on which the cluster named `local` publishes its route operations.
 pub fn route(local: &str) -> String {
     format!("{PREFIX}route/{local}")
 }
 
-/// Where the cluster `local` publishes the messages it forwards.
+/// The topic on which the cluster named `local` publishes forwarded messages.
 pub fn message(local: &str) -> String {
     format!("{PREFIX}msg/{local}")
 }
 
-/// Where the actor of the cluster `local` waits for answers.
+/// The topic on which `actor` of the cluster named `local` receives handshake responses.
 pub fn response(local: &str, actor: &str) -> String {
     format!("{PREFIX}resp/{local}/{actor}")
 }
 
-/// Where a site reports to its hub.
+/// The topic on which a site reports its backlog to its hub.
 pub fn site_report(site: &str) -> String {
     format!("{PREFIX}site/{site}")
 }
 
-/// Where a hub tells a site what it wants.
+/// The topic on which a hub sends a site the filters that it wants.
 pub fn site_demand(site: &str) -> String {
     format!("{PREFIX}demand/{site}")
 }
@@ -36,19 +36,20 @@ pub fn site_of(client_id: &str) -> Option<&str> {
     client_id.strip_prefix(LOGIN_PREFIX)?.split(':').next()
 }
 
-/// The topics by which `send` of a sink names client events. They have no subscribers, and what a client
-/// publishes there reaches no link.
+/// Pseudo-topics with which a sink's `send` setting selects client events. They have no
+/// subscribers, and a client's publish to them reaches no link.
 pub const CLIENT_EVENTS: [&str; 2] = [CLIENT_CONNECTED, CLIENT_DISCONNECTED];
 pub const CLIENT_CONNECTED: &str = "$events/client_connected";
 pub const CLIENT_DISCONNECTED: &str = "$events/client_disconnected";
 
-/// Of the `$` topics only `$SYS/` crosses a link, and only under a filter that names it (C-8, K5,
-/// W-30).
+/// Whether a topic may cross a link. Of the `$` topics only `$SYS/` may, and only if a filter names
+/// it explicitly (C-8, K5, W-30).
 pub fn may_cross(topic: &str) -> bool {
     !topic.starts_with('$') || topic.starts_with("$SYS/")
 }
 
-/// A node's numbers and client events stay in their cluster, too.
+/// Whether a topic may be sent over a link. `$SYS/brokers/` (node statistics and client events)
+/// stays within its cluster.
 pub fn may_leave(topic: &str) -> bool {
     may_cross(topic) && !topic.starts_with("$SYS/brokers/")
 }
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_topics_name_their_kind_and_their_cluster() {
+    fn control_topics_contain_their_kind_and_the_cluster_name() {
         assert_eq!(route("cl.a"), "$LINK/cluster/route/cl.a");
         assert_eq!(message("cl.a"), "$LINK/cluster/msg/cl.a");
         assert_eq!(response("cl.a", "n1@h"), "$LINK/cluster/resp/cl.a/n1@h");

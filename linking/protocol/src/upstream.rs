@@ -1,8 +1,10 @@
-//! The upstream half, per inbound connection: what a remote's control packets lead to.
+//! The upstream half of route replication: handles a remote's control packets on one inbound
+//! connection.
 //!
-//! Decides the checks of W-21 in their order, protocol errors (W-25), the rules for answers (W-27)
-//! and identity. Leaves the replicated actors and routes to the state machine: commands ask
-//! for a change, its outcome comes back as an event, and only then is the packet acknowledged.
+//! Decides the handshake checks and their order (W-21), protocol errors (W-25), valid response
+//! topics (W-27) and identity. Actors and routes live in the replicated state machine: a
+//! command proposes a change, its outcome returns as an event, and only then is the packet
+//! acknowledged.
 
 mod machine;
 #[cfg(test)]
@@ -14,16 +16,16 @@ use crate::binding::{InboundRule, Principal};
 use crate::message::RouteOp;
 use bytes::Bytes;
 
-/// Names the inbound PUBLISH that a command belongs to; chosen by the shell.
+/// Identifies the inbound PUBLISH that a command belongs to; chosen by the shell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublishToken(pub u64);
 
-/// What is known about the link named in the topic, at the moment of the packet.
+/// The state of the link named in a packet's topic, at the time that the packet arrives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkFacts {
     pub enabled: bool,
     pub inbound: InboundRule,
-    /// Principal of the remote's living actors.
+    /// The principal with which the remote's live actors authenticated, if there are any.
     pub holder: Option<Principal>,
 }
 
@@ -31,9 +33,9 @@ pub struct LinkFacts {
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 pub struct RoutePublish {
     pub token: PublishToken,
-    /// The name in the topic: who the publisher says it is.
+    /// The cluster name in the topic, which the publisher claims to be.
     pub cluster: String,
-    /// `None`: no link has this name.
+    /// The link to that cluster; `None` if no link has this name.
     pub link: Option<LinkFacts>,
     #[debug("{} bytes", payload.len())]
     pub payload: Bytes,
@@ -58,7 +60,7 @@ pub enum Event {
     },
 }
 
-/// The rows of W-13, and what the link or the cluster may say when the entry is applied.
+/// The result of proposing a remote's handshake to the replicated state (W-13).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InitOutcome {
     Accepted {
@@ -69,59 +71,60 @@ pub enum InitOutcome {
     /// The link was deleted or disabled meanwhile.
     UnknownCluster,
     LinkDisabled,
-    /// The remote has as many actors as it may (K6).
+    /// The remote has reached its limit on the number of actors (K6).
     TooManyActors,
-    /// Somebody else holds the remote's name.
+    /// The remote's name is bound to a different principal.
     HeldByOther,
     NoQuorum,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RoutesOutcome {
-    /// `invalid` entries were no topic filters and were left out.
+    /// The batch was applied, except for `invalid` entries, which were not valid topic filters.
     Applied {
         invalid: u32,
     },
-    /// The stored incarnation is not this connection's (W-16), or the link is gone.
+    /// The stored incarnation is not this connection's (W-16), or the link was deleted.
     Stale,
-    /// The remote's routes are at their cap; nothing was applied (K6).
+    /// The remote has reached its route limit; nothing was applied (K6).
     OverCap,
     NoQuorum,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Propose the handshake; answer with [`Event::InitDone`].
+    /// Propose the handshake to Raft, and report the result with [`Event::InitDone`].
     ActorInit { token: PublishToken, actor: ActorKey, incarnation: u64, principal: Principal },
-    /// Propose the batch; answer with [`Event::RoutesDone`].
+    /// Propose the route batch to Raft, and report the result with [`Event::RoutesDone`].
     RouteOps { token: PublishToken, actor: ActorKey, incarnation: u64, ops: Vec<RouteOp> },
-    /// The actor lives. Kept on this node and reported in batches (W-28).
+    /// Record that the actor is alive. This node reports heartbeats to the leader in batches
+    /// (W-28).
     Heartbeat { actor: ActorKey, incarnation: u64 },
-    /// Publish the handshake answer through the broker, QoS 1 (W-2).
+    /// Publish the handshake response through the broker, with QoS 1 (W-2).
     Answer { topic: String, correlation_data: Bytes, payload: Bytes },
     /// Acknowledge the packet: PUBACK or PUBREC, nothing for QoS 0.
     Ack { token: PublishToken, code: u8 },
-    /// DISCONNECT with this code; nothing on this connection counts any more.
+    /// Send DISCONNECT with this code; all further packets of the connection are ignored.
     Disconnect { code: u8, cause: String },
-    /// Count and log, at most once a minute per link and word.
+    /// Count and log an incident, at most once a minute per link and reason.
     Note(Note),
 }
 
-/// Something an operator may want to see.
+/// An incident on an inbound link connection that is logged for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// `cluster_link_actor_init_rejected` (O-4).
+    /// A handshake was refused; logged as `cluster_link_actor_init_rejected` (O-4).
     InitRejected {
         cluster: String,
         word: String,
         known_as: String,
     },
-    /// Another client speaks for this name.
+    /// An unauthorized client tried to act as this remote.
     IdentityMismatch {
         cluster: String,
         holder: Option<Principal>,
     },
-    /// Entries of a batch that are no filters we may learn.
+    /// A route batch had entries with invalid or forbidden topic filters.
     BadFilters {
         cluster: String,
         count: usize,
@@ -136,7 +139,7 @@ pub enum Note {
     },
 }
 
-/// An actor of a remote: actor names mean nothing without the remote's name (K4).
+/// Identifies a remote's actor. Actor names are unique only within their remote cluster (K4).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ActorKey {
     pub cluster: String,

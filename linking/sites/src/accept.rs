@@ -1,4 +1,4 @@
-//! What an invitation does to the links of a site.
+//! Accepting an invitation at a site: creates or updates the site's link to the hub.
 
 use serde_json::json;
 use spanmq_link_protocol::config::{
@@ -12,11 +12,11 @@ use crate::{Identity, Invitation, Password, login_name};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acceptance {
     pub link: LinkConfig,
-    /// Revision of the stored link that it continues, buffer included.
+    /// Revision of the stored link that this one replaces; the link keeps its buffer.
     pub replaces: Option<Revision>,
     /// False if the stored link already has this invitation or a later one.
     pub is_change: bool,
-    /// The stored link has a later invitation.
+    /// The stored link was created from a newer invitation than this one.
     pub is_superseded: bool,
 }
 
@@ -27,7 +27,7 @@ pub enum NotAcceptable {
     #[error("this cluster issued the invitation; accept it at the site")]
     Own,
     #[error(
-        "link {0} exists and does not come from this hub; delete it, or choose another name with `spanmq link accept TOKEN --name NAME`"
+        "link {0} already exists and was not created by an invitation from this hub; delete it, or choose another name with `spanmq link accept TOKEN --name NAME`"
     )]
     NameTaken(String),
     #[error(
@@ -39,7 +39,8 @@ pub enum NotAcceptable {
 }
 
 impl Invitation {
-    /// `name` is for a new link; the default is the hub's cluster name.
+    /// Builds the site's link from this invitation. `name` applies only to a new link, and defaults
+    /// to the hub's cluster name.
     ///
     /// # Errors
     /// [`NotAcceptable`].
@@ -49,7 +50,7 @@ impl Invitation {
             return Err(NotAcceptable::Own);
         }
         let Some((stored, revision)) = self.link_to_hub(state, &site) else {
-            // A link cannot have the name of its own cluster, and both may have the default one.
+            // A link cannot have its own cluster's name, and hub and site may both use the default.
             let suffix = if self.hub == site.name { "-hub" } else { "" };
             let name = name.map_or_else(|| format!("{}{suffix}", self.hub), str::to_owned);
             if state.links().list().any(|link| *link.name == name) {
@@ -72,7 +73,8 @@ impl Invitation {
         Ok(Acceptance { link, replaces: Some(revision), is_change, is_superseded })
     }
 
-    /// A hub that has moved keeps its ID, and one that was rebuilt keeps its address.
+    /// Finds the stored link to this hub, by hub ID (which survives a move) or by address (which
+    /// survives a rebuild).
     fn link_to_hub(&self, state: &State, site: &Identity) -> Option<(LinkConfig, Revision)> {
         state.links().list().find_map(|stored| {
             let json = serde_json::from_str(stored.config.reveal()).ok()?;
@@ -84,7 +86,8 @@ impl Invitation {
         })
     }
 
-    /// Settings of `stored` that an invitation says nothing about are kept.
+    /// Builds the link's configuration, keeping the settings of `stored` that the invitation does
+    /// not set.
     pub(crate) fn link(
         &self,
         site: &Identity,

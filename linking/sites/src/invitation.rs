@@ -7,26 +7,27 @@ use spanmq_state::SecretText;
 use crate::{BadTerms, Identity, Terms, digest};
 
 const PREFIX: &str = "spanmq-link-";
-/// Places of the prefix that are tried in one text.
+/// Maximum number of occurrences of the token prefix that are tried in one pasted text.
 const MENTIONS_MAX: usize = 16;
 const VERSION: &str = "1.";
-/// Far below what an argument or an environment variable can hold.
+/// Maximum token size; far below the limits for command arguments and environment variables.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
-/// Everything that a site needs to connect. It has no expiry time: only the hub's clock counts.
+/// Everything that a site needs to connect. The expiry time is not included, because only the hub
+/// checks it, by its own clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     /// Cluster name of the hub.
     pub hub: String,
     pub(crate) hub_id: String,
     pub site: String,
-    /// Orders the invitations of a site.
+    /// Issue time in Unix milliseconds, which determines the newest invitation of a site.
     pub(crate) issued_ms: u64,
     pub(crate) secret: SecretText,
     pub terms: Terms,
 }
 
-/// Why a text is not a token. No variant repeats the text.
+/// Why a text is not a valid token. No variant includes the text, which may be secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
     #[error(
@@ -44,8 +45,10 @@ pub enum BadToken {
 }
 
 impl Invitation {
+    /// Creates an invitation for `site`, with a secret derived from `random`.
+    ///
     /// # Errors
-    /// [`BadTerms`], also for anything that the site would refuse later.
+    /// [`BadTerms`], also for terms from which the site could not create its link.
     pub fn issue(
         hub: &Identity,
         site: &str,
@@ -73,14 +76,15 @@ impl Invitation {
         Ok(invitation)
     }
 
-    /// The token, which is a secret.
+    /// Encodes the invitation as a token, which must be kept secret.
     pub fn reveal(&self) -> String {
         let json = serde_json::to_vec(self).expect("an invitation has string keys only");
         let body = BASE64_URL_SAFE_NO_PAD.encode(json);
         format!("{PREFIX}{VERSION}{body}.{}", digest(&body))
     }
 
-    /// Finds the token in a text, whatever mail, chat or a shell has put around it or between its lines.
+    /// Extracts the token from pasted text, ignoring the quotes, line breaks and other text that
+    /// mail, chat or a shell may have added.
     ///
     /// # Errors
     /// [`BadToken`].

@@ -1,6 +1,6 @@
 //! A hub invites a site with a token, and the site turns the token into an MQTT link
-//! (`docs/decisions/0017-invitations.md`). This crate decides; clocks, randomness and Raft are the
-//! callers'.
+//! (`docs/decisions/0017-invitations.md`). This crate has no I/O: its callers supply the time and
+//! randomness, and propose to Raft.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod accept;
@@ -35,20 +35,21 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// `None` until the cluster is founded.
+    /// This cluster's identity; `None` until the cluster is bootstrapped.
     pub fn of(state: &State) -> Option<Self> {
         let identity = state.cluster().identity()?;
         Some(Self { name: identity.name.to_string(), id: identity.cluster_id })
     }
 
-    /// Identifies the cluster without revealing its ID, from which its keys as a site are derived.
+    /// A public ID for this cluster as a hub. It hides the cluster ID, from which the cluster
+    /// derives its keys when it is a site.
     fn hub_id(&self) -> String {
         digest(&format!("hub {}", self.id))
     }
 }
 
-/// 144 bits of SHA-256. Secret inputs are random, so they need neither salt nor a slow hash, and the
-/// time that a comparison of digests takes reveals nothing about them.
+/// The first 144 bits of SHA-256, in base64url. Secret inputs are random, so they need neither a
+/// salt nor a slow hash, and the timing of a digest comparison reveals nothing about them.
 fn digest(text: &str) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(text)[..18])
 }

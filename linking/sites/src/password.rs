@@ -4,7 +4,8 @@ use crate::{Identity, Invitation, digest};
 
 const VERSION: &str = "site1";
 
-/// The secret proves the invitation, and the key proves which cluster has accepted it.
+/// A site's parsed MQTT password. `secret` proves possession of the invitation, and `key`
+/// identifies the cluster that accepted it.
 pub struct Password<'a> {
     pub(crate) hub_id: &'a str,
     pub(crate) issued_ms: u64,
@@ -13,7 +14,8 @@ pub struct Password<'a> {
 }
 
 impl<'a> Password<'a> {
-    /// The key is derived, not drawn: every node of the site and every retry arrives at the same one.
+    /// Builds the password. The key is derived rather than random, so that every node of the site
+    /// and every retry computes the same one.
     pub(crate) fn text(invitation: &Invitation, site: &Identity) -> String {
         let Invitation { hub_id, issued_ms, secret, .. } = invitation;
         let key = digest(&format!("key {} {}", site.id, secret.reveal()));

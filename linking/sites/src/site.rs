@@ -1,4 +1,4 @@
-//! The hub's record of a site, and whether a login is let in.
+//! The hub's record of a site, and the decision whether to admit the site's login.
 
 use serde::{Deserialize, Serialize};
 use spanmq_state::command::AccessCommand;
@@ -20,7 +20,7 @@ pub struct Site {
     pub accepted_ms: Option<u64>,
     secret_digest: String,
     key_digest: Option<String>,
-    /// Of the record that this was read from, or is to replace.
+    /// Revision of the stored record that this was read from or replaces, for compare-and-set.
     #[serde(skip)]
     revision: Option<Revision>,
 }
@@ -29,7 +29,8 @@ pub struct Site {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginDecision {
     Admit(Site),
-    /// The first login: store this record, then decide again.
+    /// The site's first login: store this record, which binds the invitation to it, and decide
+    /// again.
     Bind(Site),
     Refuse(Refusal),
 }
@@ -55,9 +56,10 @@ impl Refusal {
 }
 
 impl LoginDecision {
-    /// Without the secret, the answer is the same whether or not the site exists.
+    /// Decides on a site's login. Without the right secret, the result does not reveal whether the
+    /// site exists.
     pub fn of(hub: &Identity, site: Option<Site>, password: &Password<'_>, now_ms: u64) -> Self {
-        // The hub's ID only explains a refusal: it changes when a hub is restored or recovered.
+        // The hub ID only selects the refusal reason, because it changes on a restore or recovery.
         let Some(site) = site.filter(|site| site.secret_digest == digest(password.secret)) else {
             let is_ours = password.hub_id == hub.hub_id();
             return Self::Refuse(if is_ours { Refusal::Revoked } else { Refusal::OtherCluster });
@@ -73,7 +75,7 @@ impl LoginDecision {
 }
 
 impl Site {
-    /// Begins the name of its record.
+    /// Prefix of the names of site records in the replicated table of users.
     pub const RECORD_PREFIX: &str = "site/";
 
     pub fn new(invitation: &Invitation, expires_ms: u64, replaced: Option<&Self>) -> Self {
@@ -94,7 +96,7 @@ impl Site {
         Self::read(state.access().get(AccessKind::User, &record_name(name))?)
     }
 
-    /// In alphabetical order.
+    /// The names of all sites, in alphabetical order.
     pub fn names(state: &State) -> impl Iterator<Item = &str> {
         state.access().below(AccessKind::User, Self::RECORD_PREFIX, "").map(|(name, _)| name)
     }
@@ -107,7 +109,7 @@ impl Site {
         Some(Self { revision: Some(stored.revision), ..Self::from_record(stored.record.reveal())? })
     }
 
-    /// Stores it, unless its record has changed since it was read.
+    /// The command that stores this site, unless its record has changed since it was read.
     pub fn put(&self) -> AccessCommand {
         let record = serde_json::to_string(self).expect("a site has string keys only");
         AccessCommand::Put {

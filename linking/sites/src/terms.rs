@@ -14,15 +14,15 @@ const FILTERS_MAX: usize = 100;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Terms {
-    /// As `server` of a link.
+    /// The hub's address, in the format of a link's `server` setting.
     pub server: String,
     pub plaintext: bool,
-    /// Base64 of the CA certificates. None: the site trusts the roots of its system.
+    /// The CA certificates in base64. If empty, the site trusts its system's root certificates.
     pub authorities: Vec<String>,
-    /// Filters as the site sees them, without `prefix`.
+    /// Filters of the topics that the site receives, in the site's namespace, without `prefix`.
     pub to_site: Vec<String>,
     pub from_site: Vec<String>,
-    /// Precedes the site's topics at the hub.
+    /// The prefix that the site's topics have at the hub.
     pub prefix: String,
     pub sync_retained: bool,
     /// The site sends only the part of `from_site` that the hub wants.
@@ -30,7 +30,7 @@ pub struct Terms {
     pub on_demand: bool,
 }
 
-/// Why no invitation was issued.
+/// Why an invitation could not be issued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadTerms {
     #[error("name: use 1 to 64 letters, digits, `-`, `_` or `.`, beginning with a letter or digit")]
@@ -48,7 +48,7 @@ pub enum BadTerms {
 }
 
 impl Terms {
-    /// Trusts these DER certificates only.
+    /// Sets these DER certificates as the only CAs that the site trusts.
     pub fn trust(&mut self, certificates: &[impl AsRef<[u8]>]) {
         self.authorities = certificates.iter().map(|der| BASE64_STANDARD.encode(der)).collect();
     }
@@ -60,7 +60,7 @@ impl Terms {
         certificates.map(hex).map(|bytes: Vec<_>| bytes.join(":")).collect()
     }
 
-    /// `from_site` as the hub spells it.
+    /// The `from_site` filters in the hub's namespace, that is, with `prefix`.
     pub fn sent_at_hub(&self) -> Vec<String> {
         self.at_hub(&self.from_site).collect()
     }
@@ -69,14 +69,14 @@ impl Terms {
         filters.iter().map(|filter| format!("{}{filter}", self.prefix))
     }
 
-    /// The rights of `site` at the hub; everything else is denied.
+    /// The publish and subscribe permissions of `site` at the hub; everything else is denied.
     pub fn grant(&self, site: &str) -> Option<Grant> {
         let sent: Vec<_> = self.at_hub(&self.from_site).chain([site_report(site)]).collect();
         let received: Vec<_> = self.at_hub(&self.to_site).chain([site_demand(site)]).collect();
         Grant::new(&json!({ "pub": sent, "sub": received }), &Value::Null, None).ok()
     }
 
-    /// Also drops filters that others cover, which a link would refuse.
+    /// Validates the terms and removes redundant filters, which a link would refuse.
     pub(crate) fn checked(mut self) -> Result<Self, BadTerms> {
         if !(1..=FILTERS_MAX).contains(&self.to_site.len().max(self.from_site.len())) {
             return Err(BadTerms::FilterCount);
@@ -102,7 +102,7 @@ impl Terms {
         let authorities: String = self.authorities.iter().map(pem).collect();
         json!({
             "protocol": "mqtt",
-            // Only 5.0 tells the site why it is refused.
+            // Only MQTT 5.0 lets the hub send the site the reason for a refusal.
             "mqtt": { "version": "5.0", "on_demand": self.on_demand },
             "server": self.server,
             "ssl": {

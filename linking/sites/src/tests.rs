@@ -24,7 +24,7 @@ fn log_in(hub: u128, record: Option<&Site>, site: u128, now_ms: u64) -> LoginDec
 }
 
 #[test]
-fn the_first_site_in_time_keeps_the_invitation_for_good() {
+fn first_login_before_expiry_binds_the_invitation_permanently() {
     let open = Site::new(&invitation(0), 100, None);
     assert_eq!(log_in(1, Some(&open), 7, 100), LoginDecision::Refuse(Refusal::Expired));
     let LoginDecision::Bind(bound) = log_in(1, Some(&open), 7, 99) else { panic!("not bound") };
@@ -44,7 +44,7 @@ fn a_wrong_secret_does_not_reveal_whether_the_site_exists() {
 }
 
 #[test]
-fn a_token_is_found_in_what_people_paste() {
+fn token_is_extracted_from_pasted_text() {
     let token = invitation(0).reveal();
     let (head, tail) = token.split_at(70);
     for text in [
@@ -59,7 +59,7 @@ fn a_token_is_found_in_what_people_paste() {
 }
 
 #[test]
-fn a_token_survives_mail_and_quotes_but_no_missing_character() {
+fn wrapped_token_parses_but_a_missing_character_is_detected() {
     let token = invitation(0).reveal();
     let wrapped = format!("\u{feff}\"{}\r\n  {}\"\n", &token[..70], &token[70..]);
     assert_eq!(Invitation::parse(&wrapped), Ok(invitation(0)));
@@ -80,7 +80,7 @@ fn neither_the_record_nor_debug_output_has_the_secret() {
 }
 
 #[test]
-fn terms_that_a_site_could_not_use_are_refused_at_the_hub() {
+fn invitation_with_invalid_terms_is_not_issued() {
     let issue = |name, terms| Invitation::issue(&cluster(1), name, terms, 0, [0; 24]);
     for name in ["", "..", "a:b", "a/b"] {
         assert_eq!(issue(name, terms(&["a"])), Err(BadTerms::Name));

@@ -1,4 +1,4 @@
-//! Certificates and keys in the forms in which people have them.
+//! Loading certificates and keys in the formats and encodings that users commonly have.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use spanmq_tls::{BadFile, Identity, Source, certificates};
 const VERSION_1: &str = include_str!("../data/version-1.pem");
 const VERSION_1_KEY: &str = include_str!("../data/version-1.key");
 
-/// `openssl genpkey -algorithm ed25519 -aes-256-cbc -pass pass:right`
+/// A key generated with `openssl genpkey -algorithm ed25519 -aes-256-cbc -pass pass:right`.
 const ENCRYPTED: &str = "-----BEGIN ENCRYPTED PRIVATE KEY-----
 MIGbMFcGCSqGSIb3DQEFDTBKMCkGCSqGSIb3DQEFDDAcBAigLqigkttoRAICCAAw
 DAYIKoZIhvcNAgkFADAdBglghkgBZQMEASoEEACOLCH5eSKbXfyE4Vg+pdwEQHrd
@@ -29,7 +29,7 @@ fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
     format!("\u{feff}{text}").encode_utf16().flat_map(bytes).collect()
 }
 
-/// The same PEM text as it is saved, pasted and handed around.
+/// Variants of one PEM text, as editors, copy and paste, and other tools produce them.
 fn forms(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
     let indented = pem.lines().fold(String::new(), |mut out, line| {
         writeln!(out, "    {line} ").unwrap();
@@ -62,7 +62,7 @@ fn load(certificate: &Path, key: &Path, password: Option<&str>) -> Result<Certif
 }
 
 #[test]
-fn every_form_of_pem_holds_the_same_certificate_and_key() {
+fn certificate_and_key_load_from_every_pem_variant() {
     let dir = tempfile::tempdir().unwrap();
     let (certificate, key) = pair();
     for ((form, certificate), (_, key)) in forms(&certificate).into_iter().zip(forms(&key)) {
@@ -74,7 +74,7 @@ fn every_form_of_pem_holds_the_same_certificate_and_key() {
 }
 
 #[test]
-fn der_and_old_labels_are_certificates_too() {
+fn der_and_legacy_pem_labels_load_as_certificates() {
     let (pem, _) = pair();
     let dir = tempfile::tempdir().unwrap();
     let found = |name: &str, bytes: &[u8]| certificates(Source::File(&file(&dir, name, bytes)));
@@ -82,7 +82,7 @@ fn der_and_old_labels_are_certificates_too() {
     assert_eq!(found("a.cer", &plain[0]).unwrap(), plain);
     let old = pem.replace("CERTIFICATE", "X509 CERTIFICATE");
     assert_eq!(found("old.pem", old.as_bytes()).unwrap(), plain);
-    // What OpenSSL adds to say what it trusts a certificate for.
+    // OpenSSL appends trust settings, here an empty SEQUENCE, to a trusted certificate.
     let more = CertificateDer::from([&*plain[0], &[0x30, 0]].concat());
     let trusted = base64_pem("TRUSTED CERTIFICATE", &more);
     assert_eq!(found("trusted.pem", trusted.as_bytes()).unwrap(), plain);
@@ -102,7 +102,7 @@ fn base64_pem(label: &str, der: &[u8]) -> String {
 }
 
 #[test]
-fn one_file_may_hold_everything_in_any_order() {
+fn key_and_certificates_load_from_one_file_in_any_order() {
     let (certificate, key) = pair();
     let (stranger, _) = pair();
     let dir = tempfile::tempdir().unwrap();
@@ -114,7 +114,7 @@ fn one_file_may_hold_everything_in_any_order() {
 }
 
 #[test]
-fn a_certificate_of_version_1_can_be_shown() {
+fn x509_v1_certificate_loads_with_its_own_key_only() {
     let source = |text| Source::Text(text);
     let identity = |key| Identity {
         certificate: source(VERSION_1),
@@ -129,7 +129,7 @@ fn a_certificate_of_version_1_can_be_shown() {
 }
 
 #[test]
-fn what_cannot_be_used_is_named_with_the_way_out() {
+fn load_error_names_the_file_and_the_fix() {
     let (certificate, key) = pair();
     let dir = tempfile::tempdir().unwrap();
     let good =
@@ -166,13 +166,13 @@ fn what_cannot_be_used_is_named_with_the_way_out() {
 }
 
 #[test]
-fn an_encrypted_key_opens_with_its_password_only() {
+fn encrypted_key_decrypts_only_with_the_right_password() {
     let dir = tempfile::tempdir().unwrap();
     let (certificate, _) = pair();
     let certificate = file(&dir, "cert.pem", certificate.as_bytes());
     let key = file(&dir, "key.pem", ENCRYPTED.as_bytes());
     let error = |password| load(&certificate, &key, Some(password)).unwrap_err().to_string();
     assert!(error("wrong").contains("cannot be decrypted"), "{}", error("wrong"));
-    // It opens, and is that of another certificate.
+    // The right password decrypts the key, which then does not match the certificate.
     assert!(error("right").contains("does not belong"), "{}", error("right"));
 }

@@ -1,4 +1,4 @@
-//! Who is trusted, in whole handshakes without a network.
+//! Certificate verification, tested with complete in-memory TLS handshakes.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ fn identity(certificate: &str, key: &str) -> CertifiedKey {
 }
 
 impl Pair {
-    /// As `openssl req -x509` makes it: an authority, for one host.
+    /// A self-signed CA certificate for the given host names, like those of `openssl req -x509`.
     fn self_signed(names: &[&str], change: impl Fn(&mut CertificateParams)) -> Self {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -47,8 +47,8 @@ fn trusting(authorities: Vec<CertificateDer<'static>>) -> ServerTrust {
     ServerTrust::new(authorities, &Arc::new(default_provider())).unwrap()
 }
 
-/// A handshake: what the client and the server made of it.
-fn shake(
+/// Runs an in-memory handshake and returns the client's and the server's result.
+fn handshake(
     trust: ServerTrust,
     server: &CertifiedKey,
     client: Option<(&CertifiedKey, ClientTrust)>,
@@ -104,63 +104,63 @@ fn shake(
 const BOTH: [&SupportedProtocolVersion; 2] = [&version::TLS12, &version::TLS13];
 
 #[test]
-fn a_self_signed_server_is_trusted_by_its_own_certificate() {
+fn pinned_self_signed_server_certificate_is_accepted() {
     let server = Pair::self_signed(&["localhost"], |_| {});
     for version in BOTH {
-        let (client, _) = shake(trusting(server.der()), &server.own, None, version);
+        let (client, _) = handshake(trusting(server.der()), &server.own, None, version);
         assert_eq!(client, Ok(()));
     }
 }
 
 #[test]
-fn but_only_as_long_as_name_and_dates_hold_and_never_another_one() {
+fn pinning_rejects_wrong_name_expired_and_other_certificates() {
     let elsewhere = Pair::self_signed(&["elsewhere"], |_| {});
-    let (client, _) = shake(trusting(elsewhere.der()), &elsewhere.own, None, &version::TLS13);
+    let (client, _) = handshake(trusting(elsewhere.der()), &elsewhere.own, None, &version::TLS13);
     assert!(client.unwrap_err().to_string().contains("elsewhere"));
     let any_name = trusting(elsewhere.der()).any_name(true);
-    assert_eq!(shake(any_name, &elsewhere.own, None, &version::TLS13).0, Ok(()));
+    assert_eq!(handshake(any_name, &elsewhere.own, None, &version::TLS13).0, Ok(()));
 
     let expired = Pair::self_signed(&["localhost"], |params| {
         params.not_after = rcgen::date_time_ymd(2001, 1, 1);
     });
-    let (client, _) = shake(trusting(expired.der()), &expired.own, None, &version::TLS13);
+    let (client, _) = handshake(trusting(expired.der()), &expired.own, None, &version::TLS13);
     assert!(client.unwrap_err().to_string().contains("expired"));
 
     let stranger = Pair::self_signed(&["localhost"], |params| {
         params.distinguished_name.push(rcgen::DnType::CommonName, "stranger");
     });
-    let (client, _) = shake(trusting(elsewhere.der()), &stranger.own, None, &version::TLS13);
+    let (client, _) = handshake(trusting(elsewhere.der()), &stranger.own, None, &version::TLS13);
     assert_eq!(client, Err(rustls::CertificateError::UnknownIssuer.into()));
 }
 
 #[test]
-fn version_1_serves_where_nobody_verifies_and_where_it_is_trusted_itself() {
+fn x509_v1_certificate_works_if_unverified_or_pinned() {
     let own = identity(VERSION_1, VERSION_1_KEY);
     for version in BOTH {
         let anybody = ServerTrust::anybody(&default_provider());
-        assert_eq!(shake(anybody, &own, None, version).0, Ok(()));
+        assert_eq!(handshake(anybody, &own, None, version).0, Ok(()));
         let trusted = || trusting(certificates(Source::Text(VERSION_1)).unwrap());
-        assert_eq!(shake(trusted().any_name(true), &own, None, version).0, Ok(()));
-        // It has no names that could be compared.
-        let error = explain(&shake(trusted(), &own, None, version).0.unwrap_err());
+        assert_eq!(handshake(trusted().any_name(true), &own, None, version).0, Ok(()));
+        // With the host name check on, it fails: a version 1 certificate has no subjectAltName.
+        let error = explain(&handshake(trusted(), &own, None, version).0.unwrap_err());
         assert!(error.contains("version 1") && error.contains("openssl x509 -req"), "{error}");
     }
 }
 
 #[test]
-fn a_certificate_without_names_is_named_as_such() {
+fn error_explains_a_missing_subject_alt_name() {
     let authority = Pair::self_signed(&[], |_| {});
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec![]).unwrap();
     let pem = params.signed_by(&key, &authority.issuer).unwrap().pem();
     let own = identity(&pem, &key.serialize_pem());
-    let (client, _) = shake(trusting(authority.der()), &own, None, &version::TLS13);
+    let (client, _) = handshake(trusting(authority.der()), &own, None, &version::TLS13);
     let error = explain(&client.unwrap_err());
     assert!(error.contains("subjectAltName=DNS:"), "{error}");
 }
 
 #[test]
-fn clients_are_trusted_in_the_same_way() {
+fn client_certificates_can_be_pinned_too() {
     let server = Pair::self_signed(&["localhost"], |_| {});
     let client = Pair::self_signed(&[], |_| {});
     let trust =
@@ -168,7 +168,7 @@ fn clients_are_trusted_in_the_same_way() {
     let own = identity(VERSION_1, VERSION_1_KEY);
     for version in BOTH {
         let asked =
-            |key, trust| shake(trusting(server.der()), &server.own, Some((key, trust)), version);
+            |key, trust| handshake(trusting(server.der()), &server.own, Some((key, trust)), version);
         assert_eq!(asked(&client.own, trust(client.der())).1, Ok(()));
         assert!(asked(&client.own, trust(server.der())).1.is_err());
         let pinned = certificates(Source::Text(VERSION_1)).unwrap();

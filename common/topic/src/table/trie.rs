@@ -1,13 +1,12 @@
 //! The trie of filters with wildcards.
 //!
-//! - A path that only one filter takes is not spelled out: the first edge of its own ends in a
-//!   *leaf*, and the rest is compared as text. A second filter on the same path pushes the leaf one
-//!   node down.
-//! - Words are interned, so an edge is found and compared by two numbers.
-//! - A node keeps its first literal child inline. The flat edge table is asked only for nodes with
-//!   several, which keeps narrow chains (the shape of hostile filters) out of it.
-//! - Leaves of many levels and several `+` are compared by sums ([`deep`]), all others by text.
-//! - All texts below a node are equal up to `text_at`, so that one offset serves them all.
+//! - A path used by only one filter is compressed: its first unshared edge ends in a *leaf*, and
+//!   the rest is compared as text. A second filter on that path pushes the leaf one node down.
+//! - Words (topic levels) are interned, so an edge is found and compared by two integers.
+//! - A node stores its first literal child inline. Only nodes with several use the flat edge table,
+//!   which keeps narrow chains, typical of adversarial filters, out of that table.
+//! - Leaves with many levels and several `+` are compared by hash sums ([`deep`]), others as text.
+//! - All filters below a node share their text up to `text_at`, so one offset serves them all.
 
 mod deep;
 mod node;
@@ -23,18 +22,18 @@ use deep::{DeepFilter, DeepName, Keys};
 use node::Node;
 
 const ROOT: u32 = 0;
-/// No child, no entry.
+/// Sentinel for a missing child or entry.
 const NONE: u32 = u32::MAX;
-/// Marks a child as a leaf; the other bits number its entry, or its deep form.
+/// Marks a child as a leaf; the other bits are the index of its entry or of its `DeepFilter`.
 const LEAF: u32 = 1 << 31;
-/// Marks a leaf with a deep form, which is compared in place of its text.
+/// Marks a leaf that is compared through a `DeepFilter` instead of as text.
 const DEEP: u32 = 1 << 30;
-/// The `+` edge, in place of an interned word.
+/// The level ID that labels a `+` edge.
 const PLUS: LevelId = LevelId::MAX;
-/// A word of the name that no edge carries.
+/// The level ID of a topic word that is not interned, and so matches no literal edge.
 const UNKNOWN: LevelId = LevelId::MAX - 1;
 
-/// Where an entry hangs.
+/// Where an entry is attached: at a node, at a node's `#`, or as a leaf below a node.
 #[derive(Clone, Copy)]
 enum Place {
     Here(u32),
@@ -48,10 +47,10 @@ fn is_leaf(child: u32) -> bool {
 
 fn number(count: usize) -> u32 {
     let number = u32::try_from(count).ok().filter(|n| n & (LEAF | DEEP) == 0);
-    number.expect("memory ends before 2^30 filters")
+    number.expect("memory runs out before 2^30 filters")
 }
 
-/// Stores an item in a free place, or in a new one.
+/// Stores an item in a free slot, or appends it, and returns its index.
 fn put<T>(items: &mut Vec<T>, free: &mut Vec<u32>, item: T) -> u32 {
     match free.pop() {
         Some(place) => {
@@ -65,12 +64,12 @@ fn put<T>(items: &mut Vec<T>, free: &mut Vec<u32>, item: T) -> u32 {
     }
 }
 
-/// How many items are fetched together.
+/// Number of items that are prefetched together.
 const AHEAD: usize = 32;
 
-/// Reads something of each item, so that the fetches from memory overlap before the branches of the
-/// work proper part them. It has no other effect.
-fn fetch<T>(items: &[T], read: impl Fn(&T) -> u32) {
+/// Prefetches `items` by reading from each, so that their cache misses overlap instead of occurring
+/// one by one in the branchy code that follows. It has no other effect.
+fn prefetch<T>(items: &[T], read: impl Fn(&T) -> u32) {
     if items.len() > 2 {
         black_box(items.iter().map(read).fold(0, |all, one| all ^ one));
     }
@@ -82,7 +81,7 @@ pub(super) struct WildTrie<V> {
     free_nodes: Vec<u32>,
     entries: Vec<Option<(TopicFilter, V)>>,
     free_entries: Vec<u32>,
-    /// Where the deep form of each entry is, [`NONE`] if it has none.
+    /// For each entry, the index of its `DeepFilter` in `deep`, or [`NONE`].
     deep_at: Vec<u32>,
     deep: Vec<DeepFilter>,
     free_deep: Vec<u32>,
@@ -182,41 +181,41 @@ impl<V> WildTrie<V> {
         if self.len() == 0 {
             return;
         }
-        // T-2: wildcards in the first word do not see a leading `$`.
-        let mut wildcards_see = !name.starts_with('$');
+        // A leading wildcard does not match a topic that starts with `$` (T-2).
+        let mut wildcards_match = !name.starts_with('$');
         let mut rest = Some(name);
-        // Level by level, not path by path: the nodes of one level do not depend on each other, so
-        // the processor fetches many at a time. It matters when hostile filters open 100,000 paths.
+        // Breadth-first: the nodes of one level are independent, so the CPU loads many in parallel.
+        // This matters when adversarial filters keep 100,000 paths open.
         let mut open: SmallVec<[u32; 64]> = SmallVec::from_slice(&[ROOT]);
         let mut next = SmallVec::new();
         let mut deep_name = None;
         while !open.is_empty() {
-            if wildcards_see {
-                self.give(open.iter().map(|at| self.node(*at).hash), &mut found);
+            if wildcards_match {
+                self.emit(open.iter().map(|at| self.node(*at).hash), &mut found);
             }
             let Some(name_rest) = rest else {
-                self.give(open.iter().map(|at| self.node(*at).here), &mut found);
+                self.emit(open.iter().map(|at| self.node(*at).here), &mut found);
                 return;
             };
-            let leaves = self.step(&open, name_rest, wildcards_see, &mut next);
+            let leaves = self.step(&open, name_rest, wildcards_match, &mut next);
             for leaves in leaves.chunks(AHEAD) {
-                self.give_matching(name, name_rest, leaves, &mut deep_name, &mut found);
+                self.emit_matching(name, name_rest, leaves, &mut deep_name, &mut found);
             }
             std::mem::swap(&mut open, &mut next);
             next.clear();
-            (rest, wildcards_see) = (split_word(name_rest).1, true);
+            (rest, wildcards_match) = (split_word(name_rest).1, true);
         }
     }
 
-    fn give(&self, entries: impl Iterator<Item = u32>, found: &mut impl FnMut(&TopicFilter, &V)) {
+    fn emit(&self, entries: impl Iterator<Item = u32>, found: &mut impl FnMut(&TopicFilter, &V)) {
         for entry in entries.filter(|entry| *entry != NONE) {
             let (filter, value) = self.entry(entry);
             found(filter, value);
         }
     }
 
-    /// Gives those of the leaves whose tails match what is left of the name.
-    fn give_matching(
+    /// Calls `found` for each leaf whose remaining filter text matches the rest of the topic name.
+    fn emit_matching(
         &self,
         name: &str,
         name_rest: &str,
@@ -224,14 +223,14 @@ impl<V> WildTrie<V> {
         deep_name: &mut Option<Box<DeepName>>,
         found: &mut impl FnMut(&TopicFilter, &V),
     ) {
-        fetch(leaves, |(leaf, text_at)| match self.deep_filter(*leaf) {
+        prefetch(leaves, |(leaf, text_at)| match self.deep_filter(*leaf) {
             Some(deep) => deep.touch(),
             None => {
                 let text = self.entry(*leaf).0.as_bytes();
                 text.get(*text_at as usize).copied().map_or(0, u32::from)
             }
         });
-        // Most of all leaves may match: their entries are fetched together too.
+        // Most leaves may match, so collect the hits and prefetch their entries too.
         let mut hits = SmallVec::<[u32; AHEAD]>::new();
         for (leaf, text_at) in leaves {
             let (entry, matches) = match self.deep_filter(*leaf) {
@@ -248,30 +247,31 @@ impl<V> WildTrie<V> {
                 hits.push(entry);
             }
         }
-        fetch(&hits, |entry| u32::from(self.entries[*entry as usize].is_some()));
-        self.give(hits.into_iter(), found);
+        prefetch(&hits, |entry| u32::from(self.entries[*entry as usize].is_some()));
+        self.emit(hits.into_iter(), found);
     }
 
-    /// Follows the first word of `rest` from all `open` nodes: nodes go to `next`, leaves are
-    /// returned with the offset of their tails.
+    /// Follows the first word of `rest` from all `open` nodes. Child nodes are added to `next`;
+    /// leaves are returned with the offset of their remaining filter text.
     fn step(
         &self,
         open: &[u32],
         rest: &str,
-        wildcards_see: bool,
+        wildcards_match: bool,
         next: &mut SmallVec<[u32; 64]>,
     ) -> SmallVec<[(u32, u32); 32]> {
         let level = self.levels.find(split_word(rest).0).unwrap_or(UNKNOWN);
         let mut leaves = SmallVec::new();
         for open in open.chunks(AHEAD) {
-            fetch(open, |at| self.node(*at).plus);
-            // Whether a child is a node, a leaf or none is a toss-up in hostile filters, so each is
-            // written to both lists and counted in one of them: no branch to mispredict.
+            prefetch(open, |at| self.node(*at).plus);
+            // With adversarial filters, it is unpredictable whether a child is a node, a leaf or
+            // absent. To avoid a branch, write it to both lists and advance only the matching
+            // count.
             let (mut nodes, mut node_count) = ([0; 2 * AHEAD], 0);
             let (mut tails, mut tail_count) = ([(0, 0); 2 * AHEAD], 0);
             for at in open {
                 let node = self.node(*at);
-                let plus = if wildcards_see { node.plus } else { NONE };
+                let plus = if wildcards_match { node.plus } else { NONE };
                 for child in [plus, self.child(*at, level)] {
                     nodes[node_count] = child;
                     node_count += usize::from(child & LEAF == 0);
@@ -294,15 +294,15 @@ impl<V> WildTrie<V> {
     }
 
     fn entry(&self, entry: u32) -> &(TopicFilter, V) {
-        self.entries[entry as usize].as_ref().expect("the trie names only entries in use")
+        self.entries[entry as usize].as_ref().expect("the trie refers to live entries")
     }
 
-    /// The deep form of a leaf, if that is what its number names.
+    /// The `DeepFilter` of a leaf, if the leaf has the `DEEP` flag.
     fn deep_filter(&self, leaf: u32) -> Option<&DeepFilter> {
         if leaf & DEEP == 0 { None } else { self.deep.get((leaf ^ DEEP) as usize) }
     }
 
-    /// The child that stands for an entry.
+    /// Encodes an entry as a leaf child reference.
     fn leaf(&self, entry: u32) -> u32 {
         match self.deep_at[entry as usize] {
             NONE => LEAF | entry,
@@ -310,14 +310,14 @@ impl<V> WildTrie<V> {
         }
     }
 
-    /// The entry of a leaf.
+    /// The entry index that a leaf child refers to.
     fn entry_of(&self, child: u32) -> u32 {
         let leaf = child & !LEAF;
         self.deep_filter(leaf).map_or(leaf, |deep| deep.entry)
     }
 
     fn value_mut(&mut self, entry: u32) -> &mut V {
-        &mut self.entries[entry as usize].as_mut().expect("the trie names only entries in use").1
+        &mut self.entries[entry as usize].as_mut().expect("the trie refers to live entries").1
     }
 
     fn child(&self, at: u32, level: LevelId) -> u32 {
@@ -331,7 +331,7 @@ impl<V> WildTrie<V> {
         }
     }
 
-    /// Where exactly this filter is.
+    /// Looks up exactly this filter; returns its entry index and where it is attached.
     fn find(&self, filter: &str) -> Option<(u32, Place)> {
         let mut at = ROOT;
         loop {
@@ -362,7 +362,7 @@ impl<V> WildTrie<V> {
     fn add(&mut self, filter: TopicFilter, value: V) -> u32 {
         let entry = self.take_slot(filter.clone(), value);
         let mut at = ROOT;
-        while let Some((level, child)) = self.hang(at, &filter, entry) {
+        while let Some((level, child)) = self.try_attach(at, &filter, entry) {
             at = if is_leaf(child) {
                 self.push_down(at, level, self.entry_of(child))
             } else {
@@ -381,8 +381,8 @@ impl<V> WildTrie<V> {
         entry
     }
 
-    /// Hangs the entry on the node, or says which child stands in its way.
-    fn hang(&mut self, at: u32, filter: &str, entry: u32) -> Option<(LevelId, u32)> {
+    /// Attaches the entry to node `at`, or returns the existing edge and child to descend into.
+    fn try_attach(&mut self, at: u32, filter: &str, entry: u32) -> Option<(LevelId, u32)> {
         let Some(rest) = filter.get(self.node(at).text_at as usize..) else {
             self.node_mut(at).here = entry;
             return None;
@@ -405,7 +405,7 @@ impl<V> WildTrie<V> {
         None
     }
 
-    /// Puts a node between `at` and its leaf.
+    /// Inserts a node between `at` and its leaf, which moves down one level.
     fn push_down(&mut self, at: u32, level: LevelId, entry: u32) -> u32 {
         let filter = self.entry(entry).0.clone();
         let word_at = self.node(at).text_at as usize;
@@ -415,12 +415,12 @@ impl<V> WildTrie<V> {
         let node = Node::new(at, level, number(word_at + word.len() + 1));
         let new = put(&mut self.nodes, &mut self.free_nodes, node);
         self.attach(at, level, new);
-        let in_the_way = self.hang(new, &filter, entry);
+        let in_the_way = self.try_attach(new, &filter, entry);
         debug_assert!(in_the_way.is_none(), "a new node has no children");
         new
     }
 
-    /// Sets the child of an edge, new or not.
+    /// Sets the child of an edge, creating the edge if needed.
     fn attach(&mut self, at: u32, level: LevelId, child: u32) {
         let node = &mut self.nodes[at as usize];
         if level == PLUS {
@@ -432,7 +432,7 @@ impl<V> WildTrie<V> {
         }
     }
 
-    /// Removes an edge and gives its word back.
+    /// Removes an edge and releases its interned word.
     fn detach(&mut self, at: u32, level: LevelId) {
         let node = &mut self.nodes[at as usize];
         if level == PLUS {
@@ -447,7 +447,7 @@ impl<V> WildTrie<V> {
         self.levels.release(level);
     }
 
-    /// Frees empty nodes from here upwards, and turns a node with one entry back into a leaf.
+    /// Frees empty nodes from `at` upwards, and turns a node with one entry back into a leaf.
     fn prune(&mut self, mut at: u32) {
         while at != ROOT {
             let node = self.node(at).clone();
@@ -466,7 +466,7 @@ impl<V> WildTrie<V> {
         }
     }
 
-    /// Nodes and words in use, the root included.
+    /// The number of nodes in use, including the root, and the number of interned words.
     #[cfg(test)]
     fn footprint(&self) -> (usize, usize) {
         (self.nodes.len() - self.free_nodes.len(), self.levels.len())

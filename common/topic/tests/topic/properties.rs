@@ -1,4 +1,4 @@
-//! The properties of T-1…T-7, and the tables against naive ones.
+//! Property tests for the topic rules T-1…T-7, and comparisons of the tables with naive ones.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ fn parsed(filters: &[String]) -> Vec<TopicFilter> {
     filters.iter().map(|filter| TopicFilter::new(filter.as_str()).unwrap()).collect()
 }
 
-/// Few distinct words, so that random filters and names meet often.
+/// Uses few distinct words, so that random filters and names often match.
 fn word() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec!["a", "b", "$x", "", "a-word-longer-than-the-inline-form"])
 }
@@ -34,7 +34,7 @@ fn filter() -> impl Strategy<Value = String> {
         .prop_filter("not empty", |f| !f.is_empty())
 }
 
-/// T-2 once more, in the plainest way.
+/// Naive recursive reference for topic matching (T-2).
 fn naive_match(name: &str, filter: &str) -> bool {
     fn below(name: &[&str], filter: &[&str]) -> bool {
         match (name, filter) {
@@ -48,7 +48,7 @@ fn naive_match(name: &str, filter: &str) -> bool {
     !(name[0].starts_with('$') && ["+", "#"].contains(&filter[0])) && below(&name, &filter)
 }
 
-/// Many levels of few words: the shape that the table compares by sums.
+/// Topic names with many levels and few distinct words, to exercise matching by hash sums.
 fn deep_name() -> impl Strategy<Value = Vec<&'static str>> {
     vec(prop::sample::select(vec!["a", "b", ""]), 10..130)
 }
@@ -73,7 +73,7 @@ fn deep_filter(name: &[&str], plus: &[bool], other: Option<usize>, end: usize) -
 
 proptest! {
     #[test]
-    fn deep_filters_agree_with_the_plainest_form_t2(
+    fn deep_filters_agree_with_naive_matching_t2(
         name in deep_name(),
         shapes in vec((vec(any::<bool>(), 130), prop::option::of(0..130usize), 0..6usize), 1..40),
         gone in vec(any::<bool>(), 40),
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn matching_agrees_with_the_plainest_form_t2(n in name(), f in filter()) {
+    fn matching_agrees_with_the_naive_reference_t2(n in name(), f in filter()) {
         prop_assert_eq!(matches(&n, &f), naive_match(&n, &f));
     }
 
@@ -130,7 +130,7 @@ proptest! {
     }
 
     #[test]
-    fn replicated_filters_do_not_cover_each_other_and_lose_nothing_t4(
+    fn link_intersections_are_complete_and_not_redundant_t4(
         subscription in filter(), link in vec(filter(), 0..6), n in name(),
     ) {
         let carried = intersections(&subscription, &parsed(&link));
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn a_union_matches_what_the_list_matches_t5(list in vec(filter(), 0..8), n in name()) {
+    fn union_matches_the_same_topics_as_its_input_t5(list in vec(filter(), 0..8), n in name()) {
         let union = union(&parsed(&list));
         prop_assert_eq!(union.effective.len() + union.redundant.len(), list.len());
         let covers = |a: &TopicFilter, b: &TopicFilter| a != b && is_subset(b, a);
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_a_check_panic_t1(text in any::<String>()) {
+    fn validation_never_panics_t1(text in any::<String>()) {
         let _ = (check_name(&text), check_filter(&text));
         if let Ok(subscription) = Subscription::parse(&text) {
             prop_assert_eq!(Subscription::parse(&subscription.to_string()), Ok(subscription));
@@ -166,7 +166,7 @@ proptest! {
     }
 
     #[test]
-    fn a_plain_filter_is_never_a_shared_one(text in "[$]share/[a-z/+#]{0,8}") {
+    fn plain_filter_validation_rejects_the_share_prefix(text in "[$]share/[a-z/+#]{0,8}") {
         prop_assert_eq!(check_filter(&text), Err(BadFilter::ShareNotAllowed));
     }
 }
@@ -194,7 +194,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn the_filter_table_agrees_with_a_list(ops in vec(op(), 1..80)) {
+    fn filter_table_agrees_with_a_naive_model(ops in vec(op(), 1..80)) {
         let mut table = FilterTable::new();
         let mut naive: BTreeMap<String, u32> = BTreeMap::new();
         for op in ops {
@@ -234,7 +234,7 @@ proptest! {
     }
 
     #[test]
-    fn the_name_table_agrees_with_a_list(
+    fn name_table_agrees_with_a_naive_model(
         ops in vec((name(), any::<bool>()), 1..60), filters in vec(filter(), 1..6),
     ) {
         let mut table = NameTable::new();

@@ -1,4 +1,4 @@
-//! The tables and vectors of T-1…T-7, as data.
+//! Checks the topic rules T-1…T-7 against the specification's tables and recorded EMQX results.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ struct Vectors {
 struct Intersection {
     a: String,
     b: String,
-    /// A filter, or `false`.
+    /// The intersection filter, or `false` if there is none.
     result: serde_json::Value,
 }
 
@@ -38,7 +38,7 @@ fn filters(texts: &[impl AsRef<str>]) -> Vec<TopicFilter> {
     texts.iter().map(|text| TopicFilter::new(text.as_ref()).unwrap()).collect()
 }
 
-/// The first table of section 3; `-` stands for none.
+/// Two filters and their intersection (specification, section 3); `-` means no intersection.
 const INTERSECTIONS: &[[&str; 3]] = &[
     ["t/1", "t/1", "t/1"],
     ["t/1", "t/2", "-"],
@@ -89,7 +89,7 @@ const INTERSECTIONS: &[[&str; 3]] = &[
 ];
 
 #[test]
-fn intersections_are_those_of_the_table_in_both_orders_t3() {
+fn intersections_match_the_spec_in_both_argument_orders_t3() {
     for [a, b, expected] in INTERSECTIONS {
         let expected = (*expected != "-").then(|| (*expected).to_owned());
         assert_eq!(intersect(a, b), expected, "{a} with {b}");
@@ -99,7 +99,7 @@ fn intersections_are_those_of_the_table_in_both_orders_t3() {
 }
 
 #[test]
-fn intersections_are_those_the_peer_computes_t3() {
+fn intersections_match_recorded_emqx_results_t3() {
     let rows = vectors().topic_intersection;
     assert_eq!(rows.len(), 784);
     for row in rows {
@@ -109,7 +109,7 @@ fn intersections_are_those_the_peer_computes_t3() {
     }
 }
 
-/// The second table of section 3: subscription, link filters, replicated filters.
+/// A subscription, the link's filters, and the filters to replicate (specification, section 3).
 const REPLICATED: &[(&str, &[&str], &[&str])] = &[
     ("t/6", &["t/#"], &["t/6"]),
     ("t/+", &["t/+/1/#", "t/z", "t/1/+"], &["t/z"]),
@@ -128,7 +128,7 @@ const REPLICATED: &[(&str, &[&str], &[&str])] = &[
 ];
 
 #[test]
-fn a_subscription_replicates_as_the_table_says_t4() {
+fn link_intersections_match_the_spec_t4() {
     for (subscription, link, expected) in REPLICATED {
         let found = set(intersections(subscription, &filters(link)));
         assert_eq!(found, set(expected.iter().copied()), "{subscription} on {link:?}");
@@ -136,7 +136,7 @@ fn a_subscription_replicates_as_the_table_says_t4() {
 }
 
 #[test]
-fn a_subscription_replicates_as_the_peer_computes_t4() {
+fn link_intersections_match_recorded_emqx_results_t4() {
     let rows = vectors().link_topic_intersections;
     assert_eq!(rows.len(), 9);
     for row in rows {
@@ -144,7 +144,7 @@ fn a_subscription_replicates_as_the_peer_computes_t4() {
     }
 }
 
-/// The third table of section 3: list, union, redundant.
+/// A filter list, its union, and its redundant members (specification, section 3).
 const UNIONS: &[(&[&str], &[&str], &[&str])] = &[
     (&["t/+", "g/2", "t/1", "t/+/#", "t"], &["g/2", "t/+/#", "t"], &["t/+", "t/1"]),
     (&["t", "t"], &["t"], &["t"]),
@@ -154,7 +154,7 @@ const UNIONS: &[(&[&str], &[&str], &[&str])] = &[
 ];
 
 #[test]
-fn unions_are_those_of_the_table_t5() {
+fn unions_match_the_spec_t5() {
     for (list, effective, redundant) in UNIONS {
         let found = union(&filters(list));
         assert_eq!(found.effective, filters(effective), "{list:?}");
@@ -163,7 +163,7 @@ fn unions_are_those_of_the_table_t5() {
 }
 
 #[test]
-fn a_link_may_have_thousands_of_topics_t5() {
+fn union_and_intersection_handle_100000_filters_t5() {
     let texts: Vec<String> = (0..100_000).map(|n| format!("site/{n}/+/state")).collect();
     let all = filters(&texts);
     assert_eq!(union(&all).effective, all);
@@ -171,7 +171,7 @@ fn a_link_may_have_thousands_of_topics_t5() {
 }
 
 #[test]
-fn a_filter_matches_as_mqtt_says_t2() {
+fn filter_matching_follows_the_mqtt_spec_t2() {
     let yes = [
         ("a", "a"),
         ("a", "#"),

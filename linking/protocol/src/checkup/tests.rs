@@ -1,6 +1,6 @@
 use super::*;
 
-/// A link that works, looked at once a second.
+/// Test fixture: a healthy link that is checked once per simulated second.
 struct Rig {
     checkup: Checkup,
     now: Instant,
@@ -14,7 +14,7 @@ impl Rig {
         rig.signs.online = false;
         assert_eq!(rig.look(), Finding::default());
         rig.signs.online = true;
-        // Long enough that a handshake is allowed again.
+        // Wait until the minimum interval between handshakes has passed.
         assert_eq!(rig.during(60, |_| {}), (0, None));
         rig
     }
@@ -24,7 +24,7 @@ impl Rig {
         self.checkup.look(self.now, self.signs)
     }
 
-    /// How often it asked, and the fault at the end.
+    /// Runs one check per second. Returns the number of handshakes requested, and the final fault.
     fn during(&mut self, seconds: u32, each: impl Fn(&mut Answers)) -> (u32, Option<Fault>) {
         let (mut asked, mut fault) = (0, None);
         for _ in 0..seconds {
@@ -38,7 +38,7 @@ impl Rig {
 }
 
 #[test]
-fn a_remote_that_falls_silent_is_asked_at_once_and_named_when_it_accepts_and_stays_away() {
+fn silent_remote_triggers_a_handshake_and_later_a_fault() {
     let mut rig = Rig::new();
     rig.signs.heard = false;
     assert_eq!(rig.look(), Finding { ask: true, fault: None });
@@ -49,18 +49,18 @@ fn a_remote_that_falls_silent_is_asked_at_once_and_named_when_it_accepts_and_sta
 }
 
 #[test]
-fn while_the_remote_refuses_or_is_away_the_connection_tells_why() {
+fn offline_link_reports_no_health_fault() {
     let mut rig = Rig::new();
     (rig.signs.heard, rig.signs.online) = (false, false);
     assert_eq!(rig.during(100, |answers| answers.forbidden += 1), (0, None));
-    // It has just been accepted: its own actor gets its time.
+    // After our handshake is accepted, the remote gets the full grace period to connect back.
     rig.signs.online = true;
     assert_eq!(rig.during(15, |_| {}), (0, None));
     assert_eq!(rig.during(1, |_| {}), (0, Some(Fault::Silent)));
 }
 
 #[test]
-fn messages_that_nobody_wants_for_a_while_are_a_question_and_no_fault() {
+fn messages_without_subscribers_trigger_a_handshake_but_no_fault() {
     let mut rig = Rig::new();
     assert_eq!(rig.during(5, |answers| answers.unwanted += 1), (0, None));
     assert_eq!(rig.during(1, |answers| answers.unwanted += 1), (1, None));
@@ -68,7 +68,7 @@ fn messages_that_nobody_wants_for_a_while_are_a_question_and_no_fault() {
 }
 
 #[test]
-fn subscribers_that_come_and_go_are_no_question() {
+fn intermittent_subscribers_trigger_no_handshake() {
     let mut rig = Rig::new();
     for _ in 0..100 {
         assert_eq!(rig.during(4, |answers| answers.unwanted += 1), (0, None));
@@ -77,7 +77,7 @@ fn subscribers_that_come_and_go_are_no_question() {
 }
 
 #[test]
-fn a_refused_message_is_a_fault_until_another_is_taken_or_a_minute_has_passed() {
+fn refusal_fault_clears_after_a_delivery_or_one_minute() {
     let mut rig = Rig::new();
     assert_eq!(rig.during(1, |answers| answers.forbidden += 1), (1, None));
     assert_eq!(rig.during(5, |_| {}), (0, Some(Fault::Forbidden)));
@@ -88,7 +88,7 @@ fn a_refused_message_is_a_fault_until_another_is_taken_or_a_minute_has_passed() 
 }
 
 #[test]
-fn handshakes_that_find_nothing_become_rare_and_a_new_sign_does_not_wait_for_them() {
+fn handshakes_back_off_until_a_new_symptom_appears() {
     let mut rig = Rig::new();
     let unwanted = |answers: &mut Answers| answers.unwanted += 1;
     let (asked, fault) = rig.during(3_600, unwanted);
@@ -100,7 +100,7 @@ fn handshakes_that_find_nothing_become_rare_and_a_new_sign_does_not_wait_for_the
 }
 
 #[test]
-fn counters_that_begin_anew_are_no_sign() {
+fn counter_reset_triggers_no_handshake_or_fault() {
     let mut rig = Rig::new();
     rig.signs.answers = Answers { taken: 10, unwanted: 10, forbidden: 0 };
     rig.look();

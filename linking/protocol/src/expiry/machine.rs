@@ -1,4 +1,4 @@
-//! The collector of one cluster: who was heard when, and what follows.
+//! The expiry state machine: tracks when each remote actor was last heard from.
 
 use super::{
     BATCH_PAUSE, BOOTSTRAP_QUIET, Command, Event, ExpirySettings, SWEEP_WAIT_MAX, StoredActor,
@@ -7,10 +7,11 @@ use crate::upstream::ActorKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-/// Runs on every node, decides only on the leader. Tick it every few seconds.
+/// Expires silent remote actors. Runs on every node, but decides only on the leader. Send it a tick
+/// every few seconds.
 ///
-/// Of a batch both moments count: a heartbeat between them must not end the bootstrap, however
-/// long the entry takes to be applied.
+/// It needs both the receipt and the application of each route batch: a heartbeat between the two
+/// must not end the bootstrap, however long the Raft entry takes to be applied.
 #[derive(Debug)]
 pub struct Expiry {
     settings: ExpirySettings,
@@ -32,12 +33,12 @@ struct Actor {
     sweep: Option<Sweep>,
 }
 
-/// A bootstrap that replaces routes of an older incarnation.
+/// Tracks a route bootstrap, after which the routes of the older incarnation are removed.
 #[derive(Debug)]
 struct Sweep {
     last_batch: Instant,
     in_flight: u32,
-    /// A heartbeat came since the last batch: the connection lives, and may have finished.
+    /// A heartbeat has arrived since the last batch: the actor is alive and may have finished.
     heard: bool,
 }
 
@@ -68,7 +69,7 @@ impl Expiry {
         Expiry { settings, leading: false, collected: None, remotes: BTreeMap::new() }
     }
 
-    /// Takes an event, returns what to propose, in order.
+    /// Handles an event and returns the commands to propose to Raft, in order.
     pub fn handle(&mut self, now: Instant, event: Event) -> Vec<Command> {
         match event {
             Event::Lead { actors, held } => {
@@ -90,7 +91,7 @@ impl Expiry {
                     if replaced {
                         entry.sweep = Some(Sweep::new(now));
                     } else if let Some(sweep) = &mut entry.sweep {
-                        // The old connection's batches will not be applied any more.
+                        // Restart the tracking: the old connection's batches will never be applied.
                         *sweep = Sweep::new(now);
                     }
                 }
@@ -137,7 +138,7 @@ impl Expiry {
         (actor.incarnation == incarnation).then_some(actor)
     }
 
-    /// Notes a sign of life; one of an older incarnation counts for nothing.
+    /// Records activity of an actor. Activity of an older incarnation is ignored.
     fn heard(&mut self, now: Instant, key: &ActorKey, incarnation: u64) -> Vec<Command> {
         let remote = self.remotes.entry(key.cluster.clone()).or_default();
         let fresh = Actor { incarnation, heard_at: now, sweep: None };
@@ -218,8 +219,8 @@ impl Remote {
         }
         self.actors.retain(|name, actor| {
             let silent = now.duration_since(actor.heard_at) >= settings.ttl;
-            // In an outage the siblings fall silent one after the other. Only one that spoke after
-            // this actor's time was up shows that the remote as a whole is there.
+            // In an outage, a remote's actors fall silent one after another. Only activity of
+            // another actor after this one's TTL ran out proves that the remote itself is up.
             let alone = last_heard.duration_since(actor.heard_at) >= settings.ttl;
             let gone = silent && (alone || !holds);
             if gone {

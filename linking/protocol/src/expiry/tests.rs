@@ -3,7 +3,7 @@ use std::time::Instant;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The collector of a leader, and the time.
+/// Test fixture: the expiry machine of a leader, with a simulated clock.
 struct Rig {
     expiry: Expiry,
     now: Instant,
@@ -49,7 +49,7 @@ fn hold(cluster: &str) -> Command {
 }
 
 #[test]
-fn a_silent_actor_expires_when_a_sibling_spoke_after_its_time_was_up() {
+fn silent_actor_expires_if_a_sibling_is_active_after_its_ttl() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.init("eu", "n2", 1, false);
@@ -57,14 +57,14 @@ fn a_silent_actor_expires_when_a_sibling_spoke_after_its_time_was_up() {
         assert_eq!(rig.after(10 * SECOND), []);
         assert_eq!(rig.beat("eu", "n2"), []);
     }
-    assert_eq!(rig.after(10 * SECOND), [], "the sibling's last word is older");
+    assert_eq!(rig.after(10 * SECOND), [], "the sibling's last heartbeat is too old");
     rig.beat("eu", "n2");
     assert_eq!(rig.after(SECOND), [expire("eu", "n1")]);
-    assert_eq!(rig.after(SECOND), [], "once");
+    assert_eq!(rig.after(SECOND), [], "expires only once");
 }
 
 #[test]
-fn an_outage_in_which_actors_fall_silent_one_by_one_expires_nobody() {
+fn no_actor_expires_when_all_fall_silent_one_by_one() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.now += 9 * SECOND;
@@ -77,7 +77,7 @@ fn an_outage_in_which_actors_fall_silent_one_by_one_expires_nobody() {
 }
 
 #[test]
-fn the_routes_of_a_silent_remote_are_held_until_it_speaks_again() {
+fn routes_of_a_silent_remote_are_kept_until_its_next_heartbeat() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     assert_eq!(rig.after(30 * SECOND), [hold("eu")]);
@@ -88,7 +88,7 @@ fn the_routes_of_a_silent_remote_are_held_until_it_speaks_again() {
 }
 
 #[test]
-fn after_the_hold_the_remote_is_forgotten_as_a_whole() {
+fn silent_remote_is_removed_after_the_route_hold_time() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.init("us", "n1", 1, false);
@@ -100,7 +100,7 @@ fn after_the_hold_the_remote_is_forgotten_as_a_whole() {
 }
 
 #[test]
-fn without_a_hold_the_time_to_live_alone_decides() {
+fn with_zero_route_hold_actors_expire_by_ttl_alone() {
     let mut rig = Rig::new(ExpirySettings { route_hold: Duration::ZERO, ..Default::default() });
     rig.init("eu", "n1", 1, false);
     rig.now += 5 * SECOND;
@@ -110,7 +110,7 @@ fn without_a_hold_the_time_to_live_alone_decides() {
 }
 
 #[test]
-fn another_remotes_silence_is_its_own() {
+fn silence_is_tracked_separately_for_each_remote() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.init("us", "n1", 1, false);
@@ -120,7 +120,7 @@ fn another_remotes_silence_is_its_own() {
 }
 
 #[test]
-fn a_new_leader_grants_every_actor_a_fresh_time() {
+fn new_leader_gives_every_actor_a_fresh_ttl() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.now += 29 * SECOND;
@@ -142,7 +142,7 @@ fn a_new_leader_grants_every_actor_a_fresh_time() {
 }
 
 #[test]
-fn a_remote_that_was_held_under_the_old_leader_is_released_by_the_new_one() {
+fn heartbeat_revives_stale_routes_after_a_leader_change() {
     let mut rig = Rig::new(ExpirySettings::default());
     let stored =
         StoredActor { actor: key("eu", "n1"), incarnation: 1, sweeping: false, seen_ms: 0 };
@@ -152,7 +152,7 @@ fn a_remote_that_was_held_under_the_old_leader_is_released_by_the_new_one() {
 }
 
 #[test]
-fn a_word_of_an_older_incarnation_keeps_nobody_alive() {
+fn heartbeat_of_an_older_incarnation_does_not_prevent_expiry() {
     let mut rig = Rig::new(ExpirySettings { route_hold: Duration::ZERO, ..Default::default() });
     rig.init("eu", "n1", 2, false);
     rig.now += 29 * SECOND;
@@ -162,7 +162,7 @@ fn a_word_of_an_older_incarnation_keeps_nobody_alive() {
 }
 
 #[test]
-fn old_routes_are_swept_at_the_first_heartbeat_after_a_pause() {
+fn old_routes_are_removed_at_a_heartbeat_after_the_last_batch() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, true);
     let sweep = Command::Sweep { actor: key("eu", "n1"), incarnation: 1 };
@@ -177,7 +177,7 @@ fn old_routes_are_swept_at_the_first_heartbeat_after_a_pause() {
 }
 
 #[test]
-fn old_routes_are_swept_when_a_live_actors_bootstrap_has_been_quiet() {
+fn old_routes_are_removed_after_ten_seconds_without_a_batch() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, true);
     rig.now += SECOND;
@@ -188,18 +188,18 @@ fn old_routes_are_swept_when_a_live_actors_bootstrap_has_been_quiet() {
 }
 
 #[test]
-fn a_bootstrap_that_broke_off_sweeps_nothing() {
+fn interrupted_bootstrap_keeps_the_old_routes() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, true);
     rig.feed(Event::BatchReceived { actor: key("eu", "n1"), incarnation: 1 });
     rig.feed(Event::BatchApplied { actor: key("eu", "n1"), incarnation: 1 });
     assert_eq!(rig.after(29 * SECOND), [], "no sign of life since the last batch");
     rig.init("eu", "n1", 1, false);
-    assert_eq!(rig.beat("eu", "n1"), [], "the bootstrap begins anew");
+    assert_eq!(rig.beat("eu", "n1"), [], "the bootstrap restarts");
 }
 
 #[test]
-fn what_others_removed_is_not_expired_again() {
+fn externally_removed_actor_is_not_expired_again() {
     let mut rig = Rig::new(ExpirySettings::default());
     rig.init("eu", "n1", 1, false);
     rig.init("us", "n1", 1, false);
@@ -209,7 +209,7 @@ fn what_others_removed_is_not_expired_again() {
 }
 
 #[test]
-fn between_two_collections_nothing_expires() {
+fn nothing_expires_before_the_gc_interval_has_passed() {
     let settings = ExpirySettings {
         route_hold: Duration::ZERO,
         gc_interval: 20 * SECOND,
@@ -218,6 +218,6 @@ fn between_two_collections_nothing_expires() {
     let mut rig = Rig::new(settings);
     rig.init("eu", "n1", 1, false);
     assert_eq!(rig.after(15 * SECOND), []);
-    assert_eq!(rig.after(19 * SECOND), [], "its time is up, and the collector rests");
+    assert_eq!(rig.after(19 * SECOND), [], "the TTL has passed, but no check is due");
     assert_eq!(rig.after(SECOND), [expire("eu", "n1")]);
 }

@@ -14,29 +14,29 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Instant;
 
-/// Fixed header, lengths, packet id and an empty property list around a payload and its topic.
+/// PUBLISH overhead beyond topic and payload: fixed header, lengths, packet ID, empty properties.
 const PUBLISH_OVERHEAD_BYTES: usize = 12;
 
-/// One connection of the pool of one link on one node.
+/// The state machine of one connection in a link's forwarding pool on one node.
 pub struct Forwarder {
     settings: ForwardSettings,
     entropy: Entropy,
     state: State,
     retry: Retry,
     attempt: u64,
-    /// Fetched and not yet trimmed, in that order.
+    /// Items fetched from the buffer and not yet trimmed, in fetch order.
     queue: VecDeque<WindowSlot>,
-    /// Entries at the front that this connection has dealt with: on the wire, or settled.
+    /// Number of entries at the front of `queue` that are in flight on this connection, or settled.
     cursor: usize,
     inflight: usize,
-    /// Sent at QoS 0 and settled, but not yet acknowledged by TCP.
+    /// Number of QoS 0 messages that are sent and settled, but not yet acknowledged by TCP.
     departing: usize,
-    /// When the line last moved towards an answer for the oldest item.
+    /// Last time that the connection made progress towards the oldest item's acknowledgement.
     moved_at: Option<Instant>,
     progress: Option<Progress>,
-    /// The window was full since the last answer.
+    /// The in-flight window has been full at some time since the last acknowledgement.
     is_full: bool,
-    /// The buffer may have more than was fetched.
+    /// The buffer may have items that were not fetched yet.
     more: bool,
     fetching: bool,
     paused: bool,
@@ -56,10 +56,10 @@ enum State {
 struct WindowSlot {
     item: Item,
     sent_before: bool,
-    /// Unacknowledged on this connection since.
+    /// When the item was sent on this connection; `None` unless it is in flight.
     on_wire: Option<Instant>,
     settled: bool,
-    /// Connections on which the remote has read it without an answer.
+    /// Number of connections on which the remote read this item but did not acknowledge it.
     silences: u32,
 }
 
@@ -70,7 +70,7 @@ impl WindowSlot {
 }
 
 impl Forwarder {
-    /// A connection that opens at its first tick. `entropy` gives the jitter.
+    /// Creates a forwarder that connects at its first tick. `entropy` supplies the retry jitter.
     pub fn new(settings: ForwardSettings, entropy: Entropy, now: Instant) -> Forwarder {
         Forwarder {
             settings,
@@ -103,22 +103,23 @@ impl Forwarder {
         self.counters
     }
 
-    /// Items sent and not acknowledged (gauge `inflight`).
+    /// Number of items sent and not yet acknowledged (gauge `inflight`).
     pub fn inflight(&self) -> usize {
         self.inflight
     }
 
-    /// Messages of QoS 0 that have left the buffer, and not yet this machine.
+    /// Number of QoS 0 messages that have left the buffer but are not yet acknowledged by TCP.
     pub fn departing(&self) -> usize {
         self.departing
     }
 
-    /// Connections that the link needs, by what this one has seen of the remote.
+    /// How many connections the link needs, given this one's round-trip time and window limit.
     pub fn connections_wanted(&self) -> u32 {
         if let State::Connected { window, .. } = self.state { window.connections() } else { 1 }
     }
 
-    /// Takes an event, returns what to do, in order. Late events change nothing but a counter.
+    /// Handles an event and returns the commands to perform, in order. A late event changes nothing
+    /// but a counter.
     pub fn handle(&mut self, now: Instant, event: Event) -> Vec<Command> {
         let mut out = Vec::new();
         match event {
@@ -161,8 +162,8 @@ impl Forwarder {
         out
     }
 
-    /// Changes the payloads of what is held: the next connection may lead to a remote that reads
-    /// another form. To be called before [`Event::Connected`].
+    /// Re-encodes the payloads of the fetched items, because the next connection may reach a remote
+    /// that needs another encoding. Call it before [`Event::Connected`].
     pub fn rewrite(&mut self, rewrite: impl Fn(&Bytes) -> Option<Bytes>) {
         for WindowSlot { item, .. } in &mut self.queue {
             if let Some(payload) = rewrite(&item.payload) {
@@ -183,7 +184,8 @@ impl Forwarder {
         }
     }
 
-    /// When the oldest unacknowledged item was sent. Items are trimmed at once, so it is the first.
+    /// When the oldest unacknowledged item was sent. Settled items are trimmed at once, so it is
+    /// the first in the queue.
     fn oldest(&self) -> Option<Instant> {
         self.queue.front().and_then(|entry| entry.on_wire)
     }
@@ -240,7 +242,7 @@ impl Forwarder {
     fn answered(&mut self, now: Instant, acks: Vec<(u64, u8)>, out: &mut Vec<Command>) {
         let (before, mut sent, mut last) = (self.inflight, None, 0);
         for (seq, code) in acks {
-            // Answers mostly come in order, so the search begins at the last one.
+            // Acknowledgements mostly arrive in order, so start the search at the previous one.
             let mut positions = (last..self.queue.len()).chain(0..last);
             let position = positions.find(|at| self.queue[*at].item.seq == seq);
             last = position.unwrap_or(last);
@@ -257,7 +259,8 @@ impl Forwarder {
         }
     }
 
-    /// When it was sent, if it was under way.
+    /// Settles the item at `position` with a reason code. Returns its send time if it was in
+    /// flight.
     fn acknowledged(
         &mut self,
         position: Option<usize>,
@@ -278,7 +281,7 @@ impl Forwarder {
         sent
     }
 
-    /// Sends what the window allows, oldest first, and asks for more.
+    /// Sends as many items as the window allows, oldest first, and fetches more from the buffer.
     fn pump(&mut self, now: Instant, out: &mut Vec<Command>) {
         let State::Connected { window, packet_bytes_max } = self.state else { return };
         if self.paused {
@@ -288,9 +291,9 @@ impl Forwarder {
         while let Some(entry) = self.queue.get(self.cursor) {
             if !entry.settled {
                 let refused = refusal(&entry.item, now, payload_max);
-                let takes_room =
+                let uses_window =
                     refused.is_none() && entry.item.qos.on_carrier() == Qos::AtLeastOnce;
-                if takes_room && self.inflight >= window.size() {
+                if uses_window && self.inflight >= window.size() {
                     break;
                 }
                 if refused == Some(Outcome::Refused(TOO_LARGE)) {
@@ -313,7 +316,7 @@ impl Forwarder {
         }
     }
 
-    /// Sends the entry at `cursor`; QoS 0 leaves the buffer with it (W-33).
+    /// Sends the entry at `cursor`. A QoS 0 message is settled as soon as it is sent (W-33).
     fn send(&mut self, now: Instant, out: &mut Vec<Command>) {
         let Some(entry) = self.queue.get_mut(self.cursor) else { return };
         let resend = std::mem::replace(&mut entry.sent_before, true);
@@ -334,7 +337,7 @@ impl Forwarder {
         self.inflight += 1;
     }
 
-    /// Settles the entry at `cursor`.
+    /// Gives the entry at `cursor` its final outcome without sending it.
     fn settle(&mut self, outcome: Outcome, out: &mut Vec<Command>) {
         let Some(entry) = self.queue.get_mut(self.cursor) else { return };
         entry.settled = true;
@@ -343,7 +346,7 @@ impl Forwarder {
         out.push(Command::Settle { seq, outcome });
     }
 
-    /// Lets go of settled items at the front.
+    /// Removes settled items from the front of the queue, and has the buffer trimmed.
     fn trim(&mut self, out: &mut Vec<Command>) {
         let mut below = None;
         while let Some(entry) = self.queue.pop_front_if(|entry| entry.settled) {
@@ -359,7 +362,7 @@ impl Forwarder {
         }
     }
 
-    /// A planted bug: a new connection begins with what the remote has long since acknowledged.
+    /// Deliberate bug for mutation tests: a new connection resends items that were acknowledged.
     #[cfg(feature = "mutants")]
     fn send_acknowledged_again(&mut self) {
         let items = std::mem::take(&mut self.acknowledged);
@@ -378,7 +381,8 @@ impl Forwarder {
         }
     }
 
-    /// Counts against the items that the remote has read. On a dead line there are none.
+    /// On a watchdog timeout, counts a strike against each unacknowledged item that precedes an
+    /// acknowledged one, and drops it at the limit. A dead connection causes no strikes.
     fn strike_unanswered(&mut self, out: &mut Vec<Command>) {
         let is_answered =
             |it: &WindowSlot| it.settled && it.sent_before && it.item.qos != Qos::AtMostOnce;
@@ -401,7 +405,7 @@ impl Forwarder {
         self.trim(out);
     }
 
-    /// QoS 0 is never sent twice, so what may not have left counts as failed.
+    /// QoS 0 is never resent, so messages that TCP has not acknowledged count as failed.
     fn fail_departing(&mut self) {
         self.counters.failed += std::mem::take(&mut self.departing) as u64;
     }
@@ -412,7 +416,7 @@ impl Forwarder {
         }
         (self.cursor, self.inflight, self.is_full, self.progress) = (0, 0, false, None);
         self.fail_departing();
-        // Unanswered items stay, so that their strikes add up.
+        // Return the items to the buffer, unless some have strikes, which must keep adding up.
         if self.settings.has_classes
             && reason.word != ReasonWord::UnackedTooLong
             && self.queue.iter().all(|entry| entry.silences == 0)
@@ -452,12 +456,12 @@ impl Forwarder {
     }
 }
 
-/// Bytes of the largest payload in a packet of `packet_max` bytes to `topic`.
+/// The largest payload, in bytes, that fits into a PUBLISH of `packet_max` bytes to `topic`.
 pub fn payload_max(packet_max: usize, topic: &str) -> usize {
     packet_max.saturating_sub(PUBLISH_OVERHEAD_BYTES.saturating_add(topic.len()))
 }
 
-/// Why an item is not sent at all.
+/// The outcome of an item that must not be sent because it is too large or has expired.
 fn refusal(item: &Item, now: Instant, payload_max: usize) -> Option<Outcome> {
     if item.payload.len() > payload_max {
         Some(Outcome::Refused(TOO_LARGE))

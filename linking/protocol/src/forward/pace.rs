@@ -1,44 +1,46 @@
-//! How fast what has waited goes to a remote: after an outage of minutes a link could bring all of it within
-//! a second, and the queues of its subscribers would overflow.
+//! Limits the rate at which a backlog is replayed to a remote. After an outage of minutes, a link
+//! could otherwise deliver it all within a second and overflow the subscribers' queues.
 
 use crate::config::ReplayRate;
 use std::time::{Duration, Instant};
 
-/// A message that is younger leaves at once. One that is older has waited, and what follows it waits, too.
+/// A message older than this is backlog: it is rate-limited and delays the messages behind it.
+/// Younger messages are sent at once.
 pub const LATE: Duration = Duration::from_secs(1);
-/// By default the backlog shrinks by as many messages a second, and by as many as come new.
+/// Default base replay rate per second. The backlog shrinks by this plus the rate of new messages.
 const MEASURED: f64 = 1_000.0;
-/// Messages that may leave at once: half of what the queue of a session takes by default.
+/// Burst size in messages: half the default capacity of a session's queue.
 const AT_ONCE: f64 = 500.0;
-/// Late messages leave in so many groups a second, or more. A group compresses better than single ones.
+/// The backlog is sent in at least this many groups per second. Groups compress better than single
+/// messages.
 const GROUPS_PER_S: f64 = 5.0;
 
-/// The pace of one buffer.
+/// Token bucket that limits the replay rate of one link buffer.
 #[derive(Debug, Default)]
 pub struct Pace {
-    /// Late messages that may leave.
-    room: f64,
-    /// When one of them wanted to leave last.
+    /// Number of backlog messages that may be sent now.
+    tokens: f64,
+    /// Last time that a backlog message was ready to be sent.
     asked: Option<Instant>,
-    /// The room has run out, and is not enough for a group yet.
+    /// The tokens ran out, and sending pauses until there are enough for a whole group.
     is_gathering: bool,
 }
 
 impl Pace {
-    /// `count` messages came new.
+    /// Adds tokens for `count` newly published messages.
     pub fn came(&mut self, now: Instant, count: usize, rate: ReplayRate) {
-        // While nothing late leaves, nothing is saved up for it.
+        // Tokens accumulate only while a backlog is being replayed.
         if self.asked.is_some_and(|at| now.saturating_duration_since(at) < LATE) {
             let each = if rate == ReplayRate::Measured { 2.0 } else { 1.0 };
             #[allow(clippy::cast_precision_loss)]
             let more = each * count as f64;
-            self.room += more;
+            self.tokens += more;
         }
     }
 
-    /// Whether one that is late may leave now.
+    /// Whether a backlog message may be sent now; if so, takes a token.
     pub fn lets_out(&mut self, now: Instant, rate: ReplayRate) -> bool {
-        let a_second = match rate {
+        let per_second = match rate {
             ReplayRate::Infinity => return true,
             ReplayRate::Measured => MEASURED,
             ReplayRate::Most(count) => f64::from(count),
@@ -46,15 +48,15 @@ impl Pace {
         let passed = self.asked.map(|at| now.saturating_duration_since(at));
         self.asked = self.asked.max(Some(now));
         match passed.filter(|passed| *passed < LATE) {
-            Some(passed) => self.room += passed.as_secs_f64() * a_second,
-            None => self.room = AT_ONCE,
+            Some(passed) => self.tokens += passed.as_secs_f64() * per_second,
+            None => self.tokens = AT_ONCE,
         }
         let group =
-            if self.is_gathering { (a_second / GROUPS_PER_S).clamp(1.0, AT_ONCE) } else { 1.0 };
-        let has_room = self.room >= group;
-        self.is_gathering = !has_room;
-        self.room -= if has_room { 1.0 } else { 0.0 };
-        has_room
+            if self.is_gathering { (per_second / GROUPS_PER_S).clamp(1.0, AT_ONCE) } else { 1.0 };
+        let has_tokens = self.tokens >= group;
+        self.is_gathering = !has_tokens;
+        self.tokens -= if has_tokens { 1.0 } else { 0.0 };
+        has_tokens
     }
 }
 
@@ -62,7 +64,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Late messages that leave in ten seconds while `live` a second come new.
+    /// The number of backlog messages sent in ten seconds while `live` new ones arrive per second.
     fn in_ten_seconds(rate: ReplayRate, live: usize) -> usize {
         let start = Instant::now();
         let mut pace = Pace::default();
@@ -80,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_shrinks_by_what_comes_new_and_a_thousand_more() {
+    fn default_replay_rate_is_twice_the_live_rate_plus_1000() {
         for live in [0, 1_000, 50_000] {
             let count = in_ten_seconds(ReplayRate::Measured, live);
             assert!(is_about(count, 10 * (2 * live + 1_000)), "{live}: {count}");
@@ -88,18 +90,18 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_that_is_set_comes_on_top_of_what_is_new() {
+    fn configured_replay_rate_is_added_to_the_live_rate() {
         let count = in_ten_seconds(ReplayRate::Most(200), 1_000);
         assert!(is_about(count, 10 * 1_200), "{count}");
         assert_eq!(in_ten_seconds(ReplayRate::Infinity, 0), 10_000_000);
     }
 
     #[test]
-    fn a_single_connection_that_looks_seldom_keeps_up_with_one_busy_publisher() {
+    fn replay_keeps_up_with_a_fast_publisher_when_polled_rarely() {
         let (start, rate) = (Instant::now(), ReplayRate::Measured);
         let mut pace = Pace::default();
         assert!(pace.lets_out(start, rate), "there is a backlog");
-        // 200,000 a second.
+        // Simulate 200,000 new messages per second.
         for step in 1..=100 {
             let now = start + step * Duration::from_millis(5);
             (0..100).for_each(|_| pace.came(now, 10, rate));
@@ -108,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_calm_saves_up_no_flood() {
+    fn long_idle_period_does_not_increase_the_replay_burst() {
         let start = Instant::now();
         let mut pace = Pace::default();
         let later = start + Duration::from_secs(3_600);

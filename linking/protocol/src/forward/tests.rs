@@ -40,7 +40,8 @@ impl Rig {
         self.feed(Event::Connected { receive_maximum: Some(32), maximum_packet_size: None })
     }
 
-    /// Connected, with the answer to its first fetch.
+    /// Connects and feeds `items` as the first fetch. Returns the fixture and the resulting
+    /// commands.
     fn with(max_inflight: u16, items: Vec<Item>) -> (Rig, Vec<Command>) {
         let mut rig = Rig::new(max_inflight);
         rig.connect();
@@ -67,7 +68,7 @@ fn items(seqs: std::ops::RangeInclusive<u64>) -> Vec<Item> {
 }
 
 #[test]
-fn what_is_held_can_be_given_another_form_for_the_next_remote() {
+fn fetched_items_can_be_reencoded_before_a_reconnect() {
     let (mut rig, _) = Rig::with(1, items(1..=2));
     rig.lose();
     rig.feed(Event::Tick);
@@ -81,7 +82,7 @@ fn what_is_held_can_be_given_another_form_for_the_next_remote() {
     assert_eq!(sent.as_deref(), Some(&b"other"[..]));
 }
 
-/// (seq, resend) of everything published.
+/// The sequence number and resend flag of each `Publish` command.
 fn published(commands: &[Command]) -> Vec<(u64, bool)> {
     let of = |command: &Command| match command {
         Command::Publish { item, resend, .. } => Some((item.seq, *resend)),
@@ -106,7 +107,7 @@ fn trimmed(commands: &[Command]) -> Option<u64> {
 }
 
 #[test]
-fn a_connection_that_opens_asks_for_as_many_as_the_window_holds() {
+fn new_connection_fetches_one_window_of_items() {
     let mut rig = Rig::new(100);
     assert!(rig.connect().contains(&Command::Fetch { count: 32 }), "the remote allows 32");
     let mut rig = Rig::new(0);
@@ -114,7 +115,7 @@ fn a_connection_that_opens_asks_for_as_many_as_the_window_holds() {
 }
 
 #[test]
-fn the_window_bounds_what_is_unacknowledged_and_each_answer_lets_one_more_out() {
+fn full_window_sends_one_more_item_per_ack() {
     let (mut rig, commands) = Rig::with(2, items(1..=3));
     assert_eq!(published(&commands), [(1, false), (2, false)]);
     assert_eq!(rig.forwarder.inflight(), 2);
@@ -133,7 +134,7 @@ fn the_buffer_is_trimmed_only_below_the_oldest_unacknowledged() {
 }
 
 #[test]
-fn after_a_loss_everything_unacknowledged_goes_again_in_order() {
+fn reconnect_resends_unacknowledged_items_in_order() {
     let (mut rig, _) = Rig::with(3, items(1..=5));
     rig.ack(2, 0);
     rig.lose();
@@ -172,7 +173,7 @@ fn reason_codes_below_0x80_are_success_and_the_others_are_final() {
 }
 
 #[test]
-fn an_answer_that_comes_twice_or_too_late_is_only_counted() {
+fn duplicate_or_late_ack_is_counted_and_ignored() {
     let (mut rig, _) = Rig::with(2, items(1..=1));
     rig.ack(1, 0);
     assert_eq!(rig.ack(1, 0), []);
@@ -181,7 +182,7 @@ fn an_answer_that_comes_twice_or_too_late_is_only_counted() {
 }
 
 #[test]
-fn answers_that_come_together_are_settled_and_followed_by_one_fetch() {
+fn batch_of_acks_causes_a_single_fetch() {
     let (mut rig, _) = Rig::with(3, items(1..=3));
     let commands = rig.feed(Event::Acks(vec![(1, 0), (2, 0x97), (9, 0)]));
     let refused = Outcome::Refused(0x97);
@@ -193,7 +194,7 @@ fn answers_that_come_together_are_settled_and_followed_by_one_fetch() {
 }
 
 #[test]
-fn qos_zero_is_done_when_it_is_sent_and_keeps_its_place_in_the_order() {
+fn qos_0_completes_on_send_and_stays_in_order() {
     let all = vec![
         item(1, Qos::AtMostOnce),
         item(2, Qos::ExactlyOnce),
@@ -214,7 +215,7 @@ fn qos_zero_is_done_when_it_is_sent_and_keeps_its_place_in_the_order() {
 }
 
 #[test]
-fn too_old_and_too_large_items_are_settled_without_being_sent() {
+fn expired_and_oversized_items_are_dropped_unsent() {
     let mut rig = Rig::new(8);
     rig.feed(Event::Tick);
     rig.feed(Event::Connected { receive_maximum: None, maximum_packet_size: Some(100) });
@@ -230,7 +231,7 @@ fn too_old_and_too_large_items_are_settled_without_being_sent() {
 }
 
 #[test]
-fn the_watchdog_closes_after_thirty_seconds_and_the_next_connection_sends_again() {
+fn watchdog_reconnects_and_resends_after_30_seconds_without_ack() {
     let (mut rig, _) = Rig::with(2, items(1..=2));
     assert_eq!(rig.forwarder.next_deadline(), Some(rig.now + WATCHDOG_MIN));
     assert_eq!(rig.after(29 * SECOND), []);
@@ -244,7 +245,7 @@ fn the_watchdog_closes_after_thirty_seconds_and_the_next_connection_sends_again(
 }
 
 #[test]
-fn the_next_attempt_comes_within_a_second() {
+fn failed_connection_is_retried_within_a_second() {
     let mut rig = Rig::new(1);
     rig.feed(Event::Tick);
     rig.feed(Event::Lost(ReasonWord::ConnectionRefused.into()));
@@ -265,17 +266,17 @@ fn a_paused_link_keeps_its_connection_and_sends_nothing() {
 }
 
 #[test]
-fn an_empty_buffer_is_not_asked_again_until_something_is_there() {
+fn empty_buffer_is_not_fetched_again_until_items_are_available() {
     let mut rig = Rig::new(2);
     rig.connect();
     assert_eq!(rig.feed(Event::Fetched(Vec::new())), []);
     assert_eq!(rig.after(SECOND), []);
     assert_eq!(rig.feed(Event::Available), [Command::Fetch { count: 2 }]);
-    assert_eq!(rig.feed(Event::Available), [], "one question at a time");
+    assert_eq!(rig.feed(Event::Available), [], "only one fetch is outstanding");
 }
 
 #[test]
-fn what_was_fetched_while_the_connection_broke_is_sent_on_the_next_one() {
+fn items_fetched_while_disconnected_are_sent_after_reconnect() {
     let mut rig = Rig::new(2);
     rig.connect();
     rig.lose();
@@ -292,7 +293,7 @@ fn after_stop_nothing_is_sent() {
 }
 
 #[test]
-fn a_message_has_no_timeout_while_its_bytes_move() {
+fn watchdog_does_not_fire_while_the_connection_makes_progress() {
     let (mut rig, _) = Rig::with(8, items(1..=2));
     for _ in 0..600 {
         rig.feed(Event::Progress(Progress { read_until: None }));
@@ -302,7 +303,7 @@ fn a_message_has_no_timeout_while_its_bytes_move() {
 }
 
 #[test]
-fn qos_0_succeeds_when_it_has_left_the_machine_and_fails_with_its_connection() {
+fn qos_0_succeeds_on_tcp_ack_and_fails_on_connection_loss() {
     let (mut rig, _) = Rig::with(8, (1..=3).map(|seq| item(seq, Qos::AtMostOnce)).collect());
     assert_eq!(rig.forwarder.counters().success, 0);
     rig.feed(Event::Departed(1));
@@ -312,7 +313,7 @@ fn qos_0_succeeds_when_it_has_left_the_machine_and_fails_with_its_connection() {
 }
 
 #[test]
-fn a_message_is_given_up_only_if_the_remote_acknowledges_later_ones() {
+fn unacknowledged_message_is_dropped_only_if_later_ones_are_acked() {
     let (mut rig, _) = Rig::with(8, items(1..=2));
     for _ in 0..10 {
         assert_eq!(settled(&rig.after(WATCHDOG_MIN)), []);
@@ -330,7 +331,7 @@ fn a_message_is_given_up_only_if_the_remote_acknowledges_later_ones() {
 }
 
 #[test]
-fn with_classes_items_come_in_any_order_and_go_back_when_the_connection_breaks() {
+fn with_classes_unacked_items_return_to_the_buffer_on_disconnect() {
     let mut rig = Rig::of(8, true);
     rig.connect();
     rig.feed(Event::Fetched([90, 3, 70, 4].map(|seq| item(seq, Qos::AtLeastOnce)).to_vec()));

@@ -1,84 +1,88 @@
-//! How many messages one connection may have under way: as many as its path holds.
+//! The adaptive in-flight window of one connection, sized to fill its network path.
 //!
-//! An ocean holds thousands, a local network a few. The answers tell: when they come much later than the
-//! quickest did, messages only wait for the remote. Until then more of them may leave.
+//! An intercontinental path holds thousands of messages, a local network only a few. The window
+//! grows until acknowledgements take much longer than the shortest round trip, which shows that
+//! messages are only queueing at the remote.
 
 use std::time::Duration;
 
-/// Before anything is known of the path; more than this is what it has to earn.
-const FIRST: usize = 32;
-/// Eight connections together stay below the ids that a receiver of ours remembers
-/// ([`crate::dedup::WINDOW_IDS`]), so that what is sent again after a cut is delivered once.
+/// Initial window size, used until round trips have been measured.
+const INITIAL_SIZE: usize = 32;
+/// Maximum window size. Eight connections together stay within a SpanMQ receiver's duplicate window
+/// ([`crate::dedup::WINDOW_IDS`]), so messages resent after a disconnect are delivered once.
 pub(super) const MOST: usize = 4_096;
-/// With as much on top of four times the quickest, the remote is behind. A lost packet costs twice the
-/// quickest, a disk or a busy core some milliseconds.
-const BEHIND: Duration = Duration::from_millis(100);
-/// Messages a second that a link carries at least, though its remote is far away and takes few at once.
+/// The remote counts as overloaded if an acknowledgement takes four times the shortest round trip
+/// plus this. A lost packet costs two round trips; a disk or a busy core some milliseconds.
+const OVERLOAD_MARGIN: Duration = Duration::from_millis(100);
+/// Messages per second that a link should reach even to a distant remote with a small Receive
+/// Maximum, by opening more connections.
 const LEAST_RATE: f64 = 5_000.0;
-/// An answer that takes as long comes from far away.
+/// From this round-trip time on, a remote counts as distant and may need more connections.
 const FAR: Duration = Duration::from_millis(20);
-/// Fetched at once, also while the window is smaller: they may travel together.
+/// Items to prefetch even while the window is smaller, so that they can share packets.
 const AHEAD: usize = 256;
 
-/// The window of one connection, from its CONNACK to its end.
+/// The in-flight window of one connection, from its CONNACK until it closes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     size: usize,
-    /// By the remote, and by us.
+    /// Upper bound for `size`: the lower of the remote's Receive Maximum and our own limit.
     max: usize,
-    /// The link says how many.
+    /// The size is fixed by the link's `max_inflight` and does not adapt.
     is_set: bool,
-    quickest: Option<Duration>,
-    /// It could be larger if the remote allowed that.
+    min_rtt: Option<Duration>,
+    /// The window is full and limited by the remote's Receive Maximum.
     is_short: bool,
 }
 
 impl Window {
-    /// `set`: by the link's configuration. `theirs`: the remote's Receive Maximum.
+    /// `set` is the link's `max_inflight`, and `theirs` the remote's Receive Maximum.
     pub(crate) fn new(set: Option<u16>, theirs: Option<u16>) -> Window {
         let theirs = usize::from(theirs.unwrap_or(u16::MAX).max(1));
         let max = theirs.min(set.map_or(MOST, |set| usize::from(set.max(1))));
-        let size = if set.is_some() { max } else { max.min(FIRST) };
-        Window { size, max, is_set: set.is_some(), quickest: None, is_short: false }
+        let size = if set.is_some() { max } else { max.min(INITIAL_SIZE) };
+        Window { size, max, is_set: set.is_some(), min_rtt: None, is_short: false }
     }
 
-    /// Messages that may be unacknowledged.
+    /// The maximum number of unacknowledged messages.
     pub(crate) fn size(self) -> usize {
         self.size
     }
 
-    /// Messages that the connection may hold, sent or not.
+    /// The maximum number of messages to fetch from the buffer, sent or not.
     pub(super) fn held(self) -> usize {
         if self.is_set { self.size } else { self.size.max(AHEAD) }
     }
 
-    /// How many connections with such a window the path needs, when one cannot hold enough.
+    /// How many connections are needed to fill the path if the remote's limit keeps each window
+    /// small.
     pub(super) fn connections(self) -> u32 {
-        match self.quickest {
-            Some(quickest) if self.is_short && !self.is_set && quickest >= FAR => {
+        match self.min_rtt {
+            Some(min_rtt) if self.is_short && !self.is_set && min_rtt >= FAR => {
                 #[allow(clippy::cast_precision_loss)]
                 let each = self.max as f64;
                 #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-                let count = (LEAST_RATE * quickest.as_secs_f64() / each).ceil() as u32;
+                let count = (LEAST_RATE * min_rtt.as_secs_f64() / each).ceil() as u32;
                 count
             }
             _ => 1,
         }
     }
 
-    /// `count` answers came together, the last one `took` so long; `was_full`: no more could leave.
+    /// Adapts the size after `count` acknowledgements arrived together. `took` is the last one's
+    /// round-trip time, and `was_full` says whether the window had been limiting the sender.
     pub(crate) fn answered(&mut self, count: usize, took: Duration, was_full: bool) {
-        let quickest = self.quickest.map_or(took, |quickest| quickest.min(took));
-        self.quickest = Some(quickest);
+        let min_rtt = self.min_rtt.map_or(took, |min_rtt| min_rtt.min(took));
+        self.min_rtt = Some(min_rtt);
         self.is_short = was_full && self.size == self.max && self.max < MOST;
         if self.is_set {
             return;
         }
-        if took > quickest.saturating_mul(4).saturating_add(BEHIND) {
-            // A quarter less for each round trip.
-            self.size = self.size.saturating_sub(count.div_ceil(4)).max(self.max.min(FIRST));
+        if took > min_rtt.saturating_mul(4).saturating_add(OVERLOAD_MARGIN) {
+            // Shrinks the window by a quarter per round trip.
+            self.size = self.size.saturating_sub(count.div_ceil(4)).max(self.max.min(INITIAL_SIZE));
         } else if was_full {
-            // Twice as many after each round trip.
+            // Doubles the window per round trip.
             self.size = self.size.saturating_add(count).min(self.max);
         }
     }
@@ -88,69 +92,69 @@ impl Window {
 mod tests {
     use super::*;
 
-    const OCEAN: Duration = Duration::from_millis(150);
+    const LONG_RTT: Duration = Duration::from_millis(150);
 
     #[test]
-    fn over_an_ocean_it_grows_to_what_the_goal_needs_within_some_round_trips() {
+    fn window_grows_within_a_few_round_trips_on_a_long_path() {
         let mut window = Window::new(None, Some(u16::MAX));
         for _ in 0..5 {
-            window.answered(window.size(), OCEAN, true);
+            window.answered(window.size(), LONG_RTT, true);
         }
-        // 20,000 messages a second over eight connections.
+        // Enough for 20,000 messages per second over eight connections.
         assert!(window.size() >= 20_000 / 8 * 150 / 1_000, "{}", window.size());
         for _ in 0..5 {
-            window.answered(window.size(), OCEAN, true);
+            window.answered(window.size(), LONG_RTT, true);
         }
         assert_eq!(window.size(), MOST);
     }
 
     #[test]
-    fn it_stays_while_it_has_room() {
+    fn window_does_not_grow_unless_it_was_full() {
         let mut window = Window::new(None, None);
-        window.answered(32, OCEAN, false);
-        assert_eq!(window.size(), FIRST);
+        window.answered(32, LONG_RTT, false);
+        assert_eq!(window.size(), INITIAL_SIZE);
     }
 
     #[test]
-    fn a_remote_that_is_behind_gets_less_but_never_less_than_at_first() {
+    fn slow_acks_shrink_the_window_but_not_below_its_initial_size() {
         let mut window = Window::new(None, None);
         for _ in 0..10 {
-            window.answered(window.size(), OCEAN / 10, true);
+            window.answered(window.size(), LONG_RTT / 10, true);
         }
         let before = window.size();
-        window.answered(before, 10 * OCEAN, true);
+        window.answered(before, 10 * LONG_RTT, true);
         assert_eq!(window.size(), before - before / 4);
         for _ in 0..100 {
-            window.answered(window.size(), 10 * OCEAN, true);
+            window.answered(window.size(), 10 * LONG_RTT, true);
         }
-        assert_eq!(window.size(), FIRST);
+        assert_eq!(window.size(), INITIAL_SIZE);
     }
 
     #[test]
-    fn a_remote_that_is_far_away_and_takes_few_at_once_needs_more_connections() {
+    fn distant_remote_with_small_receive_maximum_needs_more_connections() {
         let connections = |set, theirs, took, was_full| {
             let mut window = Window::new(set, theirs);
             window.answered(32, took, was_full);
             window.connections()
         };
-        assert_eq!(connections(None, Some(32), OCEAN, true), 24);
+        assert_eq!(connections(None, Some(32), LONG_RTT, true), 24);
         for (set, theirs, took, was_full) in [
-            (None, Some(32), OCEAN, false),
+            (None, Some(32), LONG_RTT, false),
             (None, Some(32), Duration::from_millis(1), true),
-            (None, None, OCEAN, true),
-            (Some(10), Some(32), OCEAN, true),
+            (None, None, LONG_RTT, true),
+            (Some(10), Some(32), LONG_RTT, true),
         ] {
             assert_eq!(connections(set, theirs, took, was_full), 1, "{set:?} {theirs:?}");
         }
     }
 
     #[test]
-    fn what_the_link_or_the_remote_says_holds() {
+    fn max_inflight_and_receive_maximum_bound_the_window() {
         let mut set = Window::new(Some(7), None);
         let mut small = Window::new(None, Some(20));
         for window in [&mut set, &mut small] {
-            window.answered(20, OCEAN / 10, true);
-            window.answered(20, 100 * OCEAN, true);
+            window.answered(20, LONG_RTT / 10, true);
+            window.answered(20, 100 * LONG_RTT, true);
         }
         assert_eq!((set.size(), set.held()), (7, 7));
         assert_eq!((small.size(), small.held()), (20, AHEAD));

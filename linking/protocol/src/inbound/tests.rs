@@ -34,7 +34,7 @@ fn dropped<T>(decision: Result<T, Dropped>) -> Option<(u8, DropCause)> {
 }
 
 #[test]
-fn who_speaks_is_checked_before_anything_else() {
+fn client_identity_is_checked_before_the_link_is_found_disabled() {
     let (topics, rule) = (topics(&["t/#"]), InboundRule::default());
     let client = ClientIdentity::default();
     let refused = admit(None, &client);
@@ -53,7 +53,7 @@ fn who_speaks_is_checked_before_anything_else() {
 }
 
 #[test]
-fn only_what_the_links_topics_want_is_delivered() {
+fn only_messages_matching_the_link_topics_are_delivered() {
     let (topics, rule) = (topics(&["t/#", "$SYS/brokers/+"]), InboundRule::default());
     let seen = DedupWindow::default();
     let decide = |topic: &str| decide(link(&topics, &rule), received(topic), Some(&seen));
@@ -64,7 +64,7 @@ fn only_what_the_links_topics_want_is_delivered() {
 }
 
 #[test]
-fn control_topics_and_texts_that_are_no_topic_never_cross() {
+fn control_topics_and_invalid_topics_are_dropped() {
     let (topics, rule) = (topics(&["#"]), InboundRule::default());
     let seen = DedupWindow::default();
     for topic in ["$LINK/cluster/route/x", "$share/g/t", "$x", "", "a/+", "a/#", "a\0b"] {
@@ -74,7 +74,7 @@ fn control_topics_and_texts_that_are_no_topic_never_cross() {
 }
 
 #[test]
-fn a_payload_that_is_no_record_is_acknowledged_and_dropped() {
+fn malformed_payload_is_acknowledged_and_dropped() {
     let (topics, rule) = (topics(&["#"]), InboundRule::default());
     let error = MessageError::NotARecord;
     let decision = decide(link(&topics, &rule), Err(error.clone()), None);
@@ -82,7 +82,7 @@ fn a_payload_that_is_no_record_is_acknowledged_and_dropped() {
 }
 
 #[test]
-fn a_repeat_is_acknowledged_as_delivered_and_dropped() {
+fn duplicate_is_acknowledged_with_success_and_dropped() {
     let (topics, rule) = (topics(&["#"]), InboundRule::default());
     let mut seen = DedupWindow::default();
     seen.record([9; 16]);

@@ -1,4 +1,4 @@
-//! Whether the messages in a link's buffer are moving, and whether they are getting fewer.
+//! Detects that the backlog in a link's buffer is stalled or not shrinking.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use super::LineReport;
 use crate::reason::{Reason, ReasonWord};
 
-/// Messages that have waited this long are a backlog.
+/// The buffer has a backlog once its oldest message is this old.
 const BACKLOG_AGE: Duration = Duration::from_secs(5);
-/// A backlog has to be smaller than it was this long ago.
+/// A warning is raised unless the backlog is smaller than it was this long ago.
 const WINDOW: Duration = Duration::from_secs(30);
 /// A warning stays until the backlog has shrunk for this long, so that it does not flap.
 const CLEARS_AFTER: Duration = Duration::from_secs(10);
-/// Connected time without any movement after which the link is stalled.
+/// A link is stalled after it has been connected for this long without any progress.
 const STALLED_AFTER: Duration = Duration::from_secs(15);
 
 /// Whether the link may send.
@@ -21,42 +21,42 @@ pub enum Sending {
     Up,
     Down,
     Paused,
-    /// The volume of its cap is used up.
+    /// The link has used up its data volume (`cap.volume`).
     OutOfVolume,
 }
 
-/// One link on one node at one moment.
+/// A sample of one link's buffer and connection state on one node.
 #[derive(Debug, Clone, Copy)]
 pub struct BacklogSample {
     pub sending: Sending,
     pub messages: u64,
     pub bytes: u64,
     pub oldest_age: Duration,
-    /// Counts the messages that were sent or refused.
+    /// Running total of messages that were sent or refused.
     pub done: u64,
-    /// Counts the messages that overflowed or expired, which shrink a backlog the wrong way.
+    /// Running total of messages that overflowed or expired; these shrink the backlog by loss.
     pub dropped: u64,
     pub line: LineReport,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BacklogFinding {
-    /// Why the link is not running although it is connected.
+    /// Set if the link is connected but its backlog makes no progress.
     pub stalled: Option<Reason>,
     pub not_shrinking: Option<Reason>,
 }
 
-/// The recent history of one buffer.
+/// Tracks the recent backlog samples of one link buffer.
 #[derive(Debug, Default)]
 pub struct Backlog {
-    /// Of the last [`WINDOW`]; empty without a backlog.
+    /// The samples of the last [`WINDOW`]; empty if there is no backlog.
     samples: VecDeque<(Instant, BacklogSample)>,
     still_for: Duration,
     warns_until: Option<Instant>,
 }
 
 impl Backlog {
-    /// To be called once a second.
+    /// Records a sample and evaluates the backlog. Call it once a second.
     pub fn look(&mut self, now: Instant, sample: BacklogSample) -> BacklogFinding {
         if sample.oldest_age < BACKLOG_AGE {
             *self = Self::default();
@@ -102,9 +102,9 @@ fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
     let cause = match sample.sending {
         Sending::Down => "the link is down",
         Sending::Paused => "the link is paused",
-        Sending::OutOfVolume => "the volume of its cap is used up",
-        Sending::Up if is_stalled => "the remote takes nothing",
-        Sending::Up if is_capped => "the link sends at the rate of its cap",
+        Sending::OutOfVolume => "the link has used up its data volume (cap.volume)",
+        Sending::Up if is_stalled => "the remote accepts no messages",
+        Sending::Up if is_capped => "the link is sending at its rate limit (cap.rate)",
         Sending::Up if is_saturated => "the line is saturated",
         Sending::Up => "the line or the remote is at its limit",
     };
@@ -118,7 +118,7 @@ fn explain(sample: &BacklogSample, is_stalled: bool) -> String {
     text
 }
 
-/// Bytes for people.
+/// Formats a byte count for display, such as `2.5 kB`.
 pub fn size(bytes: u64) -> String {
     match bytes {
         0..1_000 => format!("{bytes} B"),
@@ -127,7 +127,7 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
-/// Seconds for people.
+/// Formats a number of seconds for display, such as `6 min`.
 pub fn time(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),
@@ -140,7 +140,8 @@ pub fn time(seconds: u64) -> String {
 mod tests {
     use super::*;
 
-    /// The finding after a minute in which `change` shapes the sample of each second.
+    /// Feeds one sample per second for a minute, each modified by `change`. Returns the last
+    /// result.
     fn after_a_minute(change: impl Fn(u64, &mut BacklogSample)) -> BacklogFinding {
         let (start, mut backlog) = (Instant::now(), Backlog::default());
         let look = |second| {
@@ -160,13 +161,13 @@ mod tests {
     }
 
     #[test]
-    fn a_shrinking_backlog_is_no_finding() {
+    fn shrinking_backlog_raises_no_warning() {
         let finding = after_a_minute(|second, sample| sample.bytes -= second);
         assert_eq!(finding, BacklogFinding::default());
     }
 
     #[test]
-    fn a_growing_backlog_names_cause_rate_and_time_to_drain() {
+    fn growing_backlog_warning_gives_cause_rate_and_drain_time() {
         let finding = after_a_minute(|second, sample| sample.bytes += second);
         assert_eq!(finding.stalled, None);
         assert_eq!(
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_that_shrinks_by_dropping_messages_is_a_warning() {
+    fn backlog_that_shrinks_by_drops_raises_a_warning() {
         let drops = |second, sample: &mut BacklogSample| {
             (sample.bytes, sample.dropped) = (sample.bytes - second, second);
         };
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_stalled_only_while_it_is_up_and_no_byte_moves() {
+    fn link_is_stalled_only_if_connected_without_progress() {
         let stalled = |sending, is_moving| {
             let still = |_, sample: &mut BacklogSample| {
                 (sample.done, sample.sending, sample.line.is_moving) = (0, sending, is_moving);

@@ -1,26 +1,27 @@
-//! How many bytes the connections of a link may have in their sockets.
+//! Limits how many unacknowledged bytes the connections of a link may have in their sockets.
 //!
-//! A socket takes minutes of a slow line's capacity at once. Messages there cannot expire, and pings and
-//! routes wait behind them. So the connections together hold only what the line has carried in five
-//! seconds. On a fast line that doubles with each round trip, and is soon no limit.
+//! A socket buffer can accept minutes' worth of data for a slow line. Messages in it cannot expire,
+//! and they delay pings and routes. The connections together may therefore have only as many bytes
+//! outstanding as the line has transferred in five seconds. On a fast line this budget doubles with
+//! each round trip and soon stops being a limit.
 
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-/// Well above the round trip of a satellite line, and well below every timeout.
+/// Measurement period: well above a satellite round trip, and well below every timeout.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Allowed on top of the measured capacity, so that the measurement can grow.
+/// Bytes allowed on top of the measured capacity, so that the measurement can grow.
 const FLOOR_BYTES: u64 = 4 * 1024;
-/// With the floor, about TCP's initial window.
+/// Initial capacity estimate. Together with `FLOOR_BYTES`, about TCP's initial window.
 const FIRST_BYTES: u64 = 12 * 1024;
 
-/// What the connections of one link on one node know of their line.
+/// The throughput estimate and send budget shared by all connections of one link on one node.
 #[derive(Debug)]
 pub struct Line {
-    /// Bytes that it carries in a period.
+    /// Estimated bytes that the line transfers in one `PERIOD`.
     capacity: u64,
-    /// Connections with unacknowledged bytes.
+    /// Number of connections with unacknowledged bytes.
     busy: u64,
     period: Period,
     last: LineReport,
@@ -38,13 +39,13 @@ struct Period {
 /// The state of a line, for the status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LineReport {
-    /// Acknowledged by TCP in the last period.
+    /// Throughput in the last period, counting bytes acknowledged by TCP.
     pub bytes_per_s: u64,
-    /// The link had more to send than the line took.
+    /// In the last period, the link had more to send than the line could transfer.
     pub is_saturated: bool,
-    /// Bytes that had to wait are getting through.
+    /// Queued bytes have made progress recently.
     pub is_moving: bool,
-    /// The rate of the link's cap holds messages back.
+    /// The link's rate limit (`cap.rate`) is delaying messages.
     pub is_capped: bool,
 }
 
@@ -56,30 +57,31 @@ impl Default for Line {
 }
 
 impl Line {
-    /// The unacknowledged bytes of a connection have changed.
+    /// Records that a connection's unacknowledged bytes changed from `before` to `now`.
     pub fn holds(&mut self, before: u64, now: u64) {
         self.busy = (self.busy + u64::from(now > 0)).saturating_sub((before > 0).into());
     }
 
-    /// TCP has acknowledged more bytes.
+    /// Records that TCP has acknowledged `bytes` more.
     pub fn acknowledged(&mut self, now: Instant, bytes: u64) {
         self.roll(now);
         self.period.acknowledged += bytes;
         self.capacity = self.capacity.max(self.period.acknowledged);
     }
 
-    /// See [`LineReport::is_moving`].
+    /// Records that queued bytes made progress; see [`LineReport::is_moving`].
     pub fn moved(&mut self, now: Instant) {
         self.moved_at = Some(now);
     }
 
-    /// Bytes that a connection with `unacknowledged` bytes may add. The last message may exceed them.
-    /// Each connection has its own share, so a large message holds up no other.
+    /// How many more bytes a connection with `unacknowledged` bytes may write; its last message may
+    /// exceed that. Each connection has its own share, so a large message blocks no other
+    /// connection.
     pub fn room(&mut self, unacknowledged: u64, is_socket_full: bool) -> usize {
         let sharing = (self.busy + u64::from(unacknowledged == 0)).max(1);
         let share = (FLOOR_BYTES + self.capacity).div_ceil(sharing);
         let room = share.saturating_sub(unacknowledged);
-        // Small portions would leave in small packets.
+        // Wait until a quarter of the share is free; smaller writes would produce small packets.
         let is_full = is_socket_full || room < share.div_ceil(4);
         self.period.was_full |= is_full;
         if is_full { 0 } else { usize::try_from(room).unwrap_or(usize::MAX) }
@@ -99,7 +101,7 @@ impl Line {
         let ended =
             std::mem::replace(&mut self.period, Period { began: Some(now), ..Period::default() });
         let bytes_per_s = (ended.acknowledged as f64 / lasted.as_secs_f64()) as u64;
-        // A line that was not full has not shown its capacity.
+        // Only a saturated period measures the line's real capacity.
         if ended.was_full {
             self.capacity = bytes_per_s * PERIOD.as_secs();
         }
@@ -115,8 +117,8 @@ mod tests {
 
     const STEP: Duration = Duration::from_millis(10);
 
-    /// Eight connections send messages of 1,000 bytes for a minute. Returns the share of the line that
-    /// they used, and the longest time that a message spent in the socket and on the line.
+    /// Eight connections send messages of 1,000 bytes for a minute. Returns the line's utilization,
+    /// and the longest time that a message spent in the socket and on the line.
     fn backlog_on(bytes_per_s: u32, round_trip: Duration) -> (f64, Duration) {
         let (start, mut line) = (Instant::now(), Line::default());
         let (mut held, mut on_line, mut free_at) = ([0; 8], VecDeque::new(), start);
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_fills_the_line_without_queueing_for_long() {
+    fn backlog_saturates_the_line_with_bounded_socket_delay() {
         for (bytes_per_s, round_trip_ms) in [(2_500, 1_500), (32_000, 600), (1_250_000, 100)] {
             let (used, longest) = backlog_on(bytes_per_s, Duration::from_millis(round_trip_ms));
             assert!(used > 0.95, "{bytes_per_s} B/s: {used}");
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_message_leaves_room_for_other_connections() {
+    fn large_message_does_not_block_other_connections() {
         let mut line = Line::default();
         line.holds(0, 800_000);
         assert_eq!(line.room(800_000, false), 0);
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_line_keeps_its_capacity_and_a_slower_one_loses_it() {
+    fn capacity_estimate_drops_only_after_a_saturated_period() {
         let (start, mut line) = (Instant::now(), Line::default());
         line.acknowledged(start, 10_000_000);
         line.acknowledged(start + PERIOD * 10, 1_000);

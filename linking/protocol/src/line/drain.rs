@@ -1,4 +1,4 @@
-//! How long a backlog takes to drain, by the last ten seconds.
+//! Estimates how long a backlog takes to drain, from the rates of the last ten seconds.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use crate::config::PRIORITIES;
 
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// The bytes that have entered and left one buffer.
+/// Tracks the bytes added to and sent from one link buffer, to estimate its drain time.
 #[derive(Debug, Default)]
 pub struct Drain {
     totals: Totals,
@@ -16,7 +16,7 @@ pub struct Drain {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Totals {
-    /// By priority.
+    /// Total bytes added to the buffer, indexed by priority.
     added: [u64; PRIORITIES],
     sent: u64,
 }
@@ -30,9 +30,9 @@ impl Drain {
         self.totals.sent += bytes as u64;
     }
 
-    /// To be called about once a second.
+    /// Records the current totals. Call it about once a second.
     pub fn sample(&mut self, now: Instant) {
-        // The time of an outage says nothing about the line.
+        // Discard samples from an outage, when nothing was sent: they would distort the rate.
         if self.samples.front().is_some_and(|(_, then)| then.sent == self.totals.sent) {
             self.samples.clear();
         }
@@ -40,8 +40,9 @@ impl Drain {
         while self.samples.pop_front_if(|(at, _)| *at + WINDOW < now).is_some() {}
     }
 
-    /// Seconds until a backlog of `bytes` is sent, which are those of `priority` and above. New messages
-    /// of these priorities take their part of the line. None: at this rate it does not drain.
+    /// Estimated seconds to send a backlog of `bytes` with `priority` or higher. New messages of
+    /// these priorities use part of the throughput. `None` if it does not drain at the current
+    /// rates.
     pub fn seconds(&self, priority: u8, bytes: u64) -> Option<u64> {
         let ((began, first), (ended, last)) = (self.samples.front()?, self.samples.back()?);
         let added = |totals: &Totals| totals.added.iter().skip(priority.into()).sum::<u64>();
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn higher_priorities_take_their_part_and_an_outage_does_not_count() {
+    fn drain_estimate_allows_for_higher_priorities_and_ignores_outages() {
         let (start, mut drain) = (Instant::now(), Drain::default());
         for second in 0..64 {
             drain.added(9, 400);

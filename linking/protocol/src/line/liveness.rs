@@ -1,52 +1,54 @@
-//! Whether one connection is slow or dead, and when it pings.
+//! Distinguishes a slow connection from a dead one, and decides when to send pings.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// A ping follows this many bytes. Its answer shows progress where a proxy acknowledges for the remote.
+/// A ping is sent after this many bytes. Its response shows real progress even if a proxy sends the
+/// TCP acknowledgements for the remote.
 const PING_AFTER_BYTES: u64 = 64 * 1024;
-/// Unanswered pings that are remembered.
+/// Maximum number of unanswered pings that are tracked.
 const PINGS_MAX: usize = 1_024;
-/// Acknowledgements count as progress only for so many bytes that have waited so long: the kernel of a
-/// frozen remote still acknowledges pings and other small writes at once.
+/// TCP acknowledgements count as progress only if at least this many bytes were outstanding for
+/// this long, because the kernel of a frozen remote still acknowledges small writes at once.
 const WAITED: (u64, Duration) = (1_024, Duration::from_secs(1));
-/// A request is timed before it is written, so a ping vouches only for those that are this much older.
+/// A request is timestamped before it is written, so a PINGRESP proves delivery only of requests
+/// that are at least this much older than the ping.
 const WRITE_DELAY: Duration = Duration::from_secs(1);
-/// A ping that TCP has delivered and that has no answer for this long may be in a proxy's buffer.
+/// A ping that TCP has delivered but that is unanswered for this long may be in a proxy's buffer.
 const BUFFERED_AFTER: Duration = Duration::from_secs(5);
-/// The rate that is assumed behind such a proxy.
+/// The throughput assumed behind a buffering proxy, where progress cannot be observed.
 const SLOWEST_BYTES_PER_S: u64 = 2_000;
 
-/// Bytes of one connection since it was opened.
+/// Byte counts of one connection since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Traffic {
     pub written: u64,
-    /// By the remote's TCP.
+    /// Bytes acknowledged by the remote's TCP stack.
     pub acknowledged: u64,
     pub received: u64,
 }
 
-/// Bytes have moved on a connection.
+/// Reports that a connection has sent or received data, which extends pending timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
-    /// The remote has answered a later ping, so it has read every request up to this time.
+    /// The remote has read all requests sent up to this time, as it has answered a later ping.
     pub read_until: Option<Instant>,
 }
 
 impl Progress {
-    /// Whether a request, or its answer, may still be behind the bytes that have moved.
+    /// Whether a request sent at `sent_at`, or its response, may still be queued behind other data.
     pub fn delays(self, sent_at: Instant) -> bool {
         self.read_until.is_none_or(|read_until| sent_at > read_until)
     }
 }
 
-/// The result of one check.
+/// The result of one liveness check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Verdict {
     pub is_dead: bool,
     pub wants_ping: bool,
     pub progress: Option<Progress>,
-    /// The progress was of bytes that others wait behind.
+    /// The progress was made on a queue of data, which delays anything sent after it.
     pub is_queueing: bool,
 }
 
@@ -56,7 +58,7 @@ struct Mark {
     written: u64,
 }
 
-/// The keep-alive of one connection.
+/// The keep-alive state of one connection.
 #[derive(Debug)]
 pub struct Liveness {
     ping_period: Duration,
@@ -69,13 +71,13 @@ pub struct Liveness {
     answered: Option<Mark>,
     moved_at: Instant,
     last: Traffic,
-    /// What had been written one and two seconds ago.
+    /// Snapshots of the bytes written, from about two seconds and one second ago.
     written: [Mark; 2],
     was_waiting: bool,
 }
 
 impl Liveness {
-    /// `is_behind_buffer`: [`Self::suspects_buffer`] was true of an earlier connection on this line.
+    /// Set `is_behind_buffer` if [`Self::suspects_buffer`] was true for an earlier connection.
     pub fn new(
         now: Instant,
         ping_period: Duration,
@@ -99,7 +101,7 @@ impl Liveness {
         }
     }
 
-    /// Counts the bytes of a packet. Returns whether a ping is to follow it.
+    /// Counts the bytes of a written packet. Returns whether a ping should follow it.
     pub fn wrote(&mut self, bytes: usize) -> bool {
         self.since_ping += bytes as u64;
         self.since_ping >= PING_AFTER_BYTES
@@ -114,17 +116,17 @@ impl Liveness {
         self.unanswered.push_back(self.pinged);
     }
 
-    /// PINGRESP.
+    /// Records a PINGRESP.
     pub fn answered(&mut self) {
         self.answered = self.unanswered.pop_front().or(self.answered);
     }
 
-    /// Pings that were answered so far, and all that were sent.
+    /// The number of pings answered so far, and the number sent.
     pub fn pings(&self) -> (u64, u64) {
         (self.pings - self.unanswered.len() as u64, self.pings)
     }
 
-    /// To be called at least once a second.
+    /// Checks the connection for progress. Call it at least once a second.
     pub fn check(&mut self, now: Instant, traffic: Traffic) -> Verdict {
         let before = std::mem::replace(&mut self.last, traffic);
         if now >= self.written[1].at + WAITED.1 {
@@ -148,14 +150,15 @@ impl Liveness {
         }
     }
 
-    /// Whether TCP has delivered a large write, and the remote has not shown that it has read it. Satellite
-    /// lines often have a proxy that acknowledges at once, and so hides all progress.
+    /// Whether TCP has acknowledged a large write that the remote has not confirmed reading.
+    /// Satellite lines often have a proxy that acknowledges at once, which hides all real progress.
     pub fn suspects_buffer(&self, now: Instant) -> bool {
         let is_late = self.unanswered.front().is_some_and(|ping| now >= ping.at + BUFFERED_AFTER);
         is_late && self.drained_at().is_some()
     }
 
-    /// When the slowest line has carried such a write.
+    /// When a large write that TCP has acknowledged would reach the remote at the slowest assumed
+    /// rate.
     fn drained_at(&self) -> Option<Instant> {
         let bytes = |ping: &Mark| ping.written - self.answered.map_or(0, |read| read.written);
         let ping = self.unanswered.iter().find(|ping| bytes(ping) >= PING_AFTER_BYTES)?;
@@ -170,8 +173,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Checks once a second, while `step` changes the traffic. Returns the second at which the connection
-    /// counts as dead, if it does within ten minutes.
+    /// Checks once a second for ten minutes while `step` changes the traffic. Returns the second at
+    /// which the connection counts as dead, if any, and whether a buffering proxy is suspected.
     fn dead_after(is_behind_buffer: bool, step: impl Fn(u32, &mut Traffic)) -> (Option<u32>, bool) {
         let (start, mut traffic) = (Instant::now(), Traffic::default());
         let mut liveness = Liveness::new(start, 15 * SECOND, 45 * SECOND, is_behind_buffer);
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_message_that_leaves_slowly_keeps_the_connection_alive() {
+    fn slow_upload_keeps_the_connection_alive() {
         let slow = |second, traffic: &mut Traffic| match second {
             0 => traffic.written = 2_000_000,
             _ => traffic.acknowledged += 2_500,
@@ -201,12 +204,12 @@ mod tests {
     }
 
     #[test]
-    fn a_large_message_that_arrives_slowly_keeps_the_connection_alive() {
+    fn slow_download_keeps_the_connection_alive() {
         assert_eq!(dead_after(false, |_, traffic| traffic.received += 100).0, None);
     }
 
     #[test]
-    fn a_line_that_stops_is_dead_after_the_silence_limit() {
+    fn connection_without_progress_is_dead_after_the_timeout() {
         let stops = |second, traffic: &mut Traffic| match second {
             0 => traffic.written = 2_000_000,
             1..=100 => traffic.acknowledged += 2_500,
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_buffering_proxy_the_second_attempt_waits_for_a_large_message() {
+    fn suspected_buffering_proxy_extends_the_next_connections_timeout() {
         let buffered = |second, traffic: &mut Traffic| {
             traffic.written += if second == 0 { 800_000 } else { 0 };
             traffic.acknowledged = traffic.written;
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_delays_only_requests_that_the_remote_has_not_read() {
+    fn progress_extends_timeouts_only_for_unread_requests() {
         let start = Instant::now();
         let mut liveness = Liveness::new(start, 15 * SECOND, 45 * SECOND, false);
         liveness.pinged(start + 15 * SECOND, 2);

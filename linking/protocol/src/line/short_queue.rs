@@ -1,22 +1,24 @@
-//! Keeps the queue in front of a line short, so that an urgent message waits about a second there.
+//! Limits the data queued on the way to a remote, so that an urgent message is delayed by only
+//! about a second.
 //!
-//! TCP's acknowledgements do not show the buffers of a proxy, a modem or the remote itself. So a ping
-//! follows each portion, and its answer shows that the remote has read that far. A connection may have
-//! as many unread bytes as the remote has read in the last one and a half round trips, and a few more.
+//! TCP acknowledgements do not reveal the buffers of a proxy, a modem or the remote itself. A ping
+//! therefore follows each portion of data, and its response proves that the remote has read that
+//! far. A connection may have as many unread bytes as the remote has read in the last one and a
+//! half round trips, plus a small allowance.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Allowed on top of what was read lately, so that the rate can grow.
+/// Bytes allowed on top of those read recently, so that the rate can grow.
 const FLOOR_BYTES: u64 = 4 * 1024;
-/// Added to the round trips; it covers the pauses of the sender.
+/// Added to the measurement window, to cover pauses of the sender.
 const SLACK: Duration = Duration::from_millis(250);
-/// How often at most the line is left to run empty, to measure a round trip that seems to have grown.
+/// Minimum interval between probes, which drain the line to remeasure a grown round-trip time.
 const PROBE_PERIOD: Duration = Duration::from_secs(30);
-/// Unanswered pings that are remembered.
+/// Maximum number of unanswered pings that are tracked.
 const PINGS_MAX: usize = 1_024;
 
-/// The unread bytes of one connection.
+/// Limits the bytes that one connection has written and the remote has not read yet.
 #[derive(Debug)]
 pub struct ShortQueue {
     round_trip: Duration,
@@ -24,10 +26,10 @@ pub struct ShortQueue {
     /// Bytes written up to the last ping.
     pinged: u64,
     read: u64,
-    /// Recent answers, each with the bytes that were read before it.
+    /// Recent ping responses, each with the total bytes that the remote had read before it.
     answers: VecDeque<(Instant, u64)>,
     probed_at: Option<Instant>,
-    /// Nothing is written until every ping is answered.
+    /// A round-trip probe is running: nothing is written until every ping is answered.
     is_probing: bool,
 }
 
@@ -35,12 +37,12 @@ pub struct ShortQueue {
 struct Ping {
     at: Instant,
     written: u64,
-    /// So little was ahead of it that its delay is that of the path.
+    /// The ping was sent with almost nothing queued ahead, so it measures the pure round trip.
     is_on_idle_line: bool,
 }
 
 impl ShortQueue {
-    /// The remote has read the first `written` bytes, and answered them after `round_trip`.
+    /// Starts with `written` bytes, which the remote has read and responded to within `round_trip`.
     pub fn new(written: u64, round_trip: Duration) -> Self {
         let (unanswered, answers, probed_at, is_probing) = Default::default();
         let (pinged, read) = (written, written);
@@ -58,11 +60,12 @@ impl ShortQueue {
         self.pinged = written;
     }
 
-    /// PINGRESP.
+    /// Records a PINGRESP, and updates the round-trip time and the bytes read.
     pub fn answered(&mut self, now: Instant) {
         let Some(ping) = self.unanswered.pop_front() else { return };
         let took = now.saturating_duration_since(ping.at);
-        // The path may have become longer, but our own queue must not pass for that.
+        // Only a ping on an idle line may raise the estimate; others include our own queueing
+        // delay.
         self.round_trip = if ping.is_on_idle_line { took } else { took.min(self.round_trip) };
         if took > self.horizon() * 2 && self.probed_at.is_none_or(|at| at + PROBE_PERIOD < now) {
             (self.probed_at, self.is_probing) = (Some(now), true);
@@ -72,19 +75,19 @@ impl ShortQueue {
         self.forget_old_answers(now);
     }
 
-    /// Whether a portion was written since the last ping, or the line has run empty for a probe.
+    /// Whether a ping is due: a whole portion was written since the last one, or a probe is ready.
     pub fn wants_ping(&self, written: u64) -> bool {
         written - self.pinged >= self.portion() || (self.is_probing && self.unanswered.is_empty())
     }
 
-    /// Bytes that may be written before asking again. The last message may exceed them.
+    /// How many bytes may be written before the next call. The last message may exceed that.
     pub fn room(&mut self, now: Instant, written: u64) -> usize {
         self.forget_old_answers(now);
         let has_room = !self.is_probing && written - self.read + self.portion() <= self.limit();
         if has_room { usize::try_from(self.portion()).unwrap_or(usize::MAX) } else { 0 }
     }
 
-    /// Bytes between two pings.
+    /// The number of bytes to write between two pings.
     pub fn portion(&self) -> u64 {
         (self.limit() / 8).max(FLOOR_BYTES / 2)
     }
@@ -109,8 +112,8 @@ mod tests {
 
     const STEP: Duration = Duration::from_millis(5);
 
-    /// Sends messages of 1,000 bytes for two minutes. Returns, for the second minute, the share of the
-    /// line that was used and the longest wait in front of it.
+    /// Sends messages of 1,000 bytes for two minutes. Returns the line's utilization and the
+    /// longest queueing delay in the second minute.
     fn backlog_on(bytes_per_s: u32, round_trip: impl Fn(u32) -> u64) -> (f64, Duration) {
         let start = Instant::now();
         let mut queue = ShortQueue::new(0, Duration::from_millis(round_trip(0)));
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_fills_the_line_and_its_queue_stays_short() {
+    fn backlog_saturates_the_line_with_short_queueing_delay() {
         for (bytes_per_s, round_trip_ms, longest_ms) in
             [(20_000, 600, 1_100), (20_000, 20, 800), (1_250_000, 100, 500), (2_500, 1_500, 6_000)]
         {
@@ -152,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_that_grows_is_measured_again() {
+    fn increased_round_trip_time_is_remeasured() {
         let (used, _) = backlog_on(20_000, |second| if second < 10 { 50 } else { 2_000 });
         assert!(used > 0.9, "{used}");
     }
 
-    /// The queue takes the place of what the path held, until the line is idle once.
+    /// The queue grows by the time that the path no longer takes, until the line is next idle.
     #[test]
-    fn a_round_trip_that_shrinks_makes_no_message_slower() {
+    fn shorter_round_trip_does_not_increase_total_latency() {
         let (_, before) = backlog_on(20_000, |_| 600);
         let (_, after) = backlog_on(20_000, |second| if second < 10 { 600 } else { 50 });
         assert!(after <= before + Duration::from_millis(550), "{before:?}, {after:?}");

@@ -1,9 +1,9 @@
-//! What to do about a reason, with lines to paste at the other side.
+//! The advice shown with each reason, including configuration lines that users can paste.
 
 use super::{CLOSED_EARLY, Reason, ReasonWord as W};
 use serde_json::json;
 
-/// What the advice texts need to know about the link.
+/// The link's settings that advice texts refer to.
 #[derive(Debug, Clone, Copy)]
 pub struct AdviceContext<'a> {
     /// Name of this cluster.
@@ -13,114 +13,114 @@ pub struct AdviceContext<'a> {
     /// Client id prefix of the link.
     pub clientid: &'a str,
     pub server: &'a str,
-    /// Principal that holds the remote's name now, for [`super::ReasonWord::PeerNotBound`].
+    /// The principal that currently acts as the remote, for [`super::ReasonWord::PeerNotBound`].
     pub holder: Option<&'a crate::binding::Principal>,
-    /// What the client ids begin with that speak for the remote now.
+    /// The client ID prefix of the connections that currently act as the remote.
     pub holder_prefix: Option<&'a str>,
 }
 
 impl Reason {
-    /// What to do, in plain words; empty when nothing needs to be done.
+    /// Advice for the user on how to fix the problem; empty if no action is needed.
     pub fn advice(&self, context: &AdviceContext<'_>) -> String {
         let AdviceContext { local_cluster, remote_cluster, clientid, server, .. } = *context;
         match self.word {
-            W::NameNotFound => format!("Check the host in server = \"{server}\" and the name service of this node."),
-            W::ConnectionRefused => format!("Check that {remote_cluster} listens at {server} and that the port is right."),
+            W::NameNotFound => format!("Check the host in server = \"{server}\" and the DNS configuration of this node."),
+            W::ConnectionRefused => format!("Check that {remote_cluster} is running and listens on {server}, and that the port is correct."),
             W::ConnectTimeout | W::Unreachable => format!("Check routes and firewalls between this node and {server}."),
-            W::TlsUntrusted => "Set ssl.cacertfile to the authority that signed the remote's certificate.".to_owned(),
-            W::TlsNameMismatch => "Set ssl.server_name_indication to a name in the remote's certificate, or use that name in server.".to_owned(),
-            W::TlsVersion1 => "Make the remote's certificate again with extensions: `openssl x509 -req … -extfile FILE`, where FILE says subjectAltName=DNS:NAME-OF-THE-REMOTE. With ssl.verify = verify_none the link takes it as it is, and anybody on the way could stand in for the remote.".to_owned(),
-            W::TlsNoNames => "Make the remote's certificate again with subjectAltName=DNS:NAME-OF-THE-REMOTE (openssl: -addext or -extfile), or set ssl.server_name_indication = disable: the link then verifies who signed it, but no name.".to_owned(),
+            W::TlsUntrusted => "Set ssl.cacertfile to the certificate of the CA that signed the remote's certificate.".to_owned(),
+            W::TlsNameMismatch => "Set ssl.server_name_indication to a name in the remote's certificate, or use that name in the link's server setting.".to_owned(),
+            W::TlsVersion1 => "Reissue the remote's certificate with extensions: `openssl x509 -req … -extfile FILE`, where FILE contains subjectAltName=DNS:NAME-OF-THE-REMOTE. With ssl.verify = verify_none the link accepts the current certificate, but anyone on the network path could then impersonate the remote.".to_owned(),
+            W::TlsNoNames => "Reissue the remote's certificate with subjectAltName=DNS:NAME-OF-THE-REMOTE (openssl: -addext or -extfile). Or set ssl.server_name_indication = disable: the link then verifies the certificate's issuer, but not the host name.".to_owned(),
             W::TlsExpired => "Renew the remote's certificate, and compare the clocks of both sides.".to_owned(),
             W::TlsClientCertificate => "Set ssl.certfile and ssl.keyfile to a certificate that the remote trusts.".to_owned(),
             W::NotTls => "Use the TLS port of the remote, or set ssl.enable = false.".to_owned(),
-            W::TlsFailed => "Compare TLS versions and ciphers of both sides; the detail names the alert.".to_owned(),
-            W::LocalTlsFiles => "Check that the ssl files of the link exist on every node and are readable.".to_owned(),
-            W::SecretUnreadable => "Check that each file that the link names by file://… exists on every node and is readable.".to_owned(),
-            W::LoginRefused => format!("Check username and password of the link; the remote must know them for client ids beginning with {clientid}."),
+            W::TlsFailed => "Check that both sides have a TLS version and a cipher in common. The status message names the TLS alert.".to_owned(),
+            W::LocalTlsFiles => "Check that the files in the link's ssl settings exist on every node and are readable.".to_owned(),
+            W::SecretUnreadable => "Check that each file://… path in the link's settings exists on every node and is readable.".to_owned(),
+            W::LoginRefused => format!("Check the link's username and password. The remote must accept them for client IDs that begin with {clientid}."),
             W::ClientIdRefused => "Choose another clientid for the link.".to_owned(),
             W::Banned => "Remove the ban at the remote.".to_owned(),
-            W::PeerNotMqtt5 => "Point server to a listener that speaks MQTT 5.".to_owned(),
-            W::ConnectRefused | W::BatchRefused | W::Refused => "See the detail, and the log of the remote.".to_owned(),
-            W::AclDenied => format!("If this link has just got another user or certificate, wait: the remote lets go of the former one 30 seconds after it last heard of it. Else see whether the remote's link for this cluster has an `inbound` rule: it must name this link's user, certificate or client ids. Without one, add this line to the remote's acl.conf, above any rule that denies: {}", acl_rule(clientid)),
+            W::PeerNotMqtt5 => "Set the link's server to a listener that supports MQTT 5.".to_owned(),
+            W::ConnectRefused | W::BatchRefused | W::Refused => "Check the details in the status message, and the remote's log.".to_owned(),
+            W::AclDenied => format!("If you have just changed this link's user or certificate, wait: the remote accepts the new one after the old one has been inactive for 30 seconds. Otherwise, check whether the remote's link to this cluster has an `inbound` rule; that rule must match this link's user, certificate or client IDs. If it has none, add this line to the remote's acl.conf, above any rule that denies: {}", acl_rule(clientid)),
             W::RespSubscriptionDenied => format!("Add this line to the remote's acl.conf, above any rule that denies: {}", acl_rule(clientid)),
             W::UnknownCluster => format!("Create a link named \"{local_cluster}\" at {remote_cluster}; for example with this body: {}", counterpart_link(context)),
-            W::BadRemoteClusterName => "Name this link exactly like cluster.name of the remote, or point server to the cluster that was meant.".to_owned(),
+            W::BadRemoteClusterName => "The link's name must equal the remote's cluster.name. Use that name for the link, or set server to the address of the intended cluster.".to_owned(),
             W::LinkDisabledAtRemote => format!("Enable the link \"{local_cluster}\" at {remote_cluster}."),
-            W::RemoteSilent => format!("Look at the status of the link \"{local_cluster}\" at {remote_cluster}: it says why that does not get through. Its server must lead to an MQTT listener of this cluster, whose logins and rules must let it in."),
-            W::ClientIdConflict => format!("Two clusters use the client id prefix {clientid} at this remote: give each link its own clientid."),
+            W::RemoteSilent => format!("Check the status of the link \"{local_cluster}\" at {remote_cluster}; it shows why that link cannot connect. Its server setting must point to an MQTT listener of this cluster, and this cluster's authentication and access rules must admit it."),
+            W::ClientIdConflict => format!("Two clusters use the client ID prefix {clientid} at this remote. Give each link its own clientid."),
             W::QuotaExceeded => "Raise the quota at the remote, or send less.".to_owned(),
-            W::PacketTooLarge => "Raise the packet limit of the remote's listener, or publish smaller messages.".to_owned(),
-            W::BufferFull => "Raise buffer.disk_max_bytes, or find out why the remote takes so long.".to_owned(),
-            W::BacklogNotShrinking => "See the detail for the cause. Send less over this link, or remove what limits it; otherwise the buffer fills up.".to_owned(),
-            W::BacklogStalled => "Check the load, the disks and the log of the remote, and any proxy on the way.".to_owned(),
-            W::VolumeUsedUp => "Wait for the next period, or raise cap.volume.".to_owned(),
-            W::SingleAddress => format!("List the addresses of all its nodes in server, separated by commas. If {server} is a load balancer, nothing needs to be done."),
-            W::BufferUnusable => "See the detail: mend or move away the folder that it names; the link tries again every second.".to_owned(),
-            W::ClockSkew => "Run a time service on the nodes of both clusters: message expiry across the link counts by both clocks.".to_owned(),
-            W::ProtocolError | W::RemoteProtocolError => "Check that the remote is a compatible version; see the log of both sides.".to_owned(),
+            W::PacketTooLarge => "Raise the maximum packet size of the remote's listener, or publish smaller messages.".to_owned(),
+            W::BufferFull => "Raise buffer.disk_max_bytes, or find out why the remote is slow or unreachable.".to_owned(),
+            W::BacklogNotShrinking => "The status message names the cause. Send less over this link, or remove the bottleneck; otherwise the buffer will fill up.".to_owned(),
+            W::BacklogStalled => "Check the remote's load, disks and log, and any proxy between this node and the remote.".to_owned(),
+            W::VolumeUsedUp => "Wait until the volume resets with the next period, or raise cap.volume.".to_owned(),
+            W::SingleAddress => format!("List the addresses of all the remote's nodes in the link's server setting, separated by commas. If {server} is a load balancer, no action is needed."),
+            W::BufferUnusable => "Repair the folder named in the status message, or move it away. The link retries every second.".to_owned(),
+            W::ClockSkew => "Synchronize the clocks of both clusters, for example with NTP. Message expiry across the link depends on both clocks.".to_owned(),
+            W::ProtocolError | W::RemoteProtocolError => "Check that the remote runs a compatible version, and check the logs of both sides.".to_owned(),
             W::PeerNotBound => format!("Add an inbound rule to the link: {}", inbound_rule(context)),
-            W::IdentityMismatch => "Find out who this client is. If it is right, name it in the link's inbound rule.".to_owned(),
-            W::VerifyNone => "Set ssl.verify = verify_peer and ssl.cacertfile.".to_owned(),
-            W::NoQuorum => "Bring back enough nodes of this cluster.".to_owned(),
-            W::NodeUnreachable => "Check this node and the cluster port.".to_owned(),
+            W::IdentityMismatch => "Identify the client in the status message. If it is legitimate, allow it in the link's inbound rule.".to_owned(),
+            W::VerifyNone => "Set ssl.verify = verify_peer, and set ssl.cacertfile to the certificate of the remote's CA.".to_owned(),
+            W::NoQuorum => "Restart or reconnect nodes of this cluster until a majority of its voting members is available.".to_owned(),
+            W::NodeUnreachable => "Check that this node is running and that its cluster port is reachable.".to_owned(),
             W::InvitationExpired | W::InvitationUsed | W::InvitationRevoked => "Run `spanmq link invite NAME --replace` at the hub and accept the new token.".to_owned(),
-            W::InvitationOfOtherCluster => "Check the address. If the hub was rebuilt, restore its backup or invite this site again.".to_owned(),
+            W::InvitationOfOtherCluster => "Check the hub's address. If the hub was rebuilt, restore its backup or invite this site again.".to_owned(),
             W::Disabled => "Enable the link.".to_owned(),
             W::Paused => "Resume the link.".to_owned(),
-            W::ConnectionLost if self.detail.as_deref() == Some(CLOSED_EARLY) => format!("Often one side speaks TLS and the other does not: see whether the listener at {server} does, and set ssl.enable of the link like that. Else see the log of the remote."),
+            W::ConnectionLost if self.detail.as_deref() == Some(CLOSED_EARLY) => format!("This often means that only one side uses TLS. Check whether the listener at {server} uses TLS, and set the link's ssl.enable to match. Otherwise, check the remote's log."),
             W::ConnectionLost | W::KeepAliveTimeout | W::ServerBusy | W::HandshakeTimeout | W::BatchTimeout | W::UnackedTooLong | W::SessionEnded | W::SyncOverflow | W::Starting => String::new(),
             word => about_any_broker(word, clientid),
         }
     }
 }
 
-/// For links with `protocol = mqtt`, and for retained sync.
+/// Advice for the reasons of links with `protocol = mqtt`, and of retained sync.
 fn about_any_broker(word: W, clientid: &str) -> String {
     match word {
         W::NotMqtt => "Check the port, mqtt.version, and whether the listener expects TLS (ssl.enable) or WebSocket (mqtt.websocket_path).".to_owned(),
-        W::WebsocketRefused => "Check mqtt.websocket_path, ssl.enable, and that server names a WebSocket listener.".to_owned(),
-        W::LoopRisk => "Change topics or send so that no topic matches both.".to_owned(),
-        W::PublishRefused => "Check the remote's access rules for the topics of send, its quotas and its size limit. If it cannot retain messages, set mqtt.retain = false.".to_owned(),
-        W::PublishUnacknowledged => "Check the remote's access rules and limits for this topic: some brokers drop a message that they refuse without an answer.".to_owned(),
-        W::RemoteEchoes => "Use mqtt.version = 5.0 if the remote has it, or change topics or send so that no topic matches both.".to_owned(),
-        W::InboundUnusable => "Raise mqtt.max_packet_size of this cluster, or correct the publisher at the remote.".to_owned(),
-        W::SubscriptionDenied => "Allow it in the remote's access rules, or narrow topics. If the remote limits subscriptions, lower mqtt.max_subscriptions.".to_owned(),
-        W::SubscriptionsWidened => "If that traffic matters, narrow topics. Or see the detail, and raise mqtt.max_subscriptions and the remote's limit, or allow the filter there.".to_owned(),
+        W::WebsocketRefused => "Check mqtt.websocket_path and ssl.enable, and that the link's server setting points to a WebSocket listener.".to_owned(),
+        W::LoopRisk => "Change the link's `topics` or `send` filters so that no topic matches both.".to_owned(),
+        W::PublishRefused => "Check that the remote's access rules allow the topics in `send`, and check its quotas and message size limit. If it does not support retained messages, set mqtt.retain = false.".to_owned(),
+        W::PublishUnacknowledged => "Check the remote's access rules and limits for this topic. Some brokers silently drop a refused message instead of acknowledging it.".to_owned(),
+        W::RemoteEchoes => "Set mqtt.version = 5.0 if the remote supports it, or change the link's `topics` or `send` filters so that no topic matches both.".to_owned(),
+        W::InboundUnusable => "Raise mqtt.max_packet_size in this cluster, or fix the client that publishes the message at the remote.".to_owned(),
+        W::SubscriptionDenied => "Allow the subscription in the remote's access rules, or narrow the link's `topics` filters. If the remote limits the number of subscriptions, lower mqtt.max_subscriptions.".to_owned(),
+        W::SubscriptionsWidened => "If the extra traffic matters, narrow the link's `topics` filters. Or fix the cause in the status message: raise mqtt.max_subscriptions and the remote's subscription limit, or allow the refused filter at the remote.".to_owned(),
         W::QosDowngraded => "Allow QoS 1 at the remote.".to_owned(),
-        W::RetainUnavailable => "Enable retained messages at the remote, or accept this with mqtt.retain = false.".to_owned(),
+        W::RetainUnavailable => "Enable retained messages at the remote, or set mqtt.retain = false to accept this and clear the warning.".to_owned(),
         W::SessionShortened => "Raise the remote's session expiry limit, or lower mqtt.session_expiry to match.".to_owned(),
-        W::SessionLost => "Turn on persistence at the remote, and make its sessions outlast an outage (mqtt.session_expiry).".to_owned(),
-        W::ClientIdShared => "For retained = sync and a full link test, let the remote use the client id that it is sent (mosquitto: use_username_as_clientid false).".to_owned(),
-        W::RetainedSyncFailed => format!("See the detail. If the remote refuses the login or a subscription, let the link's user connect with the client id {clientid}:retained and subscribe to the filters of topics."),
-        W::RetainedSyncIncomplete => "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split topics into narrower filters.".to_owned(),
-        W::RetainedWildcardsIgnored => "List the retained topics in topics by name.".to_owned(),
-        W::RetainedSyncLimited => "Use a remote with MQTT 5, or lower links.resync_interval.".to_owned(),
+        W::SessionLost => "Enable session persistence at the remote, and set mqtt.session_expiry to longer than the outages that you expect.".to_owned(),
+        W::ClientIdShared => "To use retained = sync or run a full link test, configure the remote to use the client ID that each client sends (mosquitto: use_username_as_clientid false).".to_owned(),
+        W::RetainedSyncFailed => format!("The status message names the cause. If the remote refuses the login or a subscription, allow the link's user to connect with the client ID {clientid}:retained and to subscribe to the link's `topics` filters."),
+        W::RetainedSyncIncomplete => "Raise the remote's queue limit above its number of retained messages (mosquitto: max_queued_messages), or split the link's `topics` into narrower filters.".to_owned(),
+        W::RetainedWildcardsIgnored => "Add each retained topic to the link's `topics` by its full name, without wildcards.".to_owned(),
+        W::RetainedSyncLimited => "Use a remote that supports MQTT 5, or lower links.resync_interval to compare more often.".to_owned(),
         word => about_sinks(word).to_owned(),
     }
 }
 
-/// For links with `protocol = http` or `kafka`.
+/// Advice for the reasons of links with `protocol = http` or `kafka`.
 fn about_sinks(word: W) -> &'static str {
     match word {
         W::NotHttp => "Check the port, and whether the URL must begin with https://.",
         W::RequestTimeout => {
-            "Make the receiver answer before it does slow work, or raise http.timeout."
+            "Make the receiver respond before it does slow work, or raise http.timeout."
         }
         W::HttpUnavailable => {
-            "See the log of the receiver. It must answer 400 or 422, not 500, for a message that it will never take."
+            "Check the receiver's log. For a message that it will never accept, it must respond with 400 or 422, not 500."
         }
         W::HttpDenied => {
-            "Check username and password, the authorization in http.headers, and http.hmac_secret."
+            "Check the link's username and password, the authorization header in http.headers, and http.hmac_secret."
         }
         W::HttpWrongTarget => {
-            "Check the path of the URL in server, http.method, and the content-type in http.headers."
+            "Check the URL path in the link's server setting, http.method, and the content-type in http.headers."
         }
         W::HttpRedirected => {
-            "Put the final URL into server; often it has https:// or a slash at the end."
+            "Set the link's server to the final URL. It often differs only by https:// or a trailing slash."
         }
         W::KafkaUnavailable => {
-            "See the detail. This node must reach every address in advertised.listeners, and ssl.enable and username must fit the listener. On a slow line, raise kafka.timeout."
+            "The status message names the cause. This node must be able to reach every address in Kafka's advertised.listeners, and ssl.enable and username must match the Kafka listener. On a slow network, raise kafka.timeout."
         }
         W::SaslRefused => "Check username, password and kafka.sasl.",
         W::KafkaTopicMissing => "Create the topic, or correct kafka.topic.",
@@ -131,13 +131,13 @@ fn about_sinks(word: W) -> &'static str {
             "Raise max.message.bytes of the Kafka topic, and kafka.max_record_bytes to the same size. Set dead_letter_topic to keep such messages."
         }
         W::MessageRefused => {
-            "See the log of the receiver. Set dead_letter_topic to keep such messages, with the receiver's answer."
+            "Check the receiver's log. Set dead_letter_topic to keep such messages together with the receiver's response."
         }
         W::MessageUnsendable => {
-            "See the detail, and change the template or the publisher. Set dead_letter_topic to keep such messages."
+            "The status message names the cause. Change the template or the published messages. Set dead_letter_topic to keep such messages."
         }
         W::DeadLetterRefused => {
-            "Read the dead letters sooner, or raise the queue and packet limits of their subscriber."
+            "Consume the dead-letter topic faster, or raise the queue and packet size limits of its subscriber."
         }
         _ => "",
     }
@@ -149,7 +149,7 @@ pub(super) fn acl_rule(clientid: &str) -> String {
     let mut pattern = String::with_capacity(clientid.len());
     for character in clientid.chars() {
         match character {
-            // An escaped character of the pattern needs its backslash doubled in the text.
+            // Each backslash in the regular expression is doubled again for the quoted string.
             '\\' => pattern.push_str("\\\\\\\\"),
             '"' => pattern.push_str("\\\""),
             '.' | '^' | '$' | '*' | '+' | '?' | '(' | ')' | '[' | ']' | '{' | '}' | '|' => {
@@ -162,8 +162,8 @@ pub(super) fn acl_rule(clientid: &str) -> String {
     format!("{{allow, {{clientid, {{re, \"^{pattern}\"}}}}, all, [\"$LINK/#\"]}}.")
 }
 
-/// The link that the remote needs, as a body for `POST /cluster/links` there. `server` is ours to
-/// fill in: we do not know by which address the remote reaches us.
+/// The link that the remote needs, as a body for its `POST /cluster/links`. `server` is a
+/// placeholder, because this module does not know the address at which the remote reaches us.
 pub(super) fn counterpart_link(context: &AdviceContext<'_>) -> String {
     json!({
         "name": context.local_cluster,

@@ -1,20 +1,23 @@
-//! The machine words and their sentences.
+//! The reason codes of a link's status, and their messages.
+//!
+//! The dashboard recognises a message by its full text, so change its copy in
+//! `dashboard/src/i18n/reasons*.ts` together with the message.
 
 macro_rules! words {
     ($($variant:ident = $word:literal, $sentence:literal;)*) => {
-        /// One cause. The word is stable; scripts and tests compare it.
+        /// A reason in a link's status. Its code is stable, because scripts and tests compare it.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         pub enum ReasonWord { $(#[doc = $sentence] $variant),* }
 
         impl ReasonWord {
             pub const ALL: &'static [ReasonWord] = &[$(ReasonWord::$variant),*];
 
-            /// The machine word.
+            /// The machine-readable reason code.
             pub const fn as_str(self) -> &'static str {
                 match self { $(ReasonWord::$variant => $word),* }
             }
 
-            /// One sentence for people.
+            /// The human-readable message.
             pub const fn sentence(self) -> &'static str {
                 match self { $(ReasonWord::$variant => $sentence),* }
             }
@@ -117,7 +120,7 @@ words! {
 }
 
 impl ReasonWord {
-    /// The remote answered, and somebody must change something there or here.
+    /// Whether the remote responded with a refusal, which needs a configuration change on one side.
     pub const fn is_refusal(self) -> bool {
         use ReasonWord as W;
         matches!(
@@ -141,7 +144,7 @@ impl ReasonWord {
         ) || self.is_about_invitation()
     }
 
-    /// The remote has closed the connection, perhaps because of the last packet.
+    /// Whether the remote closed the connection, possibly because of the last packet sent.
     pub const fn is_hang_up(self) -> bool {
         use ReasonWord as W;
         matches!(
@@ -154,7 +157,7 @@ impl ReasonWord {
         )
     }
 
-    /// A hub names these in the reason string of its CONNACK.
+    /// Whether this is an invitation error, which a hub sends as the reason string of its CONNACK.
     pub const fn is_about_invitation(self) -> bool {
         use ReasonWord as W;
         matches!(
@@ -166,12 +169,12 @@ impl ReasonWord {
         )
     }
 
-    /// The reason with this machine word.
+    /// Looks up a reason by its code.
     pub fn parse(word: &str) -> Option<ReasonWord> {
         Self::ALL.iter().copied().find(|known| known.as_str() == word)
     }
 
-    /// The reason behind an acknowledgement of 0x80 or more.
+    /// The reason for an acknowledgement with an error code (0x80 or higher).
     pub const fn from_ack(code: u8) -> ReasonWord {
         match code {
             0x87 => ReasonWord::AclDenied,

@@ -13,7 +13,7 @@ fn context() -> AdviceContext<'static> {
 }
 
 #[test]
-fn planted_escapes_newlines_and_bidi_marks_do_not_survive() {
+fn control_and_bidi_characters_in_remote_text_are_escaped() {
     let planted = "\u{1b}[31mred\r\nlog line\u{202e}evil\u{7f}\u{9b}";
     let text = bounded(planted);
     assert!(text.chars().all(|c| !c.is_control() && !is_invisible(c)), "{text:?}");
@@ -21,21 +21,21 @@ fn planted_escapes_newlines_and_bidi_marks_do_not_survive() {
 }
 
 #[test]
-fn a_long_remote_text_is_cut() {
+fn long_remote_text_is_truncated() {
     let text = bounded(&"ä".repeat(10_000));
     assert_eq!(text.chars().count(), REMOTE_TEXT_CHARS_MAX + 1);
     assert!(text.ends_with('…'));
 }
 
 #[test]
-fn machine_words_are_unique() {
+fn reason_codes_are_unique() {
     let mut words: Vec<_> = ReasonWord::ALL.iter().map(|word| word.as_str()).collect();
     words.sort_unstable();
     words.dedup();
     assert_eq!(words.len(), ReasonWord::ALL.len());
 }
 
-/// Whether retrying sooner or later may help without anybody acting.
+/// Whether the problem may go away through retries alone, without user action.
 fn heals_by_itself(word: ReasonWord) -> bool {
     use ReasonWord as W;
     matches!(
@@ -58,7 +58,7 @@ fn heals_by_itself(word: ReasonWord) -> bool {
 }
 
 #[test]
-fn what_needs_a_person_comes_with_advice() {
+fn every_reason_that_needs_user_action_has_advice() {
     for word in ReasonWord::ALL {
         let advice = Reason::new(*word).advice(&context());
         assert!(heals_by_itself(*word) || !advice.is_empty(), "{}", word.as_str());
@@ -66,7 +66,7 @@ fn what_needs_a_person_comes_with_advice() {
 }
 
 #[test]
-fn refused_by_acl_brings_the_rule_of_the_guide() {
+fn acl_denied_advice_contains_the_documented_acl_rule() {
     assert_eq!(
         acl_rule("clink-us-east"),
         r#"{allow, {clientid, {re, "^clink-us-east"}}, all, ["$LINK/#"]}."#
@@ -80,7 +80,7 @@ fn refused_by_acl_brings_the_rule_of_the_guide() {
 }
 
 #[test]
-fn unknown_cluster_brings_a_link_that_parses_as_json() {
+fn unknown_cluster_advice_contains_a_link_as_valid_json() {
     let link: serde_json::Value = serde_json::from_str(&counterpart_link(&context())).unwrap();
     assert_eq!(link["name"], "us-east");
     let advice = Reason::new(ReasonWord::UnknownCluster).advice(&context());
@@ -88,7 +88,7 @@ fn unknown_cluster_brings_a_link_that_parses_as_json() {
 }
 
 #[test]
-fn the_three_refusal_words_are_understood() {
+fn handshake_refusal_codes_map_to_their_reasons() {
     for (text, word) in [
         ("unknown_cluster", ReasonWord::UnknownCluster),
         ("bad_remote_cluster_link_name", ReasonWord::BadRemoteClusterName),

@@ -1,4 +1,5 @@
-//! One run through all local routes: a snapshot, in batches, each acknowledged (W-22).
+//! A route bootstrap: sends a snapshot of all local routes, one acknowledged batch at a time
+//! (W-22).
 
 use super::PacketToken;
 use crate::message::{BatchLimits, Batches, RouteAction, RouteKey, RouteOp};
@@ -8,7 +9,7 @@ type Adds = std::iter::Map<std::vec::IntoIter<RouteKey>, fn(RouteKey) -> RouteOp
 
 pub(super) struct Bootstrap {
     started: Instant,
-    /// `None` until the snapshot has come.
+    /// The batches still to send; `None` until the route snapshot has arrived.
     batches: Option<Batches<Adds>>,
     outstanding: Option<Outstanding>,
 }
@@ -28,7 +29,7 @@ impl Bootstrap {
         self.started
     }
 
-    /// The snapshot has come; a second one is ignored.
+    /// Splits the route snapshot into batches. A second snapshot is ignored.
     pub(super) fn begin(&mut self, routes: Vec<RouteKey>, actor: &str, limits: BatchLimits) {
         if self.batches.is_none() {
             let add: fn(RouteKey) -> RouteOp = |key| RouteOp { action: RouteAction::Add, key };
@@ -56,7 +57,7 @@ impl Bootstrap {
         self.outstanding.as_ref().is_some_and(|outstanding| outstanding.token == token)
     }
 
-    /// Returns how many routes the acknowledged batch held.
+    /// Records the PUBACK of the outstanding batch, and returns its number of routes.
     pub(super) fn acknowledged(&mut self) -> u64 {
         self.outstanding.take().map_or(0, |outstanding| outstanding.entries)
     }

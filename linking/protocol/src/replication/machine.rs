@@ -22,33 +22,33 @@ use crate::topics;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
 
-/// An answer is a small map; more is not an answer.
+/// Decode limits for a handshake response, which is only a small map.
 const ANSWER_LIMITS: DecodeLimits =
     DecodeLimits { depth: 16, terms: 256, inflated_bytes: 64 * 1024 };
 
-/// One actor of one link on one node.
+/// The state machine that replicates the routes of one node to the remote of one link.
 pub struct Replication {
     settings: ReplicationSettings,
-    /// `None` while a new one is awaited.
+    /// The actor's incarnation; `None` while the shell is persisting a new one.
     incarnation: Option<u64>,
     entropy: Entropy,
     state: State,
     retry: Retry,
     limits: BatchLimits,
     syncer: Syncer,
-    /// A snapshot of this incarnation was taken: from then on every change counts.
+    /// This incarnation has taken a route snapshot, so all further changes must be recorded.
     collecting: bool,
-    /// A bootstrap of this incarnation was acknowledged to its end.
+    /// The remote has acknowledged a complete bootstrap of this incarnation.
     bootstrapped: bool,
-    /// Last sign that the remote took something in.
+    /// When the remote last acknowledged a handshake or a route batch.
     acknowledged_at: Option<Instant>,
     heartbeat_at: Instant,
-    /// The heartbeat whose PUBACK is awaited: a remote that shuts us out says so there.
+    /// The heartbeat that awaits its PUBACK, in which a remote reports that it revoked our access.
     heartbeat: Option<PacketToken>,
-    /// An online actor introduces itself anew; until that fails it is shown as online.
-    doubted: bool,
+    /// An online actor is repeating its handshake; it is still shown as online unless that fails.
+    is_rechecking: bool,
     resync_at: Option<Instant>,
-    /// When the last request was sent, and how long the handshake may take on this connection.
+    /// When the last request was sent.
     asked_at: Instant,
     answer_limit: Duration,
     next_token: u64,
@@ -58,7 +58,7 @@ pub struct Replication {
 }
 
 impl Replication {
-    /// An actor that connects at its first event. `incarnation` is persisted already (W-11).
+    /// Creates an actor that connects at its first tick. `incarnation` must be persisted (W-11).
     pub fn new(
         settings: ReplicationSettings,
         incarnation: u64,
@@ -78,7 +78,7 @@ impl Replication {
             acknowledged_at: None,
             heartbeat_at: now,
             heartbeat: None,
-            doubted: false,
+            is_rechecking: false,
             resync_at: None,
             asked_at: now,
             answer_limit: ANSWER_LIMIT,
@@ -89,7 +89,7 @@ impl Replication {
         }
     }
 
-    /// Where the actor stands, with the last cause.
+    /// The actor's current phase, with the reason for the last failure.
     pub fn phase(&self) -> (Phase, Option<&Reason>) {
         (self.shown.0, self.shown.1.as_ref())
     }
@@ -98,7 +98,7 @@ impl Replication {
         ReplicationCounters { pending: self.syncer.len() as u64, ..self.counters }
     }
 
-    /// Takes an event, returns what to do, in order. Late or unexpected events change nothing.
+    /// Handles an event and returns the commands to perform, in order. Late events are ignored.
     pub fn handle(&mut self, now: Instant, event: Event) -> Vec<Command> {
         let mut out = Vec::new();
         match event {
@@ -132,7 +132,7 @@ impl Replication {
                 }
             }
             Event::RemoteSpoke => self.remote_spoke(now, &mut out),
-            Event::Doubt => self.doubt(now, &mut out),
+            Event::Doubt => self.recheck(now, &mut out),
             Event::Stop => self.stop(&mut out),
         }
         out
@@ -242,7 +242,7 @@ impl Replication {
                 }
             }
             Ok(_) => {
-                let detail = "the answer to the handshake is something else";
+                let detail = "the handshake got an unexpected response";
                 self.fail(now, Reason::with_detail(ReasonWord::ProtocolError, detail), out);
             }
             Err(error) => {
@@ -299,7 +299,7 @@ impl Replication {
         }
     }
 
-    /// PUBACK and answer come in any order; the handshake is over with the second (W-7).
+    /// Completes the handshake once both its PUBACK and its response have arrived (W-7).
     fn accept_when_complete(&mut self, now: Instant, out: &mut Vec<Command>) {
         let State::Handshaking(Handshake { acknowledged: true, answer: Some(need), .. }) =
             self.state
@@ -312,7 +312,7 @@ impl Replication {
         self.acknowledged_at = Some(now);
         self.heartbeat_at = now + self.settings.heartbeat_interval;
         if need || !self.bootstrapped || stale {
-            // First, because the snapshot may come while the command for it is performed.
+            // Report the phase first: the snapshot may be fed back while its command is performed.
             self.show_quietly(Phase::Bootstrapping, out);
             self.start_bootstrap(now, out);
         } else {
@@ -321,7 +321,7 @@ impl Replication {
     }
 
     fn start_bootstrap(&mut self, now: Instant, out: &mut Vec<Command>) {
-        // Whatever was added and not yet sent is part of the snapshot; deletes are not.
+        // Pending adds are included in the snapshot; pending deletes are not, so they are kept.
         self.syncer.forget_adds();
         self.collecting = true;
         self.bootstrapped = false;
@@ -355,7 +355,7 @@ impl Replication {
         self.resync_at = self.settings.resync_interval.map(|interval| now + interval);
         self.state = State::Online(Sync { send_at, ..Sync::default() });
         self.retry.succeeded();
-        self.doubted = false;
+        self.is_rechecking = false;
         self.show(Phase::Online, None, true, out);
         self.heartbeat_at = now;
         self.heartbeat_when_due(now, out);
@@ -375,7 +375,7 @@ impl Replication {
         };
         self.heartbeat_at = now + self.settings.heartbeat_interval;
         let heartbeat = Heartbeat { actor: self.settings.actor.clone(), incarnation };
-        // A remote that is slow to acknowledge one gets the next at QoS 0: at most one waits.
+        // While a heartbeat is unacknowledged, send the next at QoS 0, so only one is in flight.
         let token = self.heartbeat.is_none().then(|| self.token());
         self.heartbeat = self.heartbeat.or(token);
         out.push(self.packet(token, heartbeat.encode(), None));
@@ -387,7 +387,7 @@ impl Replication {
         }
     }
 
-    /// Gives the connection up by our own decision.
+    /// Closes the connection from our side and schedules a retry.
     fn fail(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         if !matches!(self.state, State::Disconnected { .. } | State::Stopped) {
             out.push(Command::Close);
@@ -397,7 +397,7 @@ impl Replication {
 
     fn disconnect(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         self.syncer.unsent();
-        self.doubted = false;
+        self.is_rechecking = false;
         let reason = self.retry.judge_takeover(now, reason);
         let retry_at = self.retry.next_attempt(now, (self.entropy)());
         self.state = State::Disconnected { retry_at };
@@ -406,7 +406,7 @@ impl Replication {
         self.show(phase, Some(reason), loud, out);
     }
 
-    /// Somebody has corrected the other side, perhaps: what was refused may be taken now.
+    /// Retries a rejected link early: a handshake from the remote suggests that its side was fixed.
     fn remote_spoke(&mut self, now: Instant, out: &mut Vec<Command>) {
         if let (State::Disconnected { retry_at }, Phase::Rejected) = (&mut self.state, self.shown.0)
         {
@@ -415,11 +415,11 @@ impl Replication {
         }
     }
 
-    /// On a new connection: EMQX takes one handshake on each.
-    fn doubt(&mut self, now: Instant, out: &mut Vec<Command>) {
-        if self.shown.0 == Phase::Online && !self.doubted {
+    /// Repeats the handshake on a new connection, because EMQX accepts only one per connection.
+    fn recheck(&mut self, now: Instant, out: &mut Vec<Command>) {
+        if self.shown.0 == Phase::Online && !self.is_rechecking {
             self.syncer.unsent();
-            self.doubted = true;
+            self.is_rechecking = true;
             out.push(Command::Close);
             self.connect(now, out);
         }
@@ -436,9 +436,9 @@ impl Replication {
         self.show(Phase::Disabled, Some(ReasonWord::Disabled.into()), true, out);
     }
 
-    /// A step of an attempt: the reason of the last failure stays visible until it succeeds.
+    /// Reports an intermediate phase at debug level, keeping the last failure reason visible.
     fn show_quietly(&mut self, phase: Phase, out: &mut Vec<Command>) {
-        if self.doubted {
+        if self.is_rechecking {
             return;
         }
         let reason = self.shown.1.clone();

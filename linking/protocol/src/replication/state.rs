@@ -1,17 +1,17 @@
-//! Where a replication actor stands, and until when (docs/dev/link-protocol.md).
+//! The states of a replication actor and their deadlines (docs/dev/link-protocol.md).
 
 use super::bootstrap::Bootstrap;
 use super::{BATCH_ACK_LIMIT, PacketToken};
 use crate::ids::RequestId;
 use std::time::{Duration, Instant};
 
-/// Wait after an event to gather more (W-23).
+/// Delay after a route change, to batch it with further changes (W-23).
 pub(super) const GATHER: Duration = Duration::from_millis(10);
-/// After a refused batch: nothing before this, not even for new events (W-23).
+/// Minimum pause after a refused batch, even if there are new route changes (W-23).
 pub(super) const ERROR_PAUSE: Duration = Duration::from_millis(200);
-/// After a refused batch: next try without new events (W-23).
+/// Delay before a refused batch is retried if there are no new route changes (W-23).
 pub(super) const ERROR_RETRY: Duration = Duration::from_millis(500);
-/// Refused batches in a row before the connection is given up.
+/// The connection is closed after this many consecutive refused batches.
 pub(super) const BATCH_ERRORS_MAX: u32 = 3;
 
 pub(super) enum State {
@@ -23,7 +23,7 @@ pub(super) enum State {
         deadline: Instant,
     },
     Handshaking(Handshake),
-    /// The first run, and the resyncs, which do not change the phase shown.
+    /// Sending all routes, after a handshake or as a periodic resync. A resync is shown as online.
     Bootstrapping {
         work: Bootstrap,
     },
@@ -36,7 +36,7 @@ pub(super) struct Handshake {
     pub(super) token: PacketToken,
     pub(super) deadline: Instant,
     pub(super) acknowledged: bool,
-    /// `need_bootstrap` of an accepting answer.
+    /// The `need_bootstrap` flag of the remote's response, once it has accepted the handshake.
     pub(super) answer: Option<bool>,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Sync {
 }
 
 impl State {
-    /// Restarts the timeout of the request that is unanswered.
+    /// Restarts the timeout of the outstanding request.
     pub(super) fn postpone(&mut self, now: Instant, answer_limit: Duration) {
         match self {
             State::Subscribing { deadline } | State::Handshaking(Handshake { deadline, .. }) => {
@@ -64,7 +64,8 @@ impl State {
         }
     }
 
-    /// When the state must be looked at again, with the two times that outlive it.
+    /// The earliest deadline of this state, including the heartbeat and resync timers if they
+    /// apply.
     pub(super) fn deadline(
         &self,
         heartbeat_at: Instant,

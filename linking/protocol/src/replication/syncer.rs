@@ -1,16 +1,16 @@
-//! Changes that wait for the remote: the last operation per key, sent in batches (W-23).
+//! Pending route changes for the remote: the last operation per route, sent in batches (W-23).
 
 use crate::message::{BatchLimits, RouteAction, RouteKey, RouteOp, entry_bytes};
 use std::collections::BTreeSet;
 
-/// The change map of one actor. A newer operation replaces the older one of the same key and never
-/// cancels it: the remote may or may not have seen the older one. Ordered, so that a schedule
-/// replays exactly.
+/// The pending route changes of one actor. A newer operation replaces the older one for the same
+/// route rather than cancelling it, because the remote may or may not have seen the older one.
+/// Sorted, so that simulations are deterministic.
 #[derive(Debug, Default)]
 pub struct Syncer {
     adds: BTreeSet<RouteKey>,
     deletes: BTreeSet<RouteKey>,
-    /// Sent and not yet acknowledged.
+    /// The batch that is sent and not yet acknowledged.
     outstanding: Vec<RouteOp>,
 }
 
@@ -28,7 +28,7 @@ impl Syncer {
         }
     }
 
-    /// Operations that wait, the unacknowledged ones included.
+    /// The number of pending operations, including those sent but not yet acknowledged.
     pub fn len(&self) -> usize {
         self.waiting().saturating_add(self.outstanding.len())
     }
@@ -43,13 +43,13 @@ impl Syncer {
 
     /// Whether the remote has yet to acknowledge this route.
     pub fn is_adding(&self, key: &RouteKey) -> bool {
-        // A batch has its adds first, in order.
+        // A batch starts with its adds, sorted by key, so binary search works.
         let adds = self.outstanding.partition_point(|op| op.action == RouteAction::Add);
         let sent = self.outstanding.get(..adds).unwrap_or_default();
         self.adds.contains(key) || sent.binary_search_by(|op| op.key.cmp(key)).is_ok()
     }
 
-    /// Something can be sent now.
+    /// Whether a batch can be sent now: changes are pending and none is outstanding.
     pub fn has_work(&self) -> bool {
         self.outstanding.is_empty() && self.waiting() > 0
     }
@@ -58,7 +58,7 @@ impl Syncer {
         *self = Syncer::default();
     }
 
-    /// Forgets the adds that wait: a snapshot taken now has them.
+    /// Discards the unsent adds, because a snapshot taken now includes them.
     pub fn forget_adds(&mut self) {
         self.adds.clear();
     }
@@ -69,7 +69,7 @@ impl Syncer {
         if !self.outstanding.is_empty() {
             return &[];
         }
-        let mut room = limits.bytes.saturating_sub(actor_bytes.saturating_add(64));
+        let mut bytes_left = limits.bytes.saturating_sub(actor_bytes.saturating_add(64));
         while self.outstanding.len() < limits.entries {
             let (set, action) = if self.adds.is_empty() {
                 (&mut self.deletes, RouteAction::Delete)
@@ -79,24 +79,24 @@ impl Syncer {
             let Some(key) = set.pop_first() else { break };
             let op = RouteOp { action, key };
             let bytes = entry_bytes(&op);
-            if bytes > room && !self.outstanding.is_empty() {
+            if bytes > bytes_left && !self.outstanding.is_empty() {
                 set.insert(op.key);
                 break;
             }
-            room = room.saturating_sub(bytes);
+            bytes_left = bytes_left.saturating_sub(bytes);
             self.outstanding.push(op);
         }
         &self.outstanding
     }
 
-    /// The outstanding batch arrived. Returns how many adds and deletes it held.
+    /// Records the PUBACK of the outstanding batch, and returns its numbers of adds and deletes.
     pub fn acknowledged(&mut self) -> (u64, u64) {
         let counts = count(&self.outstanding);
         self.outstanding.clear();
         counts
     }
 
-    /// The outstanding batch may or may not have arrived: it waits again, below newer operations.
+    /// Requeues the outstanding batch, which may have been lost. Newer operations take precedence.
     pub fn unsent(&mut self) {
         for op in std::mem::take(&mut self.outstanding) {
             if !self.adds.contains(&op.key) && !self.deletes.contains(&op.key) {
@@ -106,7 +106,7 @@ impl Syncer {
     }
 }
 
-/// Adds and deletes in a batch.
+/// Counts the adds and the deletes in a batch.
 pub(super) fn count(ops: &[RouteOp]) -> (u64, u64) {
     let adds = ops.iter().filter(|op| op.action == RouteAction::Add).count() as u64;
     (adds, (ops.len() as u64).saturating_sub(adds))
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_operation_replaces_the_older_and_is_still_sent() {
+    fn delete_replaces_a_pending_add_and_is_still_sent() {
         let mut syncer = Syncer::default();
         syncer.push(RouteOp::add("t", "t"));
         syncer.push(RouteOp::delete("t", "t"));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn adds_leave_before_deletes_when_a_batch_splits() {
+    fn adds_are_sent_before_deletes_across_batches() {
         let mut syncer = Syncer::default();
         syncer.push(RouteOp::delete("a", "a"));
         syncer.push(RouteOp::add("b", "b"));
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_may_be_lost_waits_again_below_newer_operations() {
+    fn requeued_batch_does_not_override_newer_operations() {
         let mut syncer = Syncer::default();
         syncer.push(RouteOp::add("a", "a"));
         syncer.push(RouteOp::add("b", "b"));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_bound_a_batch_but_one_large_operation_goes_alone() {
+    fn operation_above_the_byte_limit_is_sent_in_its_own_batch() {
         let mut syncer = Syncer::default();
         let large = "x".repeat(2000);
         syncer.push(RouteOp::add(&large, "1"));

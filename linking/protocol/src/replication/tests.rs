@@ -21,7 +21,7 @@ fn settings() -> ReplicationSettings {
     }
 }
 
-/// A machine, the time, and the last handshake packet.
+/// Test fixture: a replication actor with a simulated clock.
 struct Rig {
     actor: Replication,
     now: Instant,
@@ -42,7 +42,7 @@ impl Rig {
         self.feed(Event::Tick)
     }
 
-    /// Up to the handshake packet; returns its token.
+    /// Drives the actor until it sends its handshake, and returns that packet's token.
     fn handshake(&mut self) -> PacketToken {
         let commands = self.feed(Event::Tick);
         assert!(matches!(commands.first(), Some(Command::Connect { .. })), "{commands:?}");
@@ -65,7 +65,7 @@ impl Rig {
         self.feed(Event::PubAck { token, code: 0x10 })
     }
 
-    /// Connects, hears `need_bootstrap`, and returns the commands of the acceptance.
+    /// Connects, accepts the handshake with `need_bootstrap`, and returns the resulting commands.
     fn accepted(&mut self, need_bootstrap: bool) -> Vec<Command> {
         let token = self.handshake();
         assert_eq!(self.ack(token), []);
@@ -87,7 +87,7 @@ fn request_id() -> String {
     RequestId::from_random(7_u64.to_be_bytes()).as_str().to_owned()
 }
 
-/// The token of the only packet among the commands that is acknowledged and no heartbeat.
+/// The token of the only QoS 1 packet in `commands` that is not a heartbeat.
 fn token(commands: &[Command]) -> PacketToken {
     let is_heartbeat = |command: &Command| heartbeats(std::slice::from_ref(command)) == 1;
     let tokens: Vec<PacketToken> = commands
@@ -102,7 +102,7 @@ fn token(commands: &[Command]) -> PacketToken {
     tokens[0]
 }
 
-/// What the published packets say.
+/// Decodes the control operations that `commands` publish.
 fn sent(commands: &[Command]) -> Vec<ControlOp> {
     commands
         .iter()
@@ -134,7 +134,7 @@ fn changed(filter: &str) -> Event {
 }
 
 #[test]
-fn the_handshake_introduces_the_actor_and_says_where_to_answer() {
+fn handshake_carries_incarnation_target_and_response_topic() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
     rig.feed(Event::Connected { maximum_packet_size: None, round_trip: Duration::ZERO });
@@ -147,7 +147,7 @@ fn the_handshake_introduces_the_actor_and_says_where_to_answer() {
 }
 
 #[test]
-fn answer_and_puback_complete_the_handshake_in_either_order() {
+fn response_and_puback_complete_the_handshake_in_either_order() {
     let mut rig = Rig::new();
     assert!(rig.accepted(true).contains(&Command::TakeSnapshot));
 
@@ -158,7 +158,7 @@ fn answer_and_puback_complete_the_handshake_in_either_order() {
 }
 
 #[test]
-fn an_answer_to_another_request_counts_for_nothing() {
+fn response_with_other_correlation_data_is_ignored() {
     let mut rig = Rig::new();
     let token = rig.handshake();
     rig.ack(token);
@@ -169,7 +169,7 @@ fn an_answer_to_another_request_counts_for_nothing() {
 }
 
 #[test]
-fn the_first_acceptance_always_bootstraps() {
+fn first_accepted_handshake_always_starts_a_bootstrap() {
     let mut rig = Rig::new();
     assert!(rig.accepted(false).contains(&Command::TakeSnapshot));
 }
@@ -189,7 +189,7 @@ fn a_bootstrap_sends_all_routes_and_then_the_actor_is_online() {
 }
 
 #[test]
-fn nothing_to_report_is_no_packet_at_all() {
+fn empty_route_snapshot_sends_no_batch() {
     let mut rig = Rig::new();
     rig.accepted(true);
     let commands = rig.feed(Event::Snapshot(Vec::new()));
@@ -215,7 +215,7 @@ fn a_large_bootstrap_waits_for_each_puback_and_keeps_its_heartbeats() {
 }
 
 #[test]
-fn changes_gather_for_ten_milliseconds_and_one_packet_is_outstanding() {
+fn route_changes_are_batched_for_10_ms_with_one_batch_in_flight() {
     let mut rig = Rig::new();
     rig.online();
     assert_eq!(rig.feed(changed("a")), []);
@@ -231,7 +231,7 @@ fn changes_gather_for_ten_milliseconds_and_one_packet_is_outstanding() {
 }
 
 #[test]
-fn changes_during_the_bootstrap_leave_after_it() {
+fn route_changes_during_a_bootstrap_are_sent_after_it() {
     let mut rig = Rig::new();
     rig.accepted(true);
     let first = rig.feed(Event::Snapshot(vec![RouteKey::new("a", "a")]));
@@ -241,7 +241,7 @@ fn changes_during_the_bootstrap_leave_after_it() {
 }
 
 #[test]
-fn changes_before_the_first_snapshot_are_in_the_snapshot() {
+fn route_changes_before_the_first_snapshot_are_not_queued() {
     let mut rig = Rig::new();
     rig.feed(changed("a"));
     assert_eq!(rig.actor.counters().pending, 0);
@@ -251,7 +251,7 @@ fn changes_before_the_first_snapshot_are_in_the_snapshot() {
 }
 
 #[test]
-fn a_quick_reconnect_that_needs_no_bootstrap_sends_only_what_is_pending() {
+fn quick_reconnect_sends_only_pending_route_changes() {
     let mut rig = Rig::new();
     rig.online();
     rig.feed(changed("a"));
@@ -266,7 +266,7 @@ fn a_quick_reconnect_that_needs_no_bootstrap_sends_only_what_is_pending() {
 }
 
 #[test]
-fn a_bootstrap_that_was_cut_off_starts_again() {
+fn interrupted_bootstrap_restarts_after_reconnect() {
     let mut rig = Rig::new();
     rig.accepted(true);
     rig.feed(Event::Snapshot(vec![RouteKey::new("a", "a")]));
@@ -276,7 +276,7 @@ fn a_bootstrap_that_was_cut_off_starts_again() {
 }
 
 #[test]
-fn old_remotes_say_false_so_ten_silent_seconds_force_a_bootstrap() {
+fn reconnect_after_ten_seconds_bootstraps_even_if_not_requested() {
     let mut rig = Rig::new();
     rig.online();
     rig.now += 11 * SECOND;
@@ -295,7 +295,7 @@ fn heartbeats_flow_every_ten_seconds_while_online() {
 }
 
 #[test]
-fn every_ten_minutes_all_routes_are_told_again_without_a_change_of_phase() {
+fn periodic_resync_resends_all_routes_and_stays_online() {
     let mut rig = Rig::new();
     rig.online();
     let commands = rig.after(RESYNC_INTERVAL);
@@ -308,7 +308,7 @@ fn every_ten_minutes_all_routes_are_told_again_without_a_change_of_phase() {
 }
 
 #[test]
-fn a_resync_that_was_cut_off_is_made_up_for() {
+fn interrupted_resync_restarts_after_reconnect() {
     let mut rig = Rig::new();
     rig.online();
     rig.feed(changed("a"));
@@ -316,7 +316,7 @@ fn a_resync_that_was_cut_off_is_made_up_for() {
     let commands = rig.feed(Event::Tick);
     rig.ack(token(&commands));
     rig.feed(changed("b"));
-    // The resync is due before the gathered change leaves; its snapshot has the change.
+    // The resync is due before the batched change is sent, so its snapshot includes the change.
     let commands = rig.after(Duration::from_millis(1));
     assert!(commands.contains(&Command::TakeSnapshot), "{commands:?}");
     rig.feed(Event::Lost(ReasonWord::ConnectionLost.into()));
@@ -325,7 +325,7 @@ fn a_resync_that_was_cut_off_is_made_up_for() {
 }
 
 #[test]
-fn a_refusal_shows_as_rejected_with_its_word_and_is_tried_again_within_five_seconds() {
+fn refused_handshake_shows_its_reason_and_retries_within_5_seconds() {
     for (text, word) in [
         ("unknown_cluster", ReasonWord::UnknownCluster),
         ("bad_remote_cluster_link_name", ReasonWord::BadRemoteClusterName),
@@ -345,7 +345,7 @@ fn a_refusal_shows_as_rejected_with_its_word_and_is_tried_again_within_five_seco
 }
 
 #[test]
-fn a_remote_that_speaks_to_us_is_asked_again_soon_and_only_after_a_refusal() {
+fn handshake_from_the_remote_hastens_a_retry_only_after_a_refusal() {
     let mut rig = Rig::new();
     rig.handshake();
     rig.answer(InitResult::Refused { reason: "unknown_cluster".into() });
@@ -355,11 +355,11 @@ fn a_remote_that_speaks_to_us_is_asked_again_soon_and_only_after_a_refusal() {
     let lost = Reason::new(ReasonWord::ConnectionRefused);
     rig.feed(Event::Lost(lost));
     rig.feed(Event::RemoteSpoke);
-    assert_eq!(rig.after(Duration::from_millis(500)), [], "nothing says that it can be reached");
+    assert_eq!(rig.after(Duration::from_millis(500)), [], "no early retry after a network error");
 }
 
 #[test]
-fn the_reason_stays_visible_while_the_next_attempt_runs() {
+fn failure_reason_stays_visible_during_the_next_attempt() {
     let mut rig = Rig::new();
     rig.feed(Event::Tick);
     rig.feed(Event::Lost(ReasonWord::ConnectionRefused.into()));
@@ -388,7 +388,7 @@ fn a_handshake_refused_by_access_rules_is_reported_at_once() {
 }
 
 #[test]
-fn silence_ends_each_step_in_its_time() {
+fn unanswered_handshake_and_batch_time_out() {
     let mut rig = Rig::new();
     rig.handshake();
     assert!(rig.after(ANSWER_LIMIT).contains(&Command::Close));
@@ -402,7 +402,7 @@ fn silence_ends_each_step_in_its_time() {
 }
 
 #[test]
-fn a_refused_batch_is_tried_again_after_half_a_second_or_with_the_next_change() {
+fn refused_batch_is_retried_after_500_ms_or_with_the_next_change() {
     let refused = |token| Event::PubAck { token, code: 0x97 };
     let mut rig = Rig::new();
     rig.online();
@@ -422,7 +422,7 @@ fn a_refused_batch_is_tried_again_after_half_a_second_or_with_the_next_change() 
 }
 
 #[test]
-fn too_many_changes_start_over_with_a_new_incarnation() {
+fn too_many_pending_changes_start_a_new_incarnation() {
     let mut rig = Rig::new();
     rig.online();
     rig.feed(Event::Lost(ReasonWord::ConnectionLost.into()));
@@ -442,7 +442,7 @@ fn too_many_changes_start_over_with_a_new_incarnation() {
 }
 
 #[test]
-fn an_answer_that_is_no_answer_is_a_protocol_error() {
+fn invalid_handshake_response_is_a_protocol_error() {
     for payload in [Bytes::from_static(b"garbage"), {
         let result = InitResult::Accepted { need_bootstrap: true };
         ActorInitAck::new("other@h", result).encode()
@@ -457,7 +457,7 @@ fn an_answer_that_is_no_answer_is_a_protocol_error() {
 }
 
 #[test]
-fn after_stop_nothing_happens_any_more() {
+fn stopped_actor_ignores_all_events() {
     let mut rig = Rig::new();
     rig.online();
     assert!(rig.feed(Event::Stop).contains(&Command::Close));
@@ -469,7 +469,7 @@ fn after_stop_nothing_happens_any_more() {
 }
 
 #[test]
-fn a_handshake_has_no_timeout_while_bytes_move() {
+fn handshake_does_not_time_out_while_the_connection_makes_progress() {
     let mut rig = Rig::new();
     rig.handshake();
     for _ in 0..600 {

@@ -1,7 +1,8 @@
-//! Which filters a comparison has still to read, and how many at once.
+//! Plans which filters a retained-message comparison reads from the remote, and how many at once.
 //!
-//! The plan outlives a connection, so an interrupted comparison goes on where it was. MQTT cannot resume
-//! the answer to one filter. When that is cut short, narrower filters get more of it.
+//! The plan survives a reconnect, so an interrupted comparison continues where it stopped. MQTT
+//! cannot resume the retained messages of a single filter, so a filter whose results are truncated
+//! is split into narrower ones.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,11 +10,12 @@ use spanmq_topic::{is_subset, matches};
 
 use crate::reason::ReasonWord;
 
-/// Up to so many distinct endings, a filter is split by how its topics end; beyond, by how they begin.
+/// With at most this many distinct topic suffixes, a filter is split by suffix (`d/+/state`); with
+/// more, by the next level (`d/1/#`).
 const ENDINGS_MAX: usize = 64;
-/// Narrower filters of one comparison.
+/// Maximum number of narrower filters that splitting may add in one comparison.
 const NARROWER_MAX: usize = 10_000;
-/// A filter is split when so many connections have ended in its answer.
+/// A filter is split after this many connections were lost while it was being read.
 const INTERRUPTIONS_MAX: u32 = 2;
 
 /// What a refusal in SUBACK means.
@@ -24,19 +26,20 @@ pub enum Refusal {
     Denied,
 }
 
-/// All topics and filters are spelled as at the remote.
+/// The filters that a comparison still has to read. Topics and filters are in the remote's
+/// namespace.
 #[derive(Debug, Default)]
 pub struct ReadPlan {
     pending: VecDeque<String>,
-    /// The topics whose values have come.
+    /// The topics whose retained values have been received.
     pub seen: BTreeSet<String>,
     pub denied: Vec<String>,
-    /// A filter whose answer was cut short.
+    /// The first filter for which the remote's retained messages were incomplete.
     pub truncated: Option<String>,
     /// Subscriptions that the remote allows on one connection, as far as is known.
     pub at_once: usize,
     narrower: usize,
-    /// The filter that was being read when the last connections ended, and how many they were.
+    /// The filter that was being read at the last disconnects, and the number of those disconnects.
     interrupted: Option<(String, u32)>,
 }
 
@@ -49,7 +52,7 @@ impl ReadPlan {
         self.pending.extend(filters);
     }
 
-    /// The next filters; they stay pending until they are [`Self::done`].
+    /// The next filters to read; they stay pending until [`Self::done`] is called for them.
     pub fn next(&self, count: usize) -> Vec<String> {
         self.pending.iter().take(count.min(self.at_once)).cloned().collect()
     }
@@ -63,9 +66,10 @@ impl ReadPlan {
         self.denied.iter().any(|filter| is_subset(topic, filter))
     }
 
-    /// The remote has refused a filter while the connection had `granted` subscriptions.
+    /// Handles a SUBACK refusal of `filter` while the connection had `granted` subscriptions.
     pub fn refused(&mut self, filter: &str, code: u8, granted: usize) -> Refusal {
-        // MQTT 3.1.1 has one code for everything. A denied filter shows when it is asked for alone.
+        // MQTT 3.1.1 has only one failure code, so assume a quota unless the filter was the only
+        // one.
         if matches!(code, 0x80 | 0x97) && granted > 0 {
             self.at_once = self.at_once.min(granted);
             return Refusal::OverQuota;
@@ -75,8 +79,8 @@ impl ReadPlan {
         Refusal::Denied
     }
 
-    /// The connection has ended with `held` subscriptions, made or asked for. Returns whether the next
-    /// attempt will differ.
+    /// Handles a disconnect with `held` subscriptions granted or requested. Returns whether the
+    /// plan has changed, so that the next attempt will differ.
     pub fn interrupted(&mut self, word: ReasonWord, held: usize, was_subscribing: bool) -> bool {
         let Some(filter) = self.pending.front().cloned() else { return false };
         let is_refusal =
@@ -100,13 +104,14 @@ impl ReadPlan {
         true
     }
 
-    /// The remote has dropped a part of its answer.
+    /// Records that the remote dropped some retained messages of `filter`, and splits the filter.
     pub fn cut_short(&mut self, filter: &str) {
         self.truncated.get_or_insert_with(|| filter.to_owned());
         self.split(filter);
     }
 
-    /// Adds narrower filters for `PREFIX#`, by the topics that have come. Returns whether there are any.
+    /// Adds narrower filters for `PREFIX#`, derived from the topics received. Returns whether it
+    /// did.
     fn split(&mut self, filter: &str) -> bool {
         let Some(prefix) = filter.strip_suffix('#') else { return false };
         let depth = prefix.matches('/').count();
@@ -137,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_answer_is_split_by_endings_or_else_by_beginnings() {
+    fn truncated_filter_is_split_by_suffix_or_else_by_next_level() {
         let narrower = |seen: Vec<String>| {
             let mut plan = plan(&[], seen);
             plan.cut_short("d/#");
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_plan_keeps_what_is_done_and_splits_what_never_finishes() {
+    fn interrupted_plan_resumes_and_splits_a_twice_interrupted_filter() {
         let mut plan = plan(&["a/#", "b/#"], ["b/1/state".to_owned()]);
         plan.done("a/#");
         assert!(!plan.interrupted(ReasonWord::ConnectionLost, 1, false));

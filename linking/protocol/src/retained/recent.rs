@@ -1,19 +1,19 @@
-//! The retained messages that a link has taken in the last seconds.
+//! Tracks the retained messages that a link has queued in the last few seconds.
 //!
-//! With classes, a message can overtake an older one of its topic. The older one must then not be
-//! retained at the remote. The cluster's retained messages show that, but only once the new one is
-//! stored, and it is routed before.
+//! With traffic classes, a message can overtake an older one of the same topic, which must then not
+//! be retained at the remote. The cluster's retained store reveals the newer message only once it
+//! is stored, and messages are routed before that.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A message is remembered for at least this long, or until so many other topics have followed.
+/// A message is remembered for at least this long, or until this many other topics have followed.
 const REMEMBERED: (Duration, usize) = (Duration::from_secs(10), 100_000);
 
 #[derive(Debug, Default)]
 pub struct RecentRetained {
-    /// Message IDs by topic: the present generation, and the one before.
+    /// The latest message ID per topic, in two generations: the current one and the previous one.
     ids: [HashMap<Arc<str>, [u8; 16]>; 2],
     since: Option<Instant>,
 }
@@ -27,7 +27,7 @@ impl RecentRetained {
         self.ids[0].insert(topic, id);
     }
 
-    /// Whether a later message than the one with this ID is known.
+    /// Whether `topic` has a newer retained message than the one with this ID.
     pub fn has_later(&self, topic: &str, id: &[u8; 16]) -> bool {
         self.ids.iter().find_map(|ids| ids.get(topic)).is_some_and(|last| last != id)
     }

@@ -5,115 +5,119 @@ use std::collections::BTreeMap;
 
 use super::ReasonReport;
 
-/// Routes learnt from the remote. The same table on every node, so combined with max.
+/// Routes learnt from the remote. Every node has the same table, so the cluster value is the
+/// maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct RouterMetrics {
     pub routes: u64,
 }
 
-/// Messages sent to the remote; combined with sum, rates too.
+/// Metrics of messages sent to the remote. Counters and rates are summed across nodes.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ForwardingMetrics {
-    /// Handed to the link.
+    /// Messages that were routed to the link.
     pub matched: u64,
     pub success: u64,
-    /// Of these, what nobody at the remote wanted when it came.
+    /// The part of `success` that found no subscriber at the remote.
     pub unwanted: u64,
     pub failed: u64,
-    /// The sum of its parts below, and stopped.
+    /// The sum of the `dropped_*` counters.
     pub dropped: u64,
-    /// Had to be sent again; each is also a success or a failure.
+    /// Messages that had to be resent; each also counts as a success or a failure.
     pub retried: u64,
     pub queuing: u64,
     pub inflight: u64,
-    /// Matched per second in the last 10 s sample.
+    /// Matched messages per second in the last 10 s sample.
     pub rate: f64,
     pub rate_last5m: f64,
     pub rate_max: f64,
     pub dropped_expired: u64,
     pub dropped_queue_full: u64,
     pub dropped_other: u64,
-    /// Replaced by a newer message of their topic, in a class with `latest`.
+    /// Messages replaced by a newer one with the same topic, in a class with `latest`.
     pub dropped_replaced: u64,
     pub late_reply: u64,
     pub bytes: u64,
-    /// Failures by reason word.
+    /// Failed messages by reason code.
     pub failed_reasons: BTreeMap<String, u64>,
-    /// From append to acknowledgement, since start or reset.
+    /// Latency from entering the buffer to the acknowledgement, since the start or the last reset.
     pub latency_us: LatencyMetrics,
-    /// The same of the last 10 s sample only.
+    /// Like `latency_us`, but for the last 10 s sample only.
     pub latency_recent_us: LatencyMetrics,
 }
 
-/// Latency in microseconds; combined with max, which names the slowest node.
+/// Latency percentiles in microseconds. The cluster value is that of the slowest node.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LatencyMetrics {
     pub p50: u64,
     pub p95: u64,
     pub p99: u64,
-    /// Messages that were measured; the sum of all nodes.
+    /// Number of messages measured, summed across nodes.
     pub count: u64,
 }
 
-/// What waits in the buffer of a link: how far the link lags behind.
+/// The backlog in a link's buffer, which shows how far the link lags behind.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BufferMetrics {
-    /// Messages that wait or are under way.
+    /// Messages that are queued or in flight.
     pub messages: u64,
     pub bytes: u64,
-    /// Of these on disk.
+    /// The part of `bytes` that is on disk.
     pub disk_bytes: u64,
-    /// Unix milliseconds at which the oldest came; of all nodes the earliest.
+    /// When the oldest message was queued, in Unix milliseconds; the earliest across nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oldest_at_ms: Option<u64>,
-    /// Its age by the clock of its node, for readers whose clock differs; of all nodes the highest.
+    /// Age of the oldest message by its node's clock, for API clients whose clock differs; the
+    /// maximum across nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
-    /// Estimated seconds until it is sent, on the slowest node. Absent if it does not shrink.
+    /// Estimated seconds to send the backlog, on the slowest node. Absent if it is not shrinking.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_s: Option<u64>,
 }
 
-/// One traffic class of a link.
+/// The metrics of one traffic class of a link.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClassMetrics {
     pub name: String,
     pub priority: u8,
     pub buffer: BufferMetrics,
-    /// Messages that the remote has answered.
+    /// Messages that the remote has acknowledged.
     pub sent: u64,
     pub dropped_expired: u64,
-    /// With those that were refused to their publishers.
+    /// Messages lost to a full buffer, including those refused to their publishers.
     pub dropped_queue_full: u64,
     pub dropped_replaced: u64,
-    /// TCP payload of its messages, and the MQTT packets that this stands for.
+    /// TCP payload bytes of this class's messages; `uncompressed_bytes` is their size as MQTT
+    /// packets.
     pub line_bytes: u64,
     pub uncompressed_bytes: u64,
-    /// The second by the first.
+    /// `uncompressed_bytes` divided by `line_bytes`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compression_ratio: Option<f64>,
 }
 
-/// The volume of a link's cap. Each node knows the count of all, so it is combined with max.
+/// Usage of a link's data volume (`cap.volume`). Each node knows the cluster's total, so the
+/// cluster value is the maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeMetrics {
     pub limit: u64,
     pub used: u64,
-    /// Unix milliseconds at which the next period begins.
+    /// When the next volume period begins, in Unix milliseconds.
     pub resets_at_ms: u64,
 }
 
-/// To two decimals; none before anything was sent.
+/// The ratio of uncompressed to transferred bytes, to two decimals; `None` if nothing was sent.
 pub fn compression_ratio(uncompressed: u64, on_line: u64) -> Option<f64> {
     (on_line > 0).then(|| (uncompressed as f64 / on_line as f64 * 100.0).round() / 100.0)
 }
 
-/// Our routes told to the remote.
+/// Metrics of the routes that we announce to the remote.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicationMetrics {
@@ -121,12 +125,12 @@ pub struct ReplicationMetrics {
     pub sent_deletes: u64,
     pub batches: u64,
     pub bootstraps: u64,
-    /// Of the slowest node.
+    /// Duration of the last route bootstrap; the maximum across nodes.
     pub last_bootstrap_ms: u64,
     pub pending: u64,
 }
 
-/// Messages that came from the remote.
+/// Metrics of messages received from the remote.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InboundMetrics {
@@ -135,9 +139,9 @@ pub struct InboundMetrics {
     pub filtered: u64,
     pub rejected: u64,
     pub duplicates: u64,
-    /// Stopped, in either direction, because they would have gone in a circle.
+    /// Messages dropped, in either direction, to prevent a forwarding loop.
     pub looped: u64,
-    /// Retained messages that a comparison stored, deleted or sent.
+    /// Retained messages that retained sync has stored, deleted or sent.
     pub retained_synced: u64,
     pub bytes: u64,
 }
@@ -146,18 +150,18 @@ pub struct InboundMetrics {
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LineMetrics {
-    /// TCP payload, so with TLS and WebSocket.
+    /// TCP payload bytes sent, including TLS and WebSocket overhead.
     pub sent: u64,
     pub received: u64,
-    /// The MQTT packets that these stand for.
+    /// Size of the MQTT packets sent, before compression.
     pub sent_uncompressed: u64,
     pub received_uncompressed: u64,
-    /// `sent_uncompressed` by `sent`.
+    /// `sent_uncompressed` divided by `sent`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compression_ratio: Option<f64>,
 }
 
-/// Everything about one link on one node, or on all.
+/// All metrics of one link, for one node or for the whole cluster.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkMetrics {
@@ -167,7 +171,7 @@ pub struct LinkMetrics {
     pub inbound: InboundMetrics,
     pub buffer: BufferMetrics,
     pub line: LineMetrics,
-    /// Of a link with classes; the default class comes last.
+    /// Metrics per traffic class, with the default class last; empty for a link without classes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub classes: Vec<ClassMetrics>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -178,12 +182,12 @@ pub struct LinkMetrics {
 pub struct NodeMetrics {
     pub node: String,
     pub metrics: LinkMetrics,
-    /// Why these are zeros: the node did not answer.
+    /// Set if the node did not respond, in which case its metrics are all zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<ReasonReport>,
 }
 
-/// The answer of `…/metrics` in the EMQX dialect.
+/// The response of `…/metrics` in the format of EMQX's REST API.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MetricsReport {
     pub metrics: LinkMetrics,
@@ -191,7 +195,8 @@ pub struct MetricsReport {
 }
 
 impl LinkMetrics {
-    /// Adds another node's numbers: routes and the last bootstrap with max, the rest with sum.
+    /// Adds another node's metrics. Counters are summed; routes, latencies and durations take the
+    /// maximum.
     pub fn combine(&mut self, other: &LinkMetrics) {
         self.router.routes = self.router.routes.max(other.router.routes);
         self.forwarding.add(&other.forwarding);
@@ -280,8 +285,8 @@ impl InboundMetrics {
 }
 
 impl MetricsReport {
-    /// Combines the nodes, in the order of their names. A node that did not answer counts as
-    /// zeros: give it `LinkMetrics::default()`.
+    /// Combines the nodes' metrics, sorted by node name. For a node that did not respond, pass
+    /// `LinkMetrics::default()`.
     pub fn of_nodes(mut nodes: Vec<NodeMetrics>) -> MetricsReport {
         nodes.sort_by(|a, b| a.node.cmp(&b.node));
         let mut metrics = LinkMetrics::default();
@@ -291,7 +296,8 @@ impl MetricsReport {
         MetricsReport { metrics, node_metrics: nodes }
     }
 
-    /// The document dialect: each `metrics` also has `routers` and `routes`.
+    /// The JSON format of the user guide, in which each `metrics` also has `routers` and `routes`
+    ///
     pub fn to_document_json(&self) -> serde_json::Value {
         let nodes: Vec<_> = self
             .node_metrics

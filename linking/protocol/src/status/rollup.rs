@@ -1,4 +1,4 @@
-//! States of one link: what a node says, and what that means for the cluster.
+//! Aggregates the nodes' reports about one link into its cluster-wide status.
 
 use crate::forward::ConnectionState;
 use crate::mqtt::SessionReport;
@@ -8,16 +8,17 @@ use crate::retained::SyncReport;
 use serde::{Deserialize, Serialize};
 use strum::{IntoStaticStr, VariantArray};
 
-/// Which words a caller wants.
+/// The set of status values that an API response uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// the forwarding pool alone decides.
+    /// EMQX's values, which depend only on the forwarding pool.
     Emqx,
-    /// `running` also needs replication to be online, and waiting messages to move.
+    /// The user guide's values: `running` also needs online replication and no stalled backlog
+    ///
     Guide,
 }
 
-/// The forwarding pool of one node.
+/// The combined state of a link's forwarding connections on one node.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, IntoStaticStr, VariantArray,
 )]
@@ -49,14 +50,14 @@ impl PoolState {
     }
 }
 
-/// A reason as an answer shows it.
+/// A reason as it appears in an API response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonReport {
-    /// Machine word.
+    /// The machine-readable reason code.
     pub code: String,
-    /// One sentence, with the detail.
+    /// The human-readable message, followed by any detail.
     pub message: String,
-    /// What to do; absent when nothing.
+    /// How to fix the problem; omitted if no action is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
 }
@@ -70,7 +71,7 @@ impl ReasonReport {
         }
     }
 
-    /// Of a node that did not answer.
+    /// The reason shown for a node that did not respond.
     pub fn unreachable() -> ReasonReport {
         let word = ReasonWord::NodeUnreachable;
         ReasonReport {
@@ -81,31 +82,31 @@ impl ReasonReport {
     }
 }
 
-/// What one node says about one link; sent between nodes.
+/// One node's report on the state of one link; sent between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeReport {
     pub pool: PoolState,
-    /// The worst of the node's actors.
+    /// The replication phase of the node's least healthy actor.
     pub replication: Phase,
     pub enabled: bool,
-    /// The last cause, of replication first, else of the pool.
+    /// The last failure reason of route replication, or else of the forwarding pool.
     #[serde(default)]
     pub reason: Option<ReasonReport>,
-    /// RFC 3339, when the state began.
+    /// When the current state began, in RFC 3339 format.
     #[serde(default)]
     pub since: Option<String>,
-    /// What is not as it should be, although the link may work.
+    /// Problems that do not necessarily stop the link from working.
     #[serde(default)]
     pub warnings: Vec<ReasonReport>,
-    /// Of an MQTT link that this node runs.
+    /// The session at the remote; set only by the node that runs the connection of an MQTT link.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<SessionReport>,
-    /// Of the node that compares retained messages.
+    /// Progress of retained sync; set only by the node that runs the comparison.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_sync: Option<SyncReport>,
 }
 
-/// A node, and its report unless it did not answer in time.
+/// A node and its report, which is `None` if the node did not respond in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLinkState {
     pub node: String,
@@ -134,7 +135,7 @@ pub struct LinkStatus {
     pub reason: Option<ReasonReport>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// Of all nodes, each once.
+    /// The warnings of all nodes, one per reason code.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<ReasonReport>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -150,7 +151,7 @@ impl NodeReport {
         self.reason.as_ref().is_some_and(|it| it.code == ReasonWord::BacklogStalled.as_str())
     }
 
-    /// The status word of this node.
+    /// The link's `status` value on this node, in the given dialect.
     pub fn word(&self, dialect: Dialect) -> &'static str {
         let pool = self.pool.into();
         match dialect {
@@ -171,7 +172,7 @@ impl NodeReport {
     }
 }
 
-/// Rolls the nodes up, in the order of their names. Give running members only.
+/// Aggregates the nodes' reports, sorted by node name. Pass only running members.
 pub fn roll_up(mut nodes: Vec<NodeLinkState>, dialect: Dialect) -> LinkStatus {
     nodes.sort_by(|a, b| a.node.cmp(&b.node));
     let mut warnings: Vec<ReasonReport> = Vec::new();
@@ -183,12 +184,12 @@ pub fn roll_up(mut nodes: Vec<NodeLinkState>, dialect: Dialect) -> LinkStatus {
     let session = nodes.iter().find_map(|state| state.report.as_ref()?.session.clone());
     let retained_sync = nodes.iter().find_map(|state| state.report.as_ref()?.retained_sync);
     let rows: Vec<NodeStatus> = nodes.into_iter().map(|state| row(state, dialect)).collect();
-    let telling = rows.iter().find(|row| row.reason.is_some());
+    let with_reason = rows.iter().find(|row| row.reason.is_some());
     LinkStatus {
         status: common(&rows, |row| &row.status),
         replication_status: common(&rows, |row| &row.replication_status),
-        reason: telling.and_then(|row| row.reason.clone()),
-        since: telling.or(rows.first()).and_then(|row| row.since.clone()),
+        reason: with_reason.and_then(|row| row.reason.clone()),
+        since: with_reason.or(rows.first()).and_then(|row| row.since.clone()),
         node_status: rows,
         session,
         retained_sync,
@@ -219,8 +220,8 @@ fn row(state: NodeLinkState, dialect: Dialect) -> NodeStatus {
     }
 }
 
-/// The value of all nodes when they agree. One that did not answer agrees with nobody, not even
-/// with another one that did not.
+/// The value that all nodes share, or `inconsistent`. A node that did not respond always makes the
+/// result `inconsistent`, even if no node responded.
 fn common(rows: &[NodeStatus], word: impl Fn(&NodeStatus) -> &String) -> String {
     match rows.first() {
         None => "disconnected".to_owned(),

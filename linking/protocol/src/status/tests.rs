@@ -35,7 +35,7 @@ fn a_pool_is_connected_when_every_connection_is() {
 }
 
 #[test]
-fn both_dialects_name_each_state_of_a_node_in_their_words() {
+fn node_state_maps_to_emqx_and_user_guide_status_values() {
     let disabled = NodeReport { enabled: false, ..report(PoolState::Connected, Phase::Disabled) };
     let table = [
         (report(PoolState::Connected, Phase::Online), "connected", "running"),
@@ -52,7 +52,7 @@ fn both_dialects_name_each_state_of_a_node_in_their_words() {
 }
 
 #[test]
-fn nodes_that_agree_give_the_clusters_word_in_the_order_of_their_names() {
+fn agreeing_nodes_set_the_cluster_status_and_are_sorted_by_name() {
     let status = roll_up(vec![node("n2", online()), node("n1", online())], Dialect::Emqx);
     assert_eq!(
         (status.status.as_str(), status.replication_status.as_str()),
@@ -72,7 +72,7 @@ fn nodes_that_agree_give_the_clusters_word_in_the_order_of_their_names() {
 }
 
 #[test]
-fn nodes_that_differ_or_do_not_answer_are_inconsistent() {
+fn status_is_inconsistent_if_nodes_differ_or_do_not_respond() {
     let down = Some(report(PoolState::Disconnected, Phase::Disconnected));
     let status = roll_up(vec![node("n1", online()), node("n2", down)], Dialect::Guide);
     assert_eq!(status.status, "inconsistent");
@@ -86,7 +86,7 @@ fn nodes_that_differ_or_do_not_answer_are_inconsistent() {
 }
 
 #[test]
-fn the_reason_of_a_node_is_the_reason_of_the_link() {
+fn link_status_shows_the_failure_reason_of_a_node() {
     let context = AdviceContext {
         local_cluster: "us",
         remote_cluster: "eu",
@@ -140,7 +140,7 @@ fn metrics(routes: u64, matched: u64, rate: f64) -> LinkMetrics {
 }
 
 #[test]
-fn routes_combine_with_max_and_messages_with_sum() {
+fn cluster_metrics_sum_messages_and_take_the_maximum_of_routes() {
     let nodes = [("n2", metrics(10, 5, 1.5)), ("n1", metrics(12, 7, 0.5))];
     let nodes = nodes.map(|(node, m)| NodeMetrics { node: node.into(), metrics: m, reason: None });
     let report = MetricsReport::of_nodes(nodes.to_vec());
@@ -152,7 +152,7 @@ fn routes_combine_with_max_and_messages_with_sum() {
     assert_eq!(report.metrics.forwarding.latency_recent_us.p99, 7);
     let buffer = report.metrics.buffer;
     assert_eq!((buffer.messages, buffer.oldest_at_ms), (2, Some(5)), "the earliest");
-    assert_eq!(buffer.lag_ms, Some(7), "of the one that lags most");
+    assert_eq!(buffer.lag_ms, Some(7), "the maximum across nodes");
     assert!((report.metrics.forwarding.rate - 2.0).abs() < f64::EPSILON);
     assert_eq!(report.metrics.replication.last_bootstrap_ms, 7);
     assert_eq!(report.metrics.inbound.received, 2);
@@ -160,7 +160,7 @@ fn routes_combine_with_max_and_messages_with_sum() {
 }
 
 #[test]
-fn the_document_dialect_adds_both_spellings_of_routes() {
+fn user_guide_metrics_format_adds_routers_and_routes_fields() {
     let silent = Some(ReasonReport::unreachable());
     let nodes =
         vec![NodeMetrics { node: "n1".into(), metrics: metrics(10, 0, 0.0), reason: silent }];

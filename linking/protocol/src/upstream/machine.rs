@@ -1,10 +1,10 @@
-//! One inbound connection that speaks for a remote.
+//! The state machine of one inbound route replication connection from a remote.
 
 use super::{
     ActorKey, Command, Event, InitOutcome, LinkFacts, Note, PublishToken, RoutePublish,
     RoutesOutcome, code,
 };
-use crate::binding::{ClientIdentity, Principal, may_speak};
+use crate::binding::{ClientIdentity, Principal, may_act_as};
 use crate::message::{
     ActorInit, ActorInitAck, ControlOp, Heartbeat, InitResult, RouteBatch, RouteOp,
 };
@@ -14,25 +14,25 @@ use crate::topics;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// Handshakes and batches of one connection that may wait for their entry. A remote of good manners
-/// has one; with QoS 0 no receive-maximum bounds the others.
+/// Maximum number of handshakes and batches per connection that await their Raft entry. A
+/// well-behaved remote has one, but Receive Maximum does not limit a remote that uses QoS 0.
 const OUTSTANDING_MAX: usize = 64;
 
-/// The upstream's side of one connection. Lives as long as the connection.
+/// The receiving side of one route replication connection. Lives as long as the connection.
 #[derive(Debug)]
 pub struct UpstreamConnection {
     local_cluster: String,
     client: ClientIdentity,
     limits: DecodeLimits,
     session: Option<Session>,
-    /// Handshakes that wait for their entry to be applied.
+    /// Handshakes whose Raft entry has not been applied yet.
     waiting: BTreeMap<PublishToken, PendingRequest>,
-    /// Proposals that were not answered yet.
+    /// Number of Raft proposals whose outcome is still pending.
     outstanding: usize,
     closed: bool,
 }
 
-/// The actor that introduced itself here.
+/// The remote actor that sent a handshake on this connection.
 #[derive(Debug)]
 struct Session {
     actor: ActorKey,
@@ -71,7 +71,7 @@ impl UpstreamConnection {
         }
     }
 
-    /// Takes an event, returns what to do, in order. After a disconnect nothing happens.
+    /// Handles an event and returns the commands to perform, in order; none after a disconnect.
     pub fn handle(&mut self, event: Event) -> Vec<Command> {
         if self.closed {
             return Vec::new();
@@ -89,14 +89,14 @@ impl UpstreamConnection {
         }
     }
 
-    /// The actor that speaks here, once accepted.
+    /// The connection's remote actor and its incarnation, once its handshake is accepted.
     #[cfg(test)]
     pub fn actor(&self) -> Option<(&ActorKey, u64)> {
         let session = self.session.as_ref().filter(|session| session.accepted)?;
         Some((&session.actor, session.incarnation))
     }
 
-    /// Counts a proposal that is about to be made; false when there are too many.
+    /// Counts a new Raft proposal. Returns false if too many are outstanding.
     fn may_propose(&mut self) -> bool {
         self.outstanding += 1;
         self.outstanding <= OUTSTANDING_MAX
@@ -106,7 +106,7 @@ impl UpstreamConnection {
         let RoutePublish { token, cluster, link, payload, .. } = &publish;
         let cluster = cluster.clone();
         if let Some(link) = link
-            && !may_speak(&self.client, &link.inbound, link.holder.as_ref())
+            && !may_act_as(&self.client, &link.inbound, link.holder.as_ref())
         {
             let note = Note::IdentityMismatch { cluster, holder: link.holder.clone() };
             let ack = Command::Ack { token: *token, code: code::NOT_AUTHORIZED };
@@ -125,7 +125,7 @@ impl UpstreamConnection {
             ControlOp::ActorInit(init) => self.init(publish, init),
             ControlOp::Route(batch) => self.routes(&publish, batch),
             ControlOp::Heartbeat(heartbeat) => self.heartbeat(&publish, &heartbeat),
-            ControlOp::ActorInitAck(_) => self.protocol_error("an answer instead of a request"),
+            ControlOp::ActorInitAck(_) => self.protocol_error("a response instead of a request"),
         });
         out
     }
@@ -135,8 +135,8 @@ impl UpstreamConnection {
         let (Some(topic), Some(correlation_data)) = (response_topic, correlation_data) else {
             return self.protocol_error("a handshake without Response-Topic or Correlation-Data");
         };
-        if !is_answer_topic(&topic, &cluster) {
-            return self.protocol_error("a Response-Topic outside of the cluster's own");
+        if !is_response_topic(&topic, &cluster) {
+            return self.protocol_error("a Response-Topic outside the cluster's prefix");
         }
         let reply_to = ReplyTo { topic, correlation_data };
         let actor = ActorKey { cluster, actor: init.actor };
@@ -148,7 +148,7 @@ impl UpstreamConnection {
             return self.refuse(token, &actor, reply_to, word, &init.target_cluster);
         }
         if !self.may_propose() {
-            return self.disconnect(code::RECEIVE_MAXIMUM_EXCEEDED, "too many at once");
+            return self.disconnect(code::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
         }
         let incarnation = init.incarnation;
         self.session = Some(Session { actor: actor.clone(), incarnation, accepted: false });
@@ -157,7 +157,7 @@ impl UpstreamConnection {
         vec![Command::ActorInit { token, actor, incarnation, principal }]
     }
 
-    /// W-21, in its order.
+    /// The code with which to refuse a handshake, if any, checked in the order of W-21.
     fn refusal(&self, link: Option<&LinkFacts>, target: &str) -> Option<&'static str> {
         match link {
             None => Some("unknown_cluster"),
@@ -222,8 +222,8 @@ impl UpstreamConnection {
 
     fn routes(&mut self, publish: &RoutePublish, batch: RouteBatch) -> Vec<Command> {
         let token = publish.token;
-        let (actor, incarnation) = match self.speaker(publish, &batch.actor, batch.incarnation) {
-            Ok(Some(speaker)) => speaker,
+        let (actor, incarnation) = match self.sender_of(publish, &batch.actor, batch.incarnation) {
+            Ok(Some(sender)) => sender,
             Ok(None) => return self.protocol_error("an operation before the handshake"),
             Err(cause) => return self.protocol_error(cause),
         };
@@ -238,7 +238,7 @@ impl UpstreamConnection {
             out.push(Command::Heartbeat { actor, incarnation });
             out.push(Command::Ack { token, code: code::NO_MATCHING_SUBSCRIBERS });
         } else if !self.may_propose() {
-            return self.disconnect(code::RECEIVE_MAXIMUM_EXCEEDED, "too many at once");
+            return self.disconnect(code::RECEIVE_MAXIMUM_EXCEEDED, "too many pending requests");
         } else {
             out.push(Command::RouteOps { token, actor, incarnation, ops });
         }
@@ -268,7 +268,7 @@ impl UpstreamConnection {
 
     fn heartbeat(&mut self, publish: &RoutePublish, heartbeat: &Heartbeat) -> Vec<Command> {
         let ack = Command::Ack { token: publish.token, code: code::NO_MATCHING_SUBSCRIBERS };
-        match self.speaker(publish, &heartbeat.actor, heartbeat.incarnation) {
+        match self.sender_of(publish, &heartbeat.actor, heartbeat.incarnation) {
             Ok(Some((actor, incarnation))) => {
                 vec![Command::Heartbeat { actor, incarnation }, ack]
             }
@@ -278,9 +278,9 @@ impl UpstreamConnection {
         }
     }
 
-    /// The actor of this connection, if it is the one the operation names. `None` before the
-    /// handshake.
-    fn speaker(
+    /// Checks that an operation names this connection's actor and incarnation, and returns them.
+    /// `None` before the handshake is accepted.
+    fn sender_of(
         &self,
         publish: &RoutePublish,
         actor: &str,
@@ -290,12 +290,12 @@ impl UpstreamConnection {
             return Ok(None);
         };
         if session.actor.cluster != publish.cluster || session.actor.actor != actor {
-            return Err("an operation of another actor than the handshake's");
+            return Err("an operation whose actor differs from the handshake's");
         }
         if session.incarnation != incarnation {
-            return Err("an operation of another incarnation than the handshake's");
+            return Err("an operation whose incarnation differs from the handshake's");
         }
-        // The next handshake will tell the remote why.
+        // Disconnect; the response to the remote's next handshake gives it the exact reason.
         if !publish.link.as_ref().is_some_and(|link| link.enabled) {
             return Err("the link was disabled or deleted");
         }
@@ -323,14 +323,14 @@ fn answer(token: PublishToken, actor: &str, reply_to: ReplyTo, result: InitResul
     ]
 }
 
-/// W-27: an answer goes only below the asking cluster's own prefix, and only to a topic name.
-fn is_answer_topic(topic: &str, cluster: &str) -> bool {
+/// Whether `topic` is a valid topic name below the requesting cluster's own response prefix (W-27).
+fn is_response_topic(topic: &str, cluster: &str) -> bool {
     let prefix = topics::response(cluster, "");
     topic.strip_prefix(prefix.as_str()).is_some_and(|rest| !rest.is_empty())
         && spanmq_topic::check_name(topic).is_ok()
 }
 
-/// Control topics and shared filters are never learnt; a remote has no business there.
+/// Whether a remote may have this route. Invalid, shared and `$LINK` filters are never accepted.
 fn is_learnable(op: &RouteOp) -> bool {
     let filter = &*op.key.filter;
     spanmq_topic::check_filter(filter).is_ok() && filter != "$LINK" && !filter.starts_with("$LINK/")

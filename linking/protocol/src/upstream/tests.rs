@@ -60,7 +60,7 @@ fn feed(connection: &mut UpstreamConnection, publish: RoutePublish) -> Vec<Comma
     connection.handle(Event::Publish(publish))
 }
 
-/// A connection whose actor was accepted.
+/// A connection whose handshake has been accepted.
 fn accepted() -> UpstreamConnection {
     let mut connection = connection();
     feed(&mut connection, publish(init("cl.a")));
@@ -101,7 +101,7 @@ fn assert_protocol_error(commands: &[Command]) {
 }
 
 #[test]
-fn a_handshake_is_proposed_first_and_answered_when_it_is_applied() {
+fn handshake_is_answered_only_after_raft_applies_it() {
     let mut connection = connection();
     let commands = feed(&mut connection, publish(init("cl.a")));
     let principal = Principal::User("clink".into());
@@ -119,7 +119,7 @@ fn a_handshake_is_proposed_first_and_answered_when_it_is_applied() {
 }
 
 #[test]
-fn the_three_refusals_come_in_their_order_and_leave_the_connection_open() {
+fn handshake_refusals_follow_spec_order_and_keep_the_connection() {
     let disabled = || Some(LinkFacts { enabled: false, ..link() });
     let cases = [
         (None, "cl.wrong", "unknown_cluster"),
@@ -134,12 +134,12 @@ fn the_three_refusals_come_in_their_order_and_leave_the_connection_open() {
         assert_eq!(refused(&commands).as_deref(), Some(word), "{target}");
         assert_eq!(commands[1..], answered(InitResult::Refused { reason: word.into() }));
         let commands = feed(&mut connection, publish(init("cl.a")));
-        assert!(matches!(commands[..], [Command::ActorInit { .. }]), "the next one may work");
+        assert!(matches!(commands[..], [Command::ActorInit { .. }]), "a retry may succeed");
     }
 }
 
 #[test]
-fn what_the_log_says_when_applying_is_answered_too() {
+fn handshake_rejected_by_the_replicated_state_is_refused() {
     for (outcome, word) in [
         (InitOutcome::UnknownCluster, "unknown_cluster"),
         (InitOutcome::LinkDisabled, "cluster_link_disabled"),
@@ -166,7 +166,7 @@ fn an_older_incarnation_is_a_protocol_error() {
 }
 
 #[test]
-fn without_quorum_the_remote_is_sent_away_without_an_acknowledgement() {
+fn handshake_without_quorum_disconnects_without_an_ack() {
     let mut connection = connection();
     feed(&mut connection, publish(init("cl.a")));
     let event = Event::InitDone { token: TOKEN, outcome: InitOutcome::NoQuorum };
@@ -198,7 +198,7 @@ fn control_topics_shared_and_malformed_filters_are_never_learnt() {
 }
 
 #[test]
-fn an_empty_batch_is_a_sign_of_life() {
+fn empty_route_batch_counts_as_a_heartbeat() {
     let mut connection = accepted();
     let commands = feed(&mut connection, publish(batch("n1@x", 1000, &[])));
     let beat = Command::Heartbeat { actor: actor(), incarnation: 1000 };
@@ -206,7 +206,7 @@ fn an_empty_batch_is_a_sign_of_life() {
 }
 
 #[test]
-fn a_remote_at_its_cap_is_told_so_and_keeps_its_connection() {
+fn route_limit_returns_quota_exceeded_and_keeps_the_connection() {
     let mut connection = accepted();
     feed(&mut connection, publish(batch("n1@x", 1000, &["t"])));
     let event = Event::RoutesDone { token: TOKEN, outcome: RoutesOutcome::OverCap };
@@ -225,7 +225,7 @@ fn heartbeats_count_after_the_handshake_and_are_ignored_before() {
 }
 
 #[test]
-fn everything_that_w25_names_ends_the_connection() {
+fn every_protocol_error_closes_the_connection_w25() {
     let unknown = |operation: &str| {
         let mut out = crate::term::Encoder::default();
         out.map(1);
@@ -265,7 +265,7 @@ fn everything_that_w25_names_ends_the_connection() {
         let mut connection = accepted();
         let commands = feed(&mut connection, publish.clone());
         assert!(matches!(commands[..], [Command::Disconnect { .. }]), "{name}: {commands:?}");
-        assert_eq!(feed(&mut connection, publish), [], "{name}: nothing after the end");
+        assert_eq!(feed(&mut connection, publish), [], "{name}: ignored after disconnect");
     }
 }
 
@@ -279,7 +279,7 @@ fn an_operation_before_the_handshake_is_a_protocol_error() {
 }
 
 #[test]
-fn an_answer_goes_only_below_the_asking_clusters_own_prefix() {
+fn response_topic_outside_the_cluster_prefix_is_a_protocol_error() {
     for topic in [
         "t/1",
         "$LINK/cluster/resp/cl.y/n1@x",
@@ -296,7 +296,7 @@ fn an_answer_goes_only_below_the_asking_clusters_own_prefix() {
 }
 
 #[test]
-fn a_stranger_gets_0x87_whatever_it_sends_and_keeps_its_connection() {
+fn unauthorized_client_gets_0x87_and_stays_connected() {
     let holder = Some(Principal::Certificate("clink".into()));
     for payload in [init("cl.a"), Bytes::from_static(b"garbage")] {
         let mut connection = connection();
@@ -308,7 +308,7 @@ fn a_stranger_gets_0x87_whatever_it_sends_and_keeps_its_connection() {
 }
 
 #[test]
-fn trailing_bytes_are_noted_and_the_operation_counts() {
+fn trailing_bytes_are_logged_and_the_operation_is_processed() {
     let mut connection = accepted();
     let mut payload = heartbeat("n1@x", 1000).to_vec();
     payload.push(0);
@@ -319,7 +319,7 @@ fn trailing_bytes_are_noted_and_the_operation_counts() {
 }
 
 #[test]
-fn proposals_without_answers_pile_up_only_to_a_limit() {
+fn too_many_pending_proposals_close_the_connection() {
     let mut connection = accepted();
     let batch = || publish(batch("n1@x", 1000, &["t"]));
     for _ in 0..64 {

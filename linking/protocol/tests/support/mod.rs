@@ -46,7 +46,7 @@ fn varint(bytes: &[u8]) -> (usize, &[u8]) {
     }
 }
 
-/// The term of a payload with map keys in one order, as text.
+/// Renders a payload's Erlang term as text with sorted map keys, for comparison.
 pub(crate) fn canonical(payload: &Bytes) -> String {
     let limits = DecodeLimits::for_routes();
     let plain = unwrap_payload(payload.clone(), limits).unwrap();

@@ -1,25 +1,26 @@
-//! Filters of many levels and several `+`, compared by sums instead of by text.
+//! Matches filters with many levels and several `+` by hash sums instead of by text.
 //!
-//! 100,000 filters of random `+` and literals stay open nearly to their end, and then each text
-//! costs a cache miss and a mispredicted branch for every `+` (L6). Instead
-//! each such filter has the mask of its literal levels and the sum of their keyed hashes. A name
-//! has the sums of each group of eight levels, for each of the 256 masks of that group; a filter adds
-//! up what its own mask selects of each group and compares once.
+//! With 100,000 filters of random `+` and literals, most remain candidates almost to their last
+//! level, and each text comparison costs a cache miss and a mispredicted branch per `+` (L6).
+//! Instead, each such filter stores a mask of its literal levels and the sum of their keyed hashes.
+//! For a topic name, the sums are precomputed per group of eight levels, for all 256 masks. A
+//! filter adds up the sums that its mask selects and compares once.
 //!
-//! The sum is of SipHashes with a random key of this table, which no client can see or search
-//! against: a filter is taken for a match that is none with a probability of 2⁻⁶⁴ per comparison,
-//! which at a million comparisons a second is once in half a million years.
+//! The hashes are SipHash with a random key per table, so clients cannot search for collisions. A
+//! false match has a probability of 2⁻⁶⁴ per comparison, which at a million comparisons a second is
+//! once in half a million years.
 
 use std::hash::{BuildHasher, RandomState};
 
 use crate::algebra::split_word;
 
 const LEVELS_MAX: usize = 128;
-/// Fewer levels cannot keep many paths open; fewer `+` cost few mispredictions.
+/// Filters with fewer levels or fewer `+` are compared as text: they cannot keep many trie paths
+/// open, and cause few branch mispredictions.
 const LEVELS_MIN: usize = 12;
 const PLUS_MIN: u32 = 3;
 
-/// Levels of a group: with eight, the sums of a name (32 KiB) still fit into the first-level cache.
+/// Levels per group. With eight, the precomputed sums of a name (32 KiB) fit into the L1 cache.
 const GROUP: usize = 8;
 const GROUPS: usize = LEVELS_MAX / GROUP;
 
@@ -32,7 +33,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The key of a table's sums.
+/// The random key with which one table hashes topic levels.
 #[derive(Clone, Default)]
 pub(super) struct Keys(RandomState);
 
@@ -42,21 +43,21 @@ impl Keys {
     }
 }
 
-/// What is compared of a deep filter.
+/// A filter with many levels, reduced to a mask of its literal levels and the sum of their hashes.
 #[derive(Clone)]
 pub(super) struct DeepFilter {
     /// Bit n of byte m: level 8m + n is a literal.
     literals: [u8; GROUPS],
     sum: u64,
-    /// Without a closing `#`.
+    /// Number of levels, not counting a trailing `#`.
     levels: u8,
     open_end: bool,
-    /// Whose filter it is.
+    /// The index of the filter's entry in the trie.
     pub(super) entry: u32,
 }
 
 impl DeepFilter {
-    /// None when comparing the text is as good.
+    /// Returns `None` if the filter is just as cheap to compare as text, or has too many levels.
     pub(super) fn new(filter: &str, entry: u32, keys: &Keys) -> Option<Self> {
         let (fixed, open_end) = match filter.strip_suffix("/#") {
             Some(fixed) => (fixed, true),
@@ -76,13 +77,13 @@ impl DeepFilter {
         (plus >= PLUS_MIN).then_some(Self { literals, sum, levels, open_end, entry })
     }
 
-    /// Something to read, see [`fetch`](super::fetch).
+    /// Reads one field, to pull the struct into the cache; see [`prefetch`](super::prefetch).
     pub(super) fn touch(&self) -> u32 {
         u32::from(self.levels)
     }
 }
 
-/// A topic name, made ready for comparison with many deep filters.
+/// A topic name with precomputed hash sums, for comparison with many `DeepFilter`s.
 pub(super) struct DeepName {
     levels: usize,
     groups: [[u64; 1 << GROUP]; GROUPS],
@@ -103,7 +104,7 @@ impl DeepName {
         this
     }
 
-    /// T-2 but for the rule about `$`.
+    /// Whether `filter` matches this name (T-2), without the rule for a leading `$`.
     pub(super) fn matches(&self, filter: &DeepFilter) -> bool {
         let levels = usize::from(filter.levels);
         if if filter.open_end { self.levels < levels } else { self.levels != levels } {
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_say_what_the_text_says_t2() {
+    fn hash_sum_matching_agrees_with_text_matching_t2() {
         let name = "a/b/c/d/e/f/g/h/i/j/k/l";
         assert!(agrees(name, "+/b/c/+/e/f/g/+/i/j/k/l"));
         assert!(agrees(name, "+/b/c/+/e/f/g/+/i/j/k/l/#"));
@@ -139,12 +140,12 @@ mod tests {
         assert!(!agrees(&format!("{name}/m"), "+/b/c/+/e/f/g/+/i/j/k/l"));
         assert!(!agrees("a/b/c/d/e/f/g/h/i/j/k", "+/b/c/+/e/f/g/+/i/j/k/l/#"));
         assert!(!agrees(name, "+/b/c/+/e/f/g/+/i/j/k/m"));
-        assert!(!agrees(name, "+/c/b/+/e/f/g/+/i/j/k/l"), "the place of a word counts");
+        assert!(!agrees(name, "+/c/b/+/e/f/g/+/i/j/k/l"), "level order matters");
         assert!(agrees("a//c/d/e/f/g/h/i/j/k/", "+//c/+/e/f/g/+/i/j/k/"));
     }
 
     #[test]
-    fn all_depths_up_to_the_last_bit_of_the_mask() {
+    fn hash_sum_matching_works_at_every_supported_depth() {
         for levels in LEVELS_MIN..=LEVELS_MAX {
             let name = vec!["a"; levels].join("/");
             let mut words = vec!["a"; levels];
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cheap_as_text_stays_text() {
+    fn short_or_mostly_literal_filters_are_compared_as_text() {
         let keys = Keys::default();
         assert!(DeepFilter::new("+/+/+/+/#", 0, &keys).is_none());
         assert!(DeepFilter::new("a/b/c/d/e/f/g/h/i/j/+/+/m", 0, &keys).is_none());

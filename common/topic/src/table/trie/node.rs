@@ -1,22 +1,22 @@
-//! A place in the trie: how far the text is read there, and where it goes on.
+//! A node of the wildcard trie: its offset in the filter text, its entries and its children.
 
 use super::{NONE, UNKNOWN, is_leaf};
 use crate::levels::LevelId;
 
 #[derive(Clone)]
 pub(super) struct Node {
-    /// Where the words of this node's children begin in the text of each filter below.
+    /// Byte offset at which the next level starts, in the text of every filter below this node.
     pub(super) text_at: u32,
     pub(super) parent: u32,
-    /// The word that leads here from the parent.
+    /// The interned word on the edge from the parent to this node.
     pub(super) level: LevelId,
     pub(super) plus: u32,
-    /// The entry of the filter that ends here, and of the one that ends here with `#`.
+    /// The entry of the filter that ends at this node; `hash` is that of the same filter plus `/#`.
     pub(super) here: u32,
     pub(super) hash: u32,
     pub(super) first_level: LevelId,
     pub(super) first: u32,
-    /// Literal children in the edge table.
+    /// Number of further literal children, which are stored in the shared edge table.
     pub(super) spilled: u32,
 }
 
@@ -39,7 +39,7 @@ impl Node {
         [self.plus, self.here, self.hash, self.first] == [NONE; 4] && self.spilled == 0
     }
 
-    /// The leaf of the single entry below this node, if there is just one and it is near.
+    /// If this node has exactly one entry, directly or in an inline leaf, returns it as a leaf.
     pub(super) fn only_entry(&self, leaf: impl Fn(u32) -> u32) -> Option<u32> {
         let mut held = [self.here, self.hash, self.plus, self.first]
             .into_iter()

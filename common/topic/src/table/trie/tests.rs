@@ -12,7 +12,7 @@ fn found<V: Copy + Ord>(trie: &WildTrie<V>, name: &str) -> Vec<V> {
 }
 
 #[test]
-fn filters_on_one_path_are_all_found_t2() {
+fn filters_with_a_common_prefix_all_match_t2() {
     let mut trie = WildTrie::default();
     for (value, text) in
         ["a/+", "a/+/c", "a/+/#", "a/#", "+/b", "#", "+", "a/b/c/#"].into_iter().enumerate()
@@ -54,9 +54,9 @@ fn a_node_with_one_filter_left_becomes_a_leaf_again() {
     assert_eq!(found(&trie, "a/b/c/x"), [1]);
 }
 
-/// L6: many paths are open at once, most of them wider than one batch.
+/// Matching keeps more trie paths open than fit into one prefetch batch (L6).
 #[test]
-fn a_thousand_hostile_filters_are_all_found() {
+fn a_thousand_overlapping_wildcard_filters_all_match() {
     let mut trie = WildTrie::default();
     for bits in 0..1024u32 {
         let words: Vec<_> =

@@ -1,4 +1,4 @@
-//! Changes of what is wanted here, told while the actor is online (W-23).
+//! Incremental route changes, sent to the remote while the actor is online (W-23).
 
 use super::super::state::{BATCH_ERRORS_MAX, ERROR_PAUSE, ERROR_RETRY, GATHER};
 use super::super::{BATCH_ACK_LIMIT, Command};
@@ -8,12 +8,12 @@ use crate::reason::{Reason, ReasonWord};
 use std::time::Instant;
 
 impl Replication {
-    /// Whether the remote has acknowledged a route that was given to this machine.
+    /// Whether the remote has acknowledged `route`, which must already have been fed to this actor.
     pub fn has_announced(&self, route: &RouteKey) -> bool {
         matches!(self.state, State::Online(_)) && !self.syncer.is_adding(route)
     }
 
-    /// Sends the changes without waiting for more.
+    /// Sends the pending route changes now, without the usual batching delay.
     pub(super) fn hurry(&mut self, now: Instant, out: &mut Vec<Command>) {
         if let State::Online(sync) = &mut self.state
             && sync.errors == 0
@@ -59,8 +59,9 @@ impl Replication {
         out.push(self.route_packet(token, &batch));
     }
 
-    /// Too much piled up. A bootstrap only adds, so the deletes must not just be forgotten: a new
-    /// incarnation makes the remote drop everything first (W-23).
+    /// Restarts with a new incarnation when too many changes are pending. A bootstrap only adds
+    /// routes, so the pending deletes can be discarded only because a new incarnation makes the
+    /// remote drop all old routes (W-23).
     fn start_over(&mut self, now: Instant, out: &mut Vec<Command>) {
         self.syncer.clear();
         self.collecting = false;
@@ -71,8 +72,8 @@ impl Replication {
         out.push(Command::RenewIncarnation);
     }
 
-    /// The remote took the packet but not the batch: try again on the same connection, unless it
-    /// is a matter of rights or it goes on (W-23, W-26).
+    /// Handles an error code in a batch's PUBACK: retries on the same connection, unless access was
+    /// denied or the errors persist (W-23, W-26).
     pub(super) fn batch_refused(&mut self, now: Instant, reason: Reason, out: &mut Vec<Command>) {
         self.syncer.unsent();
         let State::Online(sync) = &mut self.state else { return };

@@ -1,8 +1,8 @@
-//! The remote changes its half of the link and tells nobody.
+//! Tests in which the remote changes its side of the link without notifying us.
 
 use super::*;
 
-/// The token of a heartbeat, which is the only command.
+/// Asserts that `commands` is exactly one heartbeat, and returns its token (`None` at QoS 0).
 fn heartbeat(commands: &[Command]) -> Option<PacketToken> {
     assert_eq!((commands.len(), heartbeats(commands)), (1, 1), "{commands:?}");
     match commands {
@@ -12,10 +12,10 @@ fn heartbeat(commands: &[Command]) -> Option<PacketToken> {
 }
 
 #[test]
-fn a_remote_that_shuts_us_out_says_so_in_the_acknowledgement_of_a_heartbeat() {
+fn unauthorized_heartbeat_puback_marks_the_link_rejected() {
     let mut rig = Rig::new();
     rig.online();
-    assert_eq!(heartbeat(&rig.after(HEARTBEAT_INTERVAL)), None, "the first one waits for its own");
+    assert_eq!(heartbeat(&rig.after(HEARTBEAT_INTERVAL)), None, "the first one is still unacked");
     let mut rig = Rig::new();
     rig.accepted(true);
     let first = rig.feed(Event::Snapshot(Vec::new()));
@@ -31,7 +31,7 @@ fn a_remote_that_shuts_us_out_says_so_in_the_acknowledgement_of_a_heartbeat() {
 }
 
 #[test]
-fn in_doubt_an_online_actor_introduces_itself_anew_and_shows_only_a_refusal() {
+fn repeated_handshake_changes_the_status_only_if_refused() {
     let mut rig = Rig::new();
     assert_eq!(rig.feed(Event::Doubt), [], "it is connecting anyway");
     rig.online();
