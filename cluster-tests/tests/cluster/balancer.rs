@@ -1,4 +1,5 @@
-//! A drain behind HAProxy, with MQTT.js clients, which give up after a refusing CONNACK.
+//! Drains a node behind HAProxy. The clients use MQTT.js, which stops reconnecting after a CONNACK
+//! that refuses the connection.
 
 use std::process::Command;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use cluster_tests::harness::tools::{Running, missing, program, scripts};
 use cluster_tests::harness::{Cluster, PATIENCE, eventually, free_port, on_node};
 
 const CLIENTS: usize = 30;
-/// HAProxy's default.
+/// HAProxy's default interval between health checks.
 const CHECK_PERIOD: Duration = Duration::from_secs(2);
 
 fn all_are_connected(cluster: &Cluster) -> Result<()> {
@@ -21,7 +22,7 @@ fn all_are_connected(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_drain_strands_no_client_behind_a_balancer_that_checks_readyz() -> Result<()> {
+fn a_drain_behind_a_balancer_keeps_all_clients_connected() -> Result<()> {
     let has_mqttjs = scripts().join("node_modules/mqtt").is_dir();
     let Some((haproxy, javascript)) =
         program("haproxy").zip(program("node")).filter(|_| has_mqttjs)
@@ -57,7 +58,7 @@ fn a_drain_strands_no_client_behind_a_balancer_that_checks_readyz() -> Result<()
     let _clients =
         Running::start(Command::new(javascript).args(["-e", &script]).current_dir(scripts()))?;
     all_are_connected(&cluster)?;
-    // The node knows the period after two checks.
+    // The node learns the balancer's health check interval after two checks.
     std::thread::sleep(3 * CHECK_PERIOD);
 
     let (_, notices) = on_node(&cluster.nodes[1], &["cluster", "drain", "--timeout", "60s"], 0)?;

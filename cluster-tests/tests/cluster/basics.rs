@@ -1,4 +1,4 @@
-//! Three real nodes as one broker: clients on any node, nodes that die and come back.
+//! Three real nodes act as one broker, with clients on any node and with node crashes and restarts.
 
 use std::time::Duration;
 
@@ -50,9 +50,10 @@ fn order_is_kept_from_node_to_node() -> anyhow::Result<()> {
     subscriber.expect_silence()
 }
 
-// P3: each connection may be served by another thread, and come to another one at the other node.
+// P3: each of the publisher's connections may be served by a different worker thread, and its
+// messages may reach a different worker on the receiving node.
 #[test]
-fn a_publisher_that_reconnects_keeps_its_order_for_a_node_that_was_away() -> anyhow::Result<()> {
+fn publisher_order_survives_reconnects_while_the_subscriber_node_is_down() -> anyhow::Result<()> {
     let template =
         NodeOptions { config: Some("node.workers = 4".to_owned()), ..NodeOptions::default() };
     let mut cluster = Cluster::start_with("trio", 3, &template)?;
@@ -79,22 +80,22 @@ fn a_publisher_that_reconnects_keeps_its_order_for_a_node_that_was_away() -> any
 fn a_session_follows_its_client_to_another_node() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 3)?;
     let connect = Connect::new("nomad").persistent();
-    let (mut nomad, present) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
+    let (mut roamer, present) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
     assert!(!present);
-    nomad.subscribe("n/#", 1)?;
-    drop(nomad);
+    roamer.subscribe("n/#", 1)?;
+    drop(roamer);
     let mut publisher = Client::simple(cluster.nodes[2].mqtt_port(), "pub")?;
     for number in 0..10u8 {
         assert_eq!(publisher.publish("n/1", &[number], 1)?, 0);
     }
-    let (mut nomad, present) = Client::connect(cluster.nodes[1].mqtt_port(), &connect)?;
+    let (mut roamer, present) = Client::connect(cluster.nodes[1].mqtt_port(), &connect)?;
     assert!(present, "the session is the same on every node");
     for number in 0..10u8 {
-        assert_eq!(nomad.payload()?, [number]);
+        assert_eq!(roamer.payload()?, [number]);
     }
     publisher.publish("n/2", b"live", 1)?;
-    assert_eq!(nomad.payload()?, b"live");
-    nomad.expect_silence()
+    assert_eq!(roamer.payload()?, b"live");
+    roamer.expect_silence()
 }
 
 #[test]
@@ -114,7 +115,7 @@ fn one_client_id_is_one_session_in_the_whole_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
-fn who_was_connected_to_a_node_without_others_is_known_to_those_that_join() -> anyhow::Result<()> {
+fn joining_node_learns_the_sessions_of_a_single_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("grows", 1)?;
     let (mut twin, mut stays) = (
         Client::simple(cluster.nodes[0].mqtt_port(), "twin")?,
@@ -123,7 +124,7 @@ fn who_was_connected_to_a_node_without_others_is_known_to_those_that_join() -> a
     let count = |node: &Node| -> anyhow::Result<Value> {
         Ok(node.rest().get("/debug/sessions")?.expect(200)?["sessions"].clone())
     };
-    assert_eq!(count(&cluster.nodes[0])?, 0, "nobody else needs to know");
+    assert_eq!(count(&cluster.nodes[0])?, 0, "a single node keeps clean sessions out of Raft");
     cluster.add(&NodeOptions::default())?;
     let _second = Client::simple(cluster.nodes[1].mqtt_port(), "twin")?;
     let last = twin.expect_close(Duration::from_secs(5))?;
@@ -170,7 +171,7 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() -> anyhow::Result<()
     let mut got = Vec::new();
     for member in &mut members {
         let before = got.len();
-        // Everything is held by a session already, so a PINGRESP comes after the last message.
+        // All messages are already queued in a session, so the PINGRESP follows the last one.
         got.extend(member.payloads_until_silence()?);
         assert!(got.len() > before, "each node has its share");
     }
@@ -180,7 +181,7 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() -> anyhow::Result<()
 }
 
 #[test]
-fn the_cluster_goes_on_when_its_leader_is_killed_and_takes_it_back() -> anyhow::Result<()> {
+fn cluster_survives_a_killed_leader_and_the_node_rejoins() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("trio", 3)?;
     let leader = cluster.leader()?;
     let other = (leader + 1) % 3;
@@ -204,7 +205,7 @@ fn the_cluster_goes_on_when_its_leader_is_killed_and_takes_it_back() -> anyhow::
 }
 
 #[test]
-fn acknowledged_messages_survive_the_death_of_the_session_s_node() -> anyhow::Result<()> {
+fn acknowledged_messages_survive_a_crash_of_the_session_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("trio", 3)?;
     let leader = cluster.leader()?;
     let owner = (leader + 1) % 3;
@@ -217,7 +218,7 @@ fn acknowledged_messages_survive_the_death_of_the_session_s_node() -> anyhow::Re
         assert_eq!(publisher.publish("q", &[number], 1)?, 0);
     }
     cluster.nodes[owner].kill();
-    // The owner is away: what is acknowledged now lies in the spool of the publisher's node.
+    // The session's node is down, so other nodes must store the next acknowledged messages.
     for number in 20..40u8 {
         assert_eq!(publisher.publish("q", &[number], 1)?, 0, "message {number}");
     }
@@ -230,7 +231,7 @@ fn acknowledged_messages_survive_the_death_of_the_session_s_node() -> anyhow::Re
     Ok(())
 }
 
-// J6
+// Scenario J6 of docs/dev/chaos.md.
 #[test]
 fn a_restart_with_the_same_flags_is_harmless() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("trio", 3)?;
@@ -248,16 +249,16 @@ fn a_restart_with_the_same_flags_is_harmless() -> anyhow::Result<()> {
     Ok(())
 }
 
-// J2, C2
+// Scenario J2 of docs/dev/chaos.md, and rule C2 of docs/limits.md.
 #[test]
-fn a_node_with_another_cluster_name_is_refused_and_told_why() -> anyhow::Result<()> {
+fn join_with_a_different_cluster_name_is_refused_with_a_reason() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 1)?;
     let dir = tempfile::tempdir()?;
     let seed = cluster.nodes[0].addresses().cluster.to_string();
     let options = NodeOptions {
         name: "stranger@127.0.0.1".into(),
         cluster: "another".into(),
-        // It would try for a minute if nobody answered.
+        // Without an explicit refusal, the node would retry the join for a minute.
         flags: ["--dev", "--join", &seed].map(String::from).to_vec(),
         ..NodeOptions::default()
     };

@@ -1,4 +1,4 @@
-//! What users of other clusters have met on the way from one node to another.
+//! Message forwarding between nodes, tested for failures that users of other brokers have reported.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ fn each_message_of_a_burst_keeps_its_own_topic_and_properties() -> anyhow::Resul
     let cluster = Cluster::start("burst", 2)?;
     let mut subscriber = Client::simple(cluster.nodes[1].mqtt_port(), "sub")?;
     subscriber.subscribe("b/#", 0)?;
-    // Each part changes at its own pace, so neighbours agree in some and differ in others.
+    // Topic and properties change at different rates, so consecutive messages share some fields and
+    // differ in others.
     let message = |number: usize| {
         let properties = match number / 3 % 4 {
             0 => vec![],
@@ -27,7 +28,7 @@ fn each_message_of_a_burst_keeps_its_own_topic_and_properties() -> anyhow::Resul
         let (topic, properties, payload) = message(number);
         publish(Version::V5, 0x30, topic.as_bytes(), None, &properties, &payload)
     };
-    // More than one tick takes, and fewer than a session's queue holds.
+    // More messages than a worker handles in one tick, but fewer than a session's queue holds.
     let count = 900;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
     publisher.send(&(0..count).flat_map(packet).collect::<Vec<_>>())?;
@@ -41,10 +42,10 @@ fn each_message_of_a_burst_keeps_its_own_topic_and_properties() -> anyhow::Resul
 }
 
 #[test]
-fn a_series_reaches_the_subscribers_of_two_nodes_in_order_at_qos_0_and_1() -> anyhow::Result<()> {
+fn pipelined_publishes_reach_two_nodes_in_order_at_qos_0_and_1() -> anyhow::Result<()> {
     let cluster = Cluster::start("series", 3)?;
     let mut subscribers = Vec::new();
-    // On the last node they are likely to be on several workers.
+    // The three subscribers on the last node are likely to land on different workers.
     for (number, node) in [1, 2, 2, 2].into_iter().enumerate() {
         let mut subscriber =
             Client::simple(cluster.nodes[node].mqtt_port(), &format!("s{number}"))?;
@@ -79,7 +80,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// Also gives the session's client.
+    /// Starts a cluster of three nodes. Returns the pair and the subscriber's client.
     fn start(name: &str, options: &NodeOptions) -> anyhow::Result<(Self, Client)> {
         let cluster = Cluster::start_with(name, 3, options)?;
         let from = cluster.leader()?;
@@ -95,7 +96,7 @@ impl Pair {
         Ok(Client::connect(self.cluster.nodes[self.to].mqtt_port(), &keeper)?.0)
     }
 
-    /// Starts the subscriber's node again, publishes `payload`, and gives the first that arrives.
+    /// Restarts the subscriber's node, publishes `payload`, and returns the first payload received.
     fn first_after_restart(&mut self, payload: &[u8]) -> anyhow::Result<Vec<u8>> {
         self.cluster.nodes[self.to].start()?;
         let mut subscriber = self.subscriber()?;
@@ -105,11 +106,11 @@ impl Pair {
 }
 
 #[test]
-fn qos_0_for_a_node_that_is_away_is_counted_and_what_it_got_does_not_come_again()
+fn qos_0_for_a_dead_peer_is_counted_as_dropped_and_not_resent()
 -> anyhow::Result<()> {
     let (mut pair, mut subscriber) = Pair::start("away", &NodeOptions::without_copies())?;
     pair.publisher.publish("t", b"first", 0)?;
-    // Its answer takes the one before it along.
+    // The peer's acknowledgement of this QoS 1 message also covers the QoS 0 message before it.
     assert_eq!(pair.publisher.publish("t", b"second", 1)?, 0);
     assert_eq!([subscriber.payload()?, subscriber.payload()?], [&b"first"[..], b"second"]);
 
@@ -127,10 +128,10 @@ fn qos_0_for_a_node_that_is_away_is_counted_and_what_it_got_does_not_come_again(
     Ok(())
 }
 
-/// The sender keeps unanswered QoS 0 for half a second, and a release build can be back sooner. Here
-/// both the sender and the answer wait for a minute.
+/// The sender keeps unacknowledged QoS 0 messages for 500 ms, and a release build can restart
+/// faster. Fail points raise both that timeout and the peer's acknowledgement delay to one minute.
 #[test]
-fn qos_0_does_not_come_twice_after_a_quick_restart() -> anyhow::Result<()> {
+fn qos_0_is_not_duplicated_after_a_quick_restart() -> anyhow::Result<()> {
     let mut options = NodeOptions::without_copies();
     let slow = "peers::patience=return(60000);peers::answer-delay=return(60000)";
     options.env.push(("FAILPOINTS".to_owned(), slow.to_owned()));
@@ -139,16 +140,16 @@ fn qos_0_does_not_come_twice_after_a_quick_restart() -> anyhow::Result<()> {
     assert_eq!(subscriber.payload()?, b"once");
     pair.cluster.nodes[pair.to].kill();
     assert_eq!(pair.first_after_restart(b"behind it")?, b"behind it");
-    // A repeat that came before the client was back shows only here.
+    // A duplicate that arrived before the client reconnected would show only in this metric.
     assert_eq!(pair.cluster.nodes[pair.to].metric("spanmq_messages_from_peers_total")?, 1.0);
     Ok(())
 }
 
 #[test]
-fn a_burst_that_a_paused_node_does_not_answer_outlives_both_nodes() -> anyhow::Result<()> {
+fn burst_spooled_for_a_paused_peer_survives_a_crash_of_both_nodes() -> anyhow::Result<()> {
     let (mut pair, mut subscriber) = Pair::start("burst-spooled", &NodeOptions::without_copies())?;
     subscriber.subscribe("b/#", 1)?;
-    // Opens the wire, so that the burst is sent whole.
+    // Opens the connection between the nodes first, so that the burst is sent as one batch.
     assert_eq!(pair.publisher.publish("t", b"first", 1)?, 0);
     assert_eq!(subscriber.payload()?, b"first");
     pair.cluster.nodes[pair.to].signal(Signal::SIGSTOP)?;
@@ -178,7 +179,7 @@ fn a_burst_that_a_paused_node_does_not_answer_outlives_both_nodes() -> anyhow::R
 }
 
 #[test]
-fn after_each_restart_messages_flow_both_ways_and_no_socket_is_left_over() -> anyhow::Result<()> {
+fn peer_restarts_restore_forwarding_and_leak_no_sockets() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("restarts", 3, &NodeOptions::without_copies())?;
     let stays = cluster.leader()?;
     let restarts = (stays + 1) % 3;
@@ -198,7 +199,8 @@ fn after_each_restart_messages_flow_both_ways_and_no_socket_is_left_over() -> an
         cluster.nodes[restarts].kill();
         cluster.nodes[restarts].start()?;
     }
-    // A leak would be at least one for each restart. Wires to the third node open when they are needed.
+    // A leak would add at least one socket per restart. Allow four more, because connections to the
+    // third node open on demand.
     eventually(SETTLE, || {
         let now = sockets(&cluster.nodes[stays])?;
         ensure!(Some(now.saturating_sub(4)) <= first, "{now} sockets, at first {first:?}");
@@ -207,7 +209,7 @@ fn after_each_restart_messages_flow_both_ways_and_no_socket_is_left_over() -> an
 }
 
 fn sockets(node: &Node) -> anyhow::Result<usize> {
-    let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid().context("it runs")?))?;
+    let open = std::fs::read_dir(format!("/proc/{}/fd", node.pid().context("no process")?))?;
     let targets = open.flatten().filter_map(|entry| std::fs::read_link(entry.path()).ok());
     Ok(targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count())
 }

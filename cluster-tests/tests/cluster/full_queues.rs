@@ -1,4 +1,4 @@
-//! Queues that are full: of one session, and of a node that is away. Publishers go on.
+//! A full session queue or a full spool for a dead peer does not block publishers.
 
 use std::time::Duration;
 
@@ -12,36 +12,37 @@ fn options(config: &str) -> NodeOptions {
     NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() }
 }
 
-fn leave(node: &Node, id: &str, filter: &str) -> anyhow::Result<()> {
+fn create_offline_session(node: &Node, id: &str, filter: &str) -> anyhow::Result<()> {
     let (mut client, _) = Client::connect(node.mqtt_port(), &Connect::new(id).persistent())?;
     client.subscribe(filter, 1)?;
     client.send_packet(0xe0, &[])?;
-    // Until the node has seen it, the next message goes to the connection and not into the queue.
+    // Until the node has processed the DISCONNECT, messages go to the connection instead of the
+    // queue.
     client.expect_close(SETTLE)?;
     Ok(())
 }
 
-/// The alarm of this name, once it says `text`; none: once it has ended.
+/// Waits until the alarm `name` contains `text`, or until it is cleared if `text` is `None`.
 fn alarm(node: &Node, name: &str, text: Option<&str>) -> anyhow::Result<()> {
     eventually(SETTLE, || {
         let alarms = node.rest().get("/alarms")?.expect(200)?;
         let found = alarms.as_array().into_iter().flatten().find(|alarm| alarm["name"] == name);
         let said = found.and_then(|alarm| alarm["message"].as_str());
-        let is_so = match (said, text) {
+        let is_expected = match (said, text) {
             (Some(said), Some(text)) => said.contains(text),
             (said, text) => said.is_none() && text.is_none(),
         };
-        anyhow::ensure!(is_so, "{alarms}");
+        anyhow::ensure!(is_expected, "{alarms}");
         Ok(())
     })
 }
 
 #[test]
-fn a_session_that_never_returns_costs_nobody_anything_but_itself() -> anyhow::Result<()> {
+fn full_queue_of_an_offline_session_affects_no_other_client() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
     let cluster = Cluster::start_with("full", 1, &options(config))?;
     let node = &cluster.nodes[0];
-    leave(node, "away", "#")?;
+    create_offline_session(node, "away", "#")?;
     let mut here = Client::simple(node.mqtt_port(), "here")?;
     here.subscribe("t", 1)?;
     let (mut publisher, _) = Client::connect(node.mqtt_port(), &Connect::new("old").v311())?;
@@ -66,7 +67,7 @@ fn kicking_an_abandoned_session_ends_it_and_its_alarm() -> anyhow::Result<()> {
     let config = "mqtt.max_mqueue_len = 5\nlimits.session_stored_messages = 5\n";
     let cluster = Cluster::start_with("full", 1, &options(config))?;
     let node = &cluster.nodes[0];
-    leave(node, "away", "#")?;
+    create_offline_session(node, "away", "#")?;
     let mut publisher = Client::simple(node.mqtt_port(), "publisher")?;
     for _ in 0..20 {
         assert_eq!(publisher.publish("t", b"waiting", 1)?, 0);
@@ -80,21 +81,21 @@ fn kicking_an_abandoned_session_ends_it_and_its_alarm() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_full_spool_costs_the_session_with_the_most_in_it() -> anyhow::Result<()> {
+fn full_spool_evicts_from_the_session_with_the_largest_backlog() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with(
         "spool",
         3,
         &options("session.copies = 1\nlimits.peer_spool_bytes = 1MB\n"),
     )?;
-    leave(&cluster.nodes[2], "everything", "#")?;
-    leave(&cluster.nodes[2], "alarms", "alarm")?;
+    create_offline_session(&cluster.nodes[2], "everything", "#")?;
+    create_offline_session(&cluster.nodes[2], "alarms", "alarm")?;
     let mut here = Client::simple(cluster.nodes[1].mqtt_port(), "here")?;
     here.subscribe("+", 1)?;
     cluster.nodes[2].kill();
     let connect = Connect::new("publisher").v311();
     let (mut publisher, _) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
     let mut alarms = Vec::new();
-    // Three times what the spool holds.
+    // Publish three times the spool's capacity.
     for number in 0..200 {
         let (topic, size) = if number % 10 == 0 { ("alarm", 10) } else { ("position", 16_000) };
         let payload = format!("{number:0size$}").into_bytes();
@@ -105,8 +106,8 @@ fn a_full_spool_costs_the_session_with_the_most_in_it() -> anyhow::Result<()> {
         }
     }
     here.expect_silence()?;
-    let told = "\"everything\" on n3@127.0.0.1";
-    alarm(&cluster.nodes[0], "peer_sessions_full", Some(told))?;
+    let expected_text = "\"everything\" on n3@127.0.0.1";
+    alarm(&cluster.nodes[0], "peer_sessions_full", Some(expected_text))?;
     cluster.nodes[2].start()?;
     let port = cluster.nodes[2].mqtt_port();
     let (mut client, _) = Client::connect(port, &Connect::new("alarms").persistent())?;
@@ -123,13 +124,13 @@ fn a_full_spool_costs_the_session_with_the_most_in_it() -> anyhow::Result<()> {
 }
 
 #[test]
-fn where_full_queues_refuse_a_3_1_1_publisher_is_closed_and_the_log_says_why() -> anyhow::Result<()>
+fn drop_newest_overflow_disconnects_a_3_1_1_publisher_and_logs_why() -> anyhow::Result<()>
 {
     let config = "mqtt.max_mqueue_len = 1\n\
                   limits { session_stored_messages = 1, session_overflow = drop_newest }\n";
     let cluster = Cluster::start_with("refuse", 1, &options(config))?;
     let node = &cluster.nodes[0];
-    leave(node, "away", "t")?;
+    create_offline_session(node, "away", "t")?;
     let (mut publisher, _) = Client::connect(node.mqtt_port(), &Connect::new("old").v311())?;
     for _ in 0..2 {
         assert_eq!(publisher.publish("t", b"x", 1)?, 0);

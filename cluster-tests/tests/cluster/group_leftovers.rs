@@ -1,4 +1,4 @@
-//! What becomes of the messages of a shared group when a member is away, expires or stalls.
+//! Redistribution of a shared group's messages when a member is offline, expires or stalls.
 
 use std::collections::BTreeSet;
 
@@ -37,14 +37,14 @@ fn dropped(cluster: &Cluster) -> Result<f64> {
 }
 
 #[test]
-fn the_queue_of_a_member_whose_session_expires_goes_to_a_member_on_another_node() -> Result<()> {
+fn queue_of_an_expired_group_member_moves_to_a_member_on_another_node() -> Result<()> {
     let cluster = Cluster::start("leftovers", 3)?;
     let absent =
         Connect { resume: true, ..Connect::new("absent").property(Property::Four(0x11, 3_600)) };
     member(&cluster.nodes[0], &absent)?.disconnect()?;
     publish(&cluster.nodes[2], 50)?;
     let mut present = member(&cluster.nodes[1], &Connect::new("present"))?;
-    // It takes nothing, and leaves with a session that lasts a second.
+    // The member reconnects, acknowledges nothing, and disconnects with a session expiry of 1 s.
     let brief = Connect { properties: vec![Property::Four(0x11, 1)], ..absent };
     drop(Client::connect(cluster.nodes[0].mqtt_port(), &brief)?);
     receive(&mut present, 50)?;
@@ -53,7 +53,7 @@ fn the_queue_of_a_member_whose_session_expires_goes_to_a_member_on_another_node(
 }
 
 #[test]
-fn a_member_that_is_online_gets_everything_while_another_nodes_member_is_away() -> Result<()> {
+fn online_group_member_gets_all_messages_while_the_other_is_offline() -> Result<()> {
     let cluster = Cluster::start("online", 3)?;
     member(&cluster.nodes[0], &Connect::new("absent").persistent())?.disconnect()?;
     eventually(PATIENCE, || {
@@ -65,7 +65,7 @@ fn a_member_that_is_online_gets_everything_while_another_nodes_member_is_away() 
 }
 
 #[test]
-fn messages_that_another_member_takes_for_a_stalled_one_do_not_count_as_dropped() -> Result<()> {
+fn messages_rerouted_from_a_stalled_member_are_not_counted_as_dropped() -> Result<()> {
     let setup = cluster_tests::harness::links::Setup::default()
         .config("mqtt { max_mqueue_len = 100, max_inflight = 10 }");
     let cluster = setup.start("stalled", 2)?;

@@ -8,7 +8,7 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually};
 
 const SETTLE: Duration = Duration::from_secs(60);
 const MESSAGE_EXPIRY: u8 = 0x02;
-/// With [`name`], 9.6 MB; an entry takes 8 MiB.
+/// This many results of [`name`] total 9.6 MB, which exceeds the 8 MiB limit of a Raft entry.
 const COUNT: u32 = 150;
 
 fn name(number: u32) -> String {
@@ -24,7 +24,7 @@ fn wait_for_gauge(node: &Node, gauge: &str, wanted: u32) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_node_that_restarts_with_long_filters_takes_new_subscriptions() -> anyhow::Result<()> {
+fn node_restarted_with_long_filters_accepts_new_subscriptions() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("long", 1)?;
     let node = &mut cluster.nodes[0];
     let keeper = Connect::new("keeper").persistent();
@@ -42,7 +42,7 @@ fn a_node_that_restarts_with_long_filters_takes_new_subscriptions() -> anyhow::R
 }
 
 #[test]
-fn a_client_that_leaves_with_long_filters_does_not_disturb_those_who_stay() -> anyhow::Result<()> {
+fn disconnect_with_long_filters_does_not_affect_other_clients() -> anyhow::Result<()> {
     let cluster = Cluster::start("long", 2)?;
     let (here, there) = (&cluster.nodes[0], &cluster.nodes[1]);
     let mut stays = Client::simple(here.mqtt_port(), "stays")?;
@@ -82,7 +82,7 @@ fn a_session_with_long_filters_keeps_its_routes_while_it_resumes() -> anyhow::Re
 
 #[test]
 fn a_node_that_dies_with_long_filters_does_not_stop_the_cluster() -> anyhow::Result<()> {
-    // More than a frame between nodes can hold.
+    // Enough long filters to exceed the maximum frame size between nodes.
     const KEPT: u32 = 2 * COUNT;
     let mut cluster = Cluster::start_with("long", 3, &NodeOptions::without_copies())?;
     let dying = cluster.nodes[2].mqtt_port();
@@ -112,7 +112,7 @@ fn retained_messages_with_long_topics_expire() -> anyhow::Result<()> {
         assert!(client.finish_publish(id, 1)? < 0x80);
     }
     wait_for_gauge(node, "spanmq_retained_messages", COUNT)?;
-    // The first clean-up finds them all expired.
+    // After the restart, the first clean-up finds all retained messages expired at once.
     node.stop()?;
     node.write_config(&clearing("2s"))?;
     node.start()?;

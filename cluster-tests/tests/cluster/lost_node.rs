@@ -1,4 +1,4 @@
-//! What becomes of the clients of a node that is gone, or has another time than the rest.
+//! Sessions, routes and wills of a node that is dead, unreachable, or has a skewed clock.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 
 const SETTLE: Duration = Duration::from_secs(30);
 
-/// Sessions in the directory, as a node sees it.
+/// Number of sessions in the replicated session directory, as seen by `node`.
 fn sessions(node: &Node) -> anyhow::Result<u64> {
     let stats = node.rest().get("/stats")?.expect(200)?;
     stats[0]["cluster_sessions"].as_u64().with_context(|| stats.to_string())
@@ -34,14 +34,14 @@ fn expect_will(watcher: &mut Client) -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_will_of_a_client_whose_node_is_gone_is_published_by_another() -> anyhow::Result<()> {
+fn will_of_a_client_on_a_dead_node_is_published_by_a_peer() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("wills", 3)?;
     let mut watcher = Client::simple(cluster.nodes[0].mqtt_port(), "watcher")?;
     watcher.subscribe("wills/#", 1)?;
     let connect = Connect::new("c").persistent().will("wills/c", b"gone", 1, false);
     let (_client, _) = Client::connect(cluster.nodes[2].mqtt_port(), &connect)?;
     cluster.nodes[2].kill();
-    // Whoever takes the session over ends the former connection, whose node cannot say so.
+    // The dead node cannot report the disconnect, so the session takeover ends the old connection.
     let (_again, present) =
         Client::connect(cluster.nodes[1].mqtt_port(), &Connect::new("c").persistent())?;
     assert!(present);
@@ -49,7 +49,7 @@ fn the_will_of_a_client_whose_node_is_gone_is_published_by_another() -> anyhow::
 }
 
 #[test]
-fn the_clients_of_a_removed_member_are_ended_with_their_wills() -> anyhow::Result<()> {
+fn removing_a_member_ends_its_sessions_and_publishes_their_wills() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("removed", 3)?;
     let mut watcher = Client::simple(cluster.nodes[0].mqtt_port(), "watcher")?;
     watcher.subscribe("wills/#", 1)?;
@@ -67,8 +67,8 @@ fn the_clients_of_a_removed_member_are_ended_with_their_wills() -> anyhow::Resul
     expect_sessions(&cluster.nodes[0], 1)
 }
 
-/// Waits until a publish is answered with `code`: 0x10 when no node wants the topic.
-fn expect_answer(publisher: &mut Client, topic: &str, code: u8) -> anyhow::Result<()> {
+/// Retries a publish until its PUBACK has reason `code` (0x10 means no matching subscribers).
+fn wait_for_puback_code(publisher: &mut Client, topic: &str, code: u8) -> anyhow::Result<()> {
     eventually(SETTLE, || {
         let answer = publisher.publish(topic, b"x", 1)?;
         anyhow::ensure!(answer == code, "{topic}: {answer:#x}");
@@ -76,10 +76,10 @@ fn expect_answer(publisher: &mut Client, topic: &str, code: u8) -> anyhow::Resul
     })
 }
 
-// docs/guarantees.md; P5. Nobody subscribes or leaves after the
-// pause, so that nothing but the pause makes the node tell its routes.
+// P5 in docs/guarantees.md. No client subscribes or disconnects after the pause, so only the pause
+// can make the node announce its routes again.
 #[test]
-fn a_node_that_was_out_of_reach_tells_its_routes_again() -> anyhow::Result<()> {
+fn node_announces_its_routes_again_after_being_unreachable() -> anyhow::Result<()> {
     let config = Some("cluster.lost_after = 2s\n".to_owned());
     let options = NodeOptions { config, ..NodeOptions::default() };
     let cluster = Cluster::start_with("away", 3, &options)?;
@@ -91,20 +91,20 @@ fn a_node_that_was_out_of_reach_tells_its_routes_again() -> anyhow::Result<()> {
     assert_eq!(publisher.publish("t", b"before", 1)?, 0);
     assert_eq!(subscriber.payload()?, b"before");
     away.signal(Signal::SIGSTOP)?;
-    expect_answer(&mut publisher, "t", 0x10)?;
+    wait_for_puback_code(&mut publisher, "t", 0x10)?;
     expect_sessions(&cluster.nodes[leader], 1)?;
     away.signal(Signal::SIGCONT)?;
-    expect_answer(&mut publisher, "t", 0)?;
+    wait_for_puback_code(&mut publisher, "t", 0)?;
     expect_sessions(&cluster.nodes[leader], 2)?;
     while subscriber.payload()? != b"x" {}
-    // Its connection is known under a new epoch, which ends with it.
+    // The connection was registered again under a new epoch. Disconnecting must remove that entry.
     subscriber.disconnect()?;
     expect_sessions(&cluster.nodes[leader], 1)
 }
 
 // [MQTT-3.1.2-8]
 #[test]
-fn a_node_that_died_ends_the_connections_of_its_last_run_when_it_is_back() -> anyhow::Result<()> {
+fn restart_after_a_crash_ends_old_connections_and_publishes_their_wills() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("again", 1)?;
     let connect = Connect::new("c").will("wills/c", b"gone", 1, false);
     let (_client, _) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
@@ -113,7 +113,7 @@ fn a_node_that_died_ends_the_connections_of_its_last_run_when_it_is_back() -> an
     let mut watcher = Client::simple(cluster.nodes[0].mqtt_port(), "watcher")?;
     watcher.subscribe("wills/#", 1)?;
     expect_will(&mut watcher)?;
-    // A node without others keeps the watcher to itself.
+    // A single node keeps the watcher's clean session out of the directory.
     expect_sessions(&cluster.nodes[0], 0)
 }
 
@@ -127,9 +127,9 @@ fn a_dead_node_keeps_the_routes_of_its_persistent_sessions_only() -> anyhow::Res
     clean.subscribe("clean", 1)?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
     cluster.nodes[2].kill();
-    expect_answer(&mut publisher, "clean", 0x10)?;
+    wait_for_puback_code(&mut publisher, "clean", 0x10)?;
     assert_eq!(publisher.publish("kept", b"k", 1)?, 0, "held for the session");
-    // The session moves: nothing is left that the dead node would need.
+    // Once the session has moved to another node, the dead node must have no routes left.
     let (mut keeper, present) = Client::connect(cluster.nodes[1].mqtt_port(), &connect)?;
     assert!(present);
     let name = cluster.nodes[2].options.name.clone();
@@ -144,16 +144,16 @@ fn a_dead_node_keeps_the_routes_of_its_persistent_sessions_only() -> anyhow::Res
 }
 
 #[expect(clippy::print_stderr, reason = "a test that does nothing must say so")]
-fn told(text: &str) {
+fn report(text: &str) {
     eprintln!("{text}");
 }
 
-/// The leader ends what is over and publishes what is due, by its clock.
+/// The leader expires sessions and publishes due wills by its own clock.
 #[test]
 fn a_member_whose_clock_is_behind_keeps_its_sessions_and_wills() -> anyhow::Result<()> {
     let Some(library) = clock::library() else {
         anyhow::ensure!(std::env::var_os("SPANMQ_TEST_TOOLS").is_none(), "libfaketime is missing");
-        told("left out: libfaketime is not installed");
+        report("skipped: libfaketime is not installed");
         return Ok(());
     };
     let mut cluster = Cluster::start("behind", 1)?;
@@ -166,7 +166,8 @@ fn a_member_whose_clock_is_behind_keeps_its_sessions_and_wills() -> anyhow::Resu
     let port = cluster.nodes[1].mqtt_port();
     let mut connect = Connect::new("c").persistent().will("wills/c", b"gone", 1, false);
     if let Some(will) = &mut connect.will {
-        // Later than the leader would see that its node has forgotten it.
+        // The delay exceeds the time after which the leader would treat an overdue will as
+        // forgotten by its node, and publish it itself.
         will.properties.push(Property::Four(0x18, 25));
     }
     let (mut client, _) = Client::connect(port, &connect)?;
@@ -176,7 +177,7 @@ fn a_member_whose_clock_is_behind_keeps_its_sessions_and_wills() -> anyhow::Resu
     expect_will(&mut watcher)?;
     let after = start.elapsed();
     assert!(after >= Duration::from_secs(24), "the will came after {after:?}");
-    assert_eq!(watcher.publish("q", b"kept", 1)?, 0, "the session of an hour has ended");
+    assert_eq!(watcher.publish("q", b"kept", 1)?, 0, "the one-hour session expired early");
     std::thread::sleep(Duration::from_secs(6));
     watcher.expect_silence().context("the will came twice")?;
     let (mut client, present) = Client::connect(port, &Connect::new("c").persistent())?;

@@ -1,4 +1,4 @@
-//! `cluster.minority` on real nodes: what a node that has lost its majority does with QoS 1.
+//! Tests `cluster.minority` on real nodes: how a node without a quorum handles QoS 1.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use cluster_tests::harness::{Cluster, NodeOptions, eventually};
 
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// A node alone of three, with a subscriber and a publisher of its own from before: sessions are
-/// claimed by decision of the majority.
+/// Starts three nodes and kills two. Returns a subscriber and a publisher on the survivor. They
+/// connect before the kill, because claiming a session needs a quorum.
 fn alone(name: &str, minority: &str) -> anyhow::Result<(Cluster, Client, Client)> {
     let config = Some(format!("cluster.minority = {minority}\n"));
     let mut cluster =
@@ -29,7 +29,7 @@ fn alone(name: &str, minority: &str) -> anyhow::Result<(Cluster, Client, Client)
 #[test]
 fn a_strict_node_without_a_majority_refuses_qos_1() -> anyhow::Result<()> {
     let (_cluster, _subscriber, mut publisher) = alone("strict", "strict")?;
-    // Its lease may last a moment longer.
+    // Retry, because the node's lease may still be valid for a moment.
     eventually(SETTLE, || {
         let code = publisher.publish("t", b"x", 1)?;
         anyhow::ensure!(code == 0x83, "{code:#x}");
@@ -38,16 +38,17 @@ fn a_strict_node_without_a_majority_refuses_qos_1() -> anyhow::Result<()> {
 }
 
 #[test]
-fn an_available_node_without_a_majority_goes_by_its_last_known_view() -> anyhow::Result<()> {
+fn available_mode_without_a_majority_uses_the_last_known_routes() -> anyhow::Result<()> {
     let (_cluster, mut subscriber, mut publisher) = alone("available", "available")?;
     assert_eq!(publisher.publish("t", b"x", 1)?, 0);
     assert_eq!(subscriber.payload()?, b"x");
     Ok(())
 }
 
-/// Only the first subscriber's route is proposed. The others are on another worker, or persistent.
+/// Only the first subscriber's route is proposed to Raft. The other subscribers, on another worker
+/// or with a persistent session, must be refused as well.
 #[test]
-fn all_who_subscribe_to_a_filter_while_the_majority_goes_are_refused() -> anyhow::Result<()> {
+fn losing_the_majority_refuses_all_pending_subscribes_to_a_filter() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("refused", 3, &NodeOptions::without_copies())?;
     let port = cluster.nodes[0].mqtt_port();
     let connects = [Connect::new("a"), Connect::new("b"), Connect::new("c").persistent()];

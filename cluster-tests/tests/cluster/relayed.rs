@@ -1,4 +1,5 @@
-//! A client whose session another node has: its connection is carried there, and the session stays.
+//! When a client's session is on another node, its connection is relayed there and the session does
+//! not move.
 
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
@@ -14,25 +15,25 @@ fn node_of(cluster: &Cluster, client_id: &str) -> anyhow::Result<String> {
     client["node"].as_str().map(str::to_owned).ok_or_else(|| anyhow::anyhow!("{client}"))
 }
 
-fn told(client: &mut Client, why: u8) -> anyhow::Result<()> {
+fn expect_disconnect(client: &mut Client, reason: u8) -> anyhow::Result<()> {
     let last = client.expect_close(SETTLE)?.pop();
     anyhow::ensure!(
-        matches!(last, Some(Packet::Disconnect { code, .. }) if code == why),
+        matches!(last, Some(Packet::Disconnect { code, .. }) if code == reason),
         "{last:?}"
     );
     Ok(())
 }
 
-/// Sends the clients of a node away, and waits until this one was told so.
-fn drain(cluster: &Cluster, place: usize, client: &mut Client) -> anyhow::Result<()> {
-    let node = &cluster.nodes[place];
+/// Drains the node at `index`, and waits until `client` receives DISCONNECT 0x9C.
+fn drain(cluster: &Cluster, index: usize, client: &mut Client) -> anyhow::Result<()> {
+    let node = &cluster.nodes[index];
     let drain = format!("/nodes/{}/drain", node.options.name);
     node.rest().post(&drain, &serde_json::json!({}))?.expect(200)?;
-    told(client, 0x9C)
+    expect_disconnect(client, 0x9C)
 }
 
 #[test]
-fn a_client_that_comes_to_another_node_finds_its_session_where_it_was() -> anyhow::Result<()> {
+fn client_on_another_node_is_relayed_to_its_existing_session() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 3)?;
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.mqtt_port()).collect();
     let connect = Connect::new("rover").persistent();
@@ -51,7 +52,7 @@ fn a_client_that_comes_to_another_node_finds_its_session_where_it_was() -> anyho
     assert_eq!(node_of(&cluster, "rover")?, cluster.nodes[0].options.name);
     let client = cluster.nodes[2].rest().get("/clients/rover")?.expect(200)?;
     assert_eq!(client["via"], cluster.nodes[1].options.name.as_str(), "{client}");
-    // More than fits on the way at once, in both directions.
+    // Send a payload larger than the relay's buffers, in both directions.
     let large = vec![7; 900_000];
     rover.subscribe("large", 1)?;
     assert_eq!(rover.publish("large", &large, 1)?, 0);
@@ -59,36 +60,36 @@ fn a_client_that_comes_to_another_node_finds_its_session_where_it_was() -> anyho
     for _ in 0..2 {
         assert!(rover.payload()? == large);
     }
-    // The next one takes over, whichever way it comes.
+    // Each new connection takes the session over, whichever node it connects to.
     for port in [ports[2], ports[0], ports[1]] {
         let (mut next, present) = Client::connect(port, &connect)?;
         assert!(present);
         assert_eq!(next.publish("to/rover", b"again", 1)?, 0);
         assert_eq!(next.payload()?, b"again");
-        told(&mut rover, 0x8E)?;
+        expect_disconnect(&mut rover, 0x8E)?;
         rover = next;
     }
     rover.expect_silence()
 }
 
 #[test]
-fn a_session_that_ends_with_its_connection_begins_anew_where_its_client_is() -> anyhow::Result<()> {
+fn session_with_zero_expiry_is_recreated_on_the_new_node() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 3)?;
-    let fleeting = Connect { resume: true, ..Connect::new("guest") };
-    let (mut old, _) = Client::connect(cluster.nodes[0].mqtt_port(), &fleeting)?;
+    let transient = Connect { resume: true, ..Connect::new("guest") };
+    let (mut old, _) = Client::connect(cluster.nodes[0].mqtt_port(), &transient)?;
     old.subscribe("old", 1)?;
-    let lasting = Connect::new("guest").persistent();
-    let (mut new, present) = Client::connect(cluster.nodes[1].mqtt_port(), &lasting)?;
+    let durable = Connect::new("guest").persistent();
+    let (mut new, present) = Client::connect(cluster.nodes[1].mqtt_port(), &durable)?;
     assert!(!present);
-    told(&mut old, 0x8E)?;
+    expect_disconnect(&mut old, 0x8E)?;
     assert_eq!(node_of(&cluster, "guest")?, cluster.nodes[1].options.name);
     new.publish("old", b"nobody", 1)?;
     new.expect_silence()
 }
 
-// As fast reconnects do it: the first connection has sent CONNECT and breaks.
+// Mimics a fast reconnect: the first connection sends CONNECT and breaks immediately.
 #[test]
-fn who_goes_on_elsewhere_right_behind_its_connect_is_never_refused() -> anyhow::Result<()> {
+fn immediate_reconnect_to_another_node_succeeds() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 3)?;
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.mqtt_port()).collect();
     let mut longest = Duration::ZERO;
@@ -106,8 +107,8 @@ fn who_goes_on_elsewhere_right_behind_its_connect_is_never_refused() -> anyhow::
     Ok(())
 }
 
-/// Sends CONNECT and closes the connection before the node reads it, as a client does whose attempt
-/// has timed out.
+/// Sends CONNECT and closes the connection before the node reads it, like a client whose connection
+/// attempt has timed out.
 fn abandon(node: &Node, connect: &Connect) -> anyhow::Result<()> {
     node.signal(Signal::SIGSTOP)?;
     Client::open(node.mqtt_port(), connect.version)?.send(&connect.encode())?;
@@ -125,7 +126,7 @@ fn drops_one_connect(node: &Node) -> anyhow::Result<()> {
 }
 
 #[test]
-fn an_abandoned_connect_that_arrives_late_does_not_take_over_the_retry() -> anyhow::Result<()> {
+fn late_abandoned_connect_does_not_take_over_the_newer_connection() -> anyhow::Result<()> {
     let cluster = Cluster::start("late", 1)?;
     let (node, connect) = (&cluster.nodes[0], Connect::new("rover").persistent());
     let (mut retry, _) = Client::connect(node.mqtt_port(), &connect)?;
@@ -136,12 +137,12 @@ fn an_abandoned_connect_that_arrives_late_does_not_take_over_the_retry() -> anyh
 }
 
 #[test]
-fn an_abandoned_connect_is_not_relayed_to_the_session_of_the_retry() -> anyhow::Result<()> {
+fn abandoned_connect_is_not_relayed_to_the_session_node() -> anyhow::Result<()> {
     let cluster = Cluster::start("late", 3)?;
     let other = &cluster.nodes[(cluster.leader()? + 1) % 3];
     let (owner, connect) = (&cluster.nodes[cluster.leader()?], Connect::new("rover").persistent());
     let (mut retry, _) = Client::connect(owner.mqtt_port(), &connect)?;
-    // The other node knows the session once it has applied the claim.
+    // Wait until the other node has applied the Raft entry that claims the session.
     eventually(SETTLE, || {
         let directory = other.rest().get("/debug/sessions")?.expect(200)?;
         anyhow::ensure!(directory["sessions"] == 1, "{directory}");
@@ -154,7 +155,7 @@ fn an_abandoned_connect_is_not_relayed_to_the_session_of_the_retry() -> anyhow::
 }
 
 #[test]
-fn a_node_that_sends_its_clients_away_gives_their_sessions_up() -> anyhow::Result<()> {
+fn draining_a_node_moves_its_sessions_to_another_node() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 3)?;
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.mqtt_port()).collect();
     let connect = Connect::new("rover").persistent();
@@ -163,12 +164,12 @@ fn a_node_that_sends_its_clients_away_gives_their_sessions_up() -> anyhow::Resul
     drop(rover);
     let (mut rover, present) = Client::connect(ports[1], &connect)?;
     assert!(present);
-    // Its way leads through this node: it is sent away, its session stays.
+    // Drain the relaying node: the client is disconnected, but its session does not move.
     drain(&cluster, 1, &mut rover)?;
     let (mut rover, present) = Client::connect(ports[2], &connect)?;
     assert!(present);
     assert_eq!(node_of(&cluster, "rover")?, cluster.nodes[0].options.name);
-    // Its session is here.
+    // Drain the node that has the session: the session moves.
     drain(&cluster, 0, &mut rover)?;
     let (mut rover, present) = Client::connect(ports[2], &connect)?;
     assert!(present);

@@ -9,7 +9,7 @@ use cluster_tests::client::Client;
 use cluster_tests::harness::Cluster;
 
 #[test]
-fn a_value_that_counts_up_never_goes_back_for_a_new_subscriber_on_any_node() -> Result<()> {
+fn new_subscriber_never_gets_an_older_retained_value_after_a_newer_one() -> Result<()> {
     let (cluster, is_done) = (Cluster::start("order", 3)?, AtomicBool::new(false));
     let mut meter = Client::simple(cluster.nodes[0].mqtt_port(), "meter")?;
     let mut regular = Client::simple(cluster.nodes[2].mqtt_port(), "regular")?;
@@ -36,7 +36,7 @@ fn a_value_that_counts_up_never_goes_back_for_a_new_subscriber_on_any_node() -> 
 }
 
 #[test]
-fn a_replay_far_larger_than_the_queue_loses_no_topic_and_ends_on_the_latest_values() -> Result<()> {
+fn retained_replay_larger_than_the_queue_delivers_all_latest_values() -> Result<()> {
     const TOPICS: usize = 6_000;
     let cluster = Cluster::start("replay", 1)?;
     let mut writer = Client::simple(cluster.nodes[0].mqtt_port(), "writer")?;
@@ -49,7 +49,7 @@ fn a_replay_far_larger_than_the_queue_loses_no_topic_and_ends_on_the_latest_valu
     write(&mut (0..TOPICS), b"old")?;
     let mut dashboard = Client::simple(cluster.nodes[0].mqtt_port(), "dashboard")?;
     dashboard.subscribe("state/#", 1)?;
-    // It acknowledges nothing while more values change than its queue holds.
+    // The subscriber acknowledges nothing while more values change than its queue can hold.
     write(&mut (0..TOPICS).step_by(2), b"new")?;
     let (mut seen, mut current) = (HashMap::new(), 0);
     while current < TOPICS {
@@ -60,7 +60,7 @@ fn a_replay_far_larger_than_the_queue_loses_no_topic_and_ends_on_the_latest_valu
         let is_changed = message.topic["state/".len()..].parse::<usize>()? % 2 == 0;
         let is_current = (message.payload == b"new") == is_changed;
         let was_current = seen.insert(message.topic.clone(), is_current) == Some(true);
-        assert!(is_current || !was_current, "{} went back", message.topic);
+        assert!(is_current || !was_current, "{} reverted to an older value", message.topic);
         current += usize::from(is_current && !was_current);
     }
     Ok(())

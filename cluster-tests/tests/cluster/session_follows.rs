@@ -1,5 +1,5 @@
-//! A session moves to another node while a third holds acknowledged messages for its old one: they
-//! follow it.
+//! A session moves to another node while a third node still holds acknowledged messages for the old
+//! one. Those messages must reach the session on its new node.
 
 use std::time::Duration;
 
@@ -10,14 +10,15 @@ use cluster_tests::harness::{Cluster, Fault, NodeOptions, eventually};
 
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// A session leaves its node only where that one gives it up.
-fn drain(grid: &Grid, place: usize) -> anyhow::Result<()> {
-    let drain = format!("/nodes/{}/drain", grid.node(place).options.name);
-    grid.direct(place, SETTLE).post(&drain, &serde_json::json!({}))?.expect(200)?;
+/// Drains a node, because a session only moves off a live node that is draining.
+fn drain(grid: &Grid, index: usize) -> anyhow::Result<()> {
+    let drain = format!("/nodes/{}/drain", grid.node(index).options.name);
+    grid.direct(index, SETTLE).post(&drain, &serde_json::json!({}))?.expect(200)?;
     Ok(())
 }
 
-/// The numbers from 0 on, each once; QoS 1 may come twice. Order is not promised for what is late.
+/// Expects every number below `count`. Allows QoS 1 duplicates, and any order, because order is not
+/// guaranteed for messages that are forwarded after a session has moved.
 fn read_all(client: &mut Client, count: u8) -> anyhow::Result<()> {
     let mut got = Vec::new();
     while got.len() < usize::from(count) {
@@ -31,9 +32,9 @@ fn read_all(client: &mut Client, count: u8) -> anyhow::Result<()> {
     Ok(())
 }
 
-// P1
+// P1: no acknowledged message is lost.
 #[test]
-fn what_a_node_holds_for_a_dead_one_follows_the_session_to_a_third() -> anyhow::Result<()> {
+fn messages_spooled_for_a_dead_node_follow_the_moved_session() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let publishes = cluster.leader()?;
     let (dies, third) = ((publishes + 1) % 3, (publishes + 2) % 3);
@@ -55,10 +56,10 @@ fn what_a_node_holds_for_a_dead_one_follows_the_session_to_a_third() -> anyhow::
     read_all(&mut keeper, 30)
 }
 
-// P1, P2: the messages are acknowledged, and wait for a node that their publisher's cannot
-// reach; the session leaves that node by the book.
+// P1, P2: acknowledged messages are spooled for a node that the publisher's node cannot reach, and
+// the session leaves that node through a normal drain.
 #[test]
-fn what_a_node_holds_for_one_it_cannot_reach_follows_the_session() -> anyhow::Result<()> {
+fn messages_spooled_for_an_unreachable_node_follow_the_moved_session() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let plan = Plan { nodes: 3, remote_nodes: 0, without_copies: true, ..Plan::default() };
     let grid = Grid::start(&plan, dir.path())?;
@@ -86,7 +87,7 @@ fn what_a_node_holds_for_one_it_cannot_reach_follows_the_session() -> anyhow::Re
     let (mut keeper, present) = Client::connect(grid.mqtt_port(leads), &connect)?;
     assert!(present);
     assert_eq!(publisher.publish("q/2", &[20], 2)?, 0);
-    assert_eq!(keeper.payload()?, [20], "the way to the new node is open");
+    assert_eq!(keeper.payload()?, [20], "the session's new node is reachable");
     grid.lift(1);
     let mut got = vec![vec![0], vec![20]];
     while got.len() < 21 {
@@ -103,9 +104,9 @@ fn what_a_node_holds_for_one_it_cannot_reach_follows_the_session() -> anyhow::Re
     Ok(())
 }
 
-// P1: the former node, by way of which the messages follow the session, dies before it gets them.
+// P1: the session's old node, which must forward the messages, crashes before it receives them.
 #[test]
-fn what_is_held_for_a_former_node_follows_the_session_though_that_one_dies() -> anyhow::Result<()> {
+fn spooled_messages_follow_the_session_although_its_old_node_crashes() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let plan = Plan { nodes: 3, remote_nodes: 0, without_copies: true, ..Plan::default() };
     let grid = Grid::start(&plan, dir.path())?;
@@ -129,7 +130,7 @@ fn what_is_held_for_a_former_node_follows_the_session_though_that_one_dies() -> 
     let (mut keeper, present) = Client::connect(grid.mqtt_port(leads), &connect)?;
     assert!(present);
     eventually(SETTLE, || {
-        anyhow::ensure!(grid.node(owns).log().contains("a session left"), "it is still there");
+        anyhow::ensure!(grid.node(owns).log().contains("a session left"), "not moved yet");
         Ok(())
     })?;
     grid.node(owns).kill();
@@ -138,10 +139,11 @@ fn what_is_held_for_a_former_node_follows_the_session_though_that_one_dies() -> 
     read_all(&mut keeper, 10)
 }
 
-// P1: the old node takes messages while it is alone; the session is taken over without it, and
-// comes back the moment it can be reached again. What its earlier copy had counts as not delivered.
+// P1: the session's node accepts messages while it is partitioned. Another node takes the session,
+// which moves back as soon as the partition heals. The messages in its old copy count as
+// undelivered.
 #[test]
-fn a_session_that_comes_back_finds_what_its_node_held_alone() -> anyhow::Result<()> {
+fn returning_session_gets_messages_accepted_during_a_partition() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let plan = Plan { nodes: 3, remote_nodes: 0, without_copies: true, ..Plan::default() };
     let grid = Grid::start(&plan, dir.path())?;
@@ -160,7 +162,7 @@ fn a_session_that_comes_back_finds_what_its_node_held_alone() -> anyhow::Result<
         let qos = if number % 2 == 0 { 1 } else { 2 };
         assert_eq!(publisher.publish("q", &[number], qos)?, 0, "message {number}");
     }
-    // Its node does not answer: the others wait for it first.
+    // Retry, because the other nodes first wait for the session's unreachable node to respond.
     eventually(SETTLE, || {
         let (_, present) = Client::connect(grid.mqtt_port(other), &connect)?;
         anyhow::ensure!(present);
@@ -175,16 +177,17 @@ fn a_session_that_comes_back_finds_what_its_node_held_alone() -> anyhow::Result<
     read_all(&mut keeper, 10)
 }
 
-// P5: the former node dies again and again before it can say that it owes the session nothing.
+// P5: the session's old node crashes repeatedly before it can report that it has no more messages
+// to forward to the session.
 #[test]
-fn a_node_that_a_session_leaves_for_the_second_time_wants_nothing_more() -> anyhow::Result<()> {
+fn node_drops_its_routes_after_a_session_leaves_it_twice() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let leads = cluster.leader()?;
     let (dies, other) = ((leads + 1) % 3, (leads + 2) % 3);
     let connect = Connect::new("keeper").persistent();
-    let move_to = |cluster: &Cluster, place: usize| {
+    let move_to = |cluster: &Cluster, index: usize| {
         eventually(SETTLE, || {
-            let (_, present) = Client::connect(cluster.nodes[place].mqtt_port(), &connect)?;
+            let (_, present) = Client::connect(cluster.nodes[index].mqtt_port(), &connect)?;
             anyhow::ensure!(present, "the session is gone");
             Ok(())
         })
@@ -197,9 +200,9 @@ fn a_node_that_a_session_leaves_for_the_second_time_wants_nothing_more() -> anyh
     let stuck = ("FAILPOINTS".to_owned(), "sessions::drained=return".to_owned());
     cluster.nodes[dies].options.env.push(stuck);
     cluster.nodes[dies].start()?;
-    // It has given its copy on then, and forgotten it.
+    // After this log line, the node has handed over its copy of the session and deleted it.
     eventually(SETTLE, || {
-        anyhow::ensure!(cluster.nodes[dies].log().contains("a session left"), "it is still there");
+        anyhow::ensure!(cluster.nodes[dies].log().contains("a session left"), "not moved yet");
         Ok(())
     })?;
     cluster.nodes[dies].kill();

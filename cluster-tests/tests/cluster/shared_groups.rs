@@ -1,5 +1,5 @@
-//! Shared groups over several nodes: each strategy of `mqtt.shared_subscription_strategy`, and what
-//! a member has not taken (MQTT 5.0 §4.8.2).
+//! Shared groups across nodes: each strategy of `mqtt.shared_subscription_strategy`, and the
+//! redelivery of messages that a member has not acknowledged (MQTT 5.0 §4.8.2).
 
 use anyhow::Context;
 use cluster_tests::client::{Client, Connect, Property};
@@ -15,8 +15,8 @@ fn cluster(strategy: &str) -> anyhow::Result<Cluster> {
     Cluster::start_with(strategy, 2, &options)
 }
 
-/// Members of the group: one for each entry, which is the number of its node. Two neighbours on a
-/// node are on different workers, as connections go round them.
+/// Connects one group member for each node index in `on`. Consecutive members on a node land on
+/// different workers, because connections are assigned round robin.
 fn members(cluster: &Cluster, on: &[usize]) -> anyhow::Result<Vec<Client>> {
     let join = |(number, node): (usize, &usize)| {
         let mut member = Client::simple(cluster.nodes[*node].mqtt_port(), &format!("m{number}"))?;
@@ -26,7 +26,7 @@ fn members(cluster: &Cluster, on: &[usize]) -> anyhow::Result<Vec<Client>> {
     on.iter().enumerate().map(join).collect()
 }
 
-/// Publishes at QoS 1, each held by a member when this returns.
+/// Publishes to each topic at QoS 1. On return, every message is queued in a member's session.
 fn publish(client: &mut Client, topics: impl Iterator<Item = String>) -> anyhow::Result<()> {
     for topic in topics {
         let code = client.publish(&topic, topic.as_bytes(), 1)?;
@@ -39,7 +39,7 @@ fn numbered(count: usize) -> impl Iterator<Item = String> {
     (0..count).map(|number| format!("job/{number}"))
 }
 
-/// What each member has got, acknowledged.
+/// Receives and acknowledges all pending messages, and returns the payloads per member.
 fn got(members: &mut [Client]) -> anyhow::Result<Vec<Vec<String>>> {
     let texts = |payloads: Vec<Vec<u8>>| {
         payloads.into_iter().map(|payload| String::from_utf8_lossy(&payload).into_owned())
@@ -52,7 +52,7 @@ fn counts(members: &mut [Client]) -> anyhow::Result<Vec<usize>> {
 }
 
 #[test]
-fn in_turn_every_member_of_every_node_and_worker_gets_the_same() -> anyhow::Result<()> {
+fn round_robin_distributes_evenly_across_nodes_and_workers() -> anyhow::Result<()> {
     for strategy in ["round_robin", "round_robin_per_group"] {
         let cluster = cluster(strategy)?;
         let mut group = members(&cluster, &[0, 0, 0, 1, 1])?;
@@ -63,9 +63,10 @@ fn in_turn_every_member_of_every_node_and_worker_gets_the_same() -> anyhow::Resu
     Ok(())
 }
 
-/// Whether the group gets busy enough for runs depends on the machine; the promise holds either way.
+/// Whether the load is high enough for round robin to assign messages in batches depends on the
+/// machine. The distribution must be even in both cases.
 #[test]
-fn a_flood_from_two_workers_reaches_each_member_about_equally_and_nobody_twice()
+fn flood_from_two_workers_is_spread_evenly_without_duplicates()
 -> anyhow::Result<()> {
     const EACH: usize = 30_000;
     let config = "mqtt.max_inflight = 1000\nmqtt.max_mqueue_len = 100000\n";
@@ -96,13 +97,14 @@ fn a_flood_from_two_workers_reaches_each_member_about_equally_and_nobody_twice()
     let counts: Vec<_> = got.iter().map(Vec::len).collect();
     let distinct: std::collections::HashSet<_> = got.iter().flatten().collect();
     assert_eq!((counts.iter().sum::<usize>(), distinct.len()), (2 * EACH, 2 * EACH));
-    // Kept where they were published, the member that has a worker to itself would get half.
+    // If messages stayed on the publisher's worker, the member that is alone on its worker would
+    // get half of them.
     assert!(counts.iter().all(|count| count.abs_diff(2 * EACH / 3) < EACH / 6), "{counts:?}");
     Ok(())
 }
 
 #[test]
-fn a_random_choice_reaches_all_members() -> anyhow::Result<()> {
+fn random_strategy_reaches_all_members() -> anyhow::Result<()> {
     let cluster = cluster("random")?;
     let mut group = members(&cluster, &[0, 0, 1, 1])?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "pub")?;
@@ -115,7 +117,7 @@ fn a_random_choice_reaches_all_members() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_sticky_choice_stays_with_its_member_until_it_goes() -> anyhow::Result<()> {
+fn sticky_strategy_keeps_one_member_until_it_unsubscribes() -> anyhow::Result<()> {
     let cluster = cluster("sticky")?;
     let mut group = members(&cluster, &[0, 1, 0, 1])?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
@@ -124,14 +126,14 @@ fn a_sticky_choice_stays_with_its_member_until_it_goes() -> anyhow::Result<()> {
         let counts = counts(&mut group)?;
         let chosen = counts.iter().position(|count| *count == 20);
         let chosen = chosen.with_context(|| format!("{left} left: {counts:?}"))?;
-        // UNSUBSCRIBE is answered when all nodes know; the end of a connection is not.
+        // Unsubscribe instead of disconnecting: the UNSUBACK confirms that all nodes have seen it.
         group.remove(chosen).unsubscribe(FILTER)?;
     }
     Ok(())
 }
 
 #[test]
-fn local_leaves_the_publishers_node_only_when_it_has_no_member() -> anyhow::Result<()> {
+fn local_strategy_uses_other_nodes_only_without_a_local_member() -> anyhow::Result<()> {
     let cluster = cluster("local")?;
     let mut group = members(&cluster, &[0, 0, 1, 1])?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "pub")?;
@@ -147,8 +149,9 @@ fn local_leaves_the_publishers_node_only_when_it_has_no_member() -> anyhow::Resu
     Ok(())
 }
 
-/// By topic, the member that got its messages; an error if several did.
-fn one_each(got: &[Vec<String>]) -> anyhow::Result<Vec<(String, usize)>> {
+/// Maps each payload to the member that received it. Fails if several members received the same
+/// one.
+fn sole_receivers(got: &[Vec<String>]) -> anyhow::Result<Vec<(String, usize)>> {
     let mut owners: Vec<(String, usize)> = Vec::new();
     for (member, topic) in got.iter().enumerate().flat_map(|(m, g)| g.iter().map(move |t| (m, t))) {
         match owners.iter().find(|(of, _)| of == topic) {
@@ -160,7 +163,7 @@ fn one_each(got: &[Vec<String>]) -> anyhow::Result<Vec<(String, usize)>> {
 }
 
 #[test]
-fn a_hash_of_the_topic_leads_to_the_same_member_from_every_node() -> anyhow::Result<()> {
+fn hash_topic_strategy_picks_the_same_member_from_every_node() -> anyhow::Result<()> {
     let cluster = cluster("hash_topic")?;
     let mut group = members(&cluster, &[0, 0, 1, 1])?;
     for node in &cluster.nodes {
@@ -168,7 +171,7 @@ fn a_hash_of_the_topic_leads_to_the_same_member_from_every_node() -> anyhow::Res
         publish(&mut publisher, numbered(40))?;
         publish(&mut publisher, numbered(40))?;
     }
-    let owners = one_each(&got(&mut group)?)?;
+    let owners = sole_receivers(&got(&mut group)?)?;
     assert_eq!(owners.len(), 40);
     for member in 0..4 {
         assert!(owners.iter().any(|(_, owner)| *owner == member), "{member}: {owners:?}");
@@ -177,7 +180,7 @@ fn a_hash_of_the_topic_leads_to_the_same_member_from_every_node() -> anyhow::Res
 }
 
 #[test]
-fn a_hash_of_the_client_leads_to_the_same_member_from_every_node() -> anyhow::Result<()> {
+fn hash_clientid_strategy_picks_the_same_member_from_every_node() -> anyhow::Result<()> {
     let cluster = cluster("hash_clientid")?;
     let mut group = members(&cluster, &[0, 0, 1, 1])?;
     for node in &cluster.nodes {
@@ -189,15 +192,15 @@ fn a_hash_of_the_client_leads_to_the_same_member_from_every_node() -> anyhow::Re
             }
         }
     }
-    let owners = one_each(&got(&mut group)?)?;
+    let owners = sole_receivers(&got(&mut group)?)?;
     assert_eq!(owners.len(), 30);
     assert!(owners.iter().any(|(_, owner)| *owner != owners[0].1), "{owners:?}");
     Ok(())
 }
 
-/// A member of `on[0]` takes ten messages without an acknowledgement and goes; members of `on[1..]`
-/// get all of them.
-fn goes_and_gives_back(on: &[usize], persistent: bool) -> anyhow::Result<()> {
+/// A member on node `on[0]` receives ten messages and disconnects without acknowledging them.
+/// Checks that the members on `on[1..]` receive all ten.
+fn check_redelivery(on: &[usize], persistent: bool) -> anyhow::Result<()> {
     let cluster = cluster("round_robin")?;
     let connect = Connect::new("leaver");
     let connect = if persistent { connect.persistent() } else { connect };
@@ -205,22 +208,22 @@ fn goes_and_gives_back(on: &[usize], persistent: bool) -> anyhow::Result<()> {
     leaver.subscribe(FILTER, 1)?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "pub")?;
     publish(&mut publisher, numbered(10))?;
-    // In flight, all of them; other members come only now.
+    // Get all messages in flight to this member before the other members subscribe.
     for _ in 0..10 {
         leaver.received()?;
     }
     let mut others = members(&cluster, &on[1..])?;
     drop(leaver);
-    let mut came = Vec::new();
+    let mut redelivered = Vec::new();
     cluster_tests::harness::eventually(std::time::Duration::from_secs(10), || {
-        came.extend(got(&mut others)?.concat());
-        anyhow::ensure!(came.len() >= 10, "{came:?}");
+        redelivered.extend(got(&mut others)?.concat());
+        anyhow::ensure!(redelivered.len() >= 10, "{redelivered:?}");
         Ok(())
     })?;
-    came.sort();
+    redelivered.sort();
     let mut all: Vec<_> = numbered(10).collect();
     all.sort();
-    assert_eq!(came, all, "each once");
+    assert_eq!(redelivered, all, "each once");
     if persistent {
         let (mut leaver, present) = Client::connect(cluster.nodes[on[0]].mqtt_port(), &connect)?;
         assert!(present);
@@ -231,22 +234,22 @@ fn goes_and_gives_back(on: &[usize], persistent: bool) -> anyhow::Result<()> {
 
 // [MQTT-4.8.2-5]
 #[test]
-fn what_a_member_had_in_flight_goes_to_members_on_all_workers_of_its_node() -> anyhow::Result<()> {
-    goes_and_gives_back(&[0, 0, 0], false)?;
-    goes_and_gives_back(&[0, 0, 0], true)
+fn inflight_messages_of_a_lost_member_go_to_members_on_other_workers() -> anyhow::Result<()> {
+    check_redelivery(&[0, 0, 0], false)?;
+    check_redelivery(&[0, 0, 0], true)
 }
 
 // [MQTT-4.8.2-5]
 #[test]
-fn what_the_last_member_of_a_node_had_in_flight_goes_to_another_node() -> anyhow::Result<()> {
-    goes_and_gives_back(&[0, 1], false)?;
-    goes_and_gives_back(&[0, 1], true)
+fn inflight_messages_of_the_last_local_member_go_to_another_node() -> anyhow::Result<()> {
+    check_redelivery(&[0, 1], false)?;
+    check_redelivery(&[0, 1], true)
 }
 
-// On different workers. The first member never reads: when its queue is full its worker passes
-// messages on; nothing is lost and nothing refused.
+// The members are on different workers, and the first never reads. Once its queue is full, its
+// worker passes messages to the other member, so none is lost or refused.
 #[test]
-fn a_full_member_is_passed_over_for_members_on_other_workers() -> anyhow::Result<()> {
+fn member_with_a_full_queue_is_skipped_for_members_on_other_workers() -> anyhow::Result<()> {
     let options = NodeOptions {
         config: Some("mqtt.max_mqueue_len = 10\n".to_owned()),
         ..NodeOptions::default()
@@ -263,7 +266,7 @@ fn a_full_member_is_passed_over_for_members_on_other_workers() -> anyhow::Result
         assert_eq!(publisher.publish(&topic, b"x", 1)?, 0, "{topic}");
         taken += counts(&mut group)?[0];
     }
-    // 4 in flight and 10 in the queue of the first one.
+    // The stalled member holds the other 14 messages: 4 in flight and 10 queued.
     assert_eq!(taken, 46);
     Ok(())
 }

@@ -15,8 +15,9 @@ fn join(cluster: &Cluster, node: usize, name: &str, filter: &str) -> anyhow::Res
     Ok(member)
 }
 
-/// The dead node is known to be away: what is meant for it goes to the spool at once.
-fn is_missed(cluster: &Cluster, by: usize, node: usize) -> anyhow::Result<()> {
+/// Waits until node `by` sees `node` as down. From then on, messages for it are spooled
+/// immediately.
+fn wait_until_down(cluster: &Cluster, by: usize, node: usize) -> anyhow::Result<()> {
     let name = &cluster.nodes[node].options.name;
     eventually(SETTLE, || {
         let nodes = cluster.nodes[by].rest().get("/nodes")?.expect(200)?;
@@ -30,8 +31,8 @@ fn numbers(count: u8) -> Vec<Vec<u8>> {
     (0..count).map(|number| vec![number]).collect()
 }
 
-/// What all of them get, in order; QoS 1 may come twice around a death.
-fn all_of(members: &mut [Client], count: u8) -> anyhow::Result<Vec<Vec<u8>>> {
+/// Collects at least `count` payloads from all members, sorted. A crash may cause QoS 1 duplicates.
+fn collect_sorted(members: &mut [Client], count: u8) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut got: Vec<Vec<u8>> = Vec::new();
     eventually(SETTLE, || {
         for member in &mut *members {
@@ -43,10 +44,10 @@ fn all_of(members: &mut [Client], count: u8) -> anyhow::Result<Vec<Vec<u8>>> {
     })
 }
 
-// Found by the chaos suite. The member has had messages before: their acknowledgements are in its
-// journal, and must not end those that come after the restart.
+// Found by the chaos suite. The member's journal holds acknowledgements of earlier messages, which
+// must not be applied to the messages that arrive after the restart.
 #[test]
-fn spooled_messages_of_a_group_survive_a_second_death_of_the_member_s_node() -> anyhow::Result<()> {
+fn spooled_group_messages_survive_repeated_crashes_of_the_member_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let mut member = join(&cluster, 2, "m2", "$share/g/job")?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "pub")?;
@@ -58,7 +59,7 @@ fn spooled_messages_of_a_group_survive_a_second_death_of_the_member_s_node() -> 
     for number in 0..MESSAGES {
         assert_eq!(publisher.publish("job", &[number], 1)?, 0);
     }
-    // The spool comes over while nobody has connected yet, and the node dies in the middle of it.
+    // Kill the node while it receives the spooled messages, before any client has connected.
     for pause_ms in [0, 5, 20, 60, 150] {
         cluster.nodes[2].start()?;
         std::thread::sleep(Duration::from_millis(pause_ms));
@@ -68,46 +69,46 @@ fn spooled_messages_of_a_group_survive_a_second_death_of_the_member_s_node() -> 
     let connect = Connect::new("m2").persistent();
     let (member, present) = Client::connect(cluster.nodes[2].mqtt_port(), &connect)?;
     assert!(present);
-    let mut got = all_of(&mut [member], MESSAGES)?;
+    let mut got = collect_sorted(&mut [member], MESSAGES)?;
     got.dedup();
     assert_eq!(got, numbers(MESSAGES));
     Ok(())
 }
 
 #[test]
-fn a_group_goes_on_without_the_member_whose_node_is_dead() -> anyhow::Result<()> {
+fn shared_group_skips_the_member_on_a_dead_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let mut members = Vec::new();
     for node in 0..3 {
         members.push(join(&cluster, node, &format!("m{node}"), "$share/g/job")?);
     }
-    // Of this group the dead node has the only member.
+    // The only member of this group is on the node that will be killed.
     let _ = join(&cluster, 2, "single", "$share/h/task")?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "pub")?;
     cluster.nodes[2].kill();
     members.truncate(2);
-    is_missed(&cluster, 1, 2)?;
+    wait_until_down(&cluster, 1, 2)?;
     for number in 0..MESSAGES {
         assert_eq!(publisher.publish("job", &[number], 1)?, 0, "message {number}");
         assert_eq!(publisher.publish("task", &[number], 1)?, 0, "task {number}");
     }
-    assert_eq!(all_of(&mut members, MESSAGES)?, numbers(MESSAGES), "each once, while it is dead");
+    assert_eq!(collect_sorted(&mut members, MESSAGES)?, numbers(MESSAGES), "each once, with a node down");
 
-    // What is held for the single member follows its session to another node.
+    // The messages spooled for the sole member follow its session to another node.
     let connect = Connect::new("single").persistent();
     let (single, present) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
     assert!(present);
     cluster.nodes[2].start()?;
-    let mut got = all_of(&mut [single], MESSAGES)?;
+    let mut got = collect_sorted(&mut [single], MESSAGES)?;
     got.dedup();
     assert_eq!(got, numbers(MESSAGES));
     Ok(())
 }
 
-// Found by the chaos suite: what a member that left had not acknowledged was on its way to another
-// one, and a session that came back meanwhile was written without it.
+// Found by the chaos suite: a member's unacknowledged messages were being passed to another member
+// when it reconnected, and its session was written to the journal without them.
 #[test]
-fn what_is_under_way_to_another_member_is_not_forgotten_when_the_session_comes_back()
+fn messages_being_redistributed_survive_a_session_resume_and_a_crash()
 -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let leader = cluster.leader()?;
@@ -120,11 +121,11 @@ fn what_is_under_way_to_another_member_is_not_forgotten_when_the_session_comes_b
         assert_eq!(publisher.publish("job", &[number], 1)?, 0);
     }
     drop(join(&cluster, there, "other", "$share/g/job")?);
-    // Nothing leaves for the other member's node.
+    // Block all forwarding to the other member's node.
     let actions = serde_json::json!({ "actions": "pause" });
     cluster.nodes[here].rest().put("/debug/fail-points/peers::queue", &actions)?.expect(204)?;
     drop(member);
-    // Again and again, as the end of a connection is noticed a moment later.
+    // Reconnect several times, because the node notices the closed connection with a delay.
     for _ in 0..5 {
         drop(Client::connect(cluster.nodes[here].mqtt_port(), &connect)?);
     }
@@ -135,7 +136,7 @@ fn what_is_under_way_to_another_member_is_not_forgotten_when_the_session_comes_b
         let connect = Connect::new(name).persistent();
         members.push(Client::connect(cluster.nodes[node].mqtt_port(), &connect)?.0);
     }
-    let mut got = all_of(&mut members, MESSAGES)?;
+    let mut got = collect_sorted(&mut members, MESSAGES)?;
     got.dedup();
     assert_eq!(got, numbers(MESSAGES));
     Ok(())

@@ -1,4 +1,4 @@
-//! Slow lines to a client whose session is on another node, and between nodes.
+//! Low-bandwidth connections: to a relayed client, and between nodes.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use cluster_tests::harness::{Cluster, Fault, FaultProxy, NodeOptions, eventually
 
 const SETTLE: Duration = Duration::from_secs(20);
 
-// L5
+// Rule L5 of docs/limits.md.
 #[test]
-fn a_relayed_client_stays_during_a_slow_download_and_is_closed_when_it_stops() -> Result<()> {
+fn relayed_client_survives_a_slow_download_and_times_out_when_it_stalls() -> Result<()> {
     let cluster = Cluster::start("download", 2)?;
     let (home, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     let connect = Connect { keep_alive_s: 4, ..Connect::new("device").persistent() };
@@ -36,7 +36,7 @@ fn a_relayed_client_stays_during_a_slow_download_and_is_closed_when_it_stops() -
     })
 }
 
-/// Three nodes. The first two dial the third through the proxy.
+/// Starts three nodes. The first two connect to the third through the returned proxy.
 fn with_remote_node(name: &str, mut options: NodeOptions) -> Result<(Cluster, FaultProxy)> {
     let (address, dial_map) = (free_port()?, tempfile::NamedTempFile::new()?);
     let line = FaultProxy::line(address)?;
@@ -80,7 +80,7 @@ fn a_session_without_copies_moves_over_a_slow_line_with_its_queue() -> Result<()
     assert_eq!(Client::simple(far.mqtt_port(), "publisher")?.publish("t", &large, 1)?, 0);
     let drain = format!("/nodes/{}/drain", far.options.name);
     far.rest().post(&drain, &serde_json::json!({}))?.expect(200)?;
-    // The move takes longer than a CONNECT may, so the first attempt is refused.
+    // The hand-over takes longer than the CONNECT timeout, so the first attempt is refused.
     line.set(Fault::bandwidth(50_000));
     let (mut rover, present) = eventually(SETTLE, || Client::connect(near.mqtt_port(), &connect))?;
     assert!(present);

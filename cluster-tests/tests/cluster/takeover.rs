@@ -1,4 +1,5 @@
-//! A client that changes its node while others publish: one session, nothing lost, in order.
+//! A client switches nodes while another publishes. It keeps one session, and receives every
+//! message in order.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,10 +7,10 @@ use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::Cluster;
 
 const HOPS: usize = 10;
-/// Publishes that wait for their answer at a time.
+/// Number of unacknowledged publishes in flight.
 const WINDOW: usize = 8;
 
-/// Publishes numbers at QoS 1 until it is told to stop; yields how many were acknowledged.
+/// Publishes consecutive numbers at QoS 1 until `stop` is set. Returns how many were acknowledged.
 fn publish_numbers(port: u16, stop: &AtomicBool) -> anyhow::Result<u32> {
     let mut publisher = Client::simple(port, "pub")?;
     let mut number = 0u32;
@@ -27,8 +28,8 @@ fn publish_numbers(port: u16, stop: &AtomicBool) -> anyhow::Result<u32> {
     Ok(number)
 }
 
-/// Reads at least `count` numbers, which must go on where the last ones ended. One that was sent
-/// before and not acknowledged may come again.
+/// Reads the next `count` numbers, which must continue from `next` without a gap. Duplicates of
+/// unacknowledged messages are allowed.
 fn read_numbers(client: &mut Client, next: &mut u32, count: u32) -> anyhow::Result<()> {
     let until = *next + count;
     while *next < until {
@@ -41,7 +42,7 @@ fn read_numbers(client: &mut Client, next: &mut u32, count: u32) -> anyhow::Resu
 }
 
 #[test]
-fn a_client_that_hops_between_nodes_misses_nothing_of_a_third() -> anyhow::Result<()> {
+fn client_switching_nodes_misses_no_message_from_a_third_node() -> anyhow::Result<()> {
     let cluster = Cluster::start("trio", 3)?;
     let ports = [cluster.nodes[0].mqtt_port(), cluster.nodes[1].mqtt_port()];
     let third = cluster.nodes[2].mqtt_port();
@@ -55,7 +56,7 @@ fn a_client_that_hops_between_nodes_misses_nothing_of_a_third() -> anyhow::Resul
             let mut next = 0;
             for hop in 1..=HOPS {
                 read_numbers(&mut hopper, &mut next, 20)?;
-                // Every other time the old connection is open still, and is taken over.
+                // On every second hop the old connection stays open, which forces a takeover.
                 let old = hop.is_multiple_of(2).then_some(hopper);
                 let (client, present) = Client::connect(ports[hop % 2], &connect)?;
                 anyhow::ensure!(present, "hop {hop}: the session is gone");

@@ -1,4 +1,5 @@
-//! A publish after the SUBACK finds the subscription, also through a node that is slow to hear of it.
+//! A publish after the SUBACK reaches the subscriber, even through a node that applies Raft entries
+//! late.
 
 use std::time::Duration;
 
@@ -6,17 +7,18 @@ use cluster_tests::client::{Client, Packet};
 use cluster_tests::harness::{Cluster, Node};
 use serde_json::json;
 
-/// Longer than a node without a majority waits before it goes by its last known view.
-const PATIENCE: Duration = Duration::from_millis(2_500);
+/// Longer than a node without a majority waits before it falls back to its last known routes.
+const NO_PUBACK_WAIT: Duration = Duration::from_millis(2_500);
 
 fn apply(node: &Node, actions: &str) -> anyhow::Result<()> {
     let actions = json!({ "actions": actions });
     node.rest().put("/debug/fail-points/raft::apply", &actions)?.expect(204).map(drop)
 }
 
-/// The publisher is connected, and the node knows others that want what it says, before it falls behind.
+/// Before the node falls behind, the publisher is connected and its topic already has another
+/// subscriber, so the stale routes would allow an acknowledgement.
 #[test]
-fn a_node_that_applies_late_acknowledges_nothing_by_its_old_view() -> anyhow::Result<()> {
+fn lagging_node_does_not_acknowledge_publishes_with_stale_routes() -> anyhow::Result<()> {
     let cluster = Cluster::start("late", 3)?;
     let leader = cluster.leader()?;
     let (late, other) = (&cluster.nodes[(leader + 1) % 3], &cluster.nodes[(leader + 2) % 3]);
@@ -28,11 +30,12 @@ fn a_node_that_applies_late_acknowledges_nothing_by_its_old_view() -> anyhow::Re
     apply(late, "pause")?;
     subscriber.subscribe("t/2", 1)?;
     let mut id = publisher.send_publish("t/2", b"after", 1, false, &[])?;
-    if let Ok(answer) = publisher.receive(PATIENCE) {
-        anyhow::bail!("by a view that lacks the subscriber: {answer:?}");
+    if let Ok(answer) = publisher.receive(NO_PUBACK_WAIT) {
+        anyhow::bail!("acknowledged with routes that lack the subscriber: {answer:?}");
     }
     apply(late, "off")?;
-    // A machine that stands still for long may make it refuse; what it takes must arrive.
+    // After a long stall of the machine the node may refuse the message. Once accepted, it must
+    // arrive.
     loop {
         match publisher.finish_publish(id, 1)? {
             0 => break,
@@ -47,12 +50,12 @@ fn a_node_that_applies_late_acknowledges_nothing_by_its_old_view() -> anyhow::Re
     Ok(())
 }
 
-/// With others subscribing meanwhile, a route's removal and its return often share a proposal.
+/// With concurrent subscribers, the removal and re-adding of a route often share one Raft proposal.
 #[test]
-fn clients_that_unsubscribe_and_subscribe_again_at_once_keep_their_routes() -> anyhow::Result<()> {
+fn immediate_resubscribe_after_unsubscribe_keeps_the_route() -> anyhow::Result<()> {
     let cluster = Cluster::start("again", 3)?;
     let ports: Vec<u16> = cluster.nodes.iter().map(Node::mqtt_port).collect();
-    let change_mind = |client: usize| {
+    let resubscribe = |client: usize| {
         let topic = format!("t/{client}");
         let filter = if client < 3 { format!("$share/g/{topic}") } else { topic.clone() };
         let mut subscriber = Client::simple(ports[client % 3], &format!("sub{client}"))?;
@@ -66,7 +69,7 @@ fn clients_that_unsubscribe_and_subscribe_again_at_once_keep_their_routes() -> a
         anyhow::Ok(())
     };
     std::thread::scope(|scope| {
-        let all: Vec<_> = (0..9).map(|client| scope.spawn(move || change_mind(client))).collect();
+        let all: Vec<_> = (0..9).map(|client| scope.spawn(move || resubscribe(client))).collect();
         all.into_iter().try_for_each(|client| client.join().expect("no assertion fails"))
     })
 }

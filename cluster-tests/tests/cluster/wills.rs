@@ -1,5 +1,5 @@
-//! Whoever comes back is not declared gone by the will of a former connection: it comes before
-//! anything that the next one says, whichever node that is at.
+//! The will of a client's previous connection is published before any message of its next
+//! connection, on any node. A client that has reconnected therefore never appears offline.
 
 use anyhow::Context;
 use cluster_tests::client::{Client, Connect, Packet, Property};
@@ -7,7 +7,7 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions};
 
 const STATUS: &str = "status/device";
 
-/// Says "offline" when it goes.
+/// A CONNECT with the retained will "offline".
 fn device() -> Connect {
     Connect::new("device").will(STATUS, b"offline", 1, true)
 }
@@ -18,15 +18,15 @@ fn delayed(mut connect: Connect, seconds: u32) -> Connect {
     connect
 }
 
-fn return_to(node: &Node, connect: &Connect) -> anyhow::Result<Client> {
+fn connect_online(node: &Node, connect: &Connect) -> anyhow::Result<Client> {
     let (mut client, _) = Client::connect(node.mqtt_port(), connect)?;
-    anyhow::ensure!(client.publish_retained(STATUS, b"online", 1)? < 0x80, "not taken");
+    anyhow::ensure!(client.publish_retained(STATUS, b"online", 1)? < 0x80, "refused");
     Ok(client)
 }
 
 fn watch(node: &Node) -> anyhow::Result<Client> {
     let mut watcher = Client::simple(node.mqtt_port(), "watcher")?;
-    // What was said earlier is over.
+    // Clear the retained status that an earlier round left.
     watcher.publish_retained(STATUS, b"", 1)?;
     watcher.subscribe(STATUS, 1)?;
     Ok(watcher)
@@ -34,8 +34,8 @@ fn watch(node: &Node) -> anyhow::Result<Client> {
 
 fn expect(watcher: &mut Client, payloads: &[&str]) -> anyhow::Result<()> {
     for payload in payloads {
-        let came = watcher.payload()?;
-        anyhow::ensure!(came == payload.as_bytes(), "{:?}", String::from_utf8_lossy(&came));
+        let received = watcher.payload()?;
+        anyhow::ensure!(received == payload.as_bytes(), "{:?}", String::from_utf8_lossy(&received));
     }
     Ok(())
 }
@@ -52,16 +52,16 @@ fn expect_retained(nodes: &[Node]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns through one node after the other; every other time the old connection is open still.
-fn returns(cluster: &Cluster, connect: &Connect) -> anyhow::Result<()> {
+/// Reconnects through each node in turn. Every second time, the old connection is still open.
+fn check_reconnects(cluster: &Cluster, connect: &Connect) -> anyhow::Result<()> {
     let mut watcher = watch(&cluster.nodes[2])?;
-    let mut client = return_to(&cluster.nodes[0], connect)?;
+    let mut client = connect_online(&cluster.nodes[0], connect)?;
     expect(&mut watcher, &["online"])?;
     for round in 1..=10 {
         let old = (round % 2 == 0).then_some(client);
-        client = return_to(&cluster.nodes[round % 3], connect)?;
+        client = connect_online(&cluster.nodes[round % 3], connect)?;
         drop(old);
-        expect(&mut watcher, &["offline", "online"]).with_context(|| format!("return {round}"))?;
+        expect(&mut watcher, &["offline", "online"]).with_context(|| format!("reconnect {round}"))?;
     }
     client.disconnect()?;
     expect_retained(&cluster.nodes)?;
@@ -73,26 +73,26 @@ fn with_workers() -> NodeOptions {
 }
 
 #[test]
-fn who_returns_through_another_node_ends_up_online() -> anyhow::Result<()> {
+fn reconnect_to_another_node_publishes_the_will_before_new_messages() -> anyhow::Result<()> {
     let cluster = Cluster::start_with("returns", 3, &with_workers())?;
-    returns(&cluster, &device()).context("clean")?;
-    returns(&cluster, &device().persistent()).context("persistent")?;
-    returns(&cluster, &delayed(device(), 600)).context("clean, with a delay")
+    check_reconnects(&cluster, &device()).context("clean")?;
+    check_reconnects(&cluster, &device().persistent()).context("persistent")?;
+    check_reconnects(&cluster, &delayed(device(), 600)).context("clean, with a delay")
 }
 
 #[test]
-fn who_returns_to_the_same_node_ends_up_online() -> anyhow::Result<()> {
+fn reconnect_to_the_same_node_publishes_the_will_before_new_messages() -> anyhow::Result<()> {
     let cluster = Cluster::start_with("same", 1, &with_workers())?;
     let mut watcher = watch(&cluster.nodes[0])?;
     for connect in [device(), device().persistent()] {
-        let mut client = return_to(&cluster.nodes[0], &connect)?;
+        let mut client = connect_online(&cluster.nodes[0], &connect)?;
         expect(&mut watcher, &["online"])?;
         for round in 1..=30 {
             let old = (round % 2 == 0).then_some(client);
-            client = return_to(&cluster.nodes[0], &connect)?;
+            client = connect_online(&cluster.nodes[0], &connect)?;
             drop(old);
             expect(&mut watcher, &["offline", "online"])
-                .with_context(|| format!("return {round}"))?;
+                .with_context(|| format!("reconnect {round}"))?;
         }
         client.disconnect()?;
     }
@@ -100,20 +100,20 @@ fn who_returns_to_the_same_node_ends_up_online() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_will_of_a_dead_node_comes_before_what_its_client_says_elsewhere() -> anyhow::Result<()> {
+fn will_from_a_dead_node_precedes_messages_of_the_new_connection() -> anyhow::Result<()> {
     for connect in [device(), device().persistent()] {
         let mut cluster = Cluster::start("dead", 3)?;
         let leader = cluster.leader()?;
         let (dies, next) = ((leader + 1) % 3, (leader + 2) % 3);
         let mut watcher = watch(&cluster.nodes[leader])?;
-        let _client = return_to(&cluster.nodes[dies], &connect)?;
+        let _client = connect_online(&cluster.nodes[dies], &connect)?;
         expect(&mut watcher, &["online"])?;
         cluster.nodes[dies].kill();
-        let again = return_to(&cluster.nodes[next], &connect)?;
+        let again = connect_online(&cluster.nodes[next], &connect)?;
         expect(&mut watcher, &["offline", "online"])?;
-        // The return of its home would end this connection, with a will of its own.
+        // Disconnect first: moving the home back would close this connection and publish its will.
         again.disconnect()?;
-        // Nor does the node publish the old will when it is back.
+        // The restarted node must not publish the old will again.
         cluster.nodes[dies].start()?;
         cluster.wait_for_copies()?;
         expect_retained(&cluster.nodes)?;

@@ -1,4 +1,4 @@
-//! A crash of the node does not change what becomes of a will.
+//! A node crash does not change whether a will is published.
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect, Property};
@@ -14,7 +14,7 @@ fn crash(node: &mut Node) -> Result<Client> {
 }
 
 #[test]
-fn a_will_that_only_a_superuser_may_publish_follows_a_crash() -> Result<()> {
+fn superuser_will_bypasses_the_acl_after_a_crash() -> Result<()> {
     let setup = Setup::default()
         .file("acl.conf", "{allow, all, subscribe, [\"status/#\"]}.")
         .file("users.csv", "user_id,password,is_superuser\nroot,secret,true\n")
@@ -27,7 +27,7 @@ fn a_will_that_only_a_superuser_may_publish_follows_a_crash() -> Result<()> {
 }
 
 #[test]
-fn after_a_crash_a_delayed_will_is_published_by_a_clean_start_and_cancelled_by_a_resumed_session()
+fn after_a_crash_clean_start_fires_a_delayed_will_and_resume_cancels_it()
 -> Result<()> {
     let mut cluster = Setup::default().start("wills", 1)?;
     let node = &mut cluster.nodes[0];

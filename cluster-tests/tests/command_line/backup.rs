@@ -36,10 +36,10 @@ fn as_admin(
     command(words, &env, b"", code)
 }
 
-/// The first document of a backup: all but retained messages.
+/// Parses the first JSON document of a backup, which holds everything except retained messages.
 fn first(text: &str) -> anyhow::Result<Value> {
     let mut documents = serde_json::Deserializer::from_str(text).into_iter();
-    documents.next().context("it is empty")?.context("no JSON")
+    documents.next().context("the backup is empty")?.context("no JSON")
 }
 
 #[test]
@@ -59,9 +59,9 @@ fn a_fresh_cluster_gets_the_links_users_and_keys_of_a_backup() -> anyhow::Result
     let path = file.to_string_lossy().into_owned();
     let backup = ["backup", &path];
     let (_, refused) = on_node(&old, &backup, 1)?;
-    assert!(refused.contains("401"), "API keys may not: {refused}");
-    let (_, told) = as_admin(&old, "old password", &backup, 0)?;
-    assert!(told.contains("1 links") && !told.contains("l1nk-password"), "{told}");
+    assert!(refused.contains("401"), "API keys must not export backups: {refused}");
+    let (_, stderr) = as_admin(&old, "old password", &backup, 0)?;
+    assert!(stderr.contains("1 links") && !stderr.contains("l1nk-password"), "{stderr}");
     as_admin(&old, "old password", &backup, 1)?;
     as_admin(&old, "old password", &["backup", &path, "--force"], 0)?;
     assert_eq!(std::fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
@@ -103,7 +103,7 @@ fn a_fresh_cluster_gets_the_links_users_and_keys_of_a_backup() -> anyhow::Result
     Ok(())
 }
 
-/// A certificate and its key, as text.
+/// Returns a self-signed certificate and its key in PEM format.
 fn certificate() -> anyhow::Result<(String, String)> {
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(vec!["remote".into()])?.self_signed(&key)?;
@@ -111,7 +111,7 @@ fn certificate() -> anyhow::Result<(String, String)> {
 }
 
 #[test]
-fn rules_messages_certificates_and_the_description_come_back_too() -> anyhow::Result<()> {
+fn restore_includes_acl_retained_messages_certificates_and_description() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let old = start(dir.path(), "old", "old password")?;
     let (pem, key) = certificate()?;
@@ -133,9 +133,9 @@ fn rules_messages_certificates_and_the_description_come_back_too() -> anyhow::Re
         old.rest().post("/publish", &message)?.expect(202)?;
     }
     let file = dir.path().join("b").to_string_lossy().into_owned();
-    let (_, told) = as_admin(&old, "old password", &["backup", &file], 0)?;
-    assert!(told.contains("300 retained messages") && !told.contains("warning"), "{told}");
-    // The new nodes have neither the old ones nor their files.
+    let (_, stderr) = as_admin(&old, "old password", &["backup", &file], 0)?;
+    assert!(stderr.contains("300 retained messages") && !stderr.contains("warning"), "{stderr}");
+    // Restore without access to the old node or its certificate files.
     drop(old);
     std::fs::remove_file(&pem_path)?;
     std::fs::remove_file(&key_path)?;
@@ -156,7 +156,7 @@ fn rules_messages_certificates_and_the_description_come_back_too() -> anyhow::Re
     let file_of_node = link["ssl"]["cacertfile"].as_str().unwrap_or_default();
     assert_eq!(std::fs::read_to_string(new.data_dir().join(file_of_node))?, pem, "{link}");
 
-    // A file that was cut off changes nothing.
+    // A truncated backup file is refused.
     let text = std::fs::read_to_string(&file)?;
     std::fs::write(&file, &text[..text.len() - 9])?;
     let (_, refused) = as_admin(&new, "old password", &["restore", &file, "--yes"], 1)?;

@@ -1,6 +1,6 @@
-//! `spanmq cluster …` and `spanmq link …` against real nodes, as a person or a script uses them:
-//! tokens, status, links, exit codes. Where a cluster is formed, its nodes run as in production:
-//! members talk TLS, who joins needs a token.
+//! `spanmq cluster …` and `spanmq link …` against real nodes: tokens, status, links and exit codes.
+//! Tests that form a cluster run the nodes as in production, with TLS between members and join
+//! tokens.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -29,7 +29,7 @@ fn cluster(node: &Node, words: &[&str]) -> anyhow::Result<Output> {
     spanmq(node, &[&["cluster"], words].concat())
 }
 
-/// `spanmq link …`, with the exit code it must have; what it printed.
+/// Runs `spanmq link …`, checks that it exits with `code`, and returns stdout and stderr.
 fn link(node: &Node, code: i32, words: &[&str]) -> anyhow::Result<String> {
     let output = spanmq(node, &[&["link"], words].concat())?;
     let (out, err) = (text(&output.stdout), text(&output.stderr));
@@ -41,7 +41,7 @@ fn link(node: &Node, code: i32, words: &[&str]) -> anyhow::Result<String> {
     Ok(format!("{out}\n{err}"))
 }
 
-/// A command on `node`, with the key of the harness.
+/// Runs a `spanmq` command against `node` with the harness's API key.
 fn spanmq(node: &Node, words: &[&str]) -> anyhow::Result<Output> {
     let api = format!("http://{}", node.addresses().api);
     let env =
@@ -75,7 +75,7 @@ fn dir(name: &str) -> anyhow::Result<std::path::PathBuf> {
     Ok(dir)
 }
 
-fn crosses(to: &Node, from: &Node) -> anyhow::Result<()> {
+fn expect_delivery(to: &Node, from: &Node) -> anyhow::Result<()> {
     let mut subscriber = Client::simple(to.mqtt_port(), "s")?;
     subscriber.subscribe("t", 1)?;
     let mut publisher = Client::simple(from.mqtt_port(), "p")?;
@@ -103,7 +103,7 @@ fn a_cluster_is_formed_with_a_token_and_a_dead_member_is_removed() -> anyhow::Re
     assert!(text(&made.stderr).contains(&seed), "{}", text(&made.stderr));
     std::fs::write(dir.join("token"), &token)?;
 
-    // One gets the token as text, the other as a file.
+    // One node gets the token as text, the other as a file.
     let file = format!("file://{}", dir.join("token").display());
     let join = |number, token: &str| {
         node(&dir, number, &["--join", &seed, "--join-token", token, "--join-timeout", "30s"])
@@ -119,7 +119,7 @@ fn a_cluster_is_formed_with_a_token_and_a_dead_member_is_removed() -> anyhow::Re
     for member in ["n1@127.0.0.1", "n2@127.0.0.1", "n3@127.0.0.1", "prod", "leader"] {
         assert!(shown.contains(member), "{shown}");
     }
-    crosses(&others[0], &others[1])?;
+    expect_delivery(&others[0], &others[1])?;
 
     let to = "n3@127.0.0.1";
     let transfer = cluster(&first, &["transfer-leader", to])?;
@@ -131,7 +131,7 @@ fn a_cluster_is_formed_with_a_token_and_a_dead_member_is_removed() -> anyhow::Re
     others[1].kill();
     let unhealthy = cluster(&first, &["status", "--wait", "healthy", "--timeout", "2s"])?;
     assert_eq!(unhealthy.status.code(), Some(5), "{}", text(&unhealthy.stdout));
-    // The others need an election first.
+    // Retry until the remaining nodes have elected a new leader.
     eventually(SETTLE, || {
         let removed = cluster(&first, &["remove", to, "--yes"])?;
         anyhow::ensure!(removed.status.code() == Some(0), "{}", text(&removed.stderr));
@@ -144,7 +144,7 @@ fn a_cluster_is_formed_with_a_token_and_a_dead_member_is_removed() -> anyhow::Re
 }
 
 #[test]
-fn every_way_to_fail_has_its_code_and_says_what_to_do() -> anyhow::Result<()> {
+fn cluster_command_failures_have_exit_codes_and_advice() -> anyhow::Result<()> {
     let dir = dir("command-line-errors")?;
     let mut only = node(&dir, 1, &["--dev"])?;
     only.start()?;
@@ -175,7 +175,7 @@ fn every_way_to_fail_has_its_code_and_says_what_to_do() -> anyhow::Result<()> {
 }
 
 #[test]
-fn links_are_made_watched_changed_and_deleted() -> anyhow::Result<()> {
+fn link_commands_create_show_edit_and_delete_links() -> anyhow::Result<()> {
     let (east, west) = (Setup::default().start("east", 2)?, Setup::default().start("west", 1)?);
     let server = |node: &Node| format!("127.0.0.1:{}", node.mqtt_port());
     let (here, there) = (&east.nodes[1], &west.nodes[0]);
@@ -207,7 +207,7 @@ fn links_are_made_watched_changed_and_deleted() -> anyhow::Result<()> {
     link(here, 0, &["edit", "west", "--topic", "t/#", "--topic", "u/#"])?;
     let shown: Value = serde_json::from_str(&link(here, 0, &["show", "west", "-o", "json"])?)?;
     assert_eq!(shown["topics"], serde_json::json!(["t/#", "u/#"]));
-    assert_eq!(shown["clientid"], "clink-east-", "what is not given stays");
+    assert_eq!(shown["clientid"], "clink-east-", "omitted fields are unchanged");
     let disabled = link(here, 0, &["disable", "west"])?;
     anyhow::ensure!(disabled.contains("disabled"), "{disabled}");
     let waited = link(here, 5, &["show", "west", "--wait", "running", "--timeout", "1s"])?;
@@ -229,7 +229,7 @@ fn links_are_made_watched_changed_and_deleted() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_log_and_link_add_say_that_two_clusters_with_the_default_name_cannot_be_linked()
+fn log_and_link_add_warn_about_the_default_cluster_name()
 -> anyhow::Result<()> {
     for (cluster, is_default) in [("emqxcl", true), ("named", false)] {
         let options = NodeOptions {

@@ -1,4 +1,4 @@
-//! `spanmq demo` as a person meets it: in a real terminal, with keys, and with whatever goes wrong.
+//! `spanmq demo` in a real terminal: key presses, signals and failures.
 
 use std::fs;
 use std::net::TcpListener;
@@ -10,10 +10,10 @@ use cluster_tests::harness::{Terminal, binary, eventually};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// Everything that a debug build does on a busy machine.
-const SOON: Duration = Duration::from_secs(60);
+/// Timeout for each step, long enough for a debug build on a busy machine.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The demo in a terminal, with a folder of its own for what it makes.
+/// The demo running in a terminal, with its own temporary folder.
 struct Demo {
     terminal: Terminal,
     dir: tempfile::TempDir,
@@ -29,7 +29,7 @@ impl Demo {
         Ok(Self { terminal, dir })
     }
 
-    /// Its nodes name this folder on their command lines.
+    /// Finds the demo's node processes, whose command lines contain the demo's folder.
     fn nodes(&self) -> anyhow::Result<Vec<Pid>> {
         let folder = self.dir.path().display().to_string();
         let mut nodes = Vec::new();
@@ -53,31 +53,31 @@ impl Demo {
 }
 
 #[test]
-fn keys_kill_and_cut_while_messages_cross_and_the_end_leaves_nothing() -> anyhow::Result<()> {
+fn demo_keys_inject_faults_and_quitting_cleans_up() -> anyhow::Result<()> {
     let mut demo = Demo::start(&[], &[])?;
-    demo.terminal.wait_for("the first message has crossed", SOON)?;
+    demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;
     assert_eq!(demo.nodes()?.len(), 6);
     demo.terminal.press("\x1b[Bk")?;
-    demo.terminal.wait_for("kill -9 n2 of eu-west", SOON)?;
+    demo.terminal.wait_for("kill -9 n2 of eu-west", STEP_TIMEOUT)?;
     demo.terminal.press("r")?;
-    demo.terminal.wait_for("n2 of eu-west is back", SOON)?;
+    demo.terminal.wait_for("n2 of eu-west is back", STEP_TIMEOUT)?;
     demo.terminal.press("c")?;
-    demo.terminal.wait_for("the link is cut", SOON)?;
-    demo.terminal.wait_for("━ ╳ ━", SOON)?;
+    demo.terminal.wait_for("the link is cut", STEP_TIMEOUT)?;
+    demo.terminal.wait_for("━ ╳ ━", STEP_TIMEOUT)?;
     demo.terminal.press("h")?;
-    demo.terminal.wait_for("the link is whole again", SOON)?;
-    demo.terminal.wait_until("nothing is under way", SOON, |screen| {
+    demo.terminal.wait_for("the link is whole again", STEP_TIMEOUT)?;
+    demo.terminal.wait_until("nothing is under way", STEP_TIMEOUT, |screen| {
         let waiting = screen.split("under way").nth(1).and_then(|rest| rest.split("lost").next());
         waiting.and_then(|number| number.trim().parse::<u32>().ok()).is_some_and(|n| n < 20)
     })?;
     demo.terminal.press("d")?;
-    demo.terminal.wait_for("no browser here: open http://127.0.0.1:", SOON)?;
+    demo.terminal.wait_for("no browser here: open http://127.0.0.1:", STEP_TIMEOUT)?;
     demo.terminal.resize(60, 12)?;
-    demo.terminal.wait_for("60x12", SOON)?;
+    demo.terminal.wait_for("60x12", STEP_TIMEOUT)?;
     demo.terminal.resize(96, 28)?;
-    demo.terminal.wait_for("us-east", SOON)?;
+    demo.terminal.wait_for("us-east", STEP_TIMEOUT)?;
     demo.terminal.press("q")?;
-    assert!(demo.terminal.wait_exit(SOON)?.success(), "{}", demo.terminal.text());
+    assert!(demo.terminal.wait_exit(STEP_TIMEOUT)?.success(), "{}", demo.terminal.text());
     let left = demo.terminal.text();
     assert!(left.contains("Try next:") && left.contains("duplicates: "), "{left}");
     assert!(!demo.terminal.screen().alternate_screen() && !demo.terminal.screen().hide_cursor());
@@ -85,47 +85,47 @@ fn keys_kill_and_cut_while_messages_cross_and_the_end_leaves_nothing() -> anyhow
 }
 
 #[test]
-fn a_node_whose_port_was_taken_says_so_and_a_signal_ends_it_all() -> anyhow::Result<()> {
+fn demo_reports_a_port_conflict_and_cleans_up_on_sigterm() -> anyhow::Result<()> {
     let mut demo = Demo::start(&[], &[])?;
-    demo.terminal.wait_for("the first message has crossed", SOON)?;
+    demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;
     let screen = demo.terminal.text();
     let line = screen.lines().find(|line| line.contains("n1")).context("n1")?;
     let west = line.rsplit("n1").next().context("n1 of eu-west")?;
     let port =
         west.split(':').nth(1).and_then(|rest| rest.split(' ').next()).context("its port")?;
     demo.terminal.press("k")?;
-    demo.terminal.wait_for("kill -9 n1 of eu-west", SOON)?;
-    let taken = eventually(SOON, || Ok(TcpListener::bind(format!("127.0.0.1:{port}"))?))?;
+    demo.terminal.wait_for("kill -9 n1 of eu-west", STEP_TIMEOUT)?;
+    let taken = eventually(STEP_TIMEOUT, || Ok(TcpListener::bind(format!("127.0.0.1:{port}"))?))?;
     demo.terminal.press("r")?;
-    demo.terminal.wait_for("n1 of eu-west does not come back", SOON)?;
+    demo.terminal.wait_for("n1 of eu-west does not come back", STEP_TIMEOUT)?;
     drop(taken);
     demo.terminal.press("r")?;
-    demo.terminal.wait_for("n1 of eu-west is back", SOON)?;
+    demo.terminal.wait_for("n1 of eu-west is back", STEP_TIMEOUT)?;
     demo.terminal.signal(Signal::SIGTERM)?;
-    assert!(demo.terminal.wait_exit(SOON)?.success());
+    assert!(demo.terminal.wait_exit(STEP_TIMEOUT)?.success());
     assert!(!demo.terminal.screen().alternate_screen());
     demo.is_clean()
 }
 
-/// As on a machine that swaps, or is busy with something else.
+/// Pausing the nodes simulates a machine that is swapping or overloaded.
 #[test]
-fn nodes_that_stand_still_while_they_are_linked_are_waited_for() -> anyhow::Result<()> {
+fn demo_waits_for_nodes_that_pause_during_link_setup() -> anyhow::Result<()> {
     let mut demo = Demo::start(&["--plain", "--seconds", "1"], &[])?;
-    demo.terminal.wait_for("linking them", SOON)?;
+    demo.terminal.wait_for("linking them", STEP_TIMEOUT)?;
     let nodes = demo.nodes()?;
     nodes.iter().try_for_each(|node| kill(*node, Signal::SIGSTOP))?;
     std::thread::sleep(Duration::from_secs(8));
     nodes.iter().try_for_each(|node| kill(*node, Signal::SIGCONT))?;
-    assert!(demo.terminal.wait_exit(SOON)?.success(), "{}", demo.terminal.transcript());
+    assert!(demo.terminal.wait_exit(STEP_TIMEOUT)?.success(), "{}", demo.terminal.transcript());
     demo.is_clean()
 }
 
 #[test]
-fn after_a_panic_the_terminal_is_whole_and_no_node_runs() -> anyhow::Result<()> {
+fn demo_panic_restores_the_terminal_and_stops_all_nodes() -> anyhow::Result<()> {
     let panic = "demo::draw=20*off->panic(drawn badly)";
     let points = [("FAILPOINTS", panic), ("RUST_BACKTRACE", "0")];
     let mut demo = Demo::start(&[], &points)?;
-    assert!(!demo.terminal.wait_exit(SOON)?.success());
+    assert!(!demo.terminal.wait_exit(STEP_TIMEOUT)?.success());
     let left = demo.terminal.text();
     assert!(left.contains("drawn badly"), "{left}");
     assert!(!demo.terminal.screen().alternate_screen() && !demo.terminal.screen().hide_cursor());
@@ -133,8 +133,8 @@ fn after_a_panic_the_terminal_is_whole_and_no_node_runs() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_closed_terminal_ends_the_demo_whatever_the_environment_sets() -> anyhow::Result<()> {
-    // A broker that others are set up for, and a proxy on the way out of this machine.
+fn demo_ignores_the_environment_and_exits_when_the_terminal_closes() -> anyhow::Result<()> {
+    // Settings meant for another broker, and an HTTP proxy. The demo must ignore them.
     let environment = [
         ("SPANMQ_CONFIG", "/nowhere/spanmq.conf"),
         ("SPANMQ_NODE__NAME", "mine@127.0.0.1"),
@@ -143,61 +143,61 @@ fn a_closed_terminal_ends_the_demo_whatever_the_environment_sets() -> anyhow::Re
         ("http_proxy", "http://127.0.0.1:1"),
     ];
     let mut demo = Demo::start(&[], &environment)?;
-    demo.terminal.wait_for("the first message has crossed", SOON)?;
+    demo.terminal.wait_for("the first message has crossed", STEP_TIMEOUT)?;
     demo.terminal.close();
-    demo.terminal.wait_exit(SOON)?;
+    demo.terminal.wait_exit(STEP_TIMEOUT)?;
     demo.is_clean()
 }
 
 #[test]
-fn a_demo_that_is_killed_takes_its_nodes_along() -> anyhow::Result<()> {
+fn killing_the_demo_stops_its_nodes() -> anyhow::Result<()> {
     let mut demo = Demo::start(&["--plain"], &[])?;
-    eventually(SOON, || {
+    eventually(STEP_TIMEOUT, || {
         anyhow::ensure!(demo.nodes()?.len() >= 2, "no node yet");
         Ok(())
     })?;
     demo.terminal.signal(Signal::SIGKILL)?;
-    demo.terminal.wait_exit(SOON)?;
-    eventually(SOON, || {
+    demo.terminal.wait_exit(STEP_TIMEOUT)?;
+    eventually(STEP_TIMEOUT, || {
         anyhow::ensure!(demo.nodes()?.is_empty(), "nodes still run");
         Ok(())
     })
 }
 
 #[test]
-fn a_machine_that_cannot_carry_it_is_told_in_one_sentence() -> anyhow::Result<()> {
+fn demo_reports_unmet_system_requirements_in_one_line() -> anyhow::Result<()> {
     let binary = binary()?;
     let shell = |before: &str, words: &str| -> anyhow::Result<String> {
         let script = format!("{before}; exec '{}' demo {words}", binary.display());
         let output = Command::new("bash").args(["-c", &script]).stdin(Stdio::null()).output()?;
         anyhow::ensure!(output.status.code() == Some(1), "{output:?}");
         anyhow::ensure!(output.stdout.is_empty(), "{output:?}");
-        let told = String::from_utf8(output.stderr)?;
-        anyhow::ensure!(told.lines().count() == 1, "{told}");
-        Ok(told)
+        let printed = String::from_utf8(output.stderr)?;
+        anyhow::ensure!(printed.lines().count() == 1, "{printed}");
+        Ok(printed)
     };
     assert!(shell("ulimit -n 64", "")?.contains("ulimit -n 4096"));
     assert!(shell("export TMPDIR=/nowhere", "")?.contains("/nowhere"));
     let mut small = Terminal::start(&binary, &["demo"], &[], (60, 12))?;
-    assert_eq!(small.wait_exit(SOON)?.code(), Some(1));
-    // What it said last may be read a moment behind its end.
-    eventually(SOON, || {
-        let told = small.text();
-        anyhow::ensure!(told.contains("60x12") && told.contains("--plain"), "{told}");
+    assert_eq!(small.wait_exit(STEP_TIMEOUT)?.code(), Some(1));
+    // The last output may reach the terminal shortly after the process has exited.
+    eventually(STEP_TIMEOUT, || {
+        let printed = small.text();
+        anyhow::ensure!(printed.contains("60x12") && printed.contains("--plain"), "{printed}");
         Ok(())
     })
 }
 
-/// CI's proof that a link loses nothing while nodes die and the line is cut.
+/// Shows in CI that a link loses no acknowledged message while nodes crash and the network is cut.
 #[test]
-fn chaos_by_itself_loses_nothing_that_was_acknowledged() -> anyhow::Result<()> {
+fn demo_chaos_mode_loses_no_acknowledged_message() -> anyhow::Result<()> {
     let output = Command::new(binary()?)
         .args(["demo", "--chaos", "--seconds", "22"])
         .stdin(Stdio::null())
         .output()?;
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{told}\n{}", String::from_utf8_lossy(&output.stderr));
-    assert!(told.contains("nothing that was acknowledged got lost"), "{told}");
-    assert!(told.contains("kill -9") && told.contains("the link is cut"), "{told}");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{printed}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(printed.contains("nothing that was acknowledged got lost"), "{printed}");
+    assert!(printed.contains("kill -9") && printed.contains("the link is cut"), "{printed}");
     Ok(())
 }

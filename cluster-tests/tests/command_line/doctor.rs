@@ -1,4 +1,4 @@
-//! `spanmq doctor` beside a real node.
+//! `spanmq doctor` against a real node.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -7,15 +7,15 @@ use anyhow::Context as _;
 use cluster_tests::harness::{Node, NodeOptions, command, on_node};
 use serde_json::Value;
 
-/// The findings of one check: result and message.
-fn of(findings: &str, check: &str) -> anyhow::Result<Vec<(String, String)>> {
+/// Returns the result and message of each finding of `check`.
+fn select(findings: &str, check: &str) -> anyhow::Result<Vec<(String, String)>> {
     let findings: Value = serde_json::from_str(findings)?;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let rows = findings.as_array().context("a list")?.iter().filter(|row| row["check"] == check);
     Ok(rows.map(|row| (text(&row["result"]), text(&row["message"]))).collect())
 }
 
-/// Writes `old.pem`, which ended long ago, with its key `old.key`.
+/// Writes the expired certificate `old.pem` and its key `old.key`.
 fn expired_certificate(dir: &Path) -> anyhow::Result<()> {
     let key = rcgen::KeyPair::generate()?;
     let mut params = rcgen::CertificateParams::new(vec!["localhost".into()])?;
@@ -28,7 +28,7 @@ fn expired_certificate(dir: &Path) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_running_node_is_well_and_what_fails_has_its_advice() -> anyhow::Result<()> {
+fn doctor_passes_a_healthy_node_and_explains_each_failure() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let options = NodeOptions {
         name: "n1@127.0.0.1".into(),
@@ -55,40 +55,41 @@ fn a_running_node_is_well_and_what_fails_has_its_advice() -> anyhow::Result<()> 
     let path = config.to_string_lossy().into_owned();
     let doctor = ["doctor", "--config", &path, "-o", "json"];
     write(format!("127.0.0.1:{}", node.mqtt_port()), "")?;
-    // Where few descriptors are allowed, that is what fails.
-    let well = on_node(&node, &doctor, 0).or_else(|_| on_node(&node, &doctor, 5))?.0;
+    // Accept exit code 5 too, because the file descriptor check fails on machines with a low limit.
+    let good = on_node(&node, &doctor, 0).or_else(|_| on_node(&node, &doctor, 5))?.0;
     for check in ["config", "port", "space", "disk", "clock"] {
-        let found = of(&well, check)?;
-        assert!(!found.is_empty() && found.iter().all(|(result, _)| result != "fail"), "{well}");
+        let found = select(&good, check)?;
+        assert!(!found.is_empty() && found.iter().all(|(result, _)| result != "fail"), "{good}");
     }
-    let clocks = of(&well, "clock")?;
-    assert!(clocks[0].0 == "ok" && clocks[0].1.contains("that was asked"), "{well}");
-    assert!(of(&well, "port")?.iter().all(|(_, text)| text.contains("a node runs")), "{well}");
+    let clocks = select(&good, "clock")?;
+    assert!(clocks[0].0 == "ok" && clocks[0].1.contains("that was asked"), "{good}");
+    assert!(select(&good, "port")?.iter().all(|(_, text)| text.contains("a node runs")), "{good}");
 
-    // A certificate that has ended, and a port that another program holds while no node runs.
+    // Cause two failures: an expired certificate, and a port that another program holds.
     expired_certificate(dir.path())?;
     node.kill();
     let held = TcpListener::bind("127.0.0.1:0")?;
     let https = "dashboard.listeners.https { bind = \"127.0.0.1:0\"\n\
                  ssl_options { certfile = \"old.pem\", keyfile = \"old.key\" } }";
     write(held.local_addr()?.to_string(), https)?;
-    let ill = command(&doctor, &[], b"", 5)?.0;
-    let (result, advice) = of(&ill, "certificate")?.pop().context("certificate")?;
-    assert!(result == "fail" && advice.contains("expired"), "{ill}");
-    let failed = of(&ill, "port")?.into_iter().filter(|(result, _)| result == "fail");
+    let bad = command(&doctor, &[], b"", 5)?.0;
+    let (result, advice) = select(&bad, "certificate")?.pop().context("certificate")?;
+    assert!(result == "fail" && advice.contains("expired"), "{bad}");
+    let failed = select(&bad, "port")?.into_iter().filter(|(result, _)| result == "fail");
     let failed: Vec<_> = failed.collect();
-    assert!(failed.len() == 1 && failed[0].1.contains("listeners.tcp.default"), "{ill}");
-    assert_eq!(of(&ill, "clock")?[0].0, "skipped");
+    assert!(failed.len() == 1 && failed[0].1.contains("listeners.tcp.default"), "{bad}");
+    assert_eq!(select(&bad, "clock")?[0].0, "skipped");
 
     write("nowhere".to_owned(), "")?;
     let broken = command(&doctor, &[], b"", 5)?.0;
-    assert_eq!(of(&broken, "config")?[0].0, "fail", "{broken}");
+    assert_eq!(select(&broken, "config")?[0].0, "fail", "{broken}");
     Ok(())
 }
 
-/// Rules, users, keys, addresses and certificates are read by all three in the same way.
+/// `start`, `config check` and `doctor` validate rules, users, keys, addresses and certificates
+/// alike.
 #[test]
-fn what_a_start_refuses_neither_check_nor_doctor_promises() -> anyhow::Result<()> {
+fn start_config_check_and_doctor_report_the_same_errors() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str| dir.path().join(name);
     expired_certificate(dir.path())?;

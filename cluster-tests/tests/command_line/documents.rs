@@ -1,5 +1,5 @@
-//! The documents for newcomers keep their word: every command block works as it stands there, in
-//! the order of the page and in one shell, with free ports put in.
+//! Runs the shell blocks of the introductory documents. Each page runs in order in one shell,
+//! unchanged except that its ports are replaced with free ones.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,9 +14,9 @@ use cluster_tests::harness::{binary, eventually, free_port};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-/// Longest time of one page on a busy machine.
+/// Timeout for all commands of one page on a busy machine.
 const PAGE_LIMIT: Duration = Duration::from_secs(120);
-/// Stands in for cargo, which would compile for minutes: it knows what the pages ask of it.
+/// A stub for `cargo` that handles the commands in the pages, because real builds take minutes.
 const CARGO: &str = r#"#!/usr/bin/env bash
 case "$*" in
   "run --release -- demo") exec spanmq demo --seconds 2 ;;
@@ -35,7 +35,7 @@ fn read(path: &str) -> anyhow::Result<String> {
     fs::read_to_string(repository().join(path)).with_context(|| path.to_owned())
 }
 
-/// The blocks marked `sh`, each with the number of its first line.
+/// Returns the page's `sh` code blocks, each with the number of its first line.
 fn blocks(page: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut open: Option<(usize, String)> = None;
@@ -50,7 +50,7 @@ fn blocks(page: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// Puts a free port in for each one that the commands name.
+/// Replaces each port in `script` with a free port.
 fn with_free_ports(script: &str) -> anyhow::Result<String> {
     const BEFORE: [&str; 2] = ["127.0.0.1:", "--port "];
     let mut ports: BTreeMap<&str, u16> = BTreeMap::new();
@@ -72,7 +72,7 @@ fn with_free_ports(script: &str) -> anyhow::Result<String> {
     Ok(out + rest)
 }
 
-/// The link guide takes a running cluster for granted.
+/// Starts the running cluster that the link, HTTP and Kafka guides assume.
 const CLUSTER: &str = "
 echo 'me:my-first-secret' > keys
 export SPANMQ_API_KEY__BOOTSTRAP_FILE=keys SPANMQ_API_KEY=me SPANMQ_API_SECRET=my-first-secret
@@ -82,7 +82,7 @@ spanmq start --dev --cluster-name us-east --listen-mqtt 127.0.0.1:1883 \\
 spanmq cluster status --wait healthy --timeout 30s
 ";
 
-/// Runs all blocks of a page behind `before`; gives what they printed.
+/// Runs the script `before` and then all shell blocks of `page`. Returns their output.
 fn run(page: &str, before: &str) -> anyhow::Result<String> {
     let dir = tempfile::tempdir()?;
     let bin = dir.path().join("bin");
@@ -103,7 +103,7 @@ fn run(page: &str, before: &str) -> anyhow::Result<String> {
     let mut shell = shell.stdout(log.try_clone()?).stderr(log).spawn()?;
     let group = Pid::from_raw(i32::try_from(shell.id())?);
     let ended = eventually(PAGE_LIMIT, || shell.try_wait()?.context("the page still runs"));
-    // Nodes that the page left running.
+    // Kill the nodes that the page left running.
     let _ = killpg(group, Signal::SIGKILL);
     let _ = shell.wait();
     let printed = fs::read_to_string(&output)?;
@@ -161,14 +161,14 @@ fn the_commands_of_the_http_guide_work() -> anyhow::Result<()> {
 #[test]
 fn the_commands_of_the_kafka_guide_work() -> anyhow::Result<()> {
     let Some(kafka) = cluster_tests::harness::kafka::Kafka::start(&[])? else { return Ok(()) };
-    // Its ports must stay as they are.
+    // Use `localhost`, so that `with_free_ports` does not replace Kafka's ports.
     let servers = kafka.servers.replace("127.0.0.1", "localhost");
     let printed = run("docs/kafka.md", &format!("{CLUSTER}KAFKA={servers}\n"))?;
     assert!(printed.contains("sensor-7 21.5 spanmq-id="), "{printed}");
     Ok(())
 }
 
-/// The commands without their comments.
+/// Returns the page's shell commands without their comments.
 fn commands(page: &str) -> anyhow::Result<Vec<String>> {
     let bare = |line: &str| line.split("  # ").next().unwrap_or_default().trim_end().to_owned();
     let lines = blocks(&read(page)?).into_iter().flat_map(|(_, block)| {
@@ -190,7 +190,7 @@ fn translations_show_the_same_commands() -> anyhow::Result<()> {
 }
 
 #[test]
-fn links_between_the_documents_lead_somewhere() -> anyhow::Result<()> {
+fn relative_links_in_the_documents_resolve() -> anyhow::Result<()> {
     let mut pages: Vec<PathBuf> =
         ["README.md", "README.zh-CN.md", "SECURITY.md", "CONTRIBUTING.md"]
             .map(|page| repository().join(page))

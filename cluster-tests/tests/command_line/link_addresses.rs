@@ -1,4 +1,5 @@
-//! Generated link settings name every member of the remote, and a link to only one of them warns.
+//! Generated link settings list every node of the remote, and a link to only one node gives a
+//! warning.
 
 use anyhow::ensure;
 use cluster_tests::client::Client;
@@ -10,14 +11,14 @@ use serde_json::Value;
 
 use crate::links::contexts;
 
-/// Admits links with the default client ids.
+/// A setup whose ACL allows links that use the default client IDs.
 fn setup() -> Setup {
     let acl = "{allow, {clientid, {re, \"^(east|west)\"}}, all, [\"$LINK/#\"]}.\n\
                {allow, all, all, [\"#\"]}.\n";
     Setup::default().file("acl.conf", acl)
 }
 
-/// The MQTT addresses of the nodes, once the first node lists them all.
+/// Waits until the first node lists the MQTT addresses of all nodes, and returns them.
 fn announced(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let all: Vec<_> =
         cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.mqtt_port())).collect();
@@ -35,7 +36,7 @@ fn has_single_address(link: &Value) -> bool {
 }
 
 #[test]
-fn a_link_of_add_both_survives_the_first_remote_node() -> anyhow::Result<()> {
+fn link_from_add_both_survives_the_loss_of_the_first_remote_node() -> anyhow::Result<()> {
     let (east, mut west) = (setup().start("east", 1)?, setup().start("west", 3)?);
     let (_, addresses) = (announced(&east)?, announced(&west)?);
     let home = tempfile::tempdir()?;
@@ -59,7 +60,7 @@ fn a_link_of_add_both_survives_the_first_remote_node() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_link_to_one_of_three_nodes_warns_until_it_has_all() -> anyhow::Result<()> {
+fn single_address_warning_clears_once_all_remote_nodes_are_listed() -> anyhow::Result<()> {
     let (east, west) = (setup().start("east", 1)?, setup().start("west", 3)?);
     let (_, addresses) = (announced(&east)?, announced(&west)?);
     let home = tempfile::tempdir()?;
@@ -84,7 +85,7 @@ fn a_link_to_one_of_three_nodes_warns_until_it_has_all() -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_advised_other_half_lists_all_members() -> anyhow::Result<()> {
+fn suggested_reverse_link_lists_all_node_addresses() -> anyhow::Result<()> {
     let (east, west) = (Setup::default().start("east", 2)?, Setup::default().start("west", 1)?);
     let addresses = announced(&east)?;
     create_link(&east, &link_body("east", &west, &["t/#"]))?;

@@ -20,9 +20,9 @@ fn says(node: &Node, words: &str, parts: &[&str]) -> anyhow::Result<String> {
 }
 
 #[test]
-fn with_a_node_down_the_status_is_that_of_the_other_nodes() -> anyhow::Result<()> {
+fn link_status_reflects_the_live_nodes_when_one_is_down() -> anyhow::Result<()> {
     let (mut a, mut b) = linked(&Setup::default(), 3, 1, &["t"])?;
-    // The first by name, whose reason the REST API gives for the whole link.
+    // Kill the first node by name, because the REST API reports its reason for the whole link.
     a.nodes[0].kill();
     link_becomes(&a, "b", |link| link["status"] == "inconsistent")?;
     let (gone, node) = (&a.nodes[0].options.name, &a.nodes[1]);
@@ -62,10 +62,10 @@ fn explain_mentions_a_link_that_is_down() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_connected_link_whose_messages_do_not_move_is_stalled() -> anyhow::Result<()> {
+fn connected_link_without_progress_is_shown_as_stalled() -> anyhow::Result<()> {
     let (hub, site) = (Setup::default().start("hub", 1)?, Setup::default().start("site", 1)?);
     let proxy = FaultProxy::start(([127, 0, 0, 1], hub.nodes[0].mqtt_port()).into())?;
-    // The keep-alive does not end the connection during the test.
+    // Use a long keep-alive, so that the connection does not time out during the test.
     let link = json!({ "name": "hub", "protocol": "mqtt", "server": proxy.address().to_string(),
                        "topics": [], "send": ["up/#"], "mqtt": { "keepalive": "10m" } });
     create_link(&site, &link)?;

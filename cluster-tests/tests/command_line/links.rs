@@ -21,7 +21,7 @@ fn server(node: &Node) -> String {
 }
 
 #[test]
-fn a_file_of_links_is_applied_once_and_guards_what_others_changed() -> anyhow::Result<()> {
+fn link_apply_is_idempotent_and_prunes_only_after_confirmation() -> anyhow::Result<()> {
     let cluster = Setup::default().start("here", 1)?;
     let node = &cluster.nodes[0];
     let dir = tempfile::tempdir()?;
@@ -69,7 +69,7 @@ fn a_file_of_links_is_applied_once_and_guards_what_others_changed() -> anyhow::R
 }
 
 #[test]
-fn what_others_changed_while_a_file_was_applied_is_not_overwritten() -> anyhow::Result<()> {
+fn link_apply_does_not_overwrite_a_concurrent_change() -> anyhow::Result<()> {
     let cluster = Setup::default().start("guarded", 1)?;
     let node = &cluster.nodes[0];
     let dir = tempfile::tempdir()?;
@@ -88,7 +88,7 @@ fn what_others_changed_while_a_file_was_applied_is_not_overwritten() -> anyhow::
         if !said.ends_with("[y/N] ") {
             return Ok(None);
         }
-        // The plan is made, and somebody else is quicker.
+        // Change the link after the plan is shown but before it is confirmed.
         node.rest().put("/cluster/links/link/a", &link("a", "t/theirs"))?.expect(200)?;
         Ok(Some("y".to_owned()))
     })?;
@@ -100,7 +100,7 @@ fn what_others_changed_while_a_file_was_applied_is_not_overwritten() -> anyhow::
 }
 
 #[test]
-fn an_edit_keeps_what_it_does_not_name_at_every_depth() -> anyhow::Result<()> {
+fn link_edit_keeps_omitted_fields_at_every_nesting_level() -> anyhow::Result<()> {
     let cluster = Setup::default().start("edited", 1)?;
     let node = &cluster.nodes[0];
     let ssl = json!({ "enable": true, "certfile": "old.pem", "keyfile": "old.key",
@@ -125,15 +125,15 @@ fn an_edit_keeps_what_it_does_not_name_at_every_depth() -> anyhow::Result<()> {
     assert!(gone["username"].is_null() && gone["ssl"]["password"].is_null(), "{gone}");
     assert_eq!((&gone["password"], &gone["ssl"]["keyfile"]), (&json!("******"), &json!("new.key")));
 
-    // What was read before somebody else's change does not undo that.
+    // An edit based on a stale revision is refused.
     let old = json!({ "revision": made["revision"], "pool_size": 3 });
-    let (_, told) = edit(&old, &[], 1)?;
-    assert!(told.contains("changed meanwhile"), "{told}");
+    let (_, stderr_text) = edit(&old, &[], 1)?;
+    assert!(stderr_text.contains("changed meanwhile"), "{stderr_text}");
     Ok(())
 }
 
-/// Edits a link again and again, so that no revision of it lasts.
-fn restless(node: &Node, link: &str, until: &AtomicBool) -> anyhow::Result<()> {
+/// Edits a link in a loop until `until` is set, so that every revision quickly becomes stale.
+fn edit_repeatedly(node: &Node, link: &str, until: &AtomicBool) -> anyhow::Result<()> {
     let path = format!("/cluster/links/link/{link}");
     for inflight in 1.. {
         if until.load(Ordering::Relaxed) {
@@ -147,12 +147,12 @@ fn restless(node: &Node, link: &str, until: &AtomicBool) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_half_made_pair_that_cannot_be_taken_back_is_named_with_the_command() -> anyhow::Result<()> {
+fn failed_rollback_of_add_both_prints_the_cleanup_command() -> anyhow::Result<()> {
     let (east, west) = (Setup::default().start("e", 1)?, Setup::default().start("w", 1)?);
     let (east, west) = (&east.nodes[0], &west.nodes[0]);
     let dir = tempfile::tempdir()?;
     contexts(dir.path(), east, west)?;
-    // Takes connections and says nothing: the first link is not answered at once.
+    // This listener never responds, which delays the reply to the creation of the first link.
     let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
     let link = dir.path().join("link.json");
     let (silent_at, tuned) = (silent.local_addr()?.to_string(), json!({ "start_timeout": "3s" }));
@@ -165,25 +165,25 @@ fn a_half_made_pair_that_cannot_be_taken_back_is_named_with_the_command() -> any
     let servers = ["--server", &silent_at, "--server-back", "127.0.0.1:1", "--topic-back", "t"];
     let add = [&add[..], &servers].concat();
     let over = AtomicBool::new(false);
-    let (_, told) = std::thread::scope(|scope| {
+    let (_, stderr_text) = std::thread::scope(|scope| {
         let adding = scope.spawn(|| command(&add, &env, b"", 4));
         eventually(SETTLE, || east.rest().get("/cluster/links/link/w")?.expect(200).map(drop))?;
         west.signal(Signal::SIGSTOP)?;
-        let editing = scope.spawn(|| restless(east, "w", &over));
-        let told = adding.join().map_err(|_| anyhow::anyhow!("the command's thread"))?;
+        let editing = scope.spawn(|| edit_repeatedly(east, "w", &over));
+        let stderr_text = adding.join().map_err(|_| anyhow::anyhow!("the command's thread"))?;
         over.store(true, Ordering::Relaxed);
         west.signal(Signal::SIGCONT)?;
         editing.join().map_err(|_| anyhow::anyhow!("the editing thread"))??;
-        told
+        stderr_text
     })?;
-    assert!(told.contains("without its counterpart"), "{told}");
-    assert!(told.contains("spanmq link rm w --context east --yes"), "{told}");
+    assert!(stderr_text.contains("without its counterpart"), "{stderr_text}");
+    assert!(stderr_text.contains("spanmq link rm w --context east --yes"), "{stderr_text}");
     Ok(())
 }
 
-/// The node waits for the remote before it answers, and that is longer than `--timeout` here.
+/// The node waits for the remote before it responds, which here takes longer than `--timeout`.
 #[test]
-fn a_link_to_a_silent_remote_is_reported_as_made() -> anyhow::Result<()> {
+fn link_add_succeeds_although_the_remote_does_not_respond() -> anyhow::Result<()> {
     let cluster = Setup::default().start("patient", 1)?;
     let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
     let server = silent.local_addr()?.to_string();
@@ -194,7 +194,7 @@ fn a_link_to_a_silent_remote_is_reported_as_made() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_watch_ends_when_its_node_falls_silent() -> anyhow::Result<()> {
+fn link_watch_exits_when_the_node_stops_responding() -> anyhow::Result<()> {
     let cluster = Setup::default().start("silent", 1)?;
     let node = &cluster.nodes[0];
     let link = json!({ "name": "a", "server": "127.0.0.1:1", "topics": [], "enable": false });
@@ -206,8 +206,8 @@ fn a_watch_ends_when_its_node_falls_silent() -> anyhow::Result<()> {
     watch.args(["link", "watch", "--timeout", "2s"]).env_clear().envs(env);
     let mut watch = watch.stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(watch.stdout.take().context("stdout")?).lines();
-    lines.next().context("the link is told first")??;
-    // The connection stays, and nothing comes any more.
+    lines.next().context("the first line reports the link")??;
+    // Pause the node: the connection stays open, but no more data arrives.
     node.signal(Signal::SIGSTOP)?;
     let ended = watch.wait();
     node.signal(Signal::SIGCONT)?;
@@ -216,7 +216,7 @@ fn a_watch_ends_when_its_node_falls_silent() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_watch_ends_with_whoever_reads_it_though_nothing_changes() -> anyhow::Result<()> {
+fn idle_link_watch_exits_when_its_stdout_is_closed() -> anyhow::Result<()> {
     let cluster = Setup::default().start("unread", 1)?;
     let node = &cluster.nodes[0];
     let link = json!({ "name": "a", "server": "127.0.0.1:1", "topics": [], "enable": false });
@@ -227,16 +227,16 @@ fn a_watch_ends_with_whoever_reads_it_though_nothing_changes() -> anyhow::Result
     let mut watch = Command::new(binary()?);
     watch.args(["link", "watch"]).env_clear().envs(env);
     let mut watch = watch.stdout(Stdio::piped()).spawn()?;
-    // As `| head -1` does.
+    // Read one line and close the pipe, like `| head -1`.
     let first = BufReader::new(watch.stdout.take().context("stdout")?).lines().next();
-    let ended = eventually(SETTLE, || watch.try_wait()?.context("it still runs"));
+    let ended = eventually(SETTLE, || watch.try_wait()?.context("the command is still running"));
     watch.kill()?;
-    first.context("the link is told first")??;
+    first.context("the first line reports the link")??;
     assert_eq!(ended?.code(), Some(0));
     Ok(())
 }
 
-/// A folder with contexts `east` and `west`.
+/// Creates the CLI contexts `east` and `west` in the home folder `home`.
 pub(crate) fn contexts(home: &Path, east: &Node, west: &Node) -> anyhow::Result<()> {
     let home = home.to_string_lossy();
     let env = [("HOME", &*home), ("SPANMQ_API_SECRET", API_SECRET)];
@@ -249,7 +249,7 @@ pub(crate) fn contexts(home: &Path, east: &Node, west: &Node) -> anyhow::Result<
 }
 
 #[test]
-fn both_sides_are_made_at_once_or_not_at_all_and_watched() -> anyhow::Result<()> {
+fn add_both_creates_both_links_or_neither_and_watch_reports_them() -> anyhow::Result<()> {
     let (east, west) = (Setup::default().start("e", 1)?, Setup::default().start("w", 1)?);
     let (east, west) = (&east.nodes[0], &west.nodes[0]);
     let dir = tempfile::tempdir()?;
@@ -305,7 +305,7 @@ fn both_sides_are_made_at_once_or_not_at_all_and_watched() -> anyhow::Result<()>
 }
 
 #[test]
-fn certificate_key_and_who_may_speak_have_flags_and_a_remedy_can_be_pasted() -> anyhow::Result<()> {
+fn tls_and_inbound_flags_apply_and_the_suggested_command_runs() -> anyhow::Result<()> {
     let cluster = Setup::default().start("flags", 1)?;
     let node = &cluster.nodes[0];
     let link = |words: &[&str], code| on_node(node, &[&["link"], words].concat(), code);
@@ -322,12 +322,13 @@ fn certificate_key_and_who_may_speak_have_flags_and_a_remedy_can_be_pasted() -> 
     let shown: Value = serde_json::from_str(&link(&["show", "a", "-o", "json"], 0)?.0)?;
     let ssl = ["enable", "certfile", "keyfile"].map(|name| &shown["ssl"][name]);
     assert_eq!(ssl, [&json!(true), &json!("/c.pem"), &json!("/c.key")]);
-    // The flags say the whole rule.
+    // The `--inbound` flags replace the whole rule, so the earlier username is gone.
     assert_eq!(shown["inbound"], json!({ "cert_cn": "eu", "clientid_prefix": "eu-" }));
     let (_, refused) = link(&["edit", "a", "--inbound", "user=u"], 2)?;
     assert!(refused.contains("username=VALUE"), "{refused}");
 
-    // Disabled, as the files are not there: the command that turns it on again is refused for them.
+    // The link is disabled. The suggested command to enable it fails while its TLS files are
+    // missing.
     let remedy = eventually(SETTLE, || {
         let shown = link(&["show", "a"], 0)?.0;
         let remedy = shown.lines().find_map(|line| line.trim().strip_prefix("run:"));

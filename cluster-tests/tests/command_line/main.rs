@@ -1,4 +1,4 @@
-//! The programs as people and scripts call them: `spanmq`, its demo, and the chaos suite.
+//! End-to-end tests of the command-line programs: `spanmq`, its demo, and the chaos suite.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod backup;

@@ -31,7 +31,7 @@ static NODE: LazyLock<SharedNode> = LazyLock::new(|| {
     SharedNode::start(env!("CARGO_TARGET_TMPDIR"), "mqtt-client", options, &files)
 });
 
-/// Of `localhost`, with its key.
+/// A self-signed certificate for `localhost` and its key, in PEM format.
 static CERTIFICATE: LazyLock<(String, String)> = LazyLock::new(|| {
     let key = rcgen::KeyPair::generate().expect("the generator works");
     let params = rcgen::CertificateParams::new(vec!["localhost".into()]).expect("a good name");
@@ -53,8 +53,8 @@ fn lines_are_published_with_every_qos_and_arrive_in_order() -> anyhow::Result<()
         let lines: Vec<String> = (0..200).map(|n| format!("line {n}")).collect();
         let words = ["pub", "-t", &topic, "-q", qos, "-l", "-o", "json"];
         let (out, _) = mqtt(&words, lines.join("\n").as_bytes(), 0)?;
-        let told: Value = serde_json::from_str(&out)?;
-        assert_eq!(told, json!({ "sent": 200, "refused": 0 }));
+        let printed: Value = serde_json::from_str(&out)?;
+        assert_eq!(printed, json!({ "sent": 200, "refused": 0 }));
         for line in &lines {
             assert_eq!(subscriber.payload()?, line.as_bytes());
         }
@@ -62,7 +62,7 @@ fn lines_are_published_with_every_qos_and_arrive_in_order() -> anyhow::Result<()
     Ok(())
 }
 
-/// Kind and body of the next packet, which is a short one.
+/// Reads the next packet and returns its type and body. The body must be shorter than 128 bytes.
 fn next_packet(stream: &mut TcpStream) -> anyhow::Result<(u8, Vec<u8>)> {
     let mut head = [0; 2];
     stream.read_exact(&mut head)?;
@@ -72,15 +72,15 @@ fn next_packet(stream: &mut TcpStream) -> anyhow::Result<(u8, Vec<u8>)> {
     Ok((head[0] >> 4, body))
 }
 
-// The test is the broker: whether a real one loses its patience depends on the machine.
+// The test acts as the broker, because a real broker's keep-alive timeout depends on machine load.
 #[test]
-fn a_publisher_of_lines_pings_while_its_input_is_quiet() -> anyhow::Result<()> {
+fn pub_in_line_mode_sends_pings_while_stdin_is_idle() -> anyhow::Result<()> {
     let broker = TcpListener::bind("127.0.0.1:0")?;
     let port = broker.local_addr()?.port().to_string();
     let mut command = Command::new(binary()?);
     let words = ["pub", "-t", "t", "-l", "-q", "1", "-k", "6", "-p", &port];
     let mut publisher = command.args(words).env_clear().stdin(Stdio::piped()).spawn()?;
-    let mut input = publisher.stdin.take().context("it has an input")?;
+    let mut input = publisher.stdin.take().context("stdin is piped")?;
     let (mut stream, _) = broker.accept()?;
     assert_eq!(next_packet(&mut stream)?.0, 1, "CONNECT");
     stream.write_all(&[0x20, 3, 0, 0, 0])?;
@@ -88,7 +88,7 @@ fn a_publisher_of_lines_pings_while_its_input_is_quiet() -> anyhow::Result<()> {
         writeln!(input, "{line}")?;
         let (kind, body) = next_packet(&mut stream)?;
         assert!(kind == 3 && body.ends_with(line.as_bytes()), "{kind}: {body:?}");
-        // Behind the topic, which has three bytes with its length.
+        // Send a PUBACK. The packet ID follows the topic, which takes three bytes with its length.
         stream.write_all(&[0x40, 2, body[3], body[4]])?;
         if line == "before" {
             assert_eq!(next_packet(&mut stream)?.0, 12, "PINGREQ");
@@ -103,7 +103,7 @@ fn a_publisher_of_lines_pings_while_its_input_is_quiet() -> anyhow::Result<()> {
 }
 
 #[test]
-fn retained_files_come_back_as_they_are_and_can_be_deleted() -> anyhow::Result<()> {
+fn retained_binary_payload_round_trips_and_can_be_deleted() -> anyhow::Result<()> {
     let payload = b"\x00\xff\nbinary";
     mqtt(&["pub", "-t", "file/a", "-q", "1", "-r", "-f", "-"], payload, 0)?;
     let port = NODE.lease().mqtt_port().to_string();
@@ -111,9 +111,9 @@ fn retained_files_come_back_as_they_are_and_can_be_deleted() -> anyhow::Result<(
     let got = run_command(&words, &[], b"")?;
     assert_eq!((got.status.code(), got.stdout.as_slice()), (Some(0), &b"\x00\xff\nbinary\n"[..]));
     let (line, _) = mqtt(&["sub", "-t", "file/+", "-C", "1", "-o", "json", "-q", "1"], b"", 0)?;
-    let told: Value = serde_json::from_str(&line)?;
-    assert_eq!(told["payload_base64"], "AP8KYmluYXJ5");
-    assert_eq!((&told["topic"], &told["retain"]), (&json!("file/a"), &json!(true)));
+    let printed: Value = serde_json::from_str(&line)?;
+    assert_eq!(printed["payload_base64"], "AP8KYmluYXJ5");
+    assert_eq!((&printed["topic"], &printed["retain"]), (&json!("file/a"), &json!(true)));
     mqtt(&["pub", "-t", "file/a", "-q", "1", "-r", "-n"], b"", 0)?;
     let (_, said) = mqtt(&["sub", "-t", "file/a", "-C", "1", "-W", "300ms"], b"", 5)?;
     assert!(said.contains("0 of 1 messages"), "{said}");
@@ -121,7 +121,7 @@ fn retained_files_come_back_as_they_are_and_can_be_deleted() -> anyhow::Result<(
 }
 
 #[test]
-fn a_subscriber_gets_what_is_published_while_it_listens() -> anyhow::Result<()> {
+fn sub_prints_live_messages_at_every_qos() -> anyhow::Result<()> {
     let node = NODE.lease();
     let port = node.mqtt_port().to_string();
     for qos in ["0", "1", "2"] {
@@ -147,7 +147,7 @@ fn a_subscriber_gets_what_is_published_while_it_listens() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_subscriber_ends_with_whoever_reads_it_though_nothing_comes() -> anyhow::Result<()> {
+fn idle_sub_exits_when_its_stdout_is_closed() -> anyhow::Result<()> {
     let node = NODE.lease();
     let port = node.mqtt_port().to_string();
     let mut command = Command::new(binary()?);
@@ -156,7 +156,7 @@ fn a_subscriber_ends_with_whoever_reads_it_though_nothing_comes() -> anyhow::Res
     let shown = || on_node(&node, &["clients", "show", "unread"], 0).map(drop);
     let listens = eventually(SETTLE, shown);
     drop(listener.stdout.take());
-    let ended = eventually(SETTLE, || listener.try_wait()?.context("it still runs"));
+    let ended = eventually(SETTLE, || listener.try_wait()?.context("the command is still running"));
     listener.kill()?;
     listens?;
     assert_eq!(ended?.code(), Some(0));
@@ -164,7 +164,7 @@ fn a_subscriber_ends_with_whoever_reads_it_though_nothing_comes() -> anyhow::Res
 }
 
 #[test]
-fn every_way_to_fail_has_its_code() -> anyhow::Result<()> {
+fn pub_and_sub_failures_have_specific_exit_codes() -> anyhow::Result<()> {
     let (_, refused) = mqtt(&["pub", "-t", "secret/a", "-m", "x", "-q", "1"], b"", 1)?;
     assert!(refused.contains("NotAuthorized"), "{refused}");
     let (_, refused) = mqtt(&["sub", "-t", "secret/#", "-C", "1", "-W", "20s"], b"", 1)?;
@@ -178,7 +178,7 @@ fn every_way_to_fail_has_its_code() -> anyhow::Result<()> {
 }
 
 #[test]
-fn over_tls_only_a_broker_that_is_trusted_is_spoken_to() -> anyhow::Result<()> {
+fn tls_connects_only_to_a_broker_with_a_trusted_certificate() -> anyhow::Result<()> {
     let node = NODE.lease();
     let port = node.addresses().mqtt.get("ssl:default").context("a TLS listener")?;
     let port = port.port().to_string();
@@ -188,17 +188,17 @@ fn over_tls_only_a_broker_that_is_trusted_is_spoken_to() -> anyhow::Result<()> {
     let ca = ca.to_string_lossy();
     let place = |host| ["--host", host, "--port", &*port];
     let publish = ["pub", "-t", "tls/a", "-m", "over TLS", "-q", "2", "-r"];
-    let (_, told) =
+    let (_, printed) =
         command(&[&publish[..], &place("localhost"), &["--tls"]].concat(), &[], b"", 4)?;
-    assert!(told.to_lowercase().contains("certificate"), "{told}");
+    assert!(printed.to_lowercase().contains("certificate"), "{printed}");
     let trusting = ["--cafile", &*ca];
-    let (_, told) = command(&[&publish[..], &place("127.0.0.1"), &trusting].concat(), &[], b"", 4)?;
-    assert!(told.to_lowercase().contains("certificate"), "another name: {told}");
+    let (_, printed) = command(&[&publish[..], &place("127.0.0.1"), &trusting].concat(), &[], b"", 4)?;
+    assert!(printed.to_lowercase().contains("certificate"), "wrong host name: {printed}");
     command(&[&publish[..], &place("localhost"), &trusting].concat(), &[], b"", 0)?;
     let listen = ["sub", "-t", "tls/+", "-C", "1", "-q", "2"];
     let (got, _) = command(&[&listen[..], &place("localhost"), &trusting].concat(), &[], b"", 0)?;
     assert_eq!(got, "over TLS");
-    // Nobody speaks TLS there.
+    // TLS against the plain TCP port fails.
     let plain = node.mqtt_port().to_string();
     let wrong =
         ["--host", "localhost", "--port", &plain, "--cafile", &ca, "--connect-timeout", "3s"];

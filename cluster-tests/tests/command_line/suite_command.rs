@@ -1,4 +1,4 @@
-//! The suite's own command: what it says to wrong input, and how it judges stored runs.
+//! The `cluster-tests` command: its errors for invalid input, and its check of stored runs.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use cluster_tests::chaos::plan::{Mode, Plan};
 
 fn suite(arguments: &[&str]) -> anyhow::Result<Output> {
-    // Any file counts as the node's binary here: none of these runs one.
+    // Any file can stand in for the node binary, because these tests need no working node.
     let me = env!("CARGO_BIN_EXE_cluster-tests");
     let out = tempfile::tempdir()?;
     let mut command = Command::new(me);
@@ -20,8 +20,8 @@ fn stderr(output: &Output) -> String {
 }
 
 #[test]
-fn wrong_input_is_told_in_one_sentence_and_is_not_a_pass() -> anyhow::Result<()> {
-    for (arguments, told) in [
+fn invalid_arguments_give_a_one_line_error_and_exit_code_2() -> anyhow::Result<()> {
+    for (arguments, expected) in [
         (&[][..], "say what to run"),
         (&["--soak", "soon"], "is no time"),
         (&["--slow-line", "soon"], "is no time"),
@@ -31,7 +31,7 @@ fn wrong_input_is_told_in_one_sentence_and_is_not_a_pass() -> anyhow::Result<()>
         (&["check", "/nowhere"], "cannot read /nowhere/history.jsonl"),
         (&["--shrt"], "unexpected argument '--shrt'"),
         (&["check"], "DIR"),
-        // This binary is no node.
+        // `SPANMQ_BIN` is not a node binary, so the first node fails to start.
         (&["--seed", "1"], "n1@127.0.0.1 does not start"),
         (&["--short"], "n1@127.0.0.1 does not start"),
     ] {
@@ -39,14 +39,14 @@ fn wrong_input_is_told_in_one_sentence_and_is_not_a_pass() -> anyhow::Result<()>
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");
         let text = stderr(&output);
         let said: Vec<&str> = text.lines().filter(|line| line.starts_with("cluster")).collect();
-        assert!(said.len() == 1 && said[0].contains(told), "{arguments:?}: {text}");
-        assert!(!text.contains("simulating"), "{arguments:?}: told too late");
+        assert!(said.len() == 1 && said[0].contains(expected), "{arguments:?}: {text}");
+        assert!(!text.contains("simulating"), "{arguments:?}: reported too late");
     }
     Ok(())
 }
 
 #[test]
-fn a_network_of_its_own_that_is_not_allowed_is_told_in_one_sentence() -> anyhow::Result<()> {
+fn unavailable_network_namespace_gives_a_one_line_error() -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir()?;
     let me = env!("CARGO_BIN_EXE_cluster-tests");
@@ -57,7 +57,7 @@ fn a_network_of_its_own_that_is_not_allowed_is_told_in_one_sentence() -> anyhow:
     let missing = netns()?;
     assert_eq!(missing.status.code(), Some(2));
     assert!(stderr(&missing).contains("needs `unshare` (packages"), "{}", stderr(&missing));
-    // Tools that are there, on a system that does not allow it.
+    // Stub tools that exist, but behave as on a system that forbids network namespaces.
     for (tool, does) in [
         ("ip", ""),
         ("nft", ""),
@@ -90,13 +90,13 @@ fn stored(dir: &Path, history: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_stored_run_is_judged_again() -> anyhow::Result<()> {
+fn check_command_evaluates_a_stored_history() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let path = dir.path().to_str().unwrap_or_default();
-    // Nothing happened: unknown, not pass.
+    // An empty history gives the verdict "unknown", not "pass".
     stored(dir.path(), "")?;
     assert_eq!(suite(&["check", path])?.status.code(), Some(2));
-    // An acknowledged message never came.
+    // A history in which an acknowledged message was never delivered.
     let history = r##"
 {"t_us":1,"kind":"ok","proc":"s","op":"connect","value":{"persistent":true},"node":"a/n1"}
 {"t_us":2,"kind":"ok","proc":"s","op":"subscribe","key":"#","value":{"qos":1},"node":"a/n1"}

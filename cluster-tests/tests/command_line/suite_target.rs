@@ -1,4 +1,4 @@
-//! `cluster-tests --target FILE`: the suite's clients on clusters that run already.
+//! `cluster-tests --target FILE`: runs the chaos suite's clients against existing clusters.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn two_linked_clusters_that_run_already_are_judged_by_their_clients() -> anyhow::Result<()> {
+fn target_mode_checks_two_running_linked_clusters() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 3, 1, &["chaos/x/#"])?;
     let dir = tempfile::tempdir()?;
     let target = format!("mqtt = {:?}\nremote = {:?}\nseconds = 6\n", listeners(&a), listeners(&b));
@@ -36,7 +36,7 @@ fn two_linked_clusters_that_run_already_are_judged_by_their_clients() -> anyhow:
     let findings: Value = serde_json::from_slice(&findings)?;
     assert!(findings["counts"]["deliveries"].as_u64() > Some(500), "{findings}");
     assert!(dir.path().join("target/report.html").is_file());
-    // It leaves nothing behind.
+    // The suite must leave no sessions behind; only the link's clients remain.
     let clients = a.nodes[0].rest().get("/clients?limit=100")?.expect(200)?;
     let rows = clients["data"].as_array().context("no rows")?;
     assert!(
@@ -47,9 +47,9 @@ fn two_linked_clusters_that_run_already_are_judged_by_their_clients() -> anyhow:
 }
 
 #[test]
-fn a_target_that_cannot_be_judged_is_told_in_one_sentence() -> anyhow::Result<()> {
+fn invalid_or_unreachable_target_gives_a_one_line_error() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    for (target, told) in [
+    for (target, expected) in [
         ("mqtt = []", "names no node"),
         ("mqtt = [\"127.0.0.1\"]", "is no HOST:PORT"),
         ("mqtt = [\"127.0.0.1:1\"]", "does not let us in"),
@@ -57,14 +57,14 @@ fn a_target_that_cannot_be_judged_is_told_in_one_sentence() -> anyhow::Result<()
         let output = suite(dir.path(), target)?;
         let text = text(&output);
         assert_eq!(output.status.code(), Some(2), "{text}");
-        assert!(text.contains(told), "{text}");
+        assert!(text.contains(expected), "{text}");
         assert_eq!(String::from_utf8_lossy(&output.stderr).lines().count(), 1, "{text}");
     }
     Ok(())
 }
 
 #[test]
-fn a_cluster_that_wants_a_password_gets_it() -> anyhow::Result<()> {
+fn target_mode_logs_in_with_the_configured_password() -> anyhow::Result<()> {
     let users = "user_id,password,is_superuser\nchaos,right-1,false\n";
     let config =
         "authentication = [{ bootstrap_file = \"DIR/users.csv\", bootstrap_type = plain }]";

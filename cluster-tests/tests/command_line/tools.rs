@@ -30,7 +30,7 @@ static NODE: LazyLock<SharedNode> = LazyLock::new(|| {
 fn ann() -> anyhow::Result<()> {
     let add = ["users", "add", "ann", "--password-file", "-"];
     let made = on_node_with(&NODE.lease(), &add, b"ann-password\n", 0);
-    // Another test of this file may have been first.
+    // Another test in this file may already have created the user.
     made.map(|_| ()).or_else(|error| match error.to_string().contains("409") {
         true => Ok(()),
         false => Err(error),
@@ -43,7 +43,7 @@ fn client(id: &str) -> anyhow::Result<Client> {
     Ok(Client::connect(NODE.lease().mqtt_port(), &connect)?.0)
 }
 
-/// API keys manage neither keys nor users of the web UI.
+/// Runs a command as a web UI user, because API keys cannot manage keys or web UI users.
 fn as_user(
     (name, password): (&str, &str),
     words: &[&str],
@@ -99,7 +99,7 @@ fn clients_and_their_subscriptions_are_listed_in_pages_and_kicked() -> anyhow::R
 }
 
 #[test]
-fn retained_messages_are_shown_as_they_are_and_deleted() -> anyhow::Result<()> {
+fn retained_commands_list_show_and_delete_messages() -> anyhow::Result<()> {
     let node = NODE.lease();
     let mut publisher = client("retains")?;
     publisher.publish_retained("t/r/1", b"hello\x1b[2J", 1)?;
@@ -115,7 +115,7 @@ fn retained_messages_are_shown_as_they_are_and_deleted() -> anyhow::Result<()> {
 }
 
 #[test]
-fn users_come_get_new_passwords_and_go() -> anyhow::Result<()> {
+fn users_commands_add_change_password_and_remove() -> anyhow::Result<()> {
     let node = NODE.lease();
     let login = |password: &str| {
         let connect = Connect::new("bob-1").login("bob", password);
@@ -155,7 +155,7 @@ fn typed_passwords_are_asked_twice_and_never_shown() -> anyhow::Result<()> {
     let typing = |second: &'static str| {
         move |said: &str| {
             let word = if said.contains("again: ") { second } else { "typed-secret" };
-            // Not at "note: ", which comes in pieces, too.
+            // Match the whole prompt: output arrives in pieces, and may also end in "note: ".
             let is_asked = said.ends_with("Password: ") || said.ends_with("again: ");
             Ok(is_asked.then(|| word.to_owned()))
         }
@@ -175,7 +175,7 @@ fn typed_passwords_are_asked_twice_and_never_shown() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_key_works_until_it_is_removed() -> anyhow::Result<()> {
+fn api_key_works_until_it_is_removed() -> anyhow::Result<()> {
     let node = NODE.lease();
     let add = ["keys", "add", "look", "--role", "viewer", "--valid-for", "1h", "-o", "json"];
     let made = json(&as_admin(&add, b"", 0)?.0)?;
@@ -199,7 +199,7 @@ fn a_key_works_until_it_is_removed() -> anyhow::Result<()> {
 }
 
 #[test]
-fn acl_check_names_the_rule_and_tells_by_its_exit_code() -> anyhow::Result<()> {
+fn acl_check_names_the_matching_rule_and_sets_the_exit_code() -> anyhow::Result<()> {
     let node = NODE.lease();
     let check = ["acl", "check", "publish", "t/1", "--client", "c", "--username", "ann"];
     let (allowed, _) = on_node(&node, &check, 0)?;
@@ -213,7 +213,7 @@ fn acl_check_names_the_rule_and_tells_by_its_exit_code() -> anyhow::Result<()> {
 }
 
 #[test]
-fn rules_of_the_cluster_are_set_shown_and_removed() -> anyhow::Result<()> {
+fn cluster_acl_rules_are_set_shown_and_removed() -> anyhow::Result<()> {
     let node = NODE.lease();
     let check = ["acl", "check", "publish", "ruled/1", "--client", "ruler"];
     on_node(&node, &check, 5)?;
@@ -235,7 +235,7 @@ fn rules_of_the_cluster_are_set_shown_and_removed() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_context_reaches_a_node_over_https_with_its_own_ca_only() -> anyhow::Result<()> {
+fn https_context_connects_only_with_the_right_ca_certificate() -> anyhow::Result<()> {
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(vec!["localhost".into()])?.self_signed(&key)?;
     let config = "dashboard { listeners { https { bind = \"127.0.0.1:0\"\n\

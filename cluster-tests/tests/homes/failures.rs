@@ -1,4 +1,5 @@
-//! Nodes die, stand still, run out of room, or come back with less than they had.
+//! Session replication when nodes crash, pause, run out of disk space, or restart with missing
+//! data.
 
 use std::process::Command;
 use std::time::Duration;
@@ -8,17 +9,17 @@ use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, on_node};
 use nix::sys::signal::Signal;
 
-use crate::{absent, collect, destroy, fail_point, is_elsewhere, publish, under_load, until};
+use crate::{offline_session, collect, destroy, fail_point, is_elsewhere, publish, under_load, wait_for_home};
 
 #[test]
-fn a_queue_outlives_its_node_with_what_was_published_before_and_after() -> anyhow::Result<()> {
+fn queue_keeps_messages_from_before_and_after_the_loss_of_its_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("outlives", 3)?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..20)?;
     destroy(&mut cluster.nodes[0])?;
     publish(&cluster.nodes[1], "s", 20..40)?;
     publish(&cluster.nodes[2], "s", 40..60)?;
-    let home = until(&cluster.nodes[1], "n1", |home| home["state"] == "degraded")?;
+    let home = wait_for_home(&cluster.nodes[1], "n1", |home| home["state"] == "degraded")?;
     let client = cluster.nodes[2].rest().get("/clients/s")?.expect(200)?;
     assert_eq!(client["node"], home["server"]);
     collect(&cluster.nodes[2], "s", 0..60)?;
@@ -28,7 +29,7 @@ fn a_queue_outlives_its_node_with_what_was_published_before_and_after() -> anyho
 }
 
 #[test]
-fn each_node_dies_and_returns_in_turn_and_qos_2_comes_once() -> anyhow::Result<()> {
+fn crashing_each_node_in_turn_delivers_qos_2_exactly_once() -> anyhow::Result<()> {
     under_load(&mut Cluster::start("in-turn", 3)?, |cluster, load| {
         for (place, away_ms) in [(0, 0), (1, 1_500), (2, 400)] {
             cluster.nodes[place].kill();
@@ -41,10 +42,10 @@ fn each_node_dies_and_returns_in_turn_and_qos_2_comes_once() -> anyhow::Result<(
 }
 
 #[test]
-fn a_server_that_wakes_up_after_another_took_over_answers_for_nothing() -> anyhow::Result<()> {
+fn paused_primary_is_fenced_after_a_failover() -> anyhow::Result<()> {
     under_load(&mut Cluster::start("wakes", 3)?, |cluster, load| {
         cluster.nodes[1].signal(Signal::SIGSTOP)?;
-        until(&cluster.nodes[0], "n2", is_elsewhere)?;
+        wait_for_home(&cluster.nodes[0], "n2", is_elsewhere)?;
         cluster.nodes[1].signal(Signal::SIGCONT)?;
         cluster.wait_for_copies()?;
         load.wait_running()
@@ -52,7 +53,7 @@ fn a_server_that_wakes_up_after_another_took_over_answers_for_nothing() -> anyho
 }
 
 #[test]
-fn nobody_notices_the_death_of_a_node_that_only_keeps_copies() -> anyhow::Result<()> {
+fn loss_of_a_mirror_does_not_affect_clients() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("mirror", 3)?;
     let (mut client, _) =
         Client::connect(cluster.nodes[0].mqtt_port(), &Connect::new("s").persistent())?;
@@ -64,52 +65,53 @@ fn nobody_notices_the_death_of_a_node_that_only_keeps_copies() -> anyhow::Result
 }
 
 #[test]
-fn nothing_is_acknowledged_that_only_one_disk_has() -> anyhow::Result<()> {
+fn publish_is_acknowledged_only_once_two_disks_have_it() -> anyhow::Result<()> {
     let cluster = Cluster::start("one-disk", 3)?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "s")?;
     let mut publisher = Client::simple(cluster.nodes[1].mqtt_port(), "p")?;
     cluster.nodes[1..].iter().try_for_each(|node| fail_point(node, "homes::mirror", "pause"))?;
     let id = publisher.send_publish("s", &[0], 1, false, &[])?;
-    ensure!(publisher.receive(Duration::from_secs(3)).is_err(), "it was answered");
+    ensure!(publisher.receive(Duration::from_secs(3)).is_err(), "acknowledged too early");
     fail_point(&cluster.nodes[2], "homes::mirror", "off")?;
     assert_eq!(publisher.finish_publish(id, 1)?, 0);
-    // The other one is still stuck: it is left out, and the status says why.
-    until(&cluster.nodes[0], "n1", |home| home["advice"].to_string().contains("too slow"))?;
+    // The second mirror is still blocked. It is dropped from the in-sync set, and the status says
+    // why.
+    wait_for_home(&cluster.nodes[0], "n1", |home| home["advice"].to_string().contains("too slow"))?;
     collect(&cluster.nodes[0], "s", 0..1)
 }
 
 #[test]
-fn a_full_disk_costs_nothing_whether_it_holds_a_copy_or_serves() -> anyhow::Result<()> {
+fn full_disk_on_a_mirror_or_primary_loses_no_message() -> anyhow::Result<()> {
     let cluster = Cluster::start("full", 3)?;
-    absent(&cluster.nodes[0], "copied")?;
-    absent(&cluster.nodes[2], "served")?;
+    offline_session(&cluster.nodes[0], "copied")?;
+    offline_session(&cluster.nodes[2], "served")?;
     fail_point(&cluster.nodes[2], "disk::write", "return(full)")?;
     publish(&cluster.nodes[1], "copied", 0..10)?;
-    until(&cluster.nodes[0], "n1", |home| home["advice"].to_string().contains("space"))?;
+    wait_for_home(&cluster.nodes[0], "n1", |home| home["advice"].to_string().contains("space"))?;
     publish(&cluster.nodes[1], "served", 0..10)?;
     fail_point(&cluster.nodes[2], "disk::write", "off")?;
-    until(&cluster.nodes[0], "n3", |home| home["state"] == "ok" && !is_elsewhere(home))?;
+    wait_for_home(&cluster.nodes[0], "n3", |home| home["state"] == "ok" && !is_elsewhere(home))?;
     ["copied", "served"].iter().try_for_each(|name| collect(&cluster.nodes[2], name, 0..10))
 }
 
 #[test]
-fn a_server_whose_disk_hangs_gives_its_home_up() -> anyhow::Result<()> {
+fn primary_with_a_hanging_disk_fails_over() -> anyhow::Result<()> {
     let cluster = Cluster::start("hangs", 3)?;
-    absent(&cluster.nodes[2], "s")?;
+    offline_session(&cluster.nodes[2], "s")?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
     fail_point(&cluster.nodes[2], "store::round", "pause")?;
     let id = publisher.send_publish("s", &[0], 2, false, &[])?;
-    until(&cluster.nodes[0], "n3", is_elsewhere)?;
+    wait_for_home(&cluster.nodes[0], "n3", is_elsewhere)?;
     assert_eq!(publisher.finish_publish(id, 2)?, 0);
     collect(&cluster.nodes[1], "s", 0..1)
 }
 
 #[test]
-fn a_copy_that_is_half_refilled_waits_for_the_whole_one() -> anyhow::Result<()> {
+fn partially_synced_mirror_is_not_promoted() -> anyhow::Result<()> {
     let slow =
         NodeOptions { config: Some("session.copy_rate = 64KB".into()), ..NodeOptions::default() };
     let mut cluster = Cluster::start_with("half", 3, &slow)?;
-    ["large", "s"].iter().try_for_each(|name| absent(&cluster.nodes[0], name))?;
+    ["large", "s"].iter().try_for_each(|name| offline_session(&cluster.nodes[0], name))?;
     cluster.nodes[2].kill();
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
     for _ in 0..20 {
@@ -119,7 +121,7 @@ fn a_copy_that_is_half_refilled_waits_for_the_whole_one() -> anyhow::Result<()> 
     cluster.nodes[1].kill();
     std::fs::remove_dir_all(cluster.nodes[1].data_dir().join("homes"))?;
     cluster.nodes[1].start()?;
-    until(&cluster.nodes[0], "n1", |home| home["copies"][1]["progress"].as_f64() > Some(0.0))?;
+    wait_for_home(&cluster.nodes[0], "n1", |home| home["copies"][1]["progress"].as_f64() > Some(0.0))?;
     cluster.nodes[0].kill();
     cluster.nodes.iter_mut().try_for_each(|node| node.write_config(""))?;
     cluster.nodes[2].start()?;
@@ -131,7 +133,7 @@ fn a_copy_that_is_half_refilled_waits_for_the_whole_one() -> anyhow::Result<()> 
     collect(&cluster.nodes[1], "s", 0..5)
 }
 
-/// All nodes die; `damage` befalls the first one, and all start at once.
+/// Kills all nodes, applies `damage` to the first one, and starts all of them concurrently.
 fn restart_all(
     cluster: &mut Cluster,
     damage: impl FnOnce(&Node) -> std::io::Result<()>,
@@ -149,10 +151,10 @@ fn start_all(nodes: &mut [Node]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_folder_from_a_backup_or_without_its_journal_does_not_overwrite_the_copies()
+fn restored_folder_or_lost_journal_does_not_overwrite_the_mirrors()
 -> anyhow::Result<()> {
     let mut cluster = Cluster::start("backup", 3)?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;
     let backup = cluster.nodes[0].data_dir().with_extension("backup");
     restart_all(&mut cluster, |node| {
@@ -161,7 +163,7 @@ fn a_folder_from_a_backup_or_without_its_journal_does_not_overwrite_the_copies()
     cluster.wait_for_copies()?;
     publish(&cluster.nodes[0], "s", 5..10)?;
     let alarms = cluster.nodes[1].rest().get("/alarms")?.text;
-    ensure!(!alarms.contains("data_folder_restored"), "a restart is no restore: {alarms}");
+    ensure!(!alarms.contains("data_folder_restored"), "false alarm after a restart: {alarms}");
     restart_all(&mut cluster, |node| {
         std::fs::remove_dir_all(node.data_dir())?;
         std::fs::rename(&backup, node.data_dir())
@@ -179,22 +181,22 @@ fn a_folder_from_a_backup_or_without_its_journal_does_not_overwrite_the_copies()
 }
 
 #[test]
-fn any_majority_serves_again_whoever_stopped_last() -> anyhow::Result<()> {
+fn any_majority_serves_sessions_regardless_of_stop_order() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("majority", 3)?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "s")?;
     cluster.nodes[0].stop()?;
     publish(&cluster.nodes[1], "s", 0..5)?;
     cluster.nodes[1..].iter_mut().try_for_each(Node::stop)?;
     start_all(&mut cluster.nodes[..2])?;
-    until(&cluster.nodes[0], "n1", |home| home["state"] == "degraded" && !is_elsewhere(home))?;
+    wait_for_home(&cluster.nodes[0], "n1", |home| home["state"] == "degraded" && !is_elsewhere(home))?;
     collect(&cluster.nodes[0], "s", 0..5)
 }
 
 #[test]
-fn copies_are_cleaned_like_their_journal_and_one_that_missed_that_starts_over() -> anyhow::Result<()>
+fn mirrors_are_compacted_and_a_lagging_mirror_resyncs_fully() -> anyhow::Result<()>
 {
     let mut cluster = Cluster::start("cleaned", 3)?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;
     let (mut busy, _) =
         Client::connect(cluster.nodes[0].mqtt_port(), &Connect::new("busy").persistent())?;
@@ -217,7 +219,7 @@ fn copies_are_cleaned_like_their_journal_and_one_that_missed_that_starts_over() 
     ensure!(bytes < 72 << 20, "the copies of 108 MB that were delivered take {bytes} bytes");
     cluster.nodes[2].start()?;
     cluster.wait_for_copies()?;
-    // Only the copy that started over is left.
+    // Delete the journal and the other mirror's copy, so that only the rebuilt copy remains.
     let second = cluster.nodes[1].data_dir().join("homes");
     restart_all(&mut cluster, |node| {
         std::fs::remove_dir_all(second)?;

@@ -1,15 +1,15 @@
-//! What waits for a linked cluster has the same copies as sessions.
+//! A link's buffer is replicated to the same mirrors as the node's sessions.
 
 use cluster_tests::harness::links::{Setup, change_link, linked, routes_learnt, running};
 use cluster_tests::harness::{Cluster, on_node};
 use serde_json::json;
 
-use crate::{absent, collect, destroy, publish};
+use crate::{offline_session, collect, destroy, publish};
 
-/// Twenty messages wait on the last node of three for a remote that is away.
-fn waiting(setup: &Setup) -> anyhow::Result<(Cluster, Cluster)> {
+/// Links two clusters, stops the remote, and buffers twenty messages on the third local node.
+fn linked_with_backlog(setup: &Setup) -> anyhow::Result<(Cluster, Cluster)> {
     let (a, mut b) = linked(setup, 3, 1, &["s"])?;
-    absent(&b.nodes[0], "s")?;
+    offline_session(&b.nodes[0], "s")?;
     a.nodes.iter().try_for_each(|node| routes_learnt(node, "b", 1))?;
     b.nodes[0].stop()?;
     publish(&a.nodes[2], "s", 0..20)?;
@@ -17,24 +17,24 @@ fn waiting(setup: &Setup) -> anyhow::Result<(Cluster, Cluster)> {
 }
 
 #[test]
-fn what_waits_for_a_remote_crosses_though_its_node_never_returns() -> anyhow::Result<()> {
-    let (mut a, mut b) = waiting(&Setup::default().config("cluster.lost_after = 2s"))?;
+fn link_buffer_is_delivered_after_its_node_is_lost() -> anyhow::Result<()> {
+    let (mut a, mut b) = linked_with_backlog(&Setup::default().config("cluster.lost_after = 2s"))?;
     destroy(&mut a.nodes[2])?;
     b.nodes[0].start()?;
     collect(&b.nodes[0], "s", 0..20)
 }
 
 #[test]
-fn the_same_at_once_when_its_node_leaves() -> anyhow::Result<()> {
-    let (a, mut b) = waiting(&Setup::default().config("cluster.lost_after = 1h"))?;
+fn link_buffer_is_delivered_without_delay_after_its_node_leaves() -> anyhow::Result<()> {
+    let (a, mut b) = linked_with_backlog(&Setup::default().config("cluster.lost_after = 1h"))?;
     on_node(&a.nodes[2], &["cluster", "leave", "--yes", "--timeout", "120s"], 0)?;
     b.nodes[0].start()?;
     collect(&b.nodes[0], "s", 0..20)
 }
 
 #[test]
-fn a_node_that_comes_back_without_its_buffer_gets_it_back() -> anyhow::Result<()> {
-    let (mut a, mut b) = waiting(&Setup::default())?;
+fn deleted_link_buffer_is_restored_from_the_mirrors() -> anyhow::Result<()> {
+    let (mut a, mut b) = linked_with_backlog(&Setup::default())?;
     a.nodes[2].kill();
     std::fs::remove_dir_all(a.nodes[2].data_dir().join("links/b"))?;
     a.nodes[2].start()?;
@@ -43,9 +43,9 @@ fn a_node_that_comes_back_without_its_buffer_gets_it_back() -> anyhow::Result<()
 }
 
 #[test]
-fn what_was_dropped_with_a_disabled_link_does_not_come_back_from_the_copies() -> anyhow::Result<()>
+fn buffer_dropped_by_disabling_a_link_is_not_restored_from_mirrors() -> anyhow::Result<()>
 {
-    let (a, mut b) = waiting(&Setup::default())?;
+    let (a, mut b) = linked_with_backlog(&Setup::default())?;
     change_link(&a, "b", &json!({ "enable": false }))?;
     change_link(&a, "b", &json!({ "enable": true }))?;
     b.nodes[0].start()?;

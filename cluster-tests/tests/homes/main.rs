@@ -1,4 +1,4 @@
-//! Sessions with copies on other nodes: what happens when nodes fail, and what operators see and do.
+//! Replicated sessions: their behaviour when nodes fail, and the operator's status and commands.
 
 mod failures;
 mod links;
@@ -15,8 +15,8 @@ use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
 use cluster_tests::streams::{self, Load};
 use serde_json::{Value, json};
 
-/// Leaves a session on a node that wants the topic of its own name.
-fn absent(node: &Node, name: &str) -> anyhow::Result<()> {
+/// Creates an offline persistent session `name` on `node`, subscribed to the topic `name`.
+fn offline_session(node: &Node, name: &str) -> anyhow::Result<()> {
     let (mut client, _) = Client::connect(node.mqtt_port(), &Connect::new(name).persistent())?;
     client.subscribe(name, 2)?;
     client.disconnect()
@@ -25,12 +25,12 @@ fn absent(node: &Node, name: &str) -> anyhow::Result<()> {
 fn publish(node: &Node, name: &str, numbers: Range<u8>) -> anyhow::Result<()> {
     let mut publisher = Client::simple(node.mqtt_port(), "")?;
     for number in numbers {
-        ensure!(publisher.publish(name, &[number], 2)? == 0, "{number} was not taken");
+        ensure!(publisher.publish(name, &[number], 2)? == 0, "{number} was refused");
     }
     Ok(())
 }
 
-/// The session is there, with these messages and no others.
+/// Resumes the session `name`, and checks that its queue holds exactly the messages `numbers`.
 fn collect(node: &Node, name: &str, numbers: Range<u8>) -> anyhow::Result<()> {
     let connect = Connect::new(name).persistent();
     let (mut client, present) =
@@ -42,8 +42,8 @@ fn collect(node: &Node, name: &str, numbers: Range<u8>) -> anyhow::Result<()> {
     client.expect_silence()
 }
 
-/// Waits until a node says something of the home whose name begins with `name`.
-fn until(node: &Node, name: &str, holds: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
+/// Waits until `node` reports a home whose name starts with `name` and that satisfies `holds`.
+fn wait_for_home(node: &Node, name: &str, holds: impl Fn(&Value) -> bool) -> anyhow::Result<Value> {
     eventually(PATIENCE, || {
         let all = node.rest().get("/cluster/homes")?.expect(200)?;
         let mut homes = all["homes"].as_array().into_iter().flatten();
@@ -68,7 +68,7 @@ fn destroy(node: &mut Node) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(node.data_dir())?)
 }
 
-/// Nothing is lost, late or doubled by these faults.
+/// Runs `faults` under load, and checks that no message is lost, reordered or duplicated.
 fn under_load(
     cluster: &mut Cluster,
     faults: impl FnOnce(&mut Cluster, &Load) -> anyhow::Result<()>,

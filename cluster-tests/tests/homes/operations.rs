@@ -1,4 +1,4 @@
-//! Clusters grow and shrink, and their nodes are drained and replaced.
+//! Replicated sessions while the cluster grows or shrinks, and while nodes are drained or replaced.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, o
 use cluster_tests::streams::{self, Load};
 use serde_json::Value;
 
-use crate::{absent, collect, destroy, is_elsewhere, publish, under_load, until};
+use crate::{offline_session, collect, destroy, is_elsewhere, publish, under_load, wait_for_home};
 
 fn with(config: &str) -> NodeOptions {
     NodeOptions { config: Some(config.to_owned()), ..NodeOptions::default() }
@@ -20,12 +20,12 @@ fn copies(home: &Value) -> impl Iterator<Item = &Value> {
 }
 
 #[test]
-fn a_node_that_gets_company_copies_what_it_has_at_a_limited_rate_and_keeps_its_clients()
+fn growing_a_cluster_copies_sessions_rate_limited_and_keeps_clients()
 -> anyhow::Result<()> {
     let options = with("session { copies = 3, copy_rate = 1MB }");
     let mut cluster = Cluster::start_with("grows", 1, &options)?;
-    absent(&cluster.nodes[0], "large")?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "large")?;
+    offline_session(&cluster.nodes[0], "s")?;
     let (mut client, _) =
         Client::connect(cluster.nodes[0].mqtt_port(), &Connect::new("stays").persistent())?;
     for _ in 0..24 {
@@ -37,7 +37,7 @@ fn a_node_that_gets_company_copies_what_it_has_at_a_limited_rate_and_keeps_its_c
     cluster.add(&options)?;
     let is_under_way =
         |copy: &Value| copy["progress"].as_f64().is_some_and(|it| it > 0.1 && it < 1.0);
-    until(&cluster.nodes[0], "n1", |home| {
+    wait_for_home(&cluster.nodes[0], "n1", |home| {
         home["state"] == "copying" && copies(home).any(is_under_way)
     })?;
     publish(&cluster.nodes[1], "s", 0..5)?;
@@ -52,15 +52,15 @@ fn a_node_that_gets_company_copies_what_it_has_at_a_limited_rate_and_keeps_its_c
 }
 
 #[test]
-fn a_drain_moves_the_home_and_its_end_brings_it_back_with_nothing_left_behind() -> anyhow::Result<()>
+fn drain_moves_the_home_and_cancel_moves_it_back_without_leaks() -> anyhow::Result<()>
 {
     let mut cluster = Cluster::start("drains", 3)?;
     under_load(&mut cluster, |cluster, _| {
         for node in &cluster.nodes {
             on_node(node, &["cluster", "drain", "--timeout", "120s"], 0)?;
-            until(node, &node.options.name, is_elsewhere)?;
+            wait_for_home(node, &node.options.name, is_elsewhere)?;
             on_node(node, &["cluster", "drain", "--cancel"], 0)?;
-            until(node, &node.options.name, |home| home["state"] == "ok" && !is_elsewhere(home))?;
+            wait_for_home(node, &node.options.name, |home| home["state"] == "ok" && !is_elsewhere(home))?;
         }
         Ok(())
     })?;
@@ -74,10 +74,10 @@ fn a_drain_moves_the_home_and_its_end_brings_it_back_with_nothing_left_behind() 
 }
 
 #[test]
-fn sessions_outlive_the_members_that_had_them_and_their_home_ends_with_the_last()
+fn home_of_a_removed_member_lasts_until_its_last_session_ends()
 -> anyhow::Result<()> {
     let mut cluster = Cluster::start("replaced", 3)?;
-    absent(&cluster.nodes[2], "s")?;
+    offline_session(&cluster.nodes[2], "s")?;
     destroy(&mut cluster.nodes[2])?;
     on_node(&cluster.nodes[0], &["cluster", "remove", "n3@127.0.0.1", "--yes"], 0)?;
     publish(&cluster.nodes[0], "s", 0..5)?;
@@ -102,19 +102,19 @@ fn sessions_outlive_the_members_that_had_them_and_their_home_ends_with_the_last(
 }
 
 #[test]
-fn a_copy_from_before_the_change_to_one_copy_brings_nothing_back() -> anyhow::Result<()> {
+fn stale_mirror_is_not_used_after_reducing_copies_to_one() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("fewer", 3, &with("session.copies = 3"))?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[1], "s", 0..5)?;
     for place in 0..3 {
         let node = &mut cluster.nodes[place];
         node.stop()?;
         node.write_config("session.copies = 1")?;
         node.start()?;
-        until(node, "n1", |home| !is_elsewhere(home) && copies(home).count() == 1)?;
+        wait_for_home(node, "n1", |home| !is_elsewhere(home) && copies(home).count() == 1)?;
         if place == 0 {
             let advises = |home: &Value| home["advice"].to_string().contains("the same `session");
-            until(&cluster.nodes[1], "n1", advises)?;
+            wait_for_home(&cluster.nodes[1], "n1", advises)?;
         }
     }
     collect(&cluster.nodes[0], "s", 0..5)?;
@@ -132,7 +132,7 @@ fn copies_move_to_new_members_so_that_each_zone_has_one() -> anyhow::Result<()> 
     cluster.add(&with("node.zone = b"))?;
     cluster.add(&with("node.zone = c"))?;
     for node in &cluster.nodes {
-        until(node, &node.options.name, |home| {
+        wait_for_home(node, &node.options.name, |home| {
             let zones: BTreeSet<_> = copies(home).map(|copy| copy["zone"].as_str()).collect();
             home["state"] == "ok"
                 && copies(home).count() == 3
@@ -143,10 +143,10 @@ fn copies_move_to_new_members_so_that_each_zone_has_one() -> anyhow::Result<()> 
 }
 
 #[test]
-fn the_last_of_three_goes_on_with_the_queues_of_all() -> anyhow::Result<()> {
+fn cluster_recover_on_one_node_keeps_the_queues_of_all_nodes() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("last", 3)?;
     for (node, name) in cluster.nodes.iter().zip(["a", "b", "c"]) {
-        absent(node, name)?;
+        offline_session(node, name)?;
         publish(node, name, 0..5)?;
     }
     cluster.nodes.iter_mut().for_each(|node| node.kill());
@@ -156,11 +156,11 @@ fn the_last_of_three_goes_on_with_the_queues_of_all() -> anyhow::Result<()> {
     ["a", "b", "c"].iter().try_for_each(|name| collect(&cluster.nodes[0], name, 0..5))
 }
 
-// `SPANMQ_BIN_BEFORE` makes it an upgrade: CI names the program of the last release.
+// With `SPANMQ_BIN_BEFORE` this tests an upgrade. CI sets it to the binary of the last release.
 #[test]
-fn after_a_restart_of_each_node_under_load_the_old_queues_have_copies() -> anyhow::Result<()> {
+fn after_a_restart_of_each_node_under_load_old_queues_are_replicated() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("upgrade", 3)?;
-    absent(&cluster.nodes[0], "s")?;
+    offline_session(&cluster.nodes[0], "s")?;
     publish(&cluster.nodes[0], "s", 0..5)?;
     let load = Load::new(cluster.nodes.iter().map(Node::mqtt_port).collect());
     let (publishers, subscribers) = lost_disk::clients(4);
@@ -180,7 +180,7 @@ fn after_a_restart_of_each_node_under_load_the_old_queues_have_copies() -> anyho
 }
 
 #[test]
-fn what_a_member_of_a_group_passes_on_when_its_home_moves_is_not_passed_on_again()
+fn group_messages_are_redistributed_only_once_when_a_home_moves()
 -> anyhow::Result<()> {
     let mut cluster = Cluster::start("regroups", 3)?;
     on_node(&cluster.nodes[0], &["cluster", "status", "--wait", "healthy"], 0)?;
@@ -190,7 +190,7 @@ fn what_a_member_of_a_group_passes_on_when_its_home_moves_is_not_passed_on_again
         member.subscribe("$share/g/t", 1)?;
         anyhow::Ok(member)
     };
-    // It acknowledges nothing.
+    // This group member never acknowledges a message.
     let _silent = join(&cluster.nodes[2], "silent")?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
     for number in 0..5 {

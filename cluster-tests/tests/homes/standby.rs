@@ -1,11 +1,12 @@
-//! Planned moves, for which the next server prepares while the last one goes on.
+//! Planned moves of a home: the next primary prepares a standby while the current one keeps
+//! serving.
 
 use anyhow::ensure;
 use cluster_tests::client::{Client, Connect, Packet};
 use cluster_tests::harness::{Cluster, Node, PATIENCE, eventually};
 use serde_json::json;
 
-use crate::{absent, collect, destroy, fail_point, is_elsewhere, publish, until};
+use crate::{offline_session, collect, destroy, fail_point, is_elsewhere, publish, wait_for_home};
 
 fn total(node: &Node, path: &str, name: &str, expected: i64) -> anyhow::Result<()> {
     eventually(PATIENCE, || {
@@ -19,7 +20,8 @@ fn drain_path(node: &Node) -> String {
     format!("/nodes/{}/drain", node.options.name)
 }
 
-/// Drains the first node, whose heir builds so many sessions but does not say that it is ready.
+/// Drains the first node, and waits until its successor has loaded `sessions` standby sessions. A
+/// fail point keeps the successor from reporting that it is ready.
 fn held_before_the_move(cluster: &Cluster, sessions: i64) -> anyhow::Result<()> {
     hold(cluster, "return")?;
     cluster.nodes[0].rest().post(&drain_path(&cluster.nodes[0]), &json!({}))?.expect(200)?;
@@ -31,11 +33,11 @@ fn hold(cluster: &Cluster, actions: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn all_that_changes_while_the_next_server_prepares_moves_too() -> anyhow::Result<()> {
+fn changes_during_standby_preparation_reach_the_new_primary() -> anyhow::Result<()> {
     let cluster = Cluster::start("prepares", 3)?;
-    let (server, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let (primary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     for name in ["grows", "reads", "switches", "ends"] {
-        absent(server, name)?;
+        offline_session(primary, name)?;
         publish(other, name, 0..3)?;
     }
     held_before_the_move(&cluster, 4)?;
@@ -48,7 +50,7 @@ fn all_that_changes_while_the_next_server_prepares_moves_too() -> anyhow::Result
     client.disconnect()?;
     Client::simple(other.mqtt_port(), "ends")?.disconnect()?;
     hold(&cluster, "off")?;
-    until(other, "n1", is_elsewhere)?;
+    wait_for_home(other, "n1", is_elsewhere)?;
     total(other, "metrics", "home_standbys_used", 1)?;
     publish(other, "grows", 6..8)?;
     for topic in ["switches", "ends"] {
@@ -65,61 +67,61 @@ fn all_that_changes_while_the_next_server_prepares_moves_too() -> anyhow::Result
 }
 
 #[test]
-fn a_drain_that_is_cancelled_leaves_no_standby_and_the_next_one_works() -> anyhow::Result<()> {
+fn cancelled_drain_discards_the_standby_and_a_new_drain_works() -> anyhow::Result<()> {
     let cluster = Cluster::start("cancels", 3)?;
-    let (server, other) = (&cluster.nodes[0], &cluster.nodes[1]);
-    absent(server, "s")?;
+    let (primary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    offline_session(primary, "s")?;
     publish(other, "s", 0..3)?;
     held_before_the_move(&cluster, 1)?;
-    server.rest().delete(&drain_path(server))?.expect(200)?;
+    primary.rest().delete(&drain_path(primary))?.expect(200)?;
     total(other, "stats", "sessions", 1)?;
     held_before_the_move(&cluster, 1)?;
     hold(&cluster, "off")?;
-    until(other, "n1", is_elsewhere)?;
+    wait_for_home(other, "n1", is_elsewhere)?;
     collect(other, "s", 0..3)
 }
 
 #[test]
-fn a_connect_that_waits_while_the_home_returns_is_not_refused() -> anyhow::Result<()> {
+fn connect_is_not_refused_while_the_home_moves_back() -> anyhow::Result<()> {
     let cluster = Cluster::start("returns", 3)?;
-    let (server, other) = (&cluster.nodes[0], &cluster.nodes[1]);
-    absent(server, "s")?;
-    server.rest().post(&drain_path(server), &json!({}))?.expect(200)?;
-    until(other, "n1", is_elsewhere)?;
-    fail_point(server, "homes::standby", "return")?;
-    server.rest().delete(&drain_path(server))?.expect(200)?;
+    let (primary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    offline_session(primary, "s")?;
+    primary.rest().post(&drain_path(primary), &json!({}))?.expect(200)?;
+    wait_for_home(other, "n1", is_elsewhere)?;
+    fail_point(primary, "homes::standby", "return")?;
+    primary.rest().delete(&drain_path(primary))?.expect(200)?;
     let connect = Connect::new("s").persistent();
-    let (mut client, _) = Client::connect(server.mqtt_port(), &connect)?;
-    fail_point(server, "homes::serve", "sleep(1000)")?;
-    fail_point(server, "homes::standby", "off")?;
+    let (mut client, _) = Client::connect(primary.mqtt_port(), &connect)?;
+    fail_point(primary, "homes::serve", "sleep(1000)")?;
+    fail_point(primary, "homes::standby", "off")?;
     client.expect_close(PATIENCE)?;
-    let answer = Client::try_connect(server.mqtt_port(), &connect).map(|(_, packet)| packet);
+    let answer = Client::try_connect(primary.mqtt_port(), &connect).map(|(_, packet)| packet);
     ensure!(matches!(answer, Err(_) | Ok(Packet::ConnAck { code: 0, .. })), "{answer:?}");
-    collect(server, "s", 0..0)
+    collect(primary, "s", 0..0)
 }
 
 #[test]
-fn either_end_of_a_move_may_die_while_it_is_prepared() -> anyhow::Result<()> {
+fn home_move_survives_the_loss_of_any_node_during_preparation() -> anyhow::Result<()> {
     for victim in 0..3 {
         let mut cluster = Cluster::start("dies", 3)?;
-        absent(&cluster.nodes[0], "s")?;
+        offline_session(&cluster.nodes[0], "s")?;
         held_before_the_move(&cluster, 1)?;
         publish(&cluster.nodes[1], "s", 0..3)?;
         destroy(&mut cluster.nodes[victim])?;
         let survivor = &cluster.nodes[if victim == 1 { 2 } else { 1 }];
         fail_point(survivor, "homes::standby", "off")?;
-        until(survivor, "n1", is_elsewhere)?;
+        wait_for_home(survivor, "n1", is_elsewhere)?;
         collect(survivor, "s", 0..3)?;
     }
     Ok(())
 }
 
 #[test]
-fn a_large_copy_that_was_read_ahead_serves_whole_after_cleaning() -> anyhow::Result<()> {
+fn large_preloaded_mirror_keeps_all_messages_after_compaction() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("ahead", 3)?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "p")?;
     let mut fill = |name: &str| -> anyhow::Result<()> {
-        absent(&cluster.nodes[0], name)?;
+        offline_session(&cluster.nodes[0], name)?;
         for number in 0..40 {
             ensure!(publisher.publish(name, &vec![number; 900_000], 1)? == 0);
         }

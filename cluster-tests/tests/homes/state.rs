@@ -1,4 +1,5 @@
-//! A session is more than its queue. Other brokers have lost each of these parts in a failover or restart.
+//! Session state other than the queue. Other brokers have lost each of these parts in a failover or
+//! restart.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use anyhow::{Context, ensure};
 use cluster_tests::client::{Client, Connect, Property};
 use cluster_tests::harness::{Cluster, Node, NodeOptions, PATIENCE, eventually, on_node};
 
-use crate::{absent, collect, destroy, is_elsewhere, publish, until};
+use crate::{offline_session, collect, destroy, is_elsewhere, publish, wait_for_home};
 
 const PUBACK: u8 = 4;
 const PUBREC: u8 = 5;
@@ -19,7 +20,7 @@ const WILL_DELAY: u8 = 0x18;
 const RECEIVE_MAXIMUM: u8 = 0x21;
 const NO_LOCAL: u8 = 4;
 
-/// What must hold after the move, through a node that stays.
+/// A check that runs after the home has moved, against a surviving node.
 type Check = anyhow::Result<Box<dyn FnOnce(&Node) -> anyhow::Result<()>>>;
 
 fn connect(node: &Node, name: &str) -> anyhow::Result<Client> {
@@ -27,8 +28,8 @@ fn connect(node: &Node, name: &str) -> anyhow::Result<Client> {
     Ok(eventually(PATIENCE, || Client::connect(node.mqtt_port(), &connect))?.0)
 }
 
-fn a_full_window_comes_again_with_its_ids_and_then_the_rest(server: &Node, other: &Node) -> Check {
-    let mut before = connect(server, "window")?;
+fn inflight_messages_are_resent_with_their_ids(primary: &Node, other: &Node) -> Check {
+    let mut before = connect(primary, "window")?;
     before.subscribe("window", 2)?;
     publish(other, "window", 0..5)?;
     let sent = [before.received()?, before.received()?];
@@ -43,19 +44,20 @@ fn a_full_window_comes_again_with_its_ids_and_then_the_rest(server: &Node, other
     }))
 }
 
-fn a_later_acknowledgement_does_not_stand_for_an_earlier_one(server: &Node, other: &Node) -> Check {
-    let mut client = connect(server, "gap")?;
+fn puback_does_not_cover_earlier_messages(primary: &Node, other: &Node) -> Check {
+    let mut client = connect(primary, "gap")?;
     client.subscribe("gap", 1)?;
     publish(other, "gap", 0..2)?;
     let [_, second] = [client.received()?, client.received()?];
     client.ack(PUBACK, second.id)?;
-    // A SUBACK waits for the copies of all before it.
+    // The SUBACK is sent only after all earlier journal writes are replicated, including the
+    // PUBACK.
     client.subscribe("gap/written", 0)?;
     Ok(Box::new(|node| collect(node, "gap", 0..1)))
 }
 
-fn a_release_is_repeated_without_its_message(server: &Node, other: &Node) -> Check {
-    let mut client = connect(server, "release")?;
+fn pubrel_is_resent_without_its_publish(primary: &Node, other: &Node) -> Check {
+    let mut client = connect(primary, "release")?;
     client.subscribe("release", 2)?;
     publish(other, "release", 0..1)?;
     let id = client.received()?.id;
@@ -69,9 +71,9 @@ fn a_release_is_repeated_without_its_message(server: &Node, other: &Node) -> Che
     }))
 }
 
-fn a_publisher_repeats_an_unreleased_message_without_effect(server: &Node, other: &Node) -> Check {
-    absent(other, "once")?;
-    let mut client = connect(server, "repeater")?;
+fn resent_qos_2_publish_is_deduplicated(primary: &Node, other: &Node) -> Check {
+    offline_session(other, "once")?;
+    let mut client = connect(primary, "repeater")?;
     let id = client.send_publish("once", &[0], 2, false, &[])?;
     client.ack_code(PUBREC, id)?;
     Ok(Box::new(move |node| {
@@ -82,12 +84,12 @@ fn a_publisher_repeats_an_unreleased_message_without_effect(server: &Node, other
     }))
 }
 
-fn a_subscription_routes_with_its_options_before_its_client_is_back(
-    server: &Node,
+fn offline_subscription_keeps_its_options(
+    primary: &Node,
     _: &Node,
 ) -> Check {
     let id = Property::Variable(SUBSCRIPTION_ID, 77);
-    connect(server, "options")?
+    connect(primary, "options")?
         .subscribe_with(&[("options", 1 | NO_LOCAL)], std::slice::from_ref(&id))?;
     Ok(Box::new(move |node| {
         publish(node, "options", 0..1)?;
@@ -99,8 +101,8 @@ fn a_subscription_routes_with_its_options_before_its_client_is_back(
     }))
 }
 
-fn a_message_that_has_expired_does_not_hold_up_the_next(server: &Node, other: &Node) -> Check {
-    absent(server, "expiry")?;
+fn expired_message_does_not_block_the_next(primary: &Node, other: &Node) -> Check {
+    offline_session(primary, "expiry")?;
     let mut publisher = Client::simple(other.mqtt_port(), "")?;
     let id =
         publisher.send_publish("expiry", b"old", 1, false, &[Property::Four(MESSAGE_EXPIRY, 1)])?;
@@ -110,16 +112,16 @@ fn a_message_that_has_expired_does_not_hold_up_the_next(server: &Node, other: &N
     Ok(Box::new(|node| collect(node, "expiry", 0..1)))
 }
 
-fn a_queue_that_was_cleared_stays_empty(server: &Node, other: &Node) -> Check {
-    absent(server, "cleared")?;
+fn a_queue_that_was_cleared_stays_empty(primary: &Node, other: &Node) -> Check {
+    offline_session(primary, "cleared")?;
     publish(other, "cleared", 0..3)?;
-    Client::simple(server.mqtt_port(), "cleared")?.disconnect()?;
-    absent(server, "cleared")?;
+    Client::simple(primary.mqtt_port(), "cleared")?.disconnect()?;
+    offline_session(primary, "cleared")?;
     Ok(Box::new(|node| collect(node, "cleared", 0..0)))
 }
 
-fn what_another_member_has_taken_does_not_return(server: &Node, other: &Node) -> Check {
-    let (mut first, mut second) = (connect(server, "member")?, connect(other, "colleague")?);
+fn redistributed_group_message_is_not_resent(primary: &Node, other: &Node) -> Check {
+    let (mut first, mut second) = (connect(primary, "member")?, connect(other, "colleague")?);
     first.subscribe("$share/g/jobs", 1)?;
     publish(other, "jobs", 0..1)?;
     first.received()?;
@@ -139,24 +141,24 @@ fn what_another_member_has_taken_does_not_return(server: &Node, other: &Node) ->
     }))
 }
 
-fn a_session_still_expires(server: &Node, _: &Node) -> Check {
+fn a_session_still_expires(primary: &Node, _: &Node) -> Check {
     let connect = Connect::new("brief").property(Property::Four(SESSION_EXPIRY, 4));
-    Client::connect(server.mqtt_port(), &connect)?.0.subscribe("brief", 1)?;
+    Client::connect(primary.mqtt_port(), &connect)?.0.subscribe("brief", 1)?;
     Ok(Box::new(|node| {
         eventually(PATIENCE, || node.rest().get("/clients/brief")?.expect(404).map(drop))
     }))
 }
 
-fn a_delayed_will_comes_once(server: &Node, other: &Node) -> Check {
-    let mut heir = connect(other, "heir")?;
-    heir.subscribe("will", 1)?;
+fn delayed_will_is_published_once(primary: &Node, other: &Node) -> Check {
+    let mut watcher = connect(other, "heir")?;
+    watcher.subscribe("will", 1)?;
     let mut connect = Connect::new("testator").persistent().will("will", b"gone", 1, false);
     connect.will.as_mut().context("no will")?.properties.push(Property::Four(WILL_DELAY, 3));
-    let connected = Client::connect(server.mqtt_port(), &connect)?;
+    let connected = Client::connect(primary.mqtt_port(), &connect)?;
     Ok(Box::new(move |_| {
         drop(connected);
-        ensure!(heir.payload()? == b"gone");
-        heir.expect_silence()
+        ensure!(watcher.payload()? == b"gone");
+        watcher.expect_silence()
     }))
 }
 
@@ -165,31 +167,31 @@ fn survives(moved_by: fn(&mut Node) -> anyhow::Result<()>) -> anyhow::Result<()>
         NodeOptions { config: Some("cluster.lost_after = 5s".into()), ..NodeOptions::default() };
     let mut cluster = Cluster::start_with("state", 3, &options)?;
     let cases = [
-        what_another_member_has_taken_does_not_return,
-        a_full_window_comes_again_with_its_ids_and_then_the_rest,
-        a_later_acknowledgement_does_not_stand_for_an_earlier_one,
-        a_release_is_repeated_without_its_message,
-        a_publisher_repeats_an_unreleased_message_without_effect,
-        a_subscription_routes_with_its_options_before_its_client_is_back,
-        a_message_that_has_expired_does_not_hold_up_the_next,
+        redistributed_group_message_is_not_resent,
+        inflight_messages_are_resent_with_their_ids,
+        puback_does_not_cover_earlier_messages,
+        pubrel_is_resent_without_its_publish,
+        resent_qos_2_publish_is_deduplicated,
+        offline_subscription_keeps_its_options,
+        expired_message_does_not_block_the_next,
         a_queue_that_was_cleared_stays_empty,
         a_session_still_expires,
-        a_delayed_will_comes_once,
+        delayed_will_is_published_once,
     ];
     let checks = cases.map(|case| case(&cluster.nodes[0], &cluster.nodes[1]));
     moved_by(&mut cluster.nodes[0])?;
-    until(&cluster.nodes[1], "n1", is_elsewhere)?;
+    wait_for_home(&cluster.nodes[1], "n1", is_elsewhere)?;
     checks.into_iter().enumerate().try_for_each(|(number, check)| {
         check.and_then(|check| check(&cluster.nodes[2])).with_context(|| format!("case {number}"))
     })
 }
 
 #[test]
-fn all_of_a_session_survives_the_loss_of_its_node() -> anyhow::Result<()> {
+fn all_session_state_survives_the_loss_of_its_node() -> anyhow::Result<()> {
     survives(destroy)
 }
 
 #[test]
-fn all_of_a_session_survives_a_drain() -> anyhow::Result<()> {
+fn all_session_state_survives_a_drain() -> anyhow::Result<()> {
     survives(|node| on_node(node, &["cluster", "drain", "--timeout", "120s"], 0).map(drop))
 }

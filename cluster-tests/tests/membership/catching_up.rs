@@ -1,4 +1,4 @@
-//! Members that missed much, woke up late, or lost a part of their log.
+//! Members that fell far behind, resumed after a pause, or lost part of their Raft log.
 
 use std::time::Duration;
 
@@ -9,18 +9,19 @@ use serde_json::json;
 
 use crate::{SETTLE, agree, debug_state, healthy, leader_and_others, name, refused, wipe, write};
 
-/// What a strict node answers that does not know for sure who subscribes.
+/// PUBACK reason code of a node in strict mode that has no lease, so that its routes may be stale.
 const NO_LEASE: u8 = 0x83;
 
-/// Takes a snapshot on both and purges their logs behind it.
-fn purge(cluster: &Cluster, places: [usize; 2]) -> anyhow::Result<()> {
-    for place in places {
-        cluster.nodes[place].rest().post("/debug/snapshot", &json!({}))?.expect(204)?;
+/// Takes a snapshot on both nodes, and purges the log entries that it covers.
+fn purge(cluster: &Cluster, indexes: [usize; 2]) -> anyhow::Result<()> {
+    for index in indexes {
+        cluster.nodes[index].rest().post("/debug/snapshot", &json!({}))?.expect(204)?;
     }
     Ok(())
 }
 
-/// A cluster with a member that is dead and needs a snapshot: leader, the other one, the dead one.
+/// Starts a cluster in which one member is dead and can only catch up by snapshot. Returns the
+/// cluster, the leader's index, and the indexes of the live follower and the dead member.
 fn left_behind(name: &str) -> anyhow::Result<(Cluster, usize, [usize; 2])> {
     let flags = ["--snapshot-after", "20"].map(str::to_owned).to_vec();
     let template = NodeOptions { flags, ..NodeOptions::default() };
@@ -32,13 +33,13 @@ fn left_behind(name: &str) -> anyhow::Result<(Cluster, usize, [usize; 2])> {
     purge(&cluster, [leader, other])?;
     eventually(SETTLE, || {
         let purged = debug_state(&cluster.nodes[leader])?["purged"].as_u64().unwrap_or_default();
-        anyhow::ensure!(purged > before, "purged up to {purged}, {before} is what it has");
+        anyhow::ensure!(purged > before, "purged up to {purged}, the dead node has {before}");
         Ok(())
     })?;
     Ok((cluster, leader, [other, away]))
 }
 
-// N8, P9
+// Fault N8 (kill -9) and property P9 of docs/dev/chaos.md.
 #[test]
 fn a_member_that_dies_while_it_installs_a_snapshot_starts_again() -> anyhow::Result<()> {
     let (mut cluster, _, [_, away]) = left_behind("dies-installing")?;
@@ -46,10 +47,10 @@ fn a_member_that_dies_while_it_installs_a_snapshot_starts_again() -> anyhow::Res
     node.options.env.push(("FAILPOINTS".to_owned(), "raft::install=sleep(60000)".to_owned()));
     node.spawn()?;
     eventually(SETTLE, || {
-        anyhow::ensure!(node.log().contains("installing a snapshot"), "it has none yet");
+        anyhow::ensure!(node.log().contains("installing a snapshot"), "no snapshot yet");
         Ok(())
     })?;
-    // Raft goes on meanwhile, and orders what it orders.
+    // Give Raft time to issue further storage commands while the installation is blocked.
     std::thread::sleep(Duration::from_secs(1));
     node.kill();
     node.options.env.clear();
@@ -57,9 +58,9 @@ fn a_member_that_dies_while_it_installs_a_snapshot_starts_again() -> anyhow::Res
     agree(&cluster.nodes.iter().collect::<Vec<_>>())
 }
 
-// R12, R11, R13
+// Scenarios R11, R12 and R13 of docs/dev/chaos.md.
 #[test]
-fn a_member_that_missed_the_log_or_lost_it_comes_back_by_a_snapshot() -> anyhow::Result<()> {
+fn member_with_an_outdated_or_lost_log_catches_up_by_snapshot() -> anyhow::Result<()> {
     let (mut cluster, leader, [other, away]) = left_behind("behind")?;
     cluster.nodes[away].start()?;
     agree(&cluster.nodes.iter().collect::<Vec<_>>())?;
@@ -74,7 +75,8 @@ fn a_member_that_missed_the_log_or_lost_it_comes_back_by_a_snapshot() -> anyhow:
     cluster.nodes[away].spawn()?;
     refused(&mut cluster.nodes[away], "damaged at offset")?;
 
-    // It joins anew, while the others snapshot and purge what it is being sent.
+    // The member joins again, while the others take snapshots and purge the entries being sent to
+    // it.
     let gone = name(away + 1);
     eventually(SETTLE, || {
         on_node(&cluster.nodes[leader], &["cluster", "remove", &gone, "--yes"], 0)
@@ -93,16 +95,16 @@ fn a_member_that_missed_the_log_or_lost_it_comes_back_by_a_snapshot() -> anyhow:
     agree(&cluster.nodes.iter().collect::<Vec<_>>())
 }
 
-// R9
+// Scenario R9 of docs/dev/chaos.md.
 #[test]
-fn a_leader_that_wakes_up_answers_with_nothing_old() -> anyhow::Result<()> {
-    // Otherwise it goes by its last known view when it gets no lease within a second.
+fn resumed_old_leader_does_not_answer_from_stale_state() -> anyhow::Result<()> {
+    // In the default mode, a node without a lease falls back to its last known routes after 1 s.
     let config = Some("cluster.minority = strict\n".to_owned());
     let options = NodeOptions { config, ..NodeOptions::default() };
     let cluster = Cluster::start_with("wakes", 3, &options)?;
     let (leader, [other, third]) = leader_and_others(&cluster)?;
     let mut publisher = Client::simple(cluster.nodes[leader].mqtt_port(), "p")?;
-    assert_eq!(publisher.publish("t", b"before", 1)?, 0x10, "nobody wants it");
+    assert_eq!(publisher.publish("t", b"before", 1)?, 0x10, "no subscribers");
     cluster.nodes[leader].signal(Signal::SIGSTOP)?;
     let changed = (|| {
         let mut subscriber = eventually(SETTLE, || {
@@ -112,7 +114,7 @@ fn a_leader_that_wakes_up_answers_with_nothing_old() -> anyhow::Result<()> {
         })?;
         let link = json!({ "name": "eu", "server": "127.0.0.1:1", "topics": [] });
         cluster.nodes[third].rest().post("/cluster/links", &link)?.expect(201)?;
-        // It lies in the socket of the sleeping node, which knows of no subscriber.
+        // This PUBLISH waits in the socket buffer of the paused node, which knows of no subscriber.
         let id = publisher.send_publish("t", b"after", 1, false, &[])?;
         subscriber.expect_silence()?;
         anyhow::Ok((subscriber, id))

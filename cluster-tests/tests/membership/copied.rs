@@ -1,4 +1,4 @@
-//! A data folder that was copied: one of the two is the node.
+//! When a data folder is copied, only one of the two copies may act as the node.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,8 @@ use serde_json::json;
 
 use crate::{SETTLE, agree, healthy, leader_and_others, members, name, refused, write};
 
-/// The same node in a copy of its folder, at other addresses.
+/// Creates a node with the same identity from a copy of `node`'s data folder, at different
+/// addresses.
 fn copy(node: &Node, dir: &Path) -> anyhow::Result<Node> {
     let options = NodeOptions { listen_cluster: None, ..node.options.clone() };
     let copy = Node::new(dir, options)?;
@@ -17,28 +18,28 @@ fn copy(node: &Node, dir: &Path) -> anyhow::Result<Node> {
     Ok(copy)
 }
 
-/// Where the cluster has its third member.
+/// The cluster address of the third member, as recorded on `node`.
 fn address(node: &Node) -> anyhow::Result<String> {
     let third = node.rest().get("/nodes/n3@127.0.0.1")?.expect(200)?;
     Ok(third["cluster_addr"].as_str().unwrap_or_default().to_owned())
 }
 
 #[test]
-fn a_copy_of_a_folder_does_not_take_the_place_of_a_node_that_runs() -> anyhow::Result<()> {
+fn copied_data_folder_cannot_replace_a_running_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("copied", 3)?;
     let dir = tempfile::tempdir()?;
     cluster.nodes[2].stop()?;
     let mut copy = copy(&cluster.nodes[2], dir.path())?;
     cluster.nodes[2].start()?;
     healthy(&cluster.nodes[2])?;
-    // Nobody but itself can say where the leader is.
+    // Make the original the leader, because then no other leader can check whether it is running.
     eventually(SETTLE, || {
         if leader_and_others(&cluster)?.0 == 2 {
             return Ok(());
         }
         let third = json!({ "node": name(3) });
         cluster.nodes[0].rest().post("/cluster/transfer_leader", &third)?.expect(204)?;
-        anyhow::bail!("it does not lead yet")
+        anyhow::bail!("n3 is not the leader yet")
     })?;
     copy.spawn()?;
     refused(&mut copy, "has a copy of its data directory")?;
@@ -49,12 +50,12 @@ fn a_copy_of_a_folder_does_not_take_the_place_of_a_node_that_runs() -> anyhow::R
 }
 
 #[test]
-fn a_node_comes_back_from_its_folder_after_a_copy_has_run_elsewhere() -> anyhow::Result<()> {
+fn original_data_folder_rejoins_after_its_copy_has_run() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("copied", 3)?;
     let dir = tempfile::tempdir()?;
     cluster.nodes[2].stop()?;
     let mut copy = copy(&cluster.nodes[2], dir.path())?;
-    // It goes on from there as if the folder had been moved, and more than once.
+    // The copy runs as if the folder had been moved, and does so twice.
     for _ in 0..2 {
         copy.start()?;
         healthy(&cluster.nodes[0])?;
@@ -66,7 +67,7 @@ fn a_node_comes_back_from_its_folder_after_a_copy_has_run_elsewhere() -> anyhow:
     assert_eq!(members(&cluster.nodes[2])?, [name(1), name(2), name(3)]);
     write(&cluster.nodes[2], 3)?;
     agree(&cluster.nodes.iter().collect::<Vec<_>>())?;
-    // All vote: one may fail.
+    // All three members are voters again, so the cluster tolerates one failure.
     eventually(SETTLE, || {
         let status = cluster.nodes[0].rest().get("/status")?.expect(200)?;
         anyhow::ensure!(status["failures_tolerated"] == 1, "{status}");

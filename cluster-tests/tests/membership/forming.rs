@@ -1,4 +1,4 @@
-//! How a cluster begins: once.
+//! Cluster bootstrap, which must happen only once for a set of nodes.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -8,7 +8,7 @@ use cluster_tests::harness::{Node, command, eventually, free_port, on_node};
 
 use crate::{SETTLE, healthy, members, name, node, refused, wipe};
 
-/// The command on the machine of a node that waits, without a key.
+/// Runs `spanmq cluster …` locally, without an API key, against a node that has no cluster yet.
 fn cluster(node: &Node, words: &[&str], code: i32) -> anyhow::Result<String> {
     let dir = node.data_dir().display().to_string();
     let words = [&["cluster"], words, &["--data-dir", &dir, "--timeout", "30s"]].concat();
@@ -16,8 +16,9 @@ fn cluster(node: &Node, words: &[&str], code: i32) -> anyhow::Result<String> {
     Ok(format!("{out}\n{err}"))
 }
 
-/// Three nodes with the same flags but their names; members talk TLS, known by one secret.
-fn alike(dir: &Path) -> anyhow::Result<Vec<Node>> {
+/// Creates three nodes whose flags differ only in the name. They use TLS derived from a shared
+/// secret.
+fn identical_nodes(dir: &Path) -> anyhow::Result<Vec<Node>> {
     let (secret, _) = command(&["cluster", "secret"], &[], b"", 0)?;
     let ports = [free_port()?, free_port()?, free_port()?];
     let seeds = ports.map(|port| port.to_string()).join(",");
@@ -31,20 +32,20 @@ fn alike(dir: &Path) -> anyhow::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-// J8, J4
+// Scenarios J4 and J8 of docs/dev/chaos.md.
 #[test]
-fn nodes_with_the_same_flags_become_one_cluster_on_one_word_and_never_a_second()
+fn cluster_init_forms_exactly_one_cluster_from_identical_nodes()
 -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut nodes = alike(dir.path())?;
+    let mut nodes = identical_nodes(dir.path())?;
     nodes[0].spawn()?;
     nodes[1].spawn()?;
     let waits = |node: &Node| {
-        let way_in = node.data_dir().join("waiting.json");
-        eventually(SETTLE, || Ok(std::fs::read(&way_in)?)).map(drop)
+        let waiting_file = node.data_dir().join("waiting.json");
+        eventually(SETTLE, || Ok(std::fs::read(&waiting_file)?)).map(drop)
     };
     waits(&nodes[0])?;
-    // The third may have a cluster, as far as anybody knows.
+    // `init` is refused, because the unreachable third node might already have a cluster.
     let silent = cluster(&nodes[0], &["init"], 1)?;
     assert!(silent.contains("does not answer") && silent.contains("--alone"), "{silent}");
     nodes[2].spawn()?;
@@ -57,14 +58,15 @@ fn nodes_with_the_same_flags_become_one_cluster_on_one_word_and_never_a_second()
     let (_, again) = on_node(&nodes[1], &["cluster", "init"], 0)?;
     assert!(again.contains("already"), "{again}");
 
-    // The third votes a moment after it is let in; without it two of three decide nothing.
+    // Wait until the third node is a voter. Before that, losing the first node would lose the
+    // quorum.
     eventually(SETTLE, || {
         let status = nodes[1].rest().get("/status")?.expect(200)?;
         anyhow::ensure!(status["failures_tolerated"] == 1, "{status}");
         Ok(())
     })?;
 
-    // The first one loses its disk, and whoever set the cluster up does it again.
+    // The first node loses its disk, and is started again with the same flags.
     nodes[0].kill();
     wipe(&nodes[0])?;
     nodes[0].spawn()?;
@@ -78,14 +80,14 @@ fn nodes_with_the_same_flags_become_one_cluster_on_one_word_and_never_a_second()
 }
 
 #[test]
-fn a_node_that_has_waited_never_lets_go_of_its_api_port() -> anyhow::Result<()> {
+fn waiting_node_keeps_its_api_port_bound_during_init() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut alone = node(dir.path(), 1, "holds", &[])?;
     alone.spawn()?;
     let api = eventually(SETTLE, || {
-        let way_in = std::fs::read(alone.data_dir().join("waiting.json"))?;
-        let way_in: serde_json::Value = serde_json::from_slice(&way_in)?;
-        Ok(way_in["api"]
+        let waiting_file = std::fs::read(alone.data_dir().join("waiting.json"))?;
+        let waiting_file: serde_json::Value = serde_json::from_slice(&waiting_file)?;
+        Ok(waiting_file["api"]
             .as_str()
             .unwrap_or_default()
             .replace("http://", "")
@@ -104,7 +106,7 @@ fn a_node_that_has_waited_never_lets_go_of_its_api_port() -> anyhow::Result<()> 
     Ok(())
 }
 
-/// A first node that makes the cluster by its flag, and others that join it.
+/// Starts `count` nodes: the first bootstraps the cluster with `--init`, and the others join it.
 fn founded_by_flag(dir: &Path, count: usize, security: &[&str]) -> anyhow::Result<Vec<Node>> {
     let port = free_port()?;
     let seed = port.to_string();
@@ -113,7 +115,7 @@ fn founded_by_flag(dir: &Path, count: usize, security: &[&str]) -> anyhow::Resul
         let way = if number == 1 { &["--init"][..] } else { &["--join", &seed] };
         nodes.push(node(dir, number, "by-flag", &[way, security].concat())?);
     }
-    // Where the others know it.
+    // The first node must listen on the seed address that the others were given.
     nodes[0].options.listen_cluster = Some(port);
     for node in &mut nodes {
         node.start()?;
@@ -122,7 +124,7 @@ fn founded_by_flag(dir: &Path, count: usize, security: &[&str]) -> anyhow::Resul
     Ok(nodes)
 }
 
-/// Members know each other by a secret that the operator gave them.
+/// Starts a cluster whose members authenticate each other with a shared cluster secret.
 fn by_secret(count: usize) -> anyhow::Result<(tempfile::TempDir, Vec<Node>)> {
     let dir = tempfile::tempdir()?;
     let (secret, _) = command(&["cluster", "secret"], &[], b"", 0)?;
@@ -132,7 +134,7 @@ fn by_secret(count: usize) -> anyhow::Result<(tempfile::TempDir, Vec<Node>)> {
 }
 
 #[test]
-fn a_first_node_that_lost_its_disk_serves_nobody_and_says_how_it_comes_back() -> anyhow::Result<()>
+fn wiped_init_node_refuses_to_serve_and_logs_how_to_rejoin() -> anyhow::Result<()>
 {
     let dir = tempfile::tempdir()?;
     let mut nodes = founded_by_flag(dir.path(), 3, &["--dev"])?;
@@ -144,12 +146,12 @@ fn a_first_node_that_lost_its_disk_serves_nobody_and_says_how_it_comes_back() ->
     let seed = [&nodes[1], &nodes[2]].map(|node| format!("--join {}", node.addresses().cluster));
     assert!(log.contains("spanmq cluster remove n1@127.0.0.1 --yes"), "{log}");
     assert!(seed.iter().any(|seed| log.contains(seed)), "{log}");
-    // Whatever starts it again.
+    // The node also refuses to serve after a restart, for example by a service manager.
     nodes[0].spawn()?;
     refused(&mut nodes[0], "so it serves nobody")?;
     assert_eq!(members(&nodes[1])?, [name(1), name(2), name(3)], "nothing changed");
 
-    // As it says.
+    // Follow the recovery steps from the log.
     on_node(&nodes[1], &["cluster", "remove", &name(1), "--yes"], 0)?;
     wipe(&nodes[0])?;
     let seed = nodes[1].addresses().cluster.to_string();
@@ -161,22 +163,22 @@ fn a_first_node_that_lost_its_disk_serves_nobody_and_says_how_it_comes_back() ->
 }
 
 #[test]
-fn one_of_two_that_lost_its_disk_hears_so_from_the_other_which_decides_nothing_alone()
+fn wiped_init_node_is_detected_by_its_only_peer_without_a_quorum()
 -> anyhow::Result<()> {
     let (_dir, mut nodes) = by_secret(2)?;
     nodes[0].kill();
     wipe(&nodes[0])?;
     nodes[0].spawn()?;
     refused(&mut nodes[0], "founded a second cluster and serves nobody")?;
-    // The operator keeps the new one, with the command that the next start prints.
+    // The operator keeps the new cluster, using the command that the next start prints.
     let folder = nodes[0].data_dir().display().to_string();
     nodes[0].spawn()?;
     refused(&mut nodes[0], &format!("`spanmq cluster recover --data-dir {folder}`"))?;
     command(&["cluster", "recover", "--data-dir", &folder, "--yes"], &[], b"", 0)?;
     nodes[0].start()?;
     eventually(SETTLE, || {
-        let told = nodes[1].log().contains("another cluster with the same name");
-        anyhow::ensure!(told, "they have not met yet");
+        let logged = nodes[1].log().contains("another cluster with the same name");
+        anyhow::ensure!(logged, "the second node has not seen the new cluster yet");
         Ok(())
     })?;
     assert_eq!(members(&nodes[0])?, [name(1)]);
@@ -184,13 +186,13 @@ fn one_of_two_that_lost_its_disk_hears_so_from_the_other_which_decides_nothing_a
 }
 
 #[test]
-fn a_removed_member_may_make_a_cluster_of_its_own_with_the_same_name() -> anyhow::Result<()> {
+fn removed_member_can_bootstrap_a_new_cluster_with_the_same_name() -> anyhow::Result<()> {
     let (_dir, mut nodes) = by_secret(3)?;
     on_node(&nodes[0], &["cluster", "leave", "--yes", "--timeout", "30s"], 0)?;
     assert_eq!(nodes[0].wait_exit(SETTLE)?.0, Some(0));
     wipe(&nodes[0])?;
     nodes[0].start()?;
-    // They come back with logs in which it may still be a member.
+    // Restart the other two, whose Raft logs may still list the first node as a member.
     for number in [1, 2] {
         nodes[number].kill();
     }
@@ -207,9 +209,9 @@ fn a_removed_member_may_make_a_cluster_of_its_own_with_the_same_name() -> anyhow
     Ok(())
 }
 
-// J1
+// Scenario J1 of docs/dev/chaos.md.
 #[test]
-fn nodes_started_at_once_find_each_other_also_when_the_first_is_slow() -> anyhow::Result<()> {
+fn nodes_started_before_their_seed_join_once_it_starts() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let port = free_port()?;
     let seed = port.to_string();
@@ -221,10 +223,10 @@ fn nodes_started_at_once_find_each_other_also_when_the_first_is_slow() -> anyhow
     for other in &mut others {
         other.spawn()?;
     }
-    // They are at it before there is anybody to ask.
+    // Wait until both nodes are trying to join before the seed node starts.
     for other in &others {
-        let way_in = other.data_dir().join("waiting.json");
-        eventually(SETTLE, || Ok(std::fs::read(&way_in)?))?;
+        let waiting_file = other.data_dir().join("waiting.json");
+        eventually(SETTLE, || Ok(std::fs::read(&waiting_file)?))?;
     }
     first.start()?;
     for other in &mut others {
@@ -232,18 +234,18 @@ fn nodes_started_at_once_find_each_other_also_when_the_first_is_slow() -> anyhow
     }
     healthy(&others[1])?;
     assert_eq!(members(&first)?.len(), 3);
-    // Members tell where their API is.
+    // Members announce their API addresses to the cluster.
     let api = others[1].addresses().api.to_string();
     eventually(SETTLE, || {
-        let told = first.rest().get("/nodes/n3@127.0.0.1")?.expect(200)?;
-        anyhow::ensure!(told["api_addr"] == *api, "{told}");
+        let row = first.rest().get("/nodes/n3@127.0.0.1")?.expect(200)?;
+        anyhow::ensure!(row["api_addr"] == *api, "{row}");
         Ok(())
     })
 }
 
-// J2, J6
+// Scenarios J2 and J6 of docs/dev/chaos.md.
 #[test]
-fn two_clusters_of_one_name_stay_two_whatever_is_said() -> anyhow::Result<()> {
+fn two_clusters_with_the_same_name_cannot_be_merged() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut first = node(dir.path(), 1, "twice", &["--dev", "--init"])?;
     let mut second = node(dir.path(), 2, "twice", &["--dev", "--init"])?;
@@ -262,7 +264,7 @@ fn two_clusters_of_one_name_stay_two_whatever_is_said() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_node_that_waits_without_flags_is_told_to_join() -> anyhow::Result<()> {
+fn node_started_without_flags_joins_through_the_join_command() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut first = node(dir.path(), 1, "told", &["--init"])?;
     first.start()?;

@@ -1,4 +1,5 @@
-//! A cluster of one keeps the routes of clean sessions out of Raft. Nobody is to notice that.
+//! A single-node cluster keeps the routes of clean sessions out of Raft. This must not be visible
+//! to clients, links or operators.
 
 use anyhow::Result;
 use cluster_tests::client::{Client, Connect};
@@ -14,7 +15,7 @@ fn second(dir: &std::path::Path, first: &Node) -> Result<Node> {
     node(dir, 2, CLUSTER, &["--dev", "--join", &first.addresses().cluster.to_string()])
 }
 
-/// Filter, and how many nodes and groups want it.
+/// Lists the routes as `[filter, number of nodes, number of shared groups]`.
 fn routes(node: &Node, query: &str) -> Result<Value> {
     let page = node.rest().get(&format!("/routes?limit=100{query}"))?.expect(200)?;
     let count = |list: &Value| list.as_array().map_or(0, Vec::len);
@@ -27,7 +28,7 @@ fn routes_in_stats(node: &Node) -> Result<Value> {
 }
 
 #[test]
-fn the_routes_of_a_single_node_are_listed_and_counted_without_an_entry_in_the_log() -> Result<()> {
+fn single_node_lists_and_counts_routes_without_raft_entries() -> Result<()> {
     let cluster = Cluster::start(CLUSTER, 1)?;
     let first = &cluster.nodes[0];
     let (mut kept, _) = Client::connect(first.mqtt_port(), &Connect::new("kept").persistent())?;
@@ -40,7 +41,7 @@ fn the_routes_of_a_single_node_are_listed_and_counted_without_an_entry_in_the_lo
         clean.subscribe(&format!("passing/{number}"), 0)?;
         clean.unsubscribe(&format!("passing/{number}"))?;
     }
-    // The node writes a few entries of its own after a start.
+    // Allow for a few Raft entries that the node itself writes after startup.
     assert!(before > 0 && applied()? < before + 50, "{before}, then {}", applied()?);
     for filter in ["both", "grouped", "only/+"] {
         clean.subscribe(filter, 0)?;
@@ -60,7 +61,7 @@ fn the_routes_of_a_single_node_are_listed_and_counted_without_an_entry_in_the_lo
 }
 
 #[test]
-fn a_cluster_link_tells_and_lists_routes_that_are_not_in_the_log() -> Result<()> {
+fn cluster_link_announces_and_lists_routes_kept_out_of_raft() -> Result<()> {
     let setup = Setup::default();
     let (a, b) = (setup.start("a", 1)?, setup.start("b", 1)?);
     create_link(&a, &link_body("a", &b, &[]))?;
@@ -70,7 +71,7 @@ fn a_cluster_link_tells_and_lists_routes_that_are_not_in_the_log() -> Result<()>
     let applied = || anyhow::Ok(debug_state(single)?["applied"].as_u64().unwrap_or(0));
     let before = applied()?;
     (0..200).try_for_each(|number| subscriber.subscribe(&format!("t/{number}"), 0))?;
-    // The node and its link write a few entries of their own.
+    // Allow for a few Raft entries that the node and its link write themselves.
     assert!(before > 0 && applied()? < before + 100, "{before}, then {}", applied()?);
     routes_learnt(&a.nodes[0], "b", 200)?;
     let sent = single.rest().get("/cluster/links/link/a/routes")?.expect(200)?;
@@ -78,9 +79,9 @@ fn a_cluster_link_tells_and_lists_routes_that_are_not_in_the_log() -> Result<()>
     Ok(())
 }
 
-/// One client goes on subscribing while the node joins.
+/// A client keeps subscribing while the second node joins.
 #[test]
-fn the_first_publish_on_a_second_node_finds_every_subscription_of_the_first() -> Result<()> {
+fn newly_joined_node_routes_to_all_existing_subscriptions() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let cluster = Cluster::start(CLUSTER, 1)?;
     let first = &cluster.nodes[0];
@@ -112,12 +113,12 @@ fn the_first_publish_on_a_second_node_finds_every_subscription_of_the_first() ->
 }
 
 #[test]
-fn a_node_does_not_become_a_member_before_the_routes_are_in_the_state() -> Result<()> {
+fn routes_are_committed_before_a_second_node_becomes_a_member() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let cluster = Cluster::start(CLUSTER, 1)?;
     let first = &cluster.nodes[0];
     let mut subscriber = Client::simple(first.mqtt_port(), "sub")?;
-    // More than one part of an announcement, each of which is an entry.
+    // Enough routes that announcing them takes several Raft entries.
     (0..3_000).try_for_each(|number| subscriber.subscribe(&format!("t/{number}"), 0))?;
     let pause = json!({ "actions": "sleep(60000)" });
     let before = debug_state(first)?["applied"].as_u64().unwrap_or(0);
@@ -138,7 +139,7 @@ fn a_node_does_not_become_a_member_before_the_routes_are_in_the_state() -> Resul
 }
 
 #[test]
-fn a_subscriber_finds_what_was_retained_a_moment_before_without_an_answer() -> Result<()> {
+fn subscribe_sees_a_qos_0_retained_message_sent_just_before() -> Result<()> {
     let cluster = Cluster::start(CLUSTER, 1)?;
     let mut client = Client::simple(cluster.nodes[0].mqtt_port(), "both")?;
     for number in 0..200 {

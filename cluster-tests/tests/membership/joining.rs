@@ -1,4 +1,4 @@
-//! A join that the member which lets the node in does not survive, or that is taken back.
+//! Joins that are interrupted, because the seed node crashes or the joining node is removed.
 
 use cluster_tests::harness::{Cluster, Node, NodeOptions, eventually, on_node};
 use serde_json::json;
@@ -27,13 +27,13 @@ fn joiner(
     Node::new(&dir.join(format!("n{number}")), options)
 }
 
-// J3
+// Scenario J3 of docs/dev/chaos.md.
 #[test]
-fn a_node_whose_seed_dies_in_the_middle_ends_in_or_out() -> anyhow::Result<()> {
+fn join_completes_or_fails_cleanly_when_the_seed_crashes() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = Cluster::start("seed-dies", 3)?;
 
-    // Before the cluster has heard of it, and nobody else was named: it stays out.
+    // The only seed dies before the join is committed: the node does not become a member.
     let (leader, [other, _]) = leader_and_others(&cluster)?;
     stop_at(&cluster.nodes[leader], "join::asked")?;
     let mut fourth = joiner(dir.path(), 4, &[&cluster.nodes[leader]], "3s")?;
@@ -53,7 +53,7 @@ fn a_node_whose_seed_dies_in_the_middle_ends_in_or_out() -> anyhow::Result<()> {
     cluster.nodes[leader].start()?;
     healthy(&cluster.nodes[other])?;
 
-    // The cluster knows it, but it has had no answer: it stays out, and can be removed.
+    // The seed dies after the commit but before it replies: the node exits and can be removed.
     let (leader, [other, _]) = leader_and_others(&cluster)?;
     stop_at(&cluster.nodes[leader], "join::added")?;
     let mut fifth = joiner(dir.path(), 5, &[&cluster.nodes[leader]], "3s")?;
@@ -71,7 +71,7 @@ fn a_node_whose_seed_dies_in_the_middle_ends_in_or_out() -> anyhow::Result<()> {
     healthy(&cluster.nodes[other])?;
     assert_eq!(members(&cluster.nodes[other])?.len(), 3);
 
-    // Another member was named as well: it ends in.
+    // With a second seed, the join completes although the first seed dies.
     let (leader, [other, _]) = leader_and_others(&cluster)?;
     stop_at(&cluster.nodes[leader], "join::added")?;
     let seeds = [&cluster.nodes[leader], &cluster.nodes[other]];
@@ -84,18 +84,18 @@ fn a_node_whose_seed_dies_in_the_middle_ends_in_or_out() -> anyhow::Result<()> {
     Ok(())
 }
 
-// J3: T0 found that it waited for ever.
+// Scenario J3 of docs/dev/chaos.md. The removed node must not wait for the Raft log forever.
 #[test]
-fn a_node_that_is_removed_before_its_log_comes_ends() -> anyhow::Result<()> {
+fn node_removed_before_it_receives_the_raft_log_exits() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let cluster = Cluster::start("seed-dies", 1)?;
     let leader = &cluster.nodes[0];
     let mut second = joiner(dir.path(), 2, &[leader], "60s")?;
-    // There the leader does not find it.
+    // Advertise an unreachable address, so that the leader cannot send its log to this node.
     second.options.flags.extend(["--advertise-cluster", "127.0.0.1:1"].map(str::to_owned));
     second.spawn()?;
     eventually(SETTLE, || {
-        anyhow::ensure!(second.log().contains("this node was let in"), "it was not let in yet");
+        anyhow::ensure!(second.log().contains("this node was let in"), "not admitted yet");
         Ok(())
     })?;
     on_node(leader, &["cluster", "remove", &name(2), "--yes"], 0)?;

@@ -1,5 +1,5 @@
-//! Forming, changing and saving a cluster of real nodes: the scenarios J and R of docs/dev/chaos.md that are
-//! about members. J6 is in `cluster/basics.rs`.
+//! Forming, changing and recovering a cluster of real nodes: the membership scenarios (J and R) of
+//! docs/dev/chaos.md. J6 is in `cluster/basics.rs`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,14 +18,14 @@ mod revoking;
 mod shrinking;
 mod upgrade;
 
-/// Whatever has to come, comes by then.
+/// Timeout for any condition that these tests wait for.
 const SETTLE: Duration = Duration::from_secs(30);
 
 fn name(number: usize) -> String {
     format!("n{number}@127.0.0.1")
 }
 
-/// A node of its own folder, not started.
+/// Creates a node with its own folder below `dir`, without starting it.
 fn node(dir: &Path, number: usize, cluster: &str, flags: &[&str]) -> anyhow::Result<Node> {
     let options = NodeOptions {
         name: name(number),
@@ -52,7 +52,7 @@ fn debug_state(node: &Node) -> anyhow::Result<Value> {
     node.rest().get("/debug/state")?.expect(200)
 }
 
-/// Changes the replicated state, `count` entries of the log.
+/// Appends `count` entries to the Raft log by changing the cluster's description.
 fn write(node: &Node, count: usize) -> anyhow::Result<()> {
     for number in 0..count {
         let text = format!("{number} of {}", node.options.name);
@@ -63,7 +63,7 @@ fn write(node: &Node, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All nodes have applied the same, and agree on what that led to (P9).
+/// Waits until all nodes have the same applied index and state digest (P9).
 fn agree(nodes: &[&Node]) -> anyhow::Result<()> {
     eventually(SETTLE, || {
         let states = nodes.iter().map(|node| debug_state(node)).collect::<Result<Vec<_>, _>>()?;
@@ -73,7 +73,7 @@ fn agree(nodes: &[&Node]) -> anyhow::Result<()> {
     })
 }
 
-/// The node ends by itself and says why.
+/// Waits until the node exits with a failure, and checks that its log contains `says`.
 fn refused(node: &mut Node, says: &str) -> anyhow::Result<()> {
     let (code, log) = node.wait_exit(SETTLE)?;
     anyhow::ensure!(code != Some(0) && log.contains(says), "{code:?}, not {says:?}:\n{log}");

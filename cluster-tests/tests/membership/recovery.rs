@@ -14,14 +14,14 @@ use tempfile::TempDir;
 
 use crate::{SETTLE, agree, healthy, members, name, node, refused, wipe, write};
 
-/// A member that admits any client.
+/// Creates a node that allows anonymous clients on all topics, without starting it.
 fn member(dir: &Path, number: usize, flags: &[&str]) -> Result<Node> {
     let mut node = node(dir, number, "recovery", &[flags, &["--allow-anonymous"]].concat())?;
     node.options.env.push(("SPANMQ_AUTHORIZATION__NO_MATCH".into(), "allow".into()));
     Ok(node)
 }
 
-/// Joins a node with an empty folder, with a new token from `seed`.
+/// Starts a node with an empty data folder, and joins it with a new token from `seed`.
 fn join(dir: &Path, number: usize, seed: &Node) -> Result<Node> {
     let (token, _) = on_node(seed, &["cluster", "token", "--valid-for", "1h"], 0)?;
     let address = seed.addresses().cluster.to_string();
@@ -30,7 +30,7 @@ fn join(dir: &Path, number: usize, seed: &Node) -> Result<Node> {
     Ok(node)
 }
 
-/// A cluster in which each node has an offline session with one waiting message.
+/// Starts a cluster in which each node has an offline session with one queued message.
 fn cluster_with_sessions(size: usize) -> Result<(TempDir, Vec<Node>)> {
     let dir = tempfile::tempdir()?;
     let mut nodes = vec![member(dir.path(), 1, &["--init"])?];
@@ -38,7 +38,7 @@ fn cluster_with_sessions(size: usize) -> Result<(TempDir, Vec<Node>)> {
     for number in 2..=size {
         nodes.push(join(dir.path(), number, &nodes[0])?);
     }
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
     for (index, node) in nodes.iter().enumerate() {
         let (mut client, _) = Client::connect(node.mqtt_port(), &session(index))?;
         client.subscribe("queued", 1)?;
@@ -70,8 +70,9 @@ fn sessions_are_kept(node: &Node, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// These nodes are the members, all vote, and each is recorded at the address where it listens.
-fn is_whole(nodes: &[Node]) -> Result<()> {
+/// Waits until `nodes` are exactly the members, all are voters, and their recorded addresses are
+/// current.
+fn wait_for_all_members(nodes: &[Node]) -> Result<()> {
     for node in nodes {
         eventually(SETTLE, || {
             let row = nodes[0].rest().get(&format!("/nodes/{}", node.options.name))?.expect(200)?;
@@ -91,7 +92,7 @@ fn start_together(nodes: &mut [Node]) -> Result<()> {
     nodes.iter_mut().try_for_each(Node::wait_ready)
 }
 
-/// The same node and folder at another address, not started.
+/// Returns a node with the same name and data folder that listens on `to`, without starting it.
 fn moved(node: &Node, to: SocketAddr, dial_map: &str) -> Result<Node> {
     let dir = node.data_dir().parent().context("the node's folder")?.to_owned();
     std::fs::write(dir.join("dial-map"), dial_map)?;
@@ -100,7 +101,8 @@ fn moved(node: &Node, to: SocketAddr, dial_map: &str) -> Result<Node> {
     Node::new(&dir, options)
 }
 
-/// Kills all nodes and gives them `addresses`, with a dial map whose lines begin with `key`.
+/// Kills all nodes and assigns them `addresses`, with a dial map from `key(node)` to the new
+/// address.
 fn readdress(
     nodes: &mut [Node],
     addresses: [SocketAddr; 3],
@@ -131,11 +133,11 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
 }
 
 #[test]
-fn all_members_return_at_new_addresses_with_a_dial_map_and_then_need_it_no_more() -> Result<()> {
+fn dial_map_is_needed_only_once_when_all_members_change_address() -> Result<()> {
     let (_dir, mut old) = cluster_with_sessions(3)?;
     let mut nodes = readdress(&mut old, new_addresses()?, by_address)?;
     start_together(&mut nodes)?;
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
     agree(&nodes.iter().collect::<Vec<_>>())?;
 
     for node in &mut nodes {
@@ -147,23 +149,23 @@ fn all_members_return_at_new_addresses_with_a_dial_map_and_then_need_it_no_more(
 }
 
 #[test]
-fn a_majority_returns_at_new_addresses_before_the_last_member() -> Result<()> {
+fn majority_at_new_addresses_works_before_the_last_member_starts() -> Result<()> {
     let (_dir, mut old) = cluster_with_sessions(3)?;
     let mut nodes = readdress(&mut old, new_addresses()?, by_name)?;
     start_together(&mut nodes[1..])?;
     write(&nodes[1], 1)?;
     nodes[0].start()?;
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
     sessions_are_kept(&nodes[0], 3)
 }
 
 #[test]
-fn members_that_have_swapped_addresses_return_with_a_dial_map_by_name() -> Result<()> {
+fn members_with_swapped_addresses_reconnect_with_a_dial_map_by_name() -> Result<()> {
     let (_dir, mut old) = cluster_with_sessions(3)?;
     let swapped = [1, 2, 0].map(|index| old[index].addresses().cluster);
     let mut nodes = readdress(&mut old, swapped, by_name)?;
     start_together(&mut nodes)?;
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
     sessions_are_kept(&nodes[2], 3)
 }
 
@@ -173,19 +175,19 @@ fn a_dial_map_does_not_let_a_clone_replace_a_running_member() -> Result<()> {
     let mut nodes = readdress(&mut old, new_addresses()?, by_address)?;
     copy(&dir.path().join("n3"), &dir.path().join("clone"))?;
     start_together(&mut nodes)?;
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
 
     let options = NodeOptions { listen_cluster: None, ..nodes[2].options.clone() };
     let mut clone = Node::new(&dir.path().join("clone"), options)?;
     clone.spawn()?;
     refused(&mut clone, "has a copy of its data directory")?;
-    is_whole(&nodes)
+    wait_for_all_members(&nodes)
 }
 
 #[test]
-fn the_survivor_with_the_latest_entry_is_recovered_and_the_others_join_it() -> Result<()> {
+fn recovering_the_most_up_to_date_survivor_rebuilds_the_cluster() -> Result<()> {
     let (dir, mut nodes) = cluster_with_sessions(3)?;
-    // The founder is lost for good, and the second member misses the last write.
+    // The first node is lost permanently, and the second member misses the last write.
     nodes[1].stop()?;
     write(&nodes[2], 1)?;
     nodes[0].kill();
@@ -206,7 +208,7 @@ fn the_survivor_with_the_latest_entry_is_recovered_and_the_others_join_it() -> R
     for number in [1, 2] {
         nodes.push(join(dir.path(), number, &nodes[0])?);
     }
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
     let cluster = nodes[1].rest().get("/cluster")?.expect(200)?;
     assert_eq!(cluster["description"], format!("0 of {}", name(3)));
     sessions_are_kept(&nodes[1], 3)
@@ -220,13 +222,13 @@ fn a_member_that_lost_its_disk_is_replaced_and_its_sessions_continue() -> Result
     wipe(&lost)?;
     eventually(SETTLE, || on_node(&nodes[0], &["cluster", "remove", &name(1), "--yes"], 0))?;
     nodes.push(join(dir.path(), 4, &nodes[0])?);
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
     sessions_are_kept(&nodes[2], 3)
 }
 
 // With `SPANMQ_BIN_BEFORE` this is an upgrade and the downgrade after it.
 #[test]
-fn copies_of_all_data_folders_bring_back_the_cluster_of_that_time() -> Result<()> {
+fn copies_of_all_data_folders_restore_the_earlier_cluster_state() -> Result<()> {
     let (_dir, mut nodes) = cluster_with_sessions(3)?;
     nodes.iter_mut().try_for_each(Node::stop)?;
     let backup = tempfile::tempdir()?;
@@ -239,17 +241,17 @@ fn copies_of_all_data_folders_bring_back_the_cluster_of_that_time() -> Result<()
         restored.push(twin);
     }
     start_together(&mut nodes)?;
-    is_whole(&nodes)?;
+    wait_for_all_members(&nodes)?;
     publish(&nodes[0], b"after the backup")?;
     nodes.iter_mut().for_each(Node::kill);
 
     start_together(&mut restored)?;
-    is_whole(&restored)?;
+    wait_for_all_members(&restored)?;
     sessions_are_kept(&restored[0], 3)
 }
 
 #[test]
-fn a_new_cluster_of_the_same_name_restores_a_backup_and_its_link_works_again() -> Result<()> {
+fn link_works_after_restoring_a_backup_into_a_new_cluster() -> Result<()> {
     let setup = Setup::default().config("dashboard.default_password = \"of the admin\"");
     let (mut lost, remote) = linked(&setup, 1, 1, &["t/#"])?;
     let as_admin = |node: &Node, words: &[&str]| {
@@ -263,7 +265,7 @@ fn a_new_cluster_of_the_same_name_restores_a_backup_and_its_link_works_again() -
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("cluster.backup").display().to_string();
     as_admin(&lost.nodes[0], &["backup", &file])?;
-    // The remote then remembers later incarnations than the backup does.
+    // Restart twice, so that the remote knows a higher link incarnation than the backup contains.
     for _ in 0..2 {
         lost.nodes[0].kill();
         lost.nodes[0].start()?;

@@ -1,4 +1,4 @@
-//! Join tokens are revoked, and the cluster secret is replaced.
+//! Revoking join tokens and replacing the cluster secret.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{SETTLE, agree, healthy, members, node, refused, write};
 
-/// The first node makes the cluster, and the others join `seed`.
+/// Spawns a node that joins `seed`, or bootstraps the cluster if there is no seed.
 fn spawn(dir: &Path, number: usize, seed: Option<&Node>, token: &str) -> Result<Node> {
     let seed = seed.map(|seed| seed.addresses().cluster.to_string());
     let way =
@@ -36,7 +36,7 @@ fn token(node: &Node) -> Result<[String; 2]> {
 }
 
 #[test]
-fn no_member_takes_a_revoked_token_and_other_tokens_stay_valid() -> Result<()> {
+fn revoked_join_token_is_refused_and_other_tokens_stay_valid() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (nodes, _) = start(dir.path(), 2)?;
     let ([lost_id, lost], [kept_id, kept]) = (token(&nodes[0])?, token(&nodes[0])?);
@@ -53,7 +53,7 @@ fn no_member_takes_a_revoked_token_and_other_tokens_stay_valid() -> Result<()> {
 }
 
 #[test]
-fn a_replacement_of_the_secret_waits_for_a_stopped_member_and_then_voids_the_old_secret()
+fn secret_rotation_waits_for_all_members_and_revokes_the_old_secret()
 -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (mut nodes, old) = start(dir.path(), 3)?;

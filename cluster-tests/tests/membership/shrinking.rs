@@ -1,4 +1,4 @@
-//! Members that leave, die, and a last one that goes on alone.
+//! Shrinking a cluster: members leave or die, and the last one continues alone.
 
 use anyhow::Context;
 use cluster_tests::client::{Client, Connect};
@@ -6,17 +6,17 @@ use cluster_tests::harness::{Cluster, command, eventually, on_node};
 
 use crate::{SETTLE, healthy, leader_and_others, members, name, node, refused, wipe};
 
-// J5
+// Scenario J5 of docs/dev/chaos.md.
 #[test]
-fn members_leave_with_their_clients_told_until_one_is_left() -> anyhow::Result<()> {
+fn drain_redirects_clients_and_all_but_the_last_member_can_leave() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("shrinks", 3)?;
     let (leader, [other, last]) = leader_and_others(&cluster)?;
     let mut client = Client::simple(cluster.nodes[leader].mqtt_port(), "c")?;
     let redirect = ["--redirect-to", "10.0.0.9:1883"];
     let words = [&["cluster", "drain", "--timeout", "30s"], &redirect[..]].concat();
     on_node(&cluster.nodes[leader], &words, 0)?;
-    let told = format!("{:?}", client.expect_close(SETTLE)?);
-    assert!(told.contains("code: 156") && told.contains("10.0.0.9:1883"), "{told}");
+    let packets = format!("{:?}", client.expect_close(SETTLE)?);
+    assert!(packets.contains("code: 156") && packets.contains("10.0.0.9:1883"), "{packets}");
     let (_, refusal) = Client::try_connect(cluster.nodes[leader].mqtt_port(), &Connect::new("d"))?;
     let refusal = format!("{refusal:?}");
     assert!(refusal.contains("code: 156") && refusal.contains("10.0.0.9:1883"), "{refusal}");
@@ -35,9 +35,9 @@ fn members_leave_with_their_clients_told_until_one_is_left() -> anyhow::Result<(
     Client::simple(cluster.nodes[last].mqtt_port(), "e").map(drop)
 }
 
-// J5, J7
+// Scenarios J5 and J7 of docs/dev/chaos.md.
 #[test]
-fn the_last_of_three_goes_on_alone_when_told_to_and_only_then() -> anyhow::Result<()> {
+fn last_survivor_continues_alone_only_after_cluster_recover() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("last", 3)?;
     let connect = Connect::new("keeper").persistent();
     let (mut keeper, _) = Client::connect(cluster.nodes[0].mqtt_port(), &connect)?;
@@ -49,7 +49,7 @@ fn the_last_of_three_goes_on_alone_when_told_to_and_only_then() -> anyhow::Resul
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
 
-    // Without a majority nobody goes and nobody comes.
+    // Without a majority, members can be neither removed nor added.
     let survivor = &cluster.nodes[0];
     let (_, refusal) =
         on_node(survivor, &["cluster", "remove", &name(2), "--yes", "--timeout", "30s"], 1)?;
@@ -79,7 +79,7 @@ fn the_last_of_three_goes_on_alone_when_told_to_and_only_then() -> anyhow::Resul
     keeper.subscribe("r", 1)?;
     assert_eq!(keeper.payload()?, b"retained");
 
-    // One that was given up comes back: it is kept apart until its folder is empty.
+    // A member that the recovery dropped restarts. It cannot rejoin until its data folder is wiped.
     cluster.nodes[1].spawn()?;
     eventually(SETTLE, || {
         let log = cluster.nodes[1].log();

@@ -1,5 +1,5 @@
-//! A small data folder of 0.1.0 opens: a Raft log with a snapshot, a session journal and the buffer of
-//! a link. The thorough check of every release is `compat/check_data.py`, which needs Python.
+//! Opens a small data folder written by 0.1.0, with a Raft log and snapshot, a session journal and
+//! a link buffer. `compat/check_data.py`, which needs Python, checks every release thoroughly.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use cluster_tests::harness::links::metrics_become;
 use crate::node;
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/membership/data/0.1.0.tar.gz");
-/// Messages in the link's buffer.
+/// Number of messages in the archived link buffer.
 const WAITING: u64 = 3;
 
 #[test]
@@ -22,8 +22,9 @@ fn a_data_folder_of_the_first_release_is_read() -> anyhow::Result<()> {
     anyhow::ensure!(unpacked.success(), "tar -xzf {ARCHIVE}: {unpacked}");
     node.start()?;
     let cluster = node.rest().get("/cluster")?.expect(200)?;
-    assert_eq!(cluster["description"], "0 of n1@127.0.0.1", "an entry behind the snapshot");
-    // The journal was read, else the node would not have started; its session has ended since, by time.
+    assert_eq!(cluster["description"], "0 of n1@127.0.0.1", "an entry after the snapshot");
+    // The successful start shows that the journal was read. Its session has expired and cannot be
+    // checked.
     let mut client = Client::simple(node.mqtt_port(), "reader")?;
     client.subscribe("r", 1)?;
     assert_eq!(client.payload()?, b"retained");

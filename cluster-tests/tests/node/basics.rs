@@ -1,4 +1,4 @@
-//! One real node and our raw client: what a broker does for everybody, every day.
+//! Basic broker behaviour, tested with one real node and the raw MQTT test client.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn a_message_reaches_a_subscriber_at_every_qos_and_in_both_versions() -> anyhow:
 }
 
 #[test]
-fn nobody_listening_is_said_to_a_version_5_publisher() -> anyhow::Result<()> {
+fn mqtt_5_publisher_gets_no_matching_subscribers_code() -> anyhow::Result<()> {
     let cluster = one()?;
     let mut publisher = Client::simple(cluster.nodes[0].mqtt_port(), "pub")?;
     assert_eq!(publisher.publish("nobody/here", b"x", 1)?, 0x10);
@@ -51,7 +51,7 @@ fn nobody_listening_is_said_to_a_version_5_publisher() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_retained_message_comes_to_whoever_subscribes_later_until_it_is_cleared() -> anyhow::Result<()>
+fn retained_message_reaches_new_subscribers_until_it_is_cleared() -> anyhow::Result<()>
 {
     let cluster = one()?;
     let port = cluster.nodes[0].mqtt_port();
@@ -70,7 +70,7 @@ fn a_retained_message_comes_to_whoever_subscribes_later_until_it_is_cleared() ->
 }
 
 #[test]
-fn a_persistent_session_gets_what_came_while_its_client_was_away() -> anyhow::Result<()> {
+fn persistent_session_receives_messages_queued_while_offline() -> anyhow::Result<()> {
     let cluster = one()?;
     let port = cluster.nodes[0].mqtt_port();
     for version in [Version::V311, Version::V5] {
@@ -114,7 +114,7 @@ fn acknowledged_messages_of_a_persistent_session_survive_kill_9() -> anyhow::Res
     for _ in 0..50 {
         got.extend(keeper.payload()?);
     }
-    // Order is promised per topic and QoS.
+    // Order is guaranteed only per topic and QoS.
     for parity in 0..2 {
         let of_qos: Vec<_> = got.iter().copied().filter(|n| n % 2 == parity).collect();
         assert_eq!(of_qos, (0..50).filter(|n| n % 2 == parity).collect::<Vec<_>>());
@@ -123,7 +123,7 @@ fn acknowledged_messages_of_a_persistent_session_survive_kill_9() -> anyhow::Res
 }
 
 #[test]
-fn a_will_is_published_when_the_connection_breaks_and_not_when_it_is_closed_well()
+fn will_is_published_on_connection_loss_but_not_on_disconnect()
 -> anyhow::Result<()> {
     let cluster = one()?;
     let port = cluster.nodes[0].mqtt_port();
@@ -208,7 +208,7 @@ fn properties_of_a_publish_arrive_in_order() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_stopped_node_says_so_to_its_clients_and_ends_well() -> anyhow::Result<()> {
+fn graceful_stop_sends_server_shutting_down_to_clients() -> anyhow::Result<()> {
     let mut cluster = one()?;
     let mut client = Client::simple(cluster.nodes[0].mqtt_port(), "c")?;
     cluster.nodes[0].stop()?;
@@ -218,7 +218,7 @@ fn a_stopped_node_says_so_to_its_clients_and_ends_well() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_second_signal_ends_a_node_that_does_not_get_on_with_its_stop() -> anyhow::Result<()> {
+fn second_sigterm_ends_a_node_whose_shutdown_hangs() -> anyhow::Result<()> {
     let mut cluster = one()?;
     let node = &mut cluster.nodes[0];
     let hour = json!({ "actions": "sleep(3600000)" });
@@ -236,11 +236,11 @@ fn a_second_signal_ends_a_node_that_does_not_get_on_with_its_stop() -> anyhow::R
 }
 
 #[test]
-fn ordinary_clients_see_nothing_below_link_and_write_nothing_below_sys() -> anyhow::Result<()> {
+fn clients_cannot_use_link_topics_or_publish_to_sys_topics() -> anyhow::Result<()> {
     let cluster = one()?;
     let port = cluster.nodes[0].mqtt_port();
     let mut client = Client::simple(port, "c")?;
-    // Clients on this machine may read `$SYS/#` while a node runs with `--dev`.
+    // With `--dev`, clients on the same machine may subscribe to `$SYS/#`.
     let filters = ["$SYS/#", "$LINK/#", "$share/g/$LINK/#", "$LINK/cluster/route/x"];
     for (filter, code) in filters.into_iter().zip([1, 0x87, 0x87, 0x87]) {
         let codes = client.subscribe_with(&[(filter, 1)], &[])?;
@@ -253,7 +253,7 @@ fn ordinary_clients_see_nothing_below_link_and_write_nothing_below_sys() -> anyh
 }
 
 #[test]
-fn rest_shows_the_node_and_wants_a_key() -> anyhow::Result<()> {
+fn rest_api_lists_the_node_and_requires_an_api_key() -> anyhow::Result<()> {
     let cluster = one()?;
     let rest = cluster.nodes[0].rest();
     let nodes = eventually(Duration::from_secs(10), || rest.get("/nodes")?.expect(200))?;
@@ -265,14 +265,14 @@ fn rest_shows_the_node_and_wants_a_key() -> anyhow::Result<()> {
 }
 
 #[test]
-fn whoever_breaks_a_rule_gets_a_log_line_that_names_him() -> anyhow::Result<()> {
+fn protocol_violation_is_logged_with_the_client_id() -> anyhow::Result<()> {
     let cluster = one()?;
     let node = &cluster.nodes[0];
     let mut client = Client::simple(node.mqtt_port(), "bad-\n0")?;
     // A PUBLISH with QoS 3.
     client.send(&[0x36, 5, 0, 1, b't', 0, 1])?;
     client.expect_close(CLOSE)?;
-    // Lines are written by a thread of their own.
+    // Poll, because a separate thread writes the log.
     eventually(CLOSE, || {
         let log = node.log();
         let line = log.lines().find(|line| line.contains("a client broke a rule"));
@@ -282,14 +282,14 @@ fn whoever_breaks_a_rule_gets_a_log_line_that_names_him() -> anyhow::Result<()> 
     })
 }
 
-/// Workers accept most of such a storm themselves. Each growth of the table of descriptors would stop
-/// them for an RCU grace period.
+/// In a connection storm, the workers accept most connections themselves. Each time the kernel grew
+/// the file descriptor table, they would stall for an RCU grace period.
 #[test]
-fn a_storm_of_connections_is_served_whole_without_growing_the_table_of_descriptors()
+fn connection_storm_is_served_without_growing_the_fd_table()
 -> anyhow::Result<()> {
     let cluster = Cluster::start("storm", 1)?;
     let node = &cluster.nodes[0];
-    let status = format!("/proc/{}/status", node.pid().context("it runs")?);
+    let status = format!("/proc/{}/status", node.pid().context("the node is not running")?);
     let size = || {
         let status = std::fs::read_to_string(&status)?;
         status.lines().find(|line| line.starts_with("FDSize:")).map(str::to_owned).context("FDSize")

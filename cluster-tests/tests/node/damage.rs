@@ -1,5 +1,5 @@
-//! Damaged files of a node: named with the file, the place and the command that helps; never
-//! emptied in silence (N13). A full disk: writes are refused, reads go on (P11).
+//! A damaged file is reported with its path, offset and repair command, and is never silently
+//! discarded (N13). On a full disk, writes are refused and reads continue (P11).
 
 use std::fs;
 use std::io::Write as _;
@@ -14,8 +14,8 @@ fn keeper() -> Connect {
     Connect::new("keeper").persistent()
 }
 
-/// A stopped node whose session store holds `messages` for a client that is away, read back once,
-/// so that they count as synced.
+/// Returns a stopped node that has stored messages `0..=messages` for an offline client. The node
+/// restarts before the last message, so that the earlier ones count as synced.
 fn stored(messages: u16) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::start("single", 1)?;
     let node = &mut cluster.nodes[0];
@@ -36,7 +36,7 @@ fn stored(messages: u16) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// The store's only file, with one byte changed in the body of message `number`, and what it was.
+/// Corrupts message `number` in the only journal file. Returns the path and the original bytes.
 fn damage(node: &Node, number: u16) -> anyhow::Result<(PathBuf, Vec<u8>)> {
     let mut files: Vec<_> = fs::read_dir(node.data_dir().join("sessions"))?
         .map(|entry| entry.map(|entry| entry.path()))
@@ -45,7 +45,7 @@ fn damage(node: &Node, number: u16) -> anyhow::Result<(PathBuf, Vec<u8>)> {
     assert_eq!(files.len(), 1, "{files:?}");
     let whole = fs::read(&files[0])?;
     let mut bytes = whole.clone();
-    // A body begins with topic and payload behind each other: length 1, "q", length 2, number.
+    // A stored body starts with the topic and the payload: length 1, "q", length 2, number.
     let body = [&[1, b'q', 2][..], &number.to_be_bytes()].concat();
     let at = bytes.windows(body.len()).position(|window| window == body);
     bytes[at.expect("the body is in the store") + 4] ^= 0xFF;
@@ -64,11 +64,11 @@ fn repair(node: &Node, more: &[&str]) -> anyhow::Result<(Option<i32>, String)> {
 }
 
 #[test]
-fn a_damaged_session_store_is_named_and_repaired_but_for_what_is_lost() -> anyhow::Result<()> {
+fn damaged_journal_is_reported_and_repair_keeps_intact_records() -> anyhow::Result<()> {
     let mut cluster = stored(50)?;
     let node = &mut cluster.nodes[0];
     assert_eq!(repair(node, &[])?.0, Some(0), "nothing is damaged yet");
-    // The newest message, which nothing but the clean stop says to be whole; then one in the middle.
+    // Damage the last message (only the clean stop proves it complete), then one in the middle.
     for number in [50, 20] {
         let (file, whole) = damage(node, number)?;
         node.spawn()?;
@@ -90,7 +90,7 @@ fn a_damaged_session_store_is_named_and_repaired_but_for_what_is_lost() -> anyho
     assert!(text.contains(".damaged-"), "{text}");
 
     node.start()?;
-    assert!(repair(node, &[])?.1.contains("is running"), "not under a running node");
+    assert!(repair(node, &[])?.1.contains("is running"), "refused on a running node");
     let (mut client, present) = Client::connect(node.mqtt_port(), &keeper())?;
     assert!(present);
     for number in (0..=50u16).filter(|number| *number != 20) {
@@ -100,7 +100,7 @@ fn a_damaged_session_store_is_named_and_repaired_but_for_what_is_lost() -> anyho
 }
 
 #[test]
-fn a_damaged_raft_log_is_named_and_never_repaired() -> anyhow::Result<()> {
+fn damaged_raft_log_is_reported_and_never_repaired() -> anyhow::Result<()> {
     let mut cluster = stored(1)?;
     let node = &mut cluster.nodes[0];
     let file = node.data_dir().join("raft/raft/log/00000000000000000000.seg");
@@ -118,7 +118,7 @@ fn a_damaged_raft_log_is_named_and_never_repaired() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A small file system of its own, unmounted when dropped. Needs root.
+/// A small private tmpfs, unmounted on drop. Needs root.
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
@@ -135,13 +135,13 @@ impl SmallDisk {
                 "CI must be able to mount: {}",
                 String::from_utf8_lossy(&mount.stderr)
             );
-            told("NOT TESTED: full disks, because only root can mount a small file system");
+            report("NOT TESTED: full disks, because only root can mount a small file system");
             return Ok(None);
         }
         Ok(Some(Self(dir)))
     }
 
-    /// Takes all room that is left.
+    /// Uses up all free space.
     fn fill(&self) -> anyhow::Result<()> {
         let mut file = fs::File::create(self.0.path().join("filler"))?;
         let block = vec![1; 64 << 10];
@@ -162,7 +162,7 @@ impl Drop for SmallDisk {
 }
 
 #[expect(clippy::print_stderr, reason = "a test that does nothing must say so")]
-fn told(text: &str) {
+fn report(text: &str) {
     eprintln!("{text}");
 }
 
@@ -176,7 +176,7 @@ fn node_on(disk: &SmallDisk) -> anyhow::Result<Node> {
     Node::new(&disk.0.path().join("n1"), options)
 }
 
-/// Goes on until the disk is really full: room that files had taken ahead is used up first.
+/// Publishes until a refusal and returns its reason code. Preallocated space is used up first.
 fn until_refused(mut publish: impl FnMut() -> anyhow::Result<u8>) -> anyhow::Result<u8> {
     for _ in 0..10_000 {
         let code = publish()?;
@@ -187,7 +187,7 @@ fn until_refused(mut publish: impl FnMut() -> anyhow::Result<u8>) -> anyhow::Res
     anyhow::bail!("the disk is not full")
 }
 
-fn tells_of_a_full_disk(node: &Node) -> anyhow::Result<()> {
+fn expect_disk_full_status(node: &Node) -> anyhow::Result<()> {
     eventually(Duration::from_secs(10), || {
         let ready = node.rest().get("/readyz")?;
         anyhow::ensure!(ready.status == 503 && ready.text.contains("the disk is full"));
@@ -198,7 +198,7 @@ fn tells_of_a_full_disk(node: &Node) -> anyhow::Result<()> {
 }
 
 fn works_again(node: &mut Node, publisher: &mut Client, keeper: &mut Client) -> anyhow::Result<()> {
-    // A message that was refused may have come all the same: it is only not kept.
+    // A refused message may still have been delivered; it just was not stored.
     while keeper.payload()? != b"again" {}
     let mut late = Client::simple(node.mqtt_port(), "late")?;
     late.subscribe("late", 1)?;
@@ -208,7 +208,7 @@ fn works_again(node: &mut Node, publisher: &mut Client, keeper: &mut Client) -> 
     node.start()
 }
 
-/// Yields who publishes.
+/// Checks that QoS 0 messages are delivered, and returns the publisher.
 fn qos_0_flows(node: &Node) -> anyhow::Result<Client> {
     let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
     let mut listener = Client::simple(node.mqtt_port(), "listener")?;
@@ -219,7 +219,7 @@ fn qos_0_flows(node: &Node) -> anyhow::Result<Client> {
 }
 
 #[test]
-fn a_full_disk_refuses_what_must_be_kept_and_nothing_else_until_there_is_room() -> anyhow::Result<()>
+fn full_disk_refuses_only_durable_writes_until_space_is_freed() -> anyhow::Result<()>
 {
     let Some(disk) = SmallDisk::new(64)? else { return Ok(()) };
     let mut node = node_on(&disk)?;
@@ -237,25 +237,25 @@ fn a_full_disk_refuses_what_must_be_kept_and_nothing_else_until_there_is_room() 
     let refused = until_refused(|| {
         let code = publisher.publish("q", &body, 1)?;
         if code == 0 {
-            assert!(keeper.payload()? == body, "another message came");
+            assert!(keeper.payload()? == body, "unexpected message");
         }
         Ok(code)
     })?;
     assert_eq!(refused, 0x97, "quota exceeded");
     publisher.publish("t", b"qos 0 flows", 0)?;
     assert_eq!(listener.payload()?, b"qos 0 flows");
-    assert_eq!(node.rest().get("/nodes")?.status, 200, "reads go on");
-    // The Raft log has taken room ahead, too; the entry that finds none waits for it, the ones
-    // behind it are refused.
+    assert_eq!(node.rest().get("/nodes")?.status, 200, "reads continue");
+    // The Raft log preallocates space too. The first entry that does not fit waits for space, and
+    // later entries are refused.
     let mut stored = 0;
     let refused = until_refused(|| {
         stored += 1;
-        // Of that one entry nobody can say in time whether it will stand.
+        // The waiting entry's outcome is unknown when its PUBACK is due (0x80), so continue.
         let code = publisher.publish_retained(&format!("kept/{stored}"), &body, 1)?;
         Ok(if matches!(code, 0x10 | 0x80) { 0 } else { code })
     })?;
     assert_eq!(refused, 0x97, "quota exceeded");
-    tells_of_a_full_disk(&node)?;
+    expect_disk_full_status(&node)?;
     let link = serde_json::json!({"name": "away", "server": "127.0.0.1:1", "topics": []});
     let answer = node.rest().post("/cluster/links", &link)?;
     assert_eq!(answer.status, 507, "{}", answer.text);
@@ -279,7 +279,7 @@ fn a_full_disk_refuses_what_must_be_kept_and_nothing_else_until_there_is_room() 
     works_again(&mut node, &mut publisher, &mut keeper)
 }
 
-/// The fail points of the parts that a node keeps alive.
+/// Fail points in the node's components that are restarted after a panic.
 const PARTS: [&str; 6] = [
     "raft::members",
     "raft::lease",
@@ -299,18 +299,18 @@ fn panic_at(node: &Node, point: &str, times: u8) -> anyhow::Result<()> {
     Ok(())
 }
 
-// The second panic of a part shows that it came back after the first.
+// A component's second panic proves that it was restarted after the first.
 #[test]
-fn parts_of_a_node_that_panic_start_again() -> anyhow::Result<()> {
+fn node_components_restart_after_a_panic() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("panics", 3)?;
     cluster.nodes.iter_mut().for_each(Node::judge_log);
     let node = &cluster.nodes[1];
     for point in PARTS {
         panic_at(node, point, 2)?;
     }
-    // Whoever follows the members looks when they change.
+    // Change the membership to reach the `raft::members` fail point.
     on_node(&cluster.nodes[2], &["cluster", "leave", "--yes"], 0)?;
-    // One of them leads.
+    // Arm both remaining nodes, because either may be the leader.
     let others = &cluster.nodes[..2];
     others.iter().try_for_each(|node| panic_at(node, "raft::entries", 1))?;
     let try_it = || -> anyhow::Result<()> {
@@ -318,7 +318,7 @@ fn parts_of_a_node_that_panic_start_again() -> anyhow::Result<()> {
         client.subscribe("t", 1)
     };
     eventually(Duration::from_secs(40), || {
-        // Whoever meets a panic is refused; that is not what is asked here.
+        // A client that hits a panic is refused, which this test ignores.
         let _ = try_it();
         let counts = PARTS.map(|point| panics_at(node, point));
         anyhow::ensure!(counts == [2; PARTS.len()], "{PARTS:?}: {counts:?}");
@@ -342,7 +342,7 @@ fn parts_of_a_node_that_panic_start_again() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_queue_for_a_peer_that_panics_goes_on_with_its_spool() -> anyhow::Result<()> {
+fn peer_queue_resumes_from_its_spool_after_a_panic() -> anyhow::Result<()> {
     let mut cluster = Cluster::start_with("queue", 3, &NodeOptions::without_copies())?;
     cluster.nodes.iter_mut().for_each(Node::judge_log);
     let (mut client, _) = Client::connect(cluster.nodes[2].mqtt_port(), &keeper())?;
@@ -366,16 +366,16 @@ fn a_queue_for_a_peer_that_panics_goes_on_with_its_spool() -> anyhow::Result<()>
     client.expect_silence()
 }
 
-/// What every write of a node to its disk comes to from now on.
+/// Sets the fail point `actions` for all later disk writes of `node`.
 fn disk(node: &Node, actions: &str) -> anyhow::Result<()> {
     let actions = serde_json::json!({ "actions": actions });
     let answer = node.rest().put("/debug/fail-points/disk::write", &actions)?;
     answer.expect(204).map(drop)
 }
 
-// Found by the chaos suite: each attempt of the other node left one more copy.
+// Found by the chaos suite: each retry by the sending node must not add a duplicate.
 #[test]
-fn what_a_full_disk_refused_comes_once_when_there_is_room() -> anyhow::Result<()> {
+fn retries_against_a_full_disk_deliver_each_message_once() -> anyhow::Result<()> {
     const MESSAGES: u8 = 10;
     let cluster = Cluster::start_with("trio", 3, &NodeOptions::without_copies())?;
     let leader = cluster.leader()?;
@@ -394,7 +394,7 @@ fn what_a_full_disk_refused_comes_once_when_there_is_room() -> anyhow::Result<()
             publisher.publish(&format!("q/{qos}"), &[number, qos], qos)?;
         }
     }
-    // The other node tries again every half a second.
+    // The sending node retries every 500 ms.
     std::thread::sleep(Duration::from_secs(2));
     disk(full, "off")?;
     let mut away = eventually(Duration::from_secs(20), || {
@@ -415,9 +415,9 @@ fn what_a_full_disk_refused_comes_once_when_there_is_room() -> anyhow::Result<()
     Ok(())
 }
 
-// Found by the chaos suite: the node ended instead.
+// Found by the chaos suite: the node must retry instead of exiting.
 #[test]
-fn a_node_starts_also_when_the_leader_is_lost_meanwhile() -> anyhow::Result<()> {
+fn node_starts_although_the_leader_is_lost_during_startup() -> anyhow::Result<()> {
     let lost = ("FAILPOINTS".to_owned(), "node::seed=2*return->off".to_owned());
     let options = NodeOptions { env: vec![lost], ..NodeOptions::default() };
     let cluster = Cluster::start_with("single", 1, &options)?;
@@ -427,7 +427,7 @@ fn a_node_starts_also_when_the_leader_is_lost_meanwhile() -> anyhow::Result<()> 
 }
 
 #[test]
-fn a_node_whose_journal_has_no_writer_any_more_ends_and_loses_nothing() -> anyhow::Result<()> {
+fn journal_writer_panic_stops_the_node_without_data_loss() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("writer", 1)?;
     let node = &mut cluster.nodes[0];
     node.judge_log();
@@ -437,7 +437,7 @@ fn a_node_whose_journal_has_no_writer_any_more_ends_and_loses_nothing() -> anyho
     let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
     assert_eq!(publisher.publish("q", b"kept", 1)?, 0);
     panic_at(node, "store::round", 1)?;
-    assert!(publisher.publish("q", b"met", 1).is_err(), "nobody keeps it");
+    assert!(publisher.publish("q", b"met", 1).is_err(), "it cannot be stored");
     let (code, log) = node.wait_exit(Duration::from_secs(20))?;
     assert_eq!(code, Some(70), "{log}");
     assert!(log.contains("the writer of the session journal has panicked; the node ends"), "{log}");
@@ -449,7 +449,7 @@ fn a_node_whose_journal_has_no_writer_any_more_ends_and_loses_nothing() -> anyho
 }
 
 #[test]
-fn a_node_whose_disk_stands_still_goes_on_taking_what_others_send() -> anyhow::Result<()> {
+fn node_with_a_stalled_disk_still_receives_from_peers() -> anyhow::Result<()> {
     let cluster = Cluster::start("still", 3)?;
     let nodes = &cluster.nodes;
     for node in &nodes[1..] {
@@ -462,7 +462,7 @@ fn a_node_whose_disk_stands_still_goes_on_taking_what_others_send() -> anyhow::R
     let mut sender = Client::simple(nodes[1].mqtt_port(), "sender")?;
     let mut publisher = Client::simple(nodes[0].mqtt_port(), "pub")?;
     nodes.iter().try_for_each(|node| disk(node, "pause"))?;
-    // Neither of the others can keep it, so both spools of the first node are to have it.
+    // Neither peer can store this message, so the first node must write it to both spools.
     let kept = std::thread::spawn(move || publisher.publish("q", b"kept", 1));
     let began = Instant::now();
     let mut number = 0u32;
@@ -477,7 +477,7 @@ fn a_node_whose_disk_stands_still_goes_on_taking_what_others_send() -> anyhow::R
 }
 
 #[test]
-fn a_node_ends_when_its_data_folder_is_gone() -> anyhow::Result<()> {
+fn node_exits_when_its_data_folder_is_deleted() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("gone", 1)?;
     let node = &mut cluster.nodes[0];
     node.judge_log();
@@ -487,8 +487,8 @@ fn a_node_ends_when_its_data_folder_is_gone() -> anyhow::Result<()> {
     let mut publisher = Client::simple(node.mqtt_port(), "pub")?;
     assert_eq!(publisher.publish("q", b"kept", 1)?, 0);
     fs::remove_dir_all(node.data_dir())?;
-    // Refused, or not answered any more.
-    assert!(!matches!(publisher.publish("q", b"lost", 1), Ok(0)), "nothing would keep it");
+    // The publish is either refused or not acknowledged at all.
+    assert!(!matches!(publisher.publish("q", b"lost", 1), Ok(0)), "it cannot be stored");
     let (code, log) = node.wait_exit(Duration::from_secs(20))?;
     assert_eq!(code, Some(70), "{log}");
     assert!(log.contains("FATAL"), "{log}");

@@ -1,4 +1,4 @@
-//! One real node: everyday use, its settings and files, and the service manager and monitoring around it.
+//! Tests with one real node: basic use, settings, data files, service manager and monitoring.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod basics;

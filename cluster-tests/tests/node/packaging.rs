@@ -1,4 +1,5 @@
-//! The files of `deploy/` fit the program: what they name exists and works.
+//! The files in `deploy/` match the binary: the settings, flags and paths that they use exist and
+//! work.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 use std::path::{Path, PathBuf};
@@ -15,12 +16,12 @@ fn read(path: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(repository().join(path)).with_context(|| path.to_owned())
 }
 
-fn told(output: &Output) -> String {
+fn describe(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
 }
 
-/// Lines of an environment file that set something, those that stand there as examples too.
+/// Returns the assignments in an environment file, including commented-out examples.
 fn settings_of(text: &str) -> Vec<(&str, &str)> {
     let lines = text.lines().map(|line| line.strip_prefix('#').unwrap_or(line));
     let variable = |name: &str| name.bytes().all(|b| b.is_ascii_uppercase() || b == b'_');
@@ -39,7 +40,7 @@ fn the_sample_environment_names_settings_that_exist() -> anyhow::Result<()> {
         command.args(["config", "check", "deploy/spanmq.conf"]).current_dir(repository());
         Ok(command.envs(variables.iter().copied()).output()?)
     };
-    // What it names below /etc is put elsewhere.
+    // Redirect the file paths below `/etc/spanmq` to a temporary folder.
     let dir = tempfile::tempdir()?;
     std::fs::write(dir.path().join("admin-password"), "a-password-of-tests")?;
     std::fs::write(dir.path().join("api-keys"), "")?;
@@ -48,16 +49,16 @@ fn the_sample_environment_names_settings_that_exist() -> anyhow::Result<()> {
         ours.iter().map(|(name, value)| (*name, value.replace("/etc/spanmq/", &there))).collect();
     let moved: Vec<(&str, &str)> = moved.iter().map(|(name, value)| (*name, &**value)).collect();
     let output = check(&moved)?;
-    let names_one = moved.iter().any(|(name, _)| told(&output).contains(name));
-    anyhow::ensure!(output.status.success() && !names_one, "{}", told(&output));
-    // So that the check would find one.
+    let names_one = moved.iter().any(|(name, _)| describe(&output).contains(name));
+    anyhow::ensure!(output.status.success() && !names_one, "{}", describe(&output));
+    // Negative control: `config check` does report an unknown variable.
     let output = check(&[("SPANMQ_NODE__NAMEX", "x")])?;
-    anyhow::ensure!(told(&output).contains("SPANMQ_NODE__NAMEX"), "{}", told(&output));
+    anyhow::ensure!(describe(&output).contains("SPANMQ_NODE__NAMEX"), "{}", describe(&output));
     Ok(())
 }
 
 #[test]
-fn the_flags_of_unit_environment_and_image_are_those_of_the_program() -> anyhow::Result<()> {
+fn flags_in_the_systemd_files_and_dockerfile_exist() -> anyhow::Result<()> {
     let help = Command::new(binary()?).args(["start", "--help"]).output()?;
     let help = String::from_utf8_lossy(&help.stdout).into_owned();
     let unit = read("deploy/systemd/spanmq.service")?;
@@ -81,7 +82,7 @@ fn the_flags_of_unit_environment_and_image_are_those_of_the_program() -> anyhow:
 
 #[test]
 #[allow(clippy::print_stderr, reason = "says what was not checked")]
-fn systemd_takes_the_unit() -> anyhow::Result<()> {
+fn systemd_analyze_accepts_the_unit_file() -> anyhow::Result<()> {
     if Command::new("systemd-analyze").arg("--version").output().is_err() {
         eprintln!("systemd-analyze is not installed: the unit is not checked here");
         return Ok(());
@@ -93,14 +94,14 @@ fn systemd_takes_the_unit() -> anyhow::Result<()> {
     std::fs::write(&path, here)?;
     let verify = |path: &Path| Command::new("systemd-analyze").arg("verify").arg(path).output();
     let output = verify(&path)?;
-    anyhow::ensure!(output.status.success() && output.stderr.is_empty(), "{}", told(&output));
+    anyhow::ensure!(output.status.success() && output.stderr.is_empty(), "{}", describe(&output));
     std::fs::write(&path, unit.replace("Type=notify", "Type=notifyx"))?;
-    anyhow::ensure!(!verify(&path)?.stderr.is_empty(), "a wrong unit is not found");
+    anyhow::ensure!(!verify(&path)?.stderr.is_empty(), "an invalid unit was not detected");
     Ok(())
 }
 
 #[test]
-fn the_health_check_of_the_image_tells_a_node_that_answers_from_none() -> anyhow::Result<()> {
+fn docker_health_check_passes_only_for_a_responding_api() -> anyhow::Result<()> {
     let cluster = Cluster::start("healthy", 1)?;
     let port = cluster.nodes[0].addresses().api.port();
     let check = |port: u16| {
@@ -108,8 +109,8 @@ fn the_health_check_of_the_image_tells_a_node_that_answers_from_none() -> anyhow
         Command::new("bash").arg(script).env("HEALTH_PORT", port.to_string()).output()
     };
     let output = check(port)?;
-    anyhow::ensure!(output.status.success(), "{}", told(&output));
-    // The MQTT port accepts, and speaks no HTTP.
+    anyhow::ensure!(output.status.success(), "{}", describe(&output));
+    // The check must fail on the MQTT port, which accepts connections but does not speak HTTP.
     anyhow::ensure!(!check(cluster.nodes[0].mqtt_port())?.status.success());
     drop(cluster);
     anyhow::ensure!(!check(port)?.status.success());
@@ -117,7 +118,7 @@ fn the_health_check_of_the_image_tells_a_node_that_answers_from_none() -> anyhow
 }
 
 #[test]
-fn completions_are_scripts_that_know_every_command() -> anyhow::Result<()> {
+fn shell_completions_are_valid_and_list_the_commands() -> anyhow::Result<()> {
     for shell in ["bash", "zsh", "fish"] {
         let output = Command::new(binary()?).args(["completions", shell]).output()?;
         let script = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -129,7 +130,7 @@ fn completions_are_scripts_that_know_every_command() -> anyhow::Result<()> {
             let path = dir.path().join("spanmq.bash");
             std::fs::write(&path, &output.stdout)?;
             let checked = Command::new("bash").arg("-n").arg(&path).output()?;
-            anyhow::ensure!(checked.status.success(), "{}", told(&checked));
+            anyhow::ensure!(checked.status.success(), "{}", describe(&checked));
         }
     }
     Ok(())
@@ -144,6 +145,6 @@ fn nested_commands_have_man_pages_with_their_examples() -> anyhow::Result<()> {
     let (_, examples) = page.split_once(".SH EXAMPLES\n.nf\n").context("no examples")?;
     assert!(examples.contains(r"spanmq cluster drain \-\-cancel"), "{page}");
     let refused = man(&dir.path().join("spanmq.1"))?;
-    assert!(!refused.status.success() && told(&refused).contains("name a writable folder"));
+    assert!(!refused.status.success() && describe(&refused).contains("name a writable folder"));
     Ok(())
 }

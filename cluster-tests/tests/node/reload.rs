@@ -1,4 +1,4 @@
-//! SIGHUP: rules that were taken away end what they allowed (A7).
+//! Reloading on SIGHUP. Removing a rule also revokes the access that it granted (A7).
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use nix::sys::signal::Signal;
 const ALL: &str = "{allow, all, all, [\"#\"]}.\n";
 const LESS: &str = "{deny, all, all, [\"secret/#\"]}.\n{allow, all, all, [\"#\"]}.\n";
 
-// A7, A8
+// Rules A7 and A8 of docs/security.md.
 #[test]
-fn a_reload_ends_what_is_forbidden_now_and_a_bad_file_changes_nothing() -> anyhow::Result<()> {
+fn acl_reload_revokes_subscriptions_and_ignores_an_invalid_file() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let rules = dir.path().join("acl.conf");
     std::fs::write(&rules, ALL)?;
@@ -33,7 +33,7 @@ fn a_reload_ends_what_is_forbidden_now_and_a_bad_file_changes_nothing() -> anyho
     eventually(Duration::from_secs(10), || {
         node.log().contains("the former ones hold").then_some(()).context("not refused yet")
     })?;
-    assert_eq!(client.publish("secret/1", b"y", 1)?, 0, "the former rules hold");
+    assert_eq!(client.publish("secret/1", b"y", 1)?, 0, "the old rules still apply");
     client.payload()?;
 
     std::fs::write(&rules, LESS)?;
@@ -43,12 +43,12 @@ fn a_reload_ends_what_is_forbidden_now_and_a_bad_file_changes_nothing() -> anyho
         anyhow::ensure!(code == 0x87, "PUBACK 0x{code:02x}");
         Ok(())
     })?;
-    // What is shown is what is in force.
+    // The REST API shows the rules that are in effect.
     let shown = node.rest().get("/authorization/rules")?.expect(200)?;
     assert_eq!(shown[0]["files"][0]["text"], LESS, "{shown}");
     let mut other = Client::simple(node.mqtt_port(), "other")?;
     assert_eq!(other.subscribe_with(&[("secret/1", 1)], &[])?, [0x87]);
-    // Nobody is subscribed any more, and the connection stays.
+    // The forbidden subscription is removed, but the client stays connected.
     let left = client.payloads_until_silence()?;
     assert!(left.iter().all(|payload| payload == b"z"), "{left:?}");
     other.subscribe("open", 0)?;
@@ -57,7 +57,8 @@ fn a_reload_ends_what_is_forbidden_now_and_a_bad_file_changes_nothing() -> anyho
     Ok(())
 }
 
-/// A new certificate of `localhost` in the places of the old one; gives its text.
+/// Writes a new `localhost` certificate and key over the old files, and returns the certificate's
+/// PEM.
 fn renew(dir: &std::path::Path) -> anyhow::Result<String> {
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(vec!["localhost".into()])?.self_signed(&key)?;
@@ -80,7 +81,7 @@ fn write_user(dir: &std::path::Path, user: &str) -> std::io::Result<()> {
     std::fs::write(dir.join("users.csv"), format!("user_id,password,is_superuser\n{user},false\n"))
 }
 
-/// Knows one user, and listens with TLS.
+/// Starts a node that requires authentication, with one user and a TLS listener.
 fn closed_node(dir: &std::path::Path) -> anyhow::Result<Node> {
     write_user(dir, "ann,first")?;
     renew(dir)?;
@@ -97,7 +98,7 @@ fn closed_node(dir: &std::path::Path) -> anyhow::Result<Node> {
 }
 
 #[test]
-fn users_certificates_and_the_log_level_follow_and_the_rest_is_named() -> anyhow::Result<()> {
+fn reload_applies_users_certificates_and_log_level_and_lists_other_changes() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let node = closed_node(dir.path())?;
     let login = |user: &str, password: &str| {
@@ -133,9 +134,9 @@ fn users_certificates_and_the_log_level_follow_and_the_rest_is_named() -> anyhow
     assert_eq!(count("users reloaded"), 1);
     node.signal(Signal::SIGHUP)?;
     named(2)?;
-    assert_eq!(count("users reloaded"), 1, "that is no warning");
+    assert_eq!(count("users reloaded"), 1, "info lines are no longer logged");
 
-    // A file that cannot be read changes nothing.
+    // A configuration file with a syntax error changes nothing.
     std::fs::write(dir.path().join("spanmq.conf"), "mqtt { max_inflight = }")?;
     node.signal(Signal::SIGHUP)?;
     eventually(Duration::from_secs(20), || {
@@ -145,7 +146,7 @@ fn users_certificates_and_the_log_level_follow_and_the_rest_is_named() -> anyhow
 }
 
 #[test]
-fn keys_of_the_api_end_with_their_line() -> anyhow::Result<()> {
+fn api_key_is_revoked_when_removed_from_the_bootstrap_file() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let options = NodeOptions {
         name: "n1@127.0.0.1".into(),
@@ -188,7 +189,7 @@ fn keys_of_the_api_end_with_their_line() -> anyhow::Result<()> {
 }
 
 #[test]
-fn who_has_not_been_here_since_a_restart_keeps_his_name_and_what_it_allows() -> anyhow::Result<()> {
+fn offline_session_keeps_username_and_permissions_after_a_restart() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut node = closed_node(dir.path())?;
     let ann = Connect::new("c").persistent().login("ann", "first");

@@ -1,4 +1,4 @@
-//! A node under a service manager: it says when it serves, that it lives, and that it ends.
+//! A node under a service manager: readiness, watchdog and shutdown notifications.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 use std::os::unix::net::UnixDatagram;
@@ -10,21 +10,21 @@ use cluster_tests::harness::{Node, NodeOptions, Rest, binary, eventually};
 use nix::sys::signal::Signal;
 
 const LIMIT: Duration = Duration::from_secs(20);
-/// What the manager asks for; the node tells twice as often.
+/// The watchdog timeout that the service manager sets. The node pings at half this interval.
 const WATCHDOG: Duration = Duration::from_millis(600);
 
-/// What systemd's socket receives.
+/// A stand-in for systemd's notification socket.
 struct Manager(UnixDatagram);
 
 impl Manager {
     fn next(&self) -> anyhow::Result<String> {
         let mut bytes = [0; 1024];
-        let len = self.0.recv(&mut bytes).context("the node says nothing")?;
+        let len = self.0.recv(&mut bytes).context("no notification from the node")?;
         Ok(String::from_utf8_lossy(&bytes[..len]).into_owned())
     }
 
-    /// Skips signs of life and gives the next other message.
-    fn next_news(&self) -> anyhow::Result<String> {
+    /// Returns the next notification that is not a watchdog ping.
+    fn next_status(&self) -> anyhow::Result<String> {
         loop {
             let text = self.next()?;
             if text.trim() != "WATCHDOG=1" {
@@ -57,14 +57,14 @@ fn managed(
 }
 
 #[test]
-fn a_node_tells_systemd_when_it_serves_and_when_it_ends() -> anyhow::Result<()> {
+fn node_notifies_systemd_when_ready_and_when_stopping() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let (manager, mut node) = managed(&dir, false, &["--dev", "--init"])?;
     node.spawn()?;
     let text = manager.next()?;
     anyhow::ensure!(text.lines().any(|line| line == "READY=1"), "{text}");
     anyhow::ensure!(text.lines().any(|line| line.starts_with("STATUS=")), "{text}");
-    // Ready means that it serves now, not soon.
+    // After `READY=1` the node must already be serving requests.
     node.wait_ready()?;
     anyhow::ensure!(node.rest().get("/livez")?.status == 200);
     node.stop()?;
@@ -74,25 +74,25 @@ fn a_node_tells_systemd_when_it_serves_and_when_it_ends() -> anyhow::Result<()> 
 }
 
 #[test]
-fn the_watchdog_is_fed_until_the_node_hangs_and_again_when_it_goes_on() -> anyhow::Result<()> {
+fn watchdog_pings_stop_while_the_node_is_paused_and_then_resume() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let (manager, mut node) = managed(&dir, true, &["--dev", "--init"])?;
     node.start()?;
-    let ready = manager.next_news()?;
+    let ready = manager.next_status()?;
     anyhow::ensure!(ready.contains("READY=1"), "{ready}");
     for _ in 0..3 {
-        let sign = manager.next()?;
-        anyhow::ensure!(sign.trim() == "WATCHDOG=1", "{sign}");
+        let ping = manager.next()?;
+        anyhow::ensure!(ping.trim() == "WATCHDOG=1", "{ping}");
     }
     node.signal(Signal::SIGSTOP)?;
     manager.0.set_read_timeout(Some(WATCHDOG * 2))?;
-    // At most one sign was on its way when it stopped.
+    // At most one watchdog ping was in flight when the node was paused.
     let silent = manager.next().is_err() || manager.next().is_err();
     node.signal(Signal::SIGCONT)?;
-    anyhow::ensure!(silent, "a stopped process gives signs of life");
+    anyhow::ensure!(silent, "a paused node still sends watchdog pings");
     manager.0.set_read_timeout(Some(LIMIT))?;
-    let sign = manager.next()?;
-    anyhow::ensure!(sign.trim() == "WATCHDOG=1", "{sign}");
+    let ping = manager.next()?;
+    anyhow::ensure!(ping.trim() == "WATCHDOG=1", "{ping}");
     node.stop()
 }
 
@@ -102,7 +102,7 @@ fn a_node_that_waits_for_its_cluster_feeds_the_watchdog_and_survives_a_reload() 
     let dir = tempfile::tempdir()?;
     let (manager, mut node) = managed(&dir, true, &[])?;
     node.spawn()?;
-    let news = manager.next_news()?;
+    let news = manager.next_status()?;
     anyhow::ensure!(news.contains("not serving yet"), "{news}");
     node.signal(Signal::SIGHUP)?;
     for _ in 0..5 {
@@ -112,7 +112,7 @@ fn a_node_that_waits_for_its_cluster_feeds_the_watchdog_and_survives_a_reload() 
 }
 
 #[test]
-fn a_port_in_use_is_named_with_its_setting_before_any_data_is_written() -> anyhow::Result<()> {
+fn port_conflict_names_the_setting_before_any_data_is_written() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let data = dir.path().join("data");
     let other = std::net::TcpListener::bind("127.0.0.1:0")?;
@@ -128,23 +128,23 @@ fn a_port_in_use_is_named_with_its_setting_before_any_data_is_written() -> anyho
         for (flag, key) in ports {
             start.args([flag, if key == setting { &taken } else { "127.0.0.1:0" }]);
         }
-        let told = String::from_utf8(start.output()?.stderr)?;
-        let last = told.lines().last().unwrap_or_default();
-        assert!(last.contains(&taken) && last.contains(setting), "{told}");
+        let error_text = String::from_utf8(start.output()?.stderr)?;
+        let last = error_text.lines().last().unwrap_or_default();
+        assert!(last.contains(&taken) && last.contains(setting), "{error_text}");
         assert!(!data.exists());
     }
     Ok(())
 }
 
 #[test]
-fn a_node_whose_log_nobody_reads_serves_all_the_same() -> anyhow::Result<()> {
+fn node_keeps_serving_when_its_log_pipe_is_full() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let any = "127.0.0.1:0";
     let mut node = Command::new(binary()?)
         .args(["start", "--dev", "--init", "--exit-with-stdin", "--listen-mqtt", any])
         .args(["--listen-api", any, "--listen-cluster", any, "--data-dir"])
         .arg(dir.path())
-        // Much more than a pipe holds, from every thread.
+        // Trace logging from every thread writes far more than the unread pipe can hold.
         .env("RUST_LOG", "trace")
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

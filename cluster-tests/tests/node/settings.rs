@@ -1,4 +1,4 @@
-//! Settings of the configuration file, each seen at work on a real node.
+//! Checks the effect of configuration file settings on a real node.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -18,8 +18,8 @@ fn one(name: &str, config: &str) -> anyhow::Result<Cluster> {
     Cluster::start_with(name, 1, &options)
 }
 
-/// Code and properties of the CONNACK.
-fn hello(port: u16, connect: &Connect) -> anyhow::Result<(u8, Vec<Property>)> {
+/// Connects, and returns the reason code and properties of the CONNACK.
+fn connack(port: u16, connect: &Connect) -> anyhow::Result<(u8, Vec<Property>)> {
     match Client::try_connect(port, connect)?.1 {
         Packet::ConnAck { code, properties, .. } => Ok((code, properties)),
         other => anyhow::bail!("{other:?}"),
@@ -27,7 +27,7 @@ fn hello(port: u16, connect: &Connect) -> anyhow::Result<(u8, Vec<Property>)> {
 }
 
 #[test]
-fn what_clients_may_use() -> anyhow::Result<()> {
+fn mqtt_feature_limits_are_announced_and_enforced() -> anyhow::Result<()> {
     let cluster = one(
         "offers",
         "mqtt { max_qos_allowed = 1, retain_available = false, wildcard_subscription = false
@@ -36,7 +36,7 @@ fn what_clients_may_use() -> anyhow::Result<()> {
          limits.accept_rate = 1000\n",
     )?;
     let port = cluster.nodes[0].mqtt_port();
-    let (code, told) = hello(port, &Connect::new("a").property(Property::Byte(0x19, 1)))?;
+    let (code, announced) = connack(port, &Connect::new("a").property(Property::Byte(0x19, 1)))?;
     assert_eq!(code, 0);
     for expected in [
         Property::Byte(0x24, 1),
@@ -45,10 +45,10 @@ fn what_clients_may_use() -> anyhow::Result<()> {
         Property::Byte(0x2a, 0),
         Property::Text(0x1a, "r/".into()),
     ] {
-        assert!(told.contains(&expected), "{expected:?} of {told:?}");
+        assert!(announced.contains(&expected), "{expected:?} of {announced:?}");
     }
-    assert_eq!(hello(port, &Connect::new(&"x".repeat(24)))?.0, 0x85);
-    assert_eq!(hello(port, &Connect::new("w").will("t", b"", 2, false))?.0, 0x9B);
+    assert_eq!(connack(port, &Connect::new(&"x".repeat(24)))?.0, 0x85);
+    assert_eq!(connack(port, &Connect::new("w").will("t", b"", 2, false))?.0, 0x9B);
     let mut client = Client::simple(port, "c")?;
     let filters = [("a/+", 0), ("a/b", 2), ("$share/g/a", 0)];
     assert_eq!(client.subscribe_with(&filters, &[])?, [0xA2, 1, 0x9E]);
@@ -65,7 +65,7 @@ fn what_clients_may_use() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_proxy_in_front_of_a_listener() -> anyhow::Result<()> {
+fn proxy_protocol_sets_the_client_address() -> anyhow::Result<()> {
     let cluster =
         one("lb", "listeners.tcp.lb { bind = \"127.0.0.1:0\", proxy_protocol = true }\n")?;
     let node = &cluster.nodes[0];
@@ -80,7 +80,7 @@ fn a_proxy_in_front_of_a_listener() -> anyhow::Result<()> {
 }
 
 #[test]
-fn web_sockets_from_allowed_pages_only() -> anyhow::Result<()> {
+fn websocket_listener_rejects_origins_that_are_not_allowed() -> anyhow::Result<()> {
     let cluster = one(
         "ws",
         "listeners.ws.page { bind = \"127.0.0.1:0\"
@@ -119,7 +119,7 @@ fn server(node: &Node) -> anyhow::Result<Value> {
 }
 
 #[test]
-fn links_of_the_file_are_changed_in_the_file() -> anyhow::Result<()> {
+fn links_from_the_config_file_cannot_be_changed_through_rest() -> anyhow::Result<()> {
     let mut cluster = one("filed", &link("127.0.0.1:9"))?;
     let node = &mut cluster.nodes[0];
     assert_eq!(server(node)?, "127.0.0.1:9");
@@ -140,11 +140,11 @@ fn links_of_the_file_are_changed_in_the_file() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Any certificate will do: what is looked at is whether and how TLS is spoken.
+/// Accepts any server certificate, because the tests only check which TLS versions work.
 #[derive(Debug)]
-struct Anybody(rustls::crypto::CryptoProvider);
+struct AcceptAnyCertificate(rustls::crypto::CryptoProvider);
 
-impl rustls::client::danger::ServerCertVerifier for Anybody {
+impl rustls::client::danger::ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &rustls::pki_types::CertificateDer<'_>,
@@ -181,7 +181,7 @@ impl rustls::client::danger::ServerCertVerifier for Anybody {
     }
 }
 
-/// First line of the answer to `/livez`.
+/// Requests `/livez` with the given TLS version, and returns the start of the HTTP status line.
 fn livez(
     address: SocketAddr,
     version: &'static rustls::SupportedProtocolVersion,
@@ -190,7 +190,7 @@ fn livez(
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider.clone()))
         .with_protocol_versions(&[version])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
         .with_no_client_auth();
     let name = ServerName::try_from("localhost")?;
     let connection = rustls::ClientConnection::new(Arc::new(config), name)?;
@@ -204,7 +204,7 @@ fn livez(
 }
 
 #[test]
-fn https_alone_with_the_versions_that_are_set() -> anyhow::Result<()> {
+fn https_only_api_accepts_only_the_configured_tls_versions() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let key = rcgen::KeyPair::generate()?;
     let certificate = rcgen::CertificateParams::new(vec!["localhost".into()])?.self_signed(&key)?;
@@ -237,7 +237,7 @@ fn https_alone_with_the_versions_that_are_set() -> anyhow::Result<()> {
 }
 
 #[test]
-fn expired_retained_messages_are_cleared_away() -> anyhow::Result<()> {
+fn expired_retained_messages_are_deleted() -> anyhow::Result<()> {
     let cluster =
         one("cleared", "retainer { msg_expiry_interval = 1s, msg_clear_interval = 1s }\n")?;
     let node = &cluster.nodes[0];
@@ -256,9 +256,9 @@ fn expired_retained_messages_are_cleared_away() -> anyhow::Result<()> {
     })
 }
 
-// L8
+// Rule L8 of docs/limits.md.
 #[test]
-fn a_full_queue_of_a_session_is_refused_counted_and_an_alarm() -> anyhow::Result<()> {
+fn full_session_queue_refuses_and_counts_publishes_and_raises_an_alarm() -> anyhow::Result<()> {
     let cluster = one(
         "full",
         "mqtt.max_mqueue_len = 1\nlimits { session_stored_messages = 1, session_overflow = drop_newest }\n",
@@ -285,7 +285,7 @@ fn a_full_queue_of_a_session_is_refused_counted_and_an_alarm() -> anyhow::Result
 }
 
 #[test]
-fn a_session_whose_node_is_gone_is_refused_until_it_returns() -> anyhow::Result<()> {
+fn orphan_refuse_rejects_a_session_until_its_node_restarts() -> anyhow::Result<()> {
     let config = Some("session.orphan = refuse\n".to_owned());
     let mut cluster =
         Cluster::start_with("orphan", 3, &NodeOptions { config, ..NodeOptions::without_copies() })?;
@@ -294,12 +294,12 @@ fn a_session_whose_node_is_gone_is_refused_until_it_returns() -> anyhow::Result<
     client.subscribe("t", 1)?;
     cluster.nodes[2].kill();
     let port = cluster.nodes[0].mqtt_port();
-    assert_eq!(hello(port, &connect)?.0, 0x88);
-    // A new session is not concerned.
-    assert_eq!(hello(port, &Connect::new("other").persistent())?.0, 0);
+    assert_eq!(connack(port, &connect)?.0, 0x88);
+    // New sessions are not affected.
+    assert_eq!(connack(port, &Connect::new("other").persistent())?.0, 0);
     cluster.nodes[2].start()?;
     eventually(SETTLE, || {
-        let (code, _) = hello(port, &connect)?;
+        let (code, _) = connack(port, &connect)?;
         anyhow::ensure!(code == 0, "CONNACK {code:#x}");
         Ok(())
     })

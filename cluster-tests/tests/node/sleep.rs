@@ -1,4 +1,4 @@
-//! A machine that slept for two hours, with all that ran on it: time has gone on.
+//! Simulates a machine that was suspended for two hours. Expiry timers must count that time.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use cluster_tests::harness::{Cluster, eventually};
 use serde_json::json;
 
 const SETTLE: Duration = Duration::from_secs(30);
-/// Message Expiry Interval: a minute.
+/// A Message Expiry Interval of one minute.
 const A_MINUTE: Property = Property::Four(0x02, 60);
 
 fn sleep(cluster: &Cluster) -> anyhow::Result<()> {
@@ -19,7 +19,7 @@ fn sleep(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_is_published_after_it_has_its_time_here_and_over_a_link() -> anyhow::Result<()> {
+fn message_published_after_a_suspend_does_not_expire_early() -> anyhow::Result<()> {
     let (a, b) = linked(&Setup::default(), 1, 1, &["g/#"])?;
     let mut subscriber = Client::simple(b.nodes[0].mqtt_port(), "sub")?;
     subscriber.subscribe("g/#", 1)?;
@@ -28,7 +28,7 @@ fn what_is_published_after_it_has_its_time_here_and_over_a_link() -> anyhow::Res
     sleep(&a)?;
     sleep(&b)?;
     let id = publisher.send_publish("g/kept", b"fresh", 1, true, &[A_MINUTE])?;
-    assert_eq!(publisher.finish_publish(id, 1)?, 0, "its connection is not to blame");
+    assert_eq!(publisher.finish_publish(id, 1)?, 0, "the connection survives the suspend");
     assert_eq!(subscriber.payload()?, b"fresh");
     let mut late = Client::simple(a.nodes[0].mqtt_port(), "late")?;
     late.subscribe("g/kept", 0)?;
@@ -37,7 +37,7 @@ fn what_is_published_after_it_has_its_time_here_and_over_a_link() -> anyhow::Res
 }
 
 #[test]
-fn what_had_an_hour_is_over_and_what_had_a_day_is_not() -> anyhow::Result<()> {
+fn suspend_expires_only_sessions_and_messages_with_shorter_lifetimes() -> anyhow::Result<()> {
     let cluster = Cluster::start("slept", 1)?;
     let port = cluster.nodes[0].mqtt_port();
     let hour = Connect::new("hour").persistent();
@@ -63,7 +63,7 @@ fn what_had_an_hour_is_over_and_what_had_a_day_is_not() -> anyhow::Result<()> {
     sessions_become(2)?;
     sleep(&cluster)?;
     sessions_become(1)?;
-    assert!(!Client::connect(port, &hour)?.1, "the session of an hour has expired");
+    assert!(!Client::connect(port, &hour)?.1, "the one-hour session has expired");
     let (mut client, present) = Client::connect(port, &day)?;
     assert!(present);
     assert_eq!(client.payload()?, b"lasting");

@@ -1,7 +1,8 @@
-//! SIGKILL at random moments under load: nothing acknowledged is lost, QoS 2 is never doubled,
-//! the order of each publisher and QoS is kept (docs/guarantees.md).
+//! SIGKILL at random moments under load: no acknowledged message is lost, QoS 2 is never
+//! duplicated, and order holds per publisher and QoS (docs/guarantees.md).
 //!
-//! `SPANMQ_KILLS` says how often each of the nodes dies (8, so that CI stays short), `SPANMQ_SEED` repeats a run.
+//! `SPANMQ_KILLS` sets how often each node is killed (default 8, to keep CI short). `SPANMQ_SEED`
+//! replays a run.
 
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -17,32 +18,32 @@ use rand::{Rng as _, SeedableRng as _};
 mod rolling;
 
 const KILLS: u32 = 8;
-/// Nodes with clients of their own that are killed at the same time.
-const AT_A_TIME: u64 = 3;
+/// Number of independent single-node runs, each with its own clients, that execute in parallel.
+const PARALLEL_RUNS: u64 = 3;
 
 #[test]
-fn nothing_acknowledged_is_lost_or_doubled_or_reordered_by_kill_9() -> anyhow::Result<()> {
+fn kill_9_never_loses_duplicates_or_reorders_acknowledged_messages() -> anyhow::Result<()> {
     let seed = setting("SPANMQ_SEED")?.unwrap_or_else(|| {
         SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_secs())
     });
     let kills = setting("SPANMQ_KILLS")?.map_or(KILLS, |kills| kills as u32);
-    // Several at a time: what is slow finds races that a quiet machine hides.
-    let seeds: Vec<u64> = (0..AT_A_TIME).map(|n| seed.wrapping_add(n)).collect();
-    told(&format!("seeds {seeds:?}, {kills} kills each"));
+    // Parallel runs slow the machine down, which exposes races that an idle machine hides.
+    let seeds: Vec<u64> = (0..PARALLEL_RUNS).map(|n| seed.wrapping_add(n)).collect();
+    report(&format!("seeds {seeds:?}, {kills} kills each"));
     thread::scope(|scope| {
         let runs: Vec<_> = seeds.iter().map(|seed| scope.spawn(|| run(*seed, kills))).collect();
         runs.into_iter().try_for_each(|run| joined(run.join()))
     })
-    .with_context(|| format!("SPANMQ_SEED={seed} SPANMQ_KILLS={kills} repeats it"))
+    .with_context(|| format!("SPANMQ_SEED={seed} SPANMQ_KILLS={kills} replays this run"))
 }
 
 fn setting(name: &str) -> anyhow::Result<Option<u64>> {
     let Ok(text) = std::env::var(name) else { return Ok(None) };
-    Ok(Some(text.parse().with_context(|| format!("{name}={text} is no number"))?))
+    Ok(Some(text.parse().with_context(|| format!("{name}={text} is not a number"))?))
 }
 
 #[expect(clippy::print_stderr, reason = "a run is of no use without its seed")]
-fn told(text: &str) {
+fn report(text: &str) {
     eprintln!("kill9: {text}");
 }
 
@@ -54,12 +55,12 @@ fn run(seed: u64, kills: u32) -> anyhow::Result<()> {
         kill_again_and_again(node, &load, seed, kills)
     })?;
     let resent = load.resent.load(Ordering::Relaxed);
-    told(&format!(
+    report(&format!(
         "{} messages, {resent} sent again, {} connections",
         outcome.messages(),
         load.connections()
     ));
-    ensure!(resent > 0 || kills == 0, "no kill hit a message on its way; the load is too small");
+    ensure!(resent > 0 || kills == 0, "no kill hit an in-flight message; the load is too small");
     outcome.check()
 }
 
@@ -73,7 +74,7 @@ fn subscribers() -> Vec<Subscriber> {
         Subscriber::new("all-v3", Version::V311, "kill9/#", 2),
         Subscriber::new("all-v5", Version::V5, "kill9/#", 2),
         Subscriber::new("half-v5", Version::V5, "kill9/V5/+", 1),
-        // Comes when all is over, and finds everything in its session.
+        // These subscribers stay offline until the load ends, and must find every message queued.
         Subscriber::new("late-v3", Version::V311, "kill9/V311/2", 2).absent(),
         Subscriber::new("late-v5", Version::V5, "kill9/V5/2", 2).absent(),
     ]
@@ -85,7 +86,7 @@ fn kill_again_and_again(node: &mut Node, load: &Load, seed: u64, kills: u32) -> 
     for number in 1..=kills {
         load.pause(Duration::from_millis(random.random_range(20..700)))?;
         node.kill();
-        // Some come while the node reads its journal.
+        // Sometimes kill the node again during startup, while it replays its journal.
         while random.random_ratio(1, 4) {
             node.spawn()?;
             load.pause(Duration::from_millis(random.random_range(1..250)))?;
@@ -96,8 +97,8 @@ fn kill_again_and_again(node: &mut Node, load: &Load, seed: u64, kills: u32) -> 
     load.pause(Duration::from_millis(300))
 }
 
-/// Starts the node on the ports of its first run; while it was away, somebody's outgoing connection
-/// may have been given one of them.
+/// Starts the node on its original ports. Retries, because an outgoing connection may have been
+/// assigned one of them while the node was down.
 fn start(node: &mut Node, load: &Load) -> anyhow::Result<()> {
     for _ in 0..50 {
         match node.start() {
@@ -108,5 +109,5 @@ fn start(node: &mut Node, load: &Load) -> anyhow::Result<()> {
             other => return other,
         }
     }
-    bail!("somebody else keeps a port of the node")
+    bail!("another process holds one of the node's ports")
 }

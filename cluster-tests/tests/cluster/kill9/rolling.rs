@@ -10,7 +10,7 @@ use cluster_tests::harness::{Cluster, on_node};
 use cluster_tests::streams::{self, Load, Publisher, Subscriber};
 use serde_json::json;
 
-use super::told;
+use super::report;
 
 #[test]
 fn a_rolling_restart_loses_nothing_acknowledged() -> anyhow::Result<()> {
@@ -23,10 +23,10 @@ fn a_rolling_restart_without_copies_loses_nothing_acknowledged() -> anyhow::Resu
         .check_complete()
 }
 
-// Clients that are sent away by one node are on their way into another one when that stops.
+// Clients that one node has drained are connecting to a second node at the moment it stops.
 #[test]
-fn a_node_that_stops_while_clients_come_loses_nothing_acknowledged() -> anyhow::Result<()> {
-    under_load(Cluster::start("stopping", 3)?, stop_while_clients_come)?.check_complete()
+fn stopping_a_node_while_clients_connect_loses_nothing_acknowledged() -> anyhow::Result<()> {
+    under_load(Cluster::start("stopping", 3)?, stop_while_clients_connect)?.check_complete()
 }
 
 fn under_load(
@@ -43,7 +43,7 @@ fn under_load(
     let outcome = streams::run(&load, publishers.into(), subscribers.into(), || {
         restart(&mut cluster, &load)
     })?;
-    told(&format!(
+    report(&format!(
         "{}: {} messages, {} connections",
         cluster.name,
         outcome.messages(),
@@ -54,16 +54,16 @@ fn under_load(
 
 fn restart_all(cluster: &mut Cluster, load: &Load) -> anyhow::Result<()> {
     load.wait_running()?;
-    for place in 0..cluster.nodes.len() {
-        let (name, other) = (cluster.nodes[place].options.name.clone(), (place + 1) % 3);
-        on_node(&cluster.nodes[place], &["cluster", "drain", "--timeout", "30s"], 0)
+    for index in 0..cluster.nodes.len() {
+        let (name, other) = (cluster.nodes[index].options.name.clone(), (index + 1) % 3);
+        on_node(&cluster.nodes[index], &["cluster", "drain", "--timeout", "30s"], 0)
             .with_context(|| name.clone())?;
-        let ready = cluster.nodes[place].rest().get("/readyz")?;
-        ensure!(ready.status == 503, "{name} is drained and ready: {}", ready.text);
+        let ready = cluster.nodes[index].rest().get("/readyz")?;
+        ensure!(ready.status == 503, "{name} is drained but still ready: {}", ready.text);
         let view = cluster.nodes[other].rest().get("/cluster")?.expect(200)?;
-        ensure!(view["leader"] != *name, "{name} is drained and leads");
-        cluster.nodes[place].stop()?;
-        cluster.nodes[place].start()?;
+        ensure!(view["leader"] != *name, "{name} is drained but still the leader");
+        cluster.nodes[index].stop()?;
+        cluster.nodes[index].start()?;
         let healthy = ["cluster", "status", "--wait", "healthy", "--timeout", "30s"];
         on_node(&cluster.nodes[other], &healthy, 0).with_context(|| name.clone())?;
         load.pause(Duration::from_millis(300))?;
@@ -71,7 +71,7 @@ fn restart_all(cluster: &mut Cluster, load: &Load) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn stop_while_clients_come(cluster: &mut Cluster, load: &Load) -> anyhow::Result<()> {
+fn stop_while_clients_connect(cluster: &mut Cluster, load: &Load) -> anyhow::Result<()> {
     for round in 0..6 {
         load.wait_running()?;
         let (from, to) = (round % 3, (round + 1) % 3);

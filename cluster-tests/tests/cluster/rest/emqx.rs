@@ -1,11 +1,12 @@
-//! What scripts and clients that were written for EMQX use: pages, filters, routes and topic prefixes.
+//! Compatibility with scripts and clients written for EMQX: paging, filters, routes and topic
+//! prefixes.
 
 use anyhow::{Result, ensure};
 use cluster_tests::client::{Client, Connect};
 use cluster_tests::harness::{Cluster, PATIENCE, Rest, eventually};
 use serde_json::json;
 
-/// One field of each row.
+/// Fetches the list at `path`, and returns `field` of every row, joined with spaces.
 fn column(rest: &Rest, path: &str, field: &str) -> Result<String> {
     let page = rest.get(path)?.expect(200)?;
     ensure!(page["meta"]["warnings"].is_null(), "{path}: {page}");
@@ -14,7 +15,7 @@ fn column(rest: &Rest, path: &str, field: &str) -> Result<String> {
 }
 
 /// Five clients on two nodes. Each has a subscription and a retained message.
-fn scene() -> Result<(Cluster, Vec<Client>)> {
+fn cluster_with_clients() -> Result<(Cluster, Vec<Client>)> {
     let cluster = Cluster::start("emqx-scripts", 2)?;
     let connects = [
         (Connect::new("c0").v311(), "t/0", 0),
@@ -34,8 +35,8 @@ fn scene() -> Result<(Cluster, Vec<Client>)> {
 }
 
 #[test]
-fn a_script_that_counts_pages_up_gets_each_row_once_and_ends() -> Result<()> {
-    let (cluster, _clients) = scene()?;
+fn paging_by_number_returns_each_row_once_and_terminates() -> Result<()> {
+    let (cluster, _clients) = cluster_with_clients()?;
     let rest = cluster.nodes[1].rest();
     let lists = [
         ("/clients", "clientid"),
@@ -65,8 +66,8 @@ fn a_script_that_counts_pages_up_gets_each_row_once_and_ends() -> Result<()> {
 }
 
 #[test]
-fn filters_select_rows_and_an_unknown_parameter_is_named() -> Result<()> {
-    let (cluster, _clients) = scene()?;
+fn query_filters_select_rows_and_unknown_parameters_warn() -> Result<()> {
+    let (cluster, _clients) = cluster_with_clients()?;
     let rest = cluster.nodes[0].rest();
     for (query, wanted) in [
         ("/clients?proto_ver=4", "c0"),
@@ -97,7 +98,7 @@ fn filters_select_rows_and_an_unknown_parameter_is_named() -> Result<()> {
 
 #[test]
 fn an_operator_subscribes_unsubscribes_and_kicks_clients_of_another_node() -> Result<()> {
-    let (cluster, mut clients) = scene()?;
+    let (cluster, mut clients) = cluster_with_clients()?;
     let rest = cluster.nodes[1].rest();
     let (subscribe, topic) = ("/clients/c4/subscribe", json!({ "topic": "r/c0" }));
     assert_eq!(rest.post(subscribe, &json!({ "topic": "r/c0", "qos": 1 }))?.expect(200)?["qos"], 1);
@@ -120,7 +121,7 @@ fn an_operator_subscribes_unsubscribes_and_kicks_clients_of_another_node() -> Re
 }
 
 #[test]
-fn the_log_names_a_client_that_uses_a_prefix_of_emqx_once() -> Result<()> {
+fn each_emqx_topic_prefix_is_logged_only_once() -> Result<()> {
     let cluster = Cluster::start("prefixes", 1)?;
     let node = &cluster.nodes[0];
     let mut client = Client::simple(node.mqtt_port(), "old")?;

@@ -1,5 +1,5 @@
-//! Every endpoint of `docs/openapi.json` through each node: of a whole cluster, with its leader paused,
-//! with a node dead, and without a majority. An endpoint that is new has to be entered here.
+//! Calls every endpoint of `docs/openapi.json` through each node: in a healthy cluster, with the
+//! leader paused, with a dead node, and without a majority. Add new endpoints to `CALLS`.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use super::{SETTLE, leader_and_others};
 
 const PASSWORD: &str = "correct horse";
 
-/// Each operation with its query, its body, and the status when it is none of success. What makes a
-/// thing comes before what needs it. `NAME` is one that each round has for itself, `NODE` a member.
+/// Operation, query, body and expected status (0 means any 2xx). A call that creates a resource
+/// precedes the calls that use it. `NAME` is replaced with a name that is unique to each round.
 const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /livez", "", "", 0),
     ("GET /readyz", "?verbose", "", 0),
@@ -25,10 +25,10 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("PUT /cluster/{node}/invite", "", "{}", 0),
     ("GET /nodes", "", "", 0),
     ("GET /nodes/{name}", "", "", 0),
-    // Members have a cluster; nodes that wait for one are tested with `cluster init`.
+    // These nodes are already members. The tests of `cluster init` cover nodes without a cluster.
     ("POST /cluster/init", "", "{}", 0),
     ("POST /cluster/join", "", r#"{"seeds":["127.0.0.1:1"]}"#, 409),
-    // Nodes of --dev join without a token; `cluster token` is tested with others.
+    // Nodes started with `--dev` join without a token. Other tests cover `cluster token`.
     ("POST /cluster/join_token", "", "{}", 409),
     ("GET /cluster/join_token", "", "", 0),
     ("DELETE /cluster/join_token/{id}", "", "", 404),
@@ -62,7 +62,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ),
     ("GET /sites", "", "", 0),
     ("DELETE /sites/{name}", "", "", 0),
-    // A real token needs a second cluster; `tests/sites` has one.
+    // A valid invitation token needs a second cluster; `tests/sites` covers that.
     ("POST /cluster/invitation", "", r#"{"token":"none"}"#, 400),
     ("GET /clients", "", "", 0),
     ("GET /clients/{clientid}", "", "", 0),
@@ -105,7 +105,7 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("GET /certificates", "", "", 0),
     ("GET /metrics/history", "?minutes=360", "", 0),
     ("POST /console/publish", "", r#"{"topic":"NAME"}"#, 0),
-    // The browser flow has a subscription that streams, and an OpenID provider.
+    // The browser tests cover a streaming subscription and a real OpenID provider.
     ("POST /console/subscribe", "", r#"{"topic":"$share/g/t"}"#, 400),
     ("GET /login/oidc", "", "", 0),
     ("POST /login/oidc/start", "", r#"{"redirect_uri":"/login/callback"}"#, 404),
@@ -144,10 +144,10 @@ const CALLS: &[(&str, &str, &str, u16)] = &[
     ("POST /backup/retained", "", "{}", 0),
     ("POST /backup/import", "", r#"{"version":1}"#, 0),
     ("GET /openapi.json", "", "", 0),
-    // Of a member that is not there; the dead one is removed at the end of the test.
+    // Names a member that does not exist. The dead member is removed at the end of the test.
     ("DELETE /cluster/{node}/force_leave", "", "", 404),
     ("POST /cluster/transfer_leader", "", "{}", 0),
-    // The login of the round ends with it.
+    // Comes last, because it ends the round's login session.
     ("POST /logout", "", r#"{"username":"admin"}"#, 0),
 ];
 
@@ -155,7 +155,7 @@ const LINK: &str =
     r#"{"name":"NAME","server":"127.0.0.1:1","clientid":"NAME","topics":["t/#"],"enable":false}"#;
 const MESSAGE: &str = r#"{"topic":"NAME","payload":"x","qos":1,"retain":true}"#;
 
-/// What changes nothing that the cluster has to agree upon.
+/// Non-GET operations that need no Raft commit, and so do not have to fail without a majority.
 const WITHOUT_MAJORITY: &[&str] = &[
     "PUT /cluster/{node}/invite",
     "POST /cluster/init",
@@ -187,7 +187,7 @@ fn document() -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&std::fs::read_to_string(file)?)?)
 }
 
-/// Who asks which node under which name.
+/// One pass over `CALLS`: the target node, the REST clients, and the name for created resources.
 struct Round {
     name: String,
     member: String,
@@ -224,7 +224,7 @@ impl Round {
         let body = if body.is_empty() { "null" } else { body };
         let body = serde_json::from_str(&body.replace("NAME", &self.name))?;
         if template.ends_with("/change_pwd") {
-            // Users change their own.
+            // A user can only change their own password, so log in as that user.
             return self.rest.login(&self.name, PASSWORD)?.call(
                 method,
                 &self.path(template),
@@ -239,14 +239,14 @@ impl Round {
         rest.call(method, &format!("{}{query}", self.path(template)), &body)
     }
 
-    /// Whether the document lists this status.
+    /// Whether the OpenAPI document lists `status` as a response of `operation`.
     fn is_documented(&self, operation: &str, status: u16) -> bool {
         let (method, template) = operation.split_once(' ').unwrap_or_default();
         let operation = &self.document["paths"][template][method.to_lowercase()];
         operation["responses"].get(status.to_string()).is_some()
     }
 
-    /// All of them, each answered as it should be.
+    /// Calls every endpoint, and checks that the status is the expected one and is documented.
     fn walk(&self, node: &Node) -> anyhow::Result<()> {
         let mut client = Client::simple(node.mqtt_port(), &self.name)?;
         client.subscribe(&self.name, 1)?;
@@ -270,8 +270,8 @@ impl Round {
         Ok(())
     }
 
-    /// Makes one thing of each kind and leaves it there.
-    fn furnish(&self, node: &Node) -> anyhow::Result<Client> {
+    /// Creates one resource of each kind and does not delete it.
+    fn create_resources(&self, node: &Node) -> anyhow::Result<Client> {
         let mut client = Client::simple(node.mqtt_port(), &self.name)?;
         client.subscribe(&self.name, 1)?;
         for call in CALLS {
@@ -287,8 +287,8 @@ impl Round {
         Ok(client)
     }
 
-    /// Shows what it knows, and changes nothing.
-    fn alone(&self) -> anyhow::Result<()> {
+    /// Checks a node without a majority: reads succeed, and replicated writes fail with 503.
+    fn check_without_majority(&self) -> anyhow::Result<()> {
         let streams = ["GET /events", "GET /readyz"];
         for call in CALLS.iter().filter(|(operation, ..)| !streams.contains(operation)) {
             let answer = self.call(call).with_context(|| call.0.to_owned())?;
@@ -311,7 +311,7 @@ impl Round {
 }
 
 #[test]
-fn every_endpoint_of_the_document_has_its_call_here() -> anyhow::Result<()> {
+fn every_openapi_endpoint_is_covered_by_this_test() -> anyhow::Result<()> {
     let document = document()?;
     let paths = document["paths"].as_object().context("paths")?;
     let documented = paths.iter().flat_map(|(path, item)| {
@@ -321,11 +321,11 @@ fn every_endpoint_of_the_document_has_its_call_here() -> anyhow::Result<()> {
     let called = CALLS.iter().map(|(operation, ..)| (*operation).to_owned());
     let (documented, called) = (documented.collect::<BTreeSet<_>>(), called.collect());
     let difference: Vec<_> = documented.symmetric_difference(&called).collect();
-    anyhow::ensure!(difference.is_empty(), "enter or remove in CALLS: {difference:#?}");
+    anyhow::ensure!(difference.is_empty(), "add to or remove from CALLS: {difference:#?}");
     Ok(())
 }
 
-fn seen_stopped(node: &Node, name: &str) -> anyhow::Result<()> {
+fn wait_until_stopped(node: &Node, name: &str) -> anyhow::Result<()> {
     eventually(SETTLE, || {
         let shown = node.rest().get(&format!("/nodes/{name}"))?.expect(200)?;
         anyhow::ensure!(shown["node_status"] == "stopped", "{shown}");
@@ -336,7 +336,7 @@ fn seen_stopped(node: &Node, name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn every_endpoint_answers_through_each_node_whatever_happens_to_another() -> anyhow::Result<()> {
+fn every_endpoint_responds_on_each_node_during_peer_failures() -> anyhow::Result<()> {
     let password = ("SPANMQ_DASHBOARD__DEFAULT_PASSWORD".to_owned(), PASSWORD.to_owned());
     let options = NodeOptions { env: vec![password], ..NodeOptions::default() };
     let mut cluster = Cluster::start_with("rest-endpoints", 3, &options)?;
@@ -347,7 +347,7 @@ fn every_endpoint_answers_through_each_node_whatever_happens_to_another() -> any
     let (leader, others) = leader_and_others(&cluster)?;
     leader.signal(Signal::SIGSTOP)?;
     let walked = others.iter().enumerate().try_for_each(|(n, node)| {
-        seen_stopped(node, &leader.options.name)?;
+        wait_until_stopped(node, &leader.options.name)?;
         Round::new(node, &format!("paused-{n}"))?.walk(node)
     });
     leader.signal(Signal::SIGCONT)?;
@@ -356,22 +356,22 @@ fn every_endpoint_answers_through_each_node_whatever_happens_to_another() -> any
     let dead = cluster.nodes[2].options.name.clone();
     cluster.nodes[2].kill();
     for (n, node) in cluster.nodes[..2].iter().enumerate() {
-        seen_stopped(node, &dead)?;
+        wait_until_stopped(node, &dead)?;
         Round::new(node, &format!("dead-{n}"))?.walk(node)?;
     }
 
     let kept = Round::new(&cluster.nodes[0], "kept")?;
-    let _client = kept.furnish(&cluster.nodes[0])?;
+    let _client = kept.create_resources(&cluster.nodes[0])?;
     cluster.nodes[1].kill();
     eventually(SETTLE, || {
         let status = kept.rest.get("/status")?.expect(200)?;
         anyhow::ensure!(status["quorum"] == false, "{status}");
         Ok(())
     })?;
-    kept.alone()?;
+    kept.check_without_majority()?;
     let (shown, warned) = on_node(&cluster.nodes[0], &["link", "ls"], 0)?;
     anyhow::ensure!(shown.contains("kept") && warned.contains("sees no majority"), "{warned}");
-    // Balancers send new clients elsewhere; an election takes less.
+    // After longer than an election takes, `/readyz` fails so that load balancers avoid this node.
     eventually(SETTLE, || kept.rest.get("/readyz")?.expect_text(503, "new clients are refused"))?;
     kept.rest.get("/livez")?.expect_text(200, "ok")?;
 

@@ -18,7 +18,7 @@ fn link(name: &str) -> Value {
     json!({ "name": name, "server": "127.0.0.1:1", "clientid": name, "topics": ["t/#"] })
 }
 
-/// The nodes by what they call themselves: one that leads and the two others.
+/// Returns the leader and the two other nodes, identified by the names in their `/status`.
 fn leader_and_others(cluster: &Cluster) -> anyhow::Result<(&Node, Vec<&Node>)> {
     let answer = cluster.nodes[0].rest().get("/cluster")?.expect(200)?;
     let leader = answer["leader"].as_str().context("no leader")?.to_owned();
@@ -28,17 +28,17 @@ fn leader_and_others(cluster: &Cluster) -> anyhow::Result<(&Node, Vec<&Node>)> {
         let own = node.rest().get("/status")?.expect(200)?["node"].clone();
         if own == leader.as_str() { found = Some(node) } else { others.push(node) }
     }
-    Ok((found.context("the leader is no node of ours")?, others))
+    Ok((found.context("the leader is not one of the test's nodes")?, others))
 }
 
-/// The paths of EMQX's link API, as its scripts call them (docs/dev/link-protocol.md#rest).
+/// Exercises the paths of EMQX's link API as its scripts do (docs/dev/link-protocol.md#rest).
 fn emqx_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     let path = format!("/cluster/links/link/{name}");
     let made = write.post("/cluster/links", &link(name))?.expect(201)?;
     anyhow::ensure!(made["pool_size"] == 8, "{made}");
     write.post("/cluster/links", &link(name))?.expect(400)?;
     let mut shown = read.get(&path)?.expect(200)?;
-    anyhow::ensure!(shown["status"] != "running", "EMQX's words: {shown}");
+    anyhow::ensure!(shown["status"] != "running", "expected an EMQX status value: {shown}");
     shown["pool_size"] = 2.into();
     let changed = read.put(&path, &shown)?.expect(200)?;
     anyhow::ensure!(changed["pool_size"] == 2, "{changed}");
@@ -50,7 +50,7 @@ fn emqx_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The paths of the user guide (docs/dev/link-protocol.md#rest).
+/// Exercises the link API paths of the user guide (docs/dev/link-protocol.md#rest).
 fn guide_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
     let path = format!("/cluster/links/{name}");
     write.put("/cluster/links", &link(name))?.expect(201)?;
@@ -70,7 +70,7 @@ fn guide_script(write: &Rest, read: &Rest, name: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-fn both_scripts_work_through_every_pair_of_nodes() -> anyhow::Result<()> {
+fn both_link_api_path_styles_work_across_nodes() -> anyhow::Result<()> {
     let cluster = Cluster::start("rest-scripts", 3)?;
     for (n, write) in cluster.nodes.iter().enumerate() {
         let read = &cluster.nodes[(n + 1) % 3].rest();
@@ -81,7 +81,7 @@ fn both_scripts_work_through_every_pair_of_nodes() -> anyhow::Result<()> {
 }
 
 #[test]
-fn users_and_keys_of_one_node_count_on_all_at_once() -> anyhow::Result<()> {
+fn user_created_on_one_node_is_immediately_visible_on_others() -> anyhow::Result<()> {
     let cluster = Cluster::start("rest-users", 3)?;
     let users = "/authentication/password_based:built_in_database/users";
     for (n, node) in cluster.nodes.iter().enumerate() {
@@ -97,7 +97,7 @@ fn users_and_keys_of_one_node_count_on_all_at_once() -> anyhow::Result<()> {
 }
 
 #[test]
-fn clients_messages_and_audit_are_those_of_the_whole_cluster() -> anyhow::Result<()> {
+fn client_publish_and_audit_endpoints_cover_the_whole_cluster() -> anyhow::Result<()> {
     let cluster = Cluster::start("rest-clients", 3)?;
     let mut clients = Vec::new();
     for (n, node) in cluster.nodes.iter().enumerate() {
@@ -130,7 +130,7 @@ fn clients_messages_and_audit_are_those_of_the_whole_cluster() -> anyhow::Result
 }
 
 #[test]
-fn with_a_node_dead_answers_are_whole_for_the_rest_and_name_it() -> anyhow::Result<()> {
+fn responses_cover_live_nodes_and_name_the_dead_node() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("rest-dead", 3)?;
     cluster.nodes[0].rest().post("/cluster/links", &link("eu"))?.expect(201)?;
     let dead = cluster.nodes[2].rest().get("/status")?.expect(200)?["node"].clone();
@@ -158,7 +158,7 @@ fn with_a_node_dead_answers_are_whole_for_the_rest_and_name_it() -> anyhow::Resu
 }
 
 #[test]
-fn with_the_leader_paused_reads_answer_and_writes_go_on_after_an_election() -> anyhow::Result<()> {
+fn paused_leader_allows_reads_and_writes_resume_after_an_election() -> anyhow::Result<()> {
     let cluster = Cluster::start("rest-paused", 3)?;
     cluster.nodes[0].rest().post("/cluster/links", &link("eu"))?.expect(201)?;
     let (leader, others) = leader_and_others(&cluster)?;
@@ -172,7 +172,7 @@ fn with_the_leader_paused_reads_answer_and_writes_go_on_after_an_election() -> a
         }
         eventually(SETTLE, || {
             let answer = others[0].rest().post("/cluster/links", &link("us"))?;
-            // 400: an attempt without an answer was committed all the same.
+            // 400 means that an earlier attempt got no response but was committed.
             anyhow::ensure!([201, 400].contains(&answer.status), "{}", answer.text);
             Ok(())
         })?;
@@ -185,7 +185,7 @@ fn with_the_leader_paused_reads_answer_and_writes_go_on_after_an_election() -> a
 }
 
 #[test]
-fn without_a_majority_writes_are_503_with_retry_after_and_status_goes_on() -> anyhow::Result<()> {
+fn without_a_majority_writes_return_503_and_reads_are_marked_stale() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("rest-minority", 3)?;
     cluster.nodes[0].rest().post("/cluster/links", &link("eu"))?.expect(201)?;
     cluster.nodes[1].kill();
@@ -210,13 +210,13 @@ fn without_a_majority_writes_are_503_with_retry_after_and_status_goes_on() -> an
         Ok(())
     })?;
     for path in ["/status", "/cluster/links", "/metrics"] {
-        anyhow::ensure!(rest.get(path)?.stale, "{path} is not marked");
+        anyhow::ensure!(rest.get(path)?.stale, "{path} is not marked stale");
     }
     Ok(())
 }
 
 #[test]
-fn audit_records_are_there_after_kill_9_and_all_nodes_show_them() -> anyhow::Result<()> {
+fn audit_records_survive_kill_9_and_are_visible_on_all_nodes() -> anyhow::Result<()> {
     let mut cluster = Cluster::start("rest-audit", 3)?;
     cluster.nodes[1].rest().post("/cluster/links", &link("eu"))?.expect(201)?;
     let name = cluster.nodes[1].options.name.clone();

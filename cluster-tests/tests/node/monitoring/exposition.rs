@@ -1,4 +1,4 @@
-//! The text format of Prometheus, read back, and the reference that is made from it.
+//! Parses the Prometheus text format, and generates the metrics reference from the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -10,7 +10,7 @@ use anyhow::Context;
 pub(crate) struct Family {
     pub(crate) kind: String,
     pub(crate) help: String,
-    /// Names of labels and the values that occurred.
+    /// Label names, each with the values seen for it.
     pub(crate) labels: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -57,7 +57,7 @@ impl Exposition {
         let name = self.family_of(name).with_context(|| format!("no type before: {line}"))?;
         let labels = labels.strip_suffix('}').with_context(|| line.to_owned())?;
         let family = self.families.get_mut(&name).with_context(|| line.to_owned())?;
-        // No value of ours in these tests holds a comma.
+        // Splitting on commas is safe, because no label value in these tests contains one.
         for label in labels.split(',').filter(|label| !label.is_empty()) {
             let (label, value) = label.split_once('=').with_context(|| line.to_owned())?;
             family.labels.entry(label.to_owned()).or_default().insert(value.replace('"', ""));
@@ -65,7 +65,8 @@ impl Exposition {
         Ok(name)
     }
 
-    /// The family of a sample: histograms have three sorts of them.
+    /// Returns the metric that a sample belongs to, removing a histogram's `_bucket`, `_sum` or
+    /// `_count`.
     pub(crate) fn family_of(&self, sample: &str) -> Option<String> {
         if self.families.contains_key(sample) {
             return Some(sample.to_owned());
@@ -76,7 +77,7 @@ impl Exposition {
         (family.kind == "histogram").then(|| base.to_owned())
     }
 
-    /// docs/metrics.md.
+    /// Generates the text of docs/metrics.md.
     pub(crate) fn reference(&self) -> String {
         let mut out = INTRODUCTION.to_owned();
         let groups = [
@@ -102,7 +103,7 @@ impl Exposition {
     }
 }
 
-/// Labels whose values are a fixed set come with them.
+/// Formats a metric's label names, with the values of those labels that have a fixed set.
 fn labels(family: &Family) -> String {
     let label = |(name, values): (&String, &BTreeSet<String>)| {
         let values: Vec<String> = values.iter().map(|value| format!("`{value}`")).collect();

@@ -1,5 +1,5 @@
-//! What operators load into Prometheus and Grafana names only what a real node answers, and
-//! docs/metrics.md lists all of it.
+//! The Grafana dashboard and the Prometheus alert rules use only metrics that a real node exports,
+//! and docs/metrics.md lists all exported metrics.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 mod exposition;
@@ -23,7 +23,8 @@ fn read(path: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(repository(path)).with_context(|| path.to_owned())
 }
 
-/// What a node with a link exports. The remote is away: what is counted is of no matter here.
+/// Returns the metrics of a node with one link. The remote is unreachable, since values do not
+/// matter.
 fn exported() -> anyhow::Result<Exposition> {
     let cluster = Cluster::start("monitored", 1)?;
     let rest = cluster.nodes[0].rest();
@@ -41,7 +42,7 @@ fn exported() -> anyhow::Result<Exposition> {
     })
 }
 
-/// All texts under a key, wherever in the document.
+/// Collects all string values of fields named `key`, at any depth.
 fn texts<'a>(value: &'a Value, key: &str, found: &mut Vec<&'a str>) {
     match value {
         Value::Object(fields) => {
@@ -53,7 +54,7 @@ fn texts<'a>(value: &'a Value, key: &str, found: &mut Vec<&'a str>) {
     }
 }
 
-fn dashboard_names_what_is_there(exported: &Exposition) -> anyhow::Result<()> {
+fn check_dashboard(exported: &Exposition) -> anyhow::Result<()> {
     let dashboard: Value = serde_json::from_str(&read("deploy/grafana/spanmq.json")?)?;
     let mut queries = Vec::new();
     texts(&dashboard["panels"], "expr", &mut queries);
@@ -76,7 +77,7 @@ fn dashboard_names_what_is_there(exported: &Exposition) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn alerts_name_what_is_there(exported: &Exposition) -> anyhow::Result<()> {
+fn check_alerts(exported: &Exposition) -> anyhow::Result<()> {
     let documents = YamlLoader::load_from_str(&read("deploy/grafana/alerts.yml")?)?;
     let groups = documents.first().context("no document")?["groups"].as_vec().context("groups")?;
     let rules = groups.iter().filter_map(|group| group["rules"].as_vec()).flatten();
@@ -89,8 +90,8 @@ fn alerts_name_what_is_there(exported: &Exposition) -> anyhow::Result<()> {
         let severity = text(&rule["labels"]["severity"]).unwrap_or_default();
         anyhow::ensure!(["warning", "critical"].contains(&&*severity), "{name}: {severity:?}");
         for part in ["summary", "description"] {
-            let told = text(&rule["annotations"][part]).unwrap_or_default();
-            anyhow::ensure!(!told.is_empty(), "{name} has no {part}");
+            let annotation = text(&rule["annotations"][part]).unwrap_or_default();
+            anyhow::ensure!(!annotation.is_empty(), "{name} has no {part}");
         }
         names.push(name);
     }
@@ -98,23 +99,23 @@ fn alerts_name_what_is_there(exported: &Exposition) -> anyhow::Result<()> {
     let all = names.len();
     names.sort();
     names.dedup();
-    anyhow::ensure!(names.len() == all, "two rules of one name");
+    anyhow::ensure!(names.len() == all, "two rules have the same name");
     Ok(())
 }
 
 #[test]
-fn dashboard_alerts_and_reference_name_what_a_node_exports() -> anyhow::Result<()> {
+fn dashboard_alerts_and_docs_match_the_exported_metrics() -> anyhow::Result<()> {
     let exported = exported()?;
-    dashboard_names_what_is_there(&exported)?;
-    alerts_name_what_is_there(&exported)?;
+    check_dashboard(&exported)?;
+    check_alerts(&exported)?;
     let reference = exported.reference();
     let path = repository("docs/metrics.md");
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &reference)?;
     }
-    let there = std::fs::read_to_string(&path).unwrap_or_default();
+    let on_disk = std::fs::read_to_string(&path).unwrap_or_default();
     anyhow::ensure!(
-        there == reference,
+        on_disk == reference,
         "docs/metrics.md differs from what a node exports; \
          UPDATE=1 cargo test -p cluster-tests --test node monitoring writes it"
     );

@@ -1,4 +1,4 @@
-//! A query names metrics and labels that exist.
+//! Checks that a PromQL query uses only metrics and labels that exist.
 
 use promql_parser::label::{MatchOp, Matcher};
 use promql_parser::parser::{self, Expr, VectorSelector};
@@ -6,11 +6,11 @@ use promql_parser::util::{ExprVisitor, walk_expr};
 
 use super::exposition::Exposition;
 
-/// Given by Prometheus itself.
-const OF_PROMETHEUS: [&str; 2] = ["instance", "job"];
+/// Labels that Prometheus itself adds.
+const PROMETHEUS_LABELS: [&str; 2] = ["instance", "job"];
 
 /// # Errors
-/// What of the query is no PromQL, or is not exported.
+/// Fails if the query is not valid PromQL, or uses a metric or label that is not exported.
 pub(crate) fn check(query: &str, exported: &Exposition) -> anyhow::Result<()> {
     let parsed = parser::parse(query).map_err(|error| anyhow::anyhow!("{query}: {error}"))?;
     let mut names = Names { exported, query, seen: 0 };
@@ -36,7 +36,7 @@ impl ExprVisitor for Names<'_> {
                 if let Some(parser::LabelModifier::Include(labels)) = &aggregate.modifier {
                     let metrics = self.exported;
                     let known = |label: &String| {
-                        OF_PROMETHEUS.contains(&label.as_str())
+                        PROMETHEUS_LABELS.contains(&label.as_str())
                             || metrics.families.values().any(|f| f.labels.contains_key(label))
                     };
                     let unknown: Vec<_> = labels.labels.iter().filter(|l| !known(l)).collect();
@@ -62,7 +62,7 @@ impl Names<'_> {
         let family = family.ok_or_else(|| anyhow::anyhow!("{query}: no node exports {name:?}"))?;
         for Matcher { op, name: label, value } in &selector.matchers.matchers {
             let values = family.labels.get(label);
-            let given = OF_PROMETHEUS.contains(&label.as_str());
+            let given = PROMETHEUS_LABELS.contains(&label.as_str());
             anyhow::ensure!(given || values.is_some(), "{query}: {name} has no label {label}");
             let exact = *op == MatchOp::Equal && !given;
             let there = values.is_some_and(|values| values.contains(value));
@@ -73,7 +73,7 @@ impl Names<'_> {
 }
 
 #[test]
-fn what_is_not_exported_is_found() {
+fn queries_with_unknown_metrics_or_labels_are_rejected() {
     let text = "# HELP a A.\n# TYPE a gauge\na{state=\"x\"} 1\n\
                 # HELP h H.\n# TYPE h histogram\nh_bucket{le=\"+Inf\"} 0\nh_sum 0\nh_count 0\n";
     let exported = Exposition::parse(text).unwrap();
